@@ -24,6 +24,7 @@
 //! | `gauges` | the number, size and lag of this broker's replicas |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
 //! | `tasks` | supervises the background tasks |
+//! | `planted` | deliberate bugs, which the simulation must find |
 //! | `options` | what a broker is started with |
 //! | [`broker`] | the wiring: [`Broker::start`] |
 
@@ -44,6 +45,7 @@ mod offsets_topic;
 mod options;
 mod orphans;
 pub mod partition;
+mod planted;
 mod producer_limit;
 mod repair;
 mod scrubber;

@@ -20,6 +20,7 @@ use super::{Context, Outcome, leader_hints};
 use crate::log::LogSlice;
 use crate::offsets_topic;
 use crate::partition::{self, FetchOrigin, Partition};
+use crate::planted::Bug;
 use crate::security::Access;
 
 pub(super) type FetchResult = (FetchedPartition<LogSlice>, Transactions);
@@ -312,7 +313,7 @@ fn read(
         is_ahead: false,
         log_start: requested.log_start,
         max_bytes: requested.max_bytes.min(left),
-        at_least_one,
+        at_least_one: at_least_one && !Bug::WithholdsLargeBatches.is_planted(),
         origin: limits.origin,
         read_committed: limits.read_committed,
     }

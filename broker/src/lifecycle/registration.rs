@@ -20,6 +20,7 @@ use super::replaced_directory::{self, Distrusted};
 use crate::error::BrokerError;
 use crate::metadata::Metadata;
 use crate::partition::Table;
+use crate::planted::Bug;
 use crate::tasks;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -106,7 +107,9 @@ impl Registration {
             // The response to this broker's own registration was lost.
             Some(holder) => (holder.session == session).then_some(holder.epoch),
             None => {
-                let count = if !incarnations.contains(&number.life) {
+                let is_replaced =
+                    !incarnations.contains(&number.life) && !Bug::TrustsAnyDirectory.is_planted();
+                let count = if is_replaced {
                     replaced_directory::disown(registry, id, &number).await?
                 } else if corrupt.is_empty() {
                     Some(number.lives)

@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 
 use super::replication::FIRST_EPOCH;
 use crate::log::{Producers, precedes};
+use crate::planted::Bug;
 
 /// With more entries than these and one for each replica, the connection is closed.
 const ENTRIES_MAX: usize = 10_000;
@@ -96,7 +97,7 @@ impl PartitionOrder<'_> {
             _ => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         };
 
-        if !precedes(refused.oldest, sequence) {
+        if !precedes(refused.oldest, sequence) || Bug::IgnoresRefusedBatches.is_planted() {
             return Ok(());
         }
         if refused.held_back.is_some_and(|held_back| !precedes(held_back, sequence)) {

@@ -11,6 +11,7 @@ use super::replica::check_epoch;
 use super::replication::Fetched;
 use super::{Partition, code_of};
 use crate::log::{AbortedTransaction, Log, LogError, LogSlice};
+use crate::planted::Bug;
 
 loggos_metrics::declare! {
     NEAR_FETCHES: Counter(Count) = "loggos_broker_near_fetches",
@@ -204,7 +205,7 @@ impl Partition {
             }
             // Producers are acknowledged by this offset. It counts only now that the logs are known to agree
             // before it, and only if the follower has reported it: sent records may not be flushed yet.
-            if !request.is_ahead {
+            if !request.is_ahead || Bug::CountsSentRecords.is_planted() {
                 self.replica.progress.change(|replication| {
                     replication.fetched(by, clock::moment());
                     replication.starts_at(by, request.log_start);

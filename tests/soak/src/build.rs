@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::catalog::{Binary, Entry, Kind};
+use crate::catalog::{Binary, Entry, Kind, SERVERS};
 
 #[derive(Clone)]
 pub struct Executable {
@@ -33,7 +33,7 @@ pub fn all(entries: &[&Entry], profile: &str) -> io::Result<Vec<Executable>> {
     Ok(executables)
 }
 
-fn build(binary: Binary, profile: &str) -> io::Result<Executable> {
+fn cargo(command: &str, profile: &str) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // `cargo run` describes the runner's own package in these. Build scripts that watch them would run again.
     for (name, _) in std::env::vars_os() {
@@ -45,9 +45,20 @@ fn build(binary: Binary, profile: &str) -> io::Result<Executable> {
         }
     }
 
-    cargo.args(["test", "--no-run", "--message-format=json-render-diagnostics", "--profile", profile]);
+    cargo.args([command, "--profile", profile]);
     // With the root package, every binary gets the same features, and so they share their libraries.
     cargo.args(["-p", "loggos", "--features", "librdkafka-tests"]);
+    cargo
+}
+
+fn build(binary: Binary, profile: &str) -> io::Result<Executable> {
+    let needs_server = binary == SERVERS && std::env::var_os("LOGGOS_BINARY").is_none();
+    if needs_server && !cargo("build", profile).status()?.success() {
+        return Err(io::Error::other("Cargo has not built the server"));
+    }
+
+    let mut cargo = cargo("test", profile);
+    cargo.args(["--no-run", "--message-format=json-render-diagnostics"]);
     match binary {
         Binary::Lib(package) => cargo.args(["-p", package, "--lib"]),
         Binary::Test(package, name) => cargo.args(["-p", package, "--test", name]),

@@ -66,12 +66,16 @@ const fn round(
 const CLUSTER: Binary = Test("loggos-broker", "cluster_sim");
 const CONTROL: Binary = Test("loggos-control", "integration");
 const LOG: Binary = Test("loggos-log", "integration");
+/// Its tests run the server's binary.
+pub const SERVERS: Binary = Lib("loggos-server-sim");
 const SHARE: Binary = Test("loggos-share", "integration");
 const THREADS: Binary = Test("loggos-log", "thread_sim");
 
 #[rustfmt::skip]
 pub const SOAK: &[Entry] = &[
-    simulation("cluster", 100, CLUSTER, "drawn_configs_and_faults_lose_nothing_with_many_seeds"),
+    simulation("servers", 300, SERVERS, "real_servers_keep_their_promises"),
+    simulation("servers-twice", 10, SERVERS, "real_servers_make_the_same_calls_twice"),
+    simulation("cluster", 60, CLUSTER, "drawn_configs_and_faults_lose_nothing_with_many_seeds"),
     simulation("cluster-twice", 4, CLUSTER, "a_seed_gives_the_same_trace_twice"),
     simulation("queues", 12, CLUSTER, "queue::every_record_of_a_queue_is_accounted_for"),
     simulation("threads", 60, THREADS, "no_thread_gets_stuck_and_nothing_is_lost_with_many_seeds"),

@@ -1,0 +1,181 @@
+//! The calls on paths and directories.
+
+use rustix::io::Errno;
+
+use super::{Caller, Outcome, Unfinished};
+use crate::kernel::disk::{InodeId, SIZE};
+use crate::kernel::inode::{Inode, PAGE};
+use crate::kernel::process::{Description, OpenFile};
+
+/// In a virtual machine with this device, the cryptographic library takes its entropy from the kernel, and
+/// not from the processor's timing.
+const GENERATION_DEVICE: &str = "/dev/sysgenid";
+
+impl Caller<'_> {
+    /// Reads a path that may be relative to an open directory, and normalizes it.
+    pub(super) fn path(&self, directory: u64, address: u64) -> Outcome<String> {
+        let given = self.process.memory.text(address);
+        let mut path = String::new();
+        if !given.starts_with('/') && directory as i32 != libc::AT_FDCWD {
+            let inode = self.inode_of(directory)?;
+            path += self.hardware.disk.path_of(inode).or(self.shared_disk.path_of(inode))?;
+        }
+
+        for name in given.split('/') {
+            match name {
+                "" | "." => {}
+                ".." => path.truncate(path.rfind('/').unwrap_or(0)),
+                _ => path.extend(["/", name]),
+            }
+        }
+        Ok(path)
+    }
+
+    pub(super) fn open(&mut self, path: &str, flags: i32) -> Outcome {
+        if path.contains(".so.") && flags == libc::O_RDONLY | libc::O_CLOEXEC {
+            return Err(Unfinished::Real);
+        }
+        if path == GENERATION_DEVICE {
+            // The program maps it, and its real standard input is `/dev/zero`.
+            return Ok(0);
+        }
+        if path == "/dev/null" {
+            return Ok(self.process.add_descriptor(Description::Null));
+        }
+        if let Some(text) = self.system_file(path) {
+            return Ok(self.process.add_descriptor(Description::Text(text.into_bytes().into())));
+        }
+
+        let id = match (path.strip_prefix("/proc/self/fd/"), self.disk_at(path).find(path)) {
+            (Some(descriptor), _) => self.inode_of(descriptor.parse().unwrap())?,
+            (_, Ok(_)) if flags & libc::O_EXCL != 0 => return Err(Errno::EXIST.into()),
+            (_, Err(_)) if flags & libc::O_CREAT != 0 => self.create(path, false)?,
+            (_, found) => found?,
+        };
+
+        let inode = self.disk_of(id).inode(id);
+        if flags & libc::O_DIRECTORY != 0 && !inode.is_directory {
+            return Err(Errno::NOTDIR.into());
+        }
+        if flags & libc::O_ACCMODE != libc::O_RDONLY && inode.is_directory {
+            return Err(Errno::ISDIR.into());
+        }
+        if flags & libc::O_TRUNC != 0 {
+            inode.set_len(0);
+        }
+
+        inode.opens += 1;
+        let file = OpenFile { inode: id, flags, position: 0.into(), last_listed: Default::default() };
+        Ok(self.process.add_descriptor(Description::File(file)))
+    }
+
+    fn create(&mut self, path: &str, is_directory: bool) -> Outcome<InodeId> {
+        let id = self.agenda.new_id();
+        let inode = Inode::new(is_directory, self.wall_clock());
+        self.disk_at(path).create(path, id, inode)?;
+        Ok(id)
+    }
+
+    pub(super) fn make_directory(&mut self, path: &str) -> Outcome {
+        self.create(path, true)?;
+        Ok(0)
+    }
+
+    pub(super) fn remove(&mut self, path: &str, is_directory: bool) -> Outcome {
+        let disk = self.disk_at(path);
+        if disk.inode(disk.find(path)?).is_directory != is_directory {
+            return Err(if is_directory { Errno::NOTDIR } else { Errno::ISDIR }.into());
+        }
+        disk.remove(path)?;
+        Ok(0)
+    }
+
+    pub(super) fn rename(&mut self, from: &str, to: &str) -> Outcome {
+        self.disk_at(from).rename(from, to)?;
+        Ok(0)
+    }
+
+    pub(super) fn link(&mut self, from: &str, to: &str) -> Outcome {
+        self.disk_at(from).link(from, to)?;
+        Ok(0)
+    }
+
+    pub(super) fn exists(&mut self, path: &str) -> Outcome {
+        self.disk_at(path).find(path)?;
+        Ok(0)
+    }
+
+    /// Writes the directory's next entries, each a `linux_dirent64`.
+    pub(super) fn list(&mut self, descriptor: u64, out: u64, room: usize) -> Outcome {
+        const HEADER_BYTES: usize = 19;
+        let Description::File(file) = &*self.process.description(descriptor)? else { self.unsupported() };
+        let disk = self.disk_of(file.inode);
+        let directory = disk.path_of(file.inode)?.to_owned();
+
+        let mut entries = Vec::new();
+        for (path, inode) in disk.below(&directory) {
+            let name = &path[directory.len() + 1..];
+            if name.contains('/') || path <= *file.last_listed.borrow() {
+                continue;
+            }
+            let len = (HEADER_BYTES + name.len() + 1).next_multiple_of(8);
+            let end = entries.len() + len;
+            if end > room {
+                break;
+            }
+
+            entries.extend(inode.to_ne_bytes());
+            entries.extend(0_u64.to_ne_bytes());
+            entries.extend((len as u16).to_ne_bytes());
+            entries.push(if disk.inode(inode).is_directory { libc::DT_DIR } else { libc::DT_REG });
+            entries.extend(name.as_bytes());
+            entries.resize(end, 0);
+            file.last_listed.replace(path);
+        }
+
+        self.process.memory.write(out, &entries);
+        Ok(entries.len())
+    }
+
+    pub(super) fn status(&mut self, descriptor: u64, out: u64) -> Outcome {
+        self.write_status(self.inode_of(descriptor).ok(), out)
+    }
+
+    pub(super) fn status_at(&mut self, directory: u64, path: u64, out: u64) -> Outcome {
+        if self.process.memory.text(path).is_empty() {
+            return self.status(directory, out);
+        }
+
+        let path = self.path(directory, path)?;
+        if path == GENERATION_DEVICE || self.system_file(&path).is_some() {
+            return self.write_status(None, out);
+        }
+        let inode = self.disk_at(&path).find(&path)?;
+        self.write_status(Some(inode), out)
+    }
+
+    /// Writes a `stat`. What is not on the disk looks like a small file.
+    fn write_status(&mut self, id: Option<InodeId>, out: u64) -> Outcome {
+        const OWNER: u64 = 1000;
+        let mut elsewhere = Inode::default();
+        elsewhere.set_len(1);
+        let inode = id.map_or(&elsewhere, |id| self.disk_of(id).inode(id));
+
+        let mode = if inode.is_directory { libc::S_IFDIR | 0o700 } else { libc::S_IFREG | 0o600 };
+        let identity = [1, id.unwrap_or(1), inode.links as u64, u64::from(mode) | OWNER << 32, OWNER, 0];
+        let sizes = [inode.len(), PAGE, inode.allocated() / 512].map(|size| size as u64);
+        let time = [inode.modified.as_secs(), inode.modified.subsec_nanos().into()];
+        self.process.memory.write_words(out, &[&identity[..], &sizes, &time, &time, &time].concat());
+        Ok(0)
+    }
+
+    /// Writes a `statfs`.
+    pub(super) fn file_system_status(&self, out: u64) -> Outcome {
+        let block = PAGE as u64;
+        let total = SIZE as u64 / block;
+        let free = self.hardware.disk.free() as u64 / block;
+        let words = [libc::EXT4_SUPER_MAGIC as u64, block, total, free, free, total, total, 1, 255, block, 0];
+        self.process.memory.write_words(out, &words);
+        Ok(0)
+    }
+}

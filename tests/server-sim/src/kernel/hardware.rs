@@ -1,0 +1,50 @@
+//! A machine without its program.
+
+use std::time::Duration;
+
+use rand::prelude::*;
+use rand::rngs::SmallRng;
+
+use super::disk::Disk;
+
+/// The wall clock at the start of a run, since 1970.
+pub const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+/// The monotonic clock at the start of a run.
+pub const UPTIME: Duration = Duration::from_secs(100_000);
+
+pub struct Hardware {
+    pub disk: Disk,
+    pub cores: usize,
+    pub boots: u64,
+    /// Differs from [`EPOCH`] while the wall clock is wrong.
+    pub epoch: Duration,
+    /// No thread runs, as in a virtual machine that is being migrated.
+    pub is_paused: bool,
+    /// The mean time of a sync.
+    pub sync_time: Duration,
+    /// How likely a range of a file is missing from the page cache.
+    pub cache_miss_chance: f64,
+    /// One in so many system calls is delayed by milliseconds.
+    stalls_one_in: u32,
+}
+
+impl Hardware {
+    pub fn draw(rng: &mut SmallRng) -> Self {
+        Self {
+            disk: Disk::formatted(),
+            cores: *[1, 2, 2, 4].choose(rng).unwrap(),
+            boots: 0,
+            epoch: EPOCH,
+            is_paused: false,
+            sync_time: Duration::from_micros(*[100, 1_000, 6_000].choose(rng).unwrap()),
+            cache_miss_chance: *[0.0, 0.0, 0.3].choose(rng).unwrap(),
+            stalls_one_in: *[500, 5_000, u32::MAX].choose(rng).unwrap(),
+        }
+    }
+
+    /// The time from one system call of a thread to its next. These times decide how threads interleave.
+    pub fn time_to_next_call(&self, rng: &mut SmallRng) -> Duration {
+        let longest = if rng.random_ratio(1, self.stalls_one_in) { 20_000 } else { 10 };
+        Duration::from_micros(rng.random_range(1..longest))
+    }
+}

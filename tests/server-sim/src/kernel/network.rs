@@ -1,0 +1,347 @@
+//! TCP between the hosts: ordered bytes with a latency and a window, on links that can be cut.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::task::Waker;
+use std::time::Duration;
+
+use rand::prelude::*;
+use rand::rngs::SmallRng;
+use rustix::io::{Errno, Result};
+
+use super::agenda::{Agenda, Event, Host, SocketId};
+
+const RETRANSMISSION: Duration = Duration::from_millis(200);
+const LOOPBACK_LATENCY: Duration = Duration::from_micros(10);
+
+pub fn name_of(host: Host) -> String {
+    format!("server-{host}")
+}
+
+/// An address from the range for documentation. No packet leaves the simulation.
+pub const fn address_of(host: Host) -> Ipv4Addr {
+    Ipv4Addr::new(192, 0, 2, host as u8 + 1)
+}
+
+enum Packet {
+    Connect,
+    Accepted,
+    Bytes(Vec<u8>),
+    End,
+    Reset,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Unconnected,
+    Open,
+    Broken(Errno),
+    Closed,
+}
+
+#[derive(Default)]
+pub struct Socket {
+    pub local: Option<SocketAddrV4>,
+    pub remote: Option<SocketAddrV4>,
+    /// Programs connect such sockets only to learn their own address.
+    pub is_datagram: bool,
+    /// Counts what has happened to it, for edge-triggered polling.
+    pub edges: u64,
+    /// The task of the workload that waits for it.
+    pub waker: Option<Waker>,
+    host: Host,
+    remote_host: Host,
+    peer: Option<SocketId>,
+    state: State,
+    backlog: VecDeque<SocketId>,
+    /// What it has sent, with the times of arrival.
+    in_flight: VecDeque<(Duration, Packet)>,
+    /// The bytes that it has sent and its peer has not read.
+    unread: usize,
+    received: bytes::BytesMut,
+    has_received_end: bool,
+    has_sent_end: bool,
+}
+
+impl Socket {
+    pub const fn error(&self) -> Option<Errno> {
+        match self.state {
+            State::Broken(error) => Some(error),
+            _ => None,
+        }
+    }
+}
+
+pub struct Network {
+    pub sockets: Vec<Socket>,
+    /// No packet gets from the first host to the second.
+    pub cut_links: BTreeSet<(Host, Host)>,
+    /// Hosts without power, which don't even refuse a connection.
+    pub dark_hosts: BTreeSet<Host>,
+    /// Hosts whose polling threads must look again.
+    pub stirred_hosts: BTreeSet<Host>,
+    pub latency: Duration,
+    window: usize,
+    listeners: BTreeMap<(Host, u16), SocketId>,
+    rng: SmallRng,
+}
+
+impl Network {
+    pub fn draw(rng: &mut SmallRng) -> Self {
+        Self {
+            sockets: Vec::new(),
+            cut_links: BTreeSet::new(),
+            dark_hosts: BTreeSet::new(),
+            stirred_hosts: BTreeSet::new(),
+            latency: Duration::from_micros(*[50, 300, 2_000].choose(rng).unwrap()),
+            window: *[32 << 10, 256 << 10, 4 << 20].choose(rng).unwrap(),
+            listeners: BTreeMap::new(),
+            rng: SmallRng::from_rng(rng),
+        }
+    }
+
+    pub fn open(&mut self, host: Host) -> SocketId {
+        self.sockets.push(Socket { host, remote_host: host, ..Socket::default() });
+        self.sockets.len() - 1
+    }
+
+    pub fn open_pair(&mut self, host: Host) -> [SocketId; 2] {
+        let pair = [self.open(host), self.open(host)];
+        for (own, other) in [(pair[0], pair[1]), (pair[1], pair[0])] {
+            self.sockets[own].peer = Some(other);
+            self.sockets[own].state = State::Open;
+        }
+        pair
+    }
+
+    pub fn bind(&mut self, id: SocketId, mut address: SocketAddrV4) -> Result<()> {
+        let socket = &mut self.sockets[id];
+        let ip = *address.ip();
+        if !ip.is_unspecified() && !ip.is_loopback() && ip != address_of(socket.host) {
+            return Err(Errno::ADDRNOTAVAIL);
+        }
+        if self.listeners.contains_key(&(socket.host, address.port())) {
+            return Err(Errno::ADDRINUSE);
+        }
+
+        if address.port() == 0 {
+            address.set_port(32_768 + (id % 28_000) as u16);
+        }
+        socket.local = Some(address);
+        Ok(())
+    }
+
+    pub fn listen(&mut self, id: SocketId) {
+        let socket = &self.sockets[id];
+        self.listeners.insert((socket.host, socket.local.unwrap().port()), id);
+    }
+
+    pub fn accept(&mut self, id: SocketId) -> Result<SocketId> {
+        self.sockets[id].backlog.pop_front().ok_or(Errno::AGAIN)
+    }
+
+    pub fn connect(&mut self, agenda: &mut Agenda, id: SocketId, to: SocketAddrV4) {
+        let socket = &mut self.sockets[id];
+        socket.remote = Some(to);
+
+        let mut source = Ipv4Addr::LOCALHOST;
+        if !to.ip().is_loopback() && !to.ip().is_unspecified() {
+            socket.remote_host = usize::from(to.ip().octets()[3].wrapping_sub(1));
+            source = address_of(socket.host);
+        }
+        self.bind(id, SocketAddrV4::new(source, 0)).unwrap();
+
+        if !self.sockets[id].is_datagram {
+            self.transmit(agenda, id, Packet::Connect);
+        }
+    }
+
+    /// How many bytes the socket takes now.
+    pub fn room(&self, id: SocketId) -> Result<usize> {
+        let socket = &self.sockets[id];
+        match socket.state {
+            State::Broken(error) => Err(error),
+            State::Open if socket.has_sent_end => Err(Errno::PIPE),
+            State::Open if socket.unread < self.window => Ok(self.window - socket.unread),
+            _ => Err(Errno::AGAIN),
+        }
+    }
+
+    pub fn send(&mut self, agenda: &mut Agenda, id: SocketId, bytes: &[u8]) -> Result<usize> {
+        let len = bytes.len().min(self.room(id)?);
+        self.sockets[id].unread += len;
+
+        // Some frames arrive in two parts.
+        let split = if self.rng.random_ratio(1, 20) { self.rng.random_range(0..=len) } else { len };
+        for part in [&bytes[..split], &bytes[split..len]] {
+            if !part.is_empty() {
+                self.transmit(agenda, id, Packet::Bytes(part.to_vec()));
+            }
+        }
+        Ok(len)
+    }
+
+    /// Up to `len` received bytes; none at the end of the stream.
+    pub fn peek(&self, id: SocketId, len: usize) -> Result<Vec<u8>> {
+        let socket = &self.sockets[id];
+        if socket.received.is_empty() && !socket.has_received_end {
+            return Err(socket.error().unwrap_or(Errno::AGAIN));
+        }
+        Ok(socket.received[..len.min(socket.received.len())].to_vec())
+    }
+
+    pub fn receive(&mut self, id: SocketId, len: usize) -> Result<Vec<u8>> {
+        let bytes = self.peek(id, len)?;
+        bytes::Buf::advance(&mut self.sockets[id].received, bytes.len());
+
+        if let Some(peer) = self.sockets[id].peer {
+            if self.sockets[peer].unread >= self.window {
+                self.stir(peer);
+            }
+            self.sockets[peer].unread -= bytes.len();
+        }
+        Ok(bytes)
+    }
+
+    /// The socket's events, as epoll reports them.
+    pub fn readiness(&self, id: SocketId) -> i32 {
+        let socket = &self.sockets[id];
+        let conditions = [
+            (!socket.received.is_empty() || !socket.backlog.is_empty(), libc::EPOLLIN),
+            (self.room(id) != Err(Errno::AGAIN), libc::EPOLLOUT),
+            (socket.has_received_end, libc::EPOLLIN | libc::EPOLLRDHUP),
+            (socket.has_received_end && socket.has_sent_end, libc::EPOLLHUP),
+            (socket.error().is_some(), libc::EPOLLIN | libc::EPOLLRDHUP | libc::EPOLLHUP | libc::EPOLLERR),
+        ];
+        conditions.into_iter().filter(|(holds, _)| *holds).fold(0, |all, (_, events)| all | events)
+    }
+
+    pub fn shut_down(&mut self, agenda: &mut Agenda, id: SocketId, also_reading: bool) {
+        self.sockets[id].has_sent_end = true;
+        self.sockets[id].has_received_end |= also_reading;
+        self.transmit(agenda, id, Packet::End);
+        self.stir(id);
+    }
+
+    pub fn close(&mut self, agenda: &mut Agenda, id: SocketId) {
+        self.listeners.retain(|_, listener| *listener != id);
+        while let Ok(unaccepted) = self.accept(id) {
+            self.close(agenda, unaccepted);
+        }
+
+        let socket = &mut self.sockets[id];
+        let has_unread_bytes = !std::mem::take(&mut socket.received).is_empty();
+        socket.state = State::Closed;
+        self.transmit(agenda, id, if has_unread_bytes { Packet::Reset } else { Packet::End });
+    }
+
+    /// Drops what a host has sent. Its peers notice nothing until it is back and resets their connections.
+    pub fn cut_power(&mut self, host: Host) {
+        self.dark_hosts.insert(host);
+        for socket in self.sockets.iter_mut().filter(|socket| socket.host == host) {
+            socket.in_flight.clear();
+        }
+    }
+
+    /// Resets all connections between this host and others, as a firewall does.
+    pub fn reset_connections(&mut self, host: Host) {
+        for id in 0..self.sockets.len() {
+            let socket = &self.sockets[id];
+            if (socket.host == host) != (socket.remote_host == host) {
+                self.fail(id, Errno::CONNRESET);
+            }
+        }
+    }
+
+    fn fail(&mut self, id: SocketId, error: Errno) {
+        let socket = &mut self.sockets[id];
+        socket.in_flight.clear();
+        if socket.state != State::Closed {
+            socket.state = State::Broken(error);
+            self.stir(id);
+        }
+    }
+
+    fn stir(&mut self, id: SocketId) {
+        let socket = &mut self.sockets[id];
+        socket.edges += 1;
+        self.stirred_hosts.insert(socket.host);
+        if let Some(waker) = socket.waker.take() {
+            waker.wake();
+        }
+    }
+
+    fn transmit(&mut self, agenda: &mut Agenda, id: SocketId, packet: Packet) {
+        let socket = &mut self.sockets[id];
+        let latency = if socket.host == socket.remote_host { LOOPBACK_LATENCY } else { self.latency };
+        let factor = if self.rng.random_ratio(1, 200) { 20.0 } else { self.rng.random_range(0.5..1.5) };
+        let arrival = agenda.now() + latency.mul_f64(factor);
+
+        if socket.in_flight.is_empty() {
+            agenda.schedule(arrival, Event::Delivery(id));
+        }
+        socket.in_flight.push_back((arrival, packet));
+    }
+
+    /// Delivers the oldest packet that a socket has sent.
+    pub fn deliver(&mut self, agenda: &mut Agenda, id: SocketId) {
+        let socket = &mut self.sockets[id];
+        let link = (socket.host, socket.remote_host);
+        if self.cut_links.contains(&link) || self.dark_hosts.contains(&socket.remote_host) {
+            agenda.schedule(agenda.now() + RETRANSMISSION, Event::Delivery(id));
+            return;
+        }
+
+        let Some((_, packet)) = socket.in_flight.pop_front() else { return };
+        if let Some((arrival, _)) = socket.in_flight.front() {
+            agenda.schedule(*arrival, Event::Delivery(id));
+        }
+
+        match (packet, socket.peer) {
+            (Packet::Connect, _) => self.reach_listener(agenda, id),
+            (packet, Some(peer)) => self.arrive(agenda, peer, packet),
+            (_, None) => {}
+        }
+    }
+
+    fn arrive(&mut self, agenda: &mut Agenda, id: SocketId, packet: Packet) {
+        let socket = &mut self.sockets[id];
+        match (packet, socket.state) {
+            (Packet::Reset, _) => self.fail(id, Errno::CONNRESET),
+            (_, State::Closed | State::Broken(_)) => self.transmit(agenda, id, Packet::Reset),
+            (Packet::Connect | Packet::Accepted, _) => socket.state = State::Open,
+            (Packet::Bytes(bytes), _) => socket.received.extend_from_slice(&bytes),
+            (Packet::End, _) => socket.has_received_end = true,
+        }
+        self.stir(id);
+    }
+
+    fn reach_listener(&mut self, agenda: &mut Agenda, client: SocketId) {
+        let Socket { host, remote_host, local, remote, .. } = self.sockets[client];
+        let listener = self.listeners.get(&(remote_host, remote.unwrap().port())).copied();
+        let is_reachable = |listener: &SocketId| {
+            host == remote_host || !self.sockets[*listener].local.unwrap().ip().is_loopback()
+        };
+        let Some(listener) = listener.filter(is_reachable) else {
+            self.fail(client, Errno::CONNREFUSED);
+            return;
+        };
+
+        let accepted = self.open(remote_host);
+        self.sockets[accepted] = Socket {
+            host: remote_host,
+            remote_host: host,
+            local: remote,
+            remote: local,
+            peer: Some(client),
+            state: State::Open,
+            ..Socket::default()
+        };
+        self.sockets[client].peer = Some(accepted);
+        self.transmit(agenda, accepted, Packet::Accepted);
+
+        self.sockets[listener].backlog.push_back(accepted);
+        self.stir(listener);
+    }
+}

@@ -1,0 +1,49 @@
+//! Runs the binary that ships, `loggos serve`, on simulated machines (docs/decisions/0076). A seed decides
+//! the hardware, the configs, the clients, the faults and the order of all threads.
+//!
+//! | module | job |
+//! |---|---|
+//! | `kernel` | serves the servers' system calls: threads, time, disks and networks |
+//! | `world` | runs the kernel and the workload's tasks in turn |
+//! | `plan` | what a seed draws before the start |
+//! | `scenario` | the course of a run |
+//! | `servers` | starts and stops the servers |
+//! | `faults` | what goes wrong, and what must work meanwhile |
+//! | `workload` | Kafka clients |
+//! | `oracle` | what the clients were promised |
+//! | `planted` | finds deliberate bugs |
+
+#![cfg(test)]
+#![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
+
+mod faults;
+mod kernel;
+mod oracle;
+mod plan;
+#[cfg(debug_assertions)]
+mod planted;
+mod scenario;
+mod servers;
+mod workload;
+mod world;
+
+use loggos_seeds::Seeds;
+
+use world::World;
+
+#[test]
+fn real_servers_keep_their_promises() {
+    let seeds = Seeds::first(4);
+    seeds.run(seeds.all(), |seed| scenario::run(&World::new(seed, seeds.is_replay())));
+}
+
+#[test]
+fn real_servers_make_the_same_calls_twice() {
+    let seeds = Seeds::first(1);
+    seeds.run(seeds.all(), |seed| {
+        assert_eq!(
+            scenario::run(&World::new(seed, seeds.is_replay())),
+            scenario::run(&World::new(seed, seeds.is_replay()))
+        );
+    });
+}

@@ -1,0 +1,110 @@
+//! The committed records of one partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Range;
+
+use super::record::{RecordId, Sent};
+use crate::plan::{Cleanup, TopicPlan};
+
+pub struct History {
+    pub topic: TopicPlan,
+    /// Whether a fault has happened that the topic's config doesn't claim to survive.
+    pub is_void: bool,
+    /// The highest offsets that DeleteRecords has asked for, and confirmed.
+    pub requested_start: i64,
+    pub confirmed_start: i64,
+    /// The offsets whose acceptance by the share group is confirmed.
+    pub accepted: BTreeSet<i64>,
+    delivered: BTreeSet<i64>,
+    number: i32,
+    by_offset: BTreeMap<i64, Sent>,
+    /// The offsets of each idempotent producer's records.
+    by_producer: BTreeMap<(i64, i16), BTreeMap<RecordId, i64>>,
+}
+
+impl fmt::Display for History {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}-{}", self.topic.name, self.number)
+    }
+}
+
+impl History {
+    pub const fn new(topic: TopicPlan, number: i32) -> Self {
+        Self {
+            topic,
+            is_void: false,
+            requested_start: 0,
+            confirmed_start: 0,
+            accepted: BTreeSet::new(),
+            delivered: BTreeSet::new(),
+            number,
+            by_offset: BTreeMap::new(),
+            by_producer: BTreeMap::new(),
+        }
+    }
+
+    /// The offset after the last committed record.
+    pub fn end(&self) -> i64 {
+        self.by_offset.last_key_value().map_or(0, |(offset, _)| offset + 1)
+    }
+
+    pub fn may_be_deleted(&self, offset: i64) -> bool {
+        offset < self.requested_start || self.topic.cleanup == Cleanup::BySize
+    }
+
+    /// Whether a new replica may have missed all batches of a producer, and so its sequence.
+    pub fn may_forget_producers(&self) -> bool {
+        self.may_be_deleted(0)
+    }
+
+    pub fn insert(&mut self, offset: i64, record: Sent) {
+        let id = record.id;
+        if let Some(earlier) = self.by_offset.insert(offset, record) {
+            assert_eq!(earlier.id, id, "{self}: the record at offset {offset} has changed");
+            return;
+        }
+
+        let Some(producer) = record.producer else { return };
+        if self.may_forget_producers() {
+            return;
+        }
+        let offsets = self.by_producer.entry(producer).or_default();
+        let duplicate = offsets.insert(id, offset);
+        let is_in_order = offsets.range(..id).next_back().is_none_or(|(_, before)| *before < offset)
+            && offsets.range(id + 1..).next().is_none_or(|(_, after)| offset < *after);
+
+        assert_eq!(duplicate, None, "{self}: record {id} is also at offset {offset}");
+        assert!(is_in_order, "{self}: record {id} at offset {offset} is out of its producer's order");
+    }
+
+    /// A member of the share group has acquired a record.
+    pub fn deliver(&mut self, offset: i64) {
+        assert!(
+            !self.accepted.contains(&offset),
+            "{self}: offset {offset} is delivered after its acceptance"
+        );
+        self.delivered.insert(offset);
+    }
+
+    pub fn is_all_delivered(&self) -> bool {
+        self.by_offset.keys().all(|offset| self.delivered.contains(offset) || self.may_be_deleted(*offset))
+    }
+
+    /// A consumer has found no record at these offsets. `all` are the records that were ever sent.
+    pub fn check_gap(&self, gap: Range<i64>, all: &[Sent], may_be_aborted: impl Fn(&Sent) -> bool) {
+        assert_eq!(self.topic.cleanup, Cleanup::Compaction, "{self}: a fetch has skipped offsets {gap:?}");
+
+        for (offset, missing) in self.by_offset.range(gap) {
+            let is_older =
+                |other: &Sent| self.by_offset.range(..=offset).any(|(_, older)| older.id == other.id);
+            let mut rivals =
+                all.iter().filter(|other| (other.partition, other.key) == (missing.partition, missing.key));
+            let may_be_superseded = rivals.any(|other| !is_older(other));
+            assert!(
+                may_be_superseded || may_be_aborted(missing),
+                "{self}: compaction has removed the last record of its key, at offset {offset}"
+            );
+        }
+    }
+}

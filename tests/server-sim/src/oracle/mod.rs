@@ -1,0 +1,124 @@
+//! What the clients were promised. It knows what they have sent and received, and which of their records have
+//! reached which disk, but no format and no state of a server.
+
+mod history;
+mod record;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use uuid::Uuid;
+
+use crate::kernel::agenda::Host;
+use crate::plan::{Flush, TopicPlan};
+pub use history::History;
+pub use record::{RecordId, Sent};
+
+/// A topic's id, and a partition's number.
+pub type PartitionId = (Uuid, i32);
+pub type TransactionId = usize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transaction {
+    Open,
+    /// Its producer has asked for an end, or given up. Only a requested commit can make it visible.
+    Ending {
+        may_commit: bool,
+    },
+    Committed,
+    Aborted,
+}
+
+#[derive(Default)]
+pub struct Oracle {
+    /// By their ids.
+    pub records: Vec<Sent>,
+    pub transactions: Vec<Transaction>,
+    /// The partitions of the topics that exist, and are not being deleted.
+    pub histories: BTreeMap<PartitionId, History>,
+    /// Whether a fault has changed bytes behind a server's back.
+    pub expects_corruption: bool,
+    flushed_on: BTreeMap<RecordId, BTreeSet<Host>>,
+    /// The first line of a panic, whose message follows.
+    panic: Option<String>,
+}
+
+impl Oracle {
+    pub fn check_output(&mut self, host: Host, line: &str) {
+        if let Some(first_line) = &self.panic {
+            panic!("server-{host}: {first_line} {line}");
+        }
+        if line.contains("panicked at") {
+            self.panic = Some(line.to_owned());
+        }
+
+        // Indexes are never synced, because their segments can rebuild them.
+        let is_alarm = line.contains("corrupt") && !line.contains("an index");
+        assert!(self.expects_corruption || !is_alarm, "a false alarm of server-{host}: {line}");
+    }
+
+    pub fn note_flushed(&mut self, host: Host, page: &[u8]) {
+        for id in record::ids_in(page) {
+            self.flushed_on.entry(id).or_default().insert(host);
+        }
+    }
+
+    /// A page cache is lost, and with it all that the topics which flush lazily have promised.
+    pub fn note_lost_cache(&mut self) {
+        for history in self.histories.values_mut() {
+            history.is_void |= history.topic.flush == Flush::Lazy;
+        }
+    }
+
+    pub fn add_topic(&mut self, id: Uuid, topic: &TopicPlan) {
+        for number in 0..topic.partitions {
+            self.histories.insert((id, number), History::new(topic.clone(), number));
+        }
+    }
+
+    pub fn partitions_of(&self, topic: &TopicPlan) -> Vec<PartitionId> {
+        self.histories
+            .iter()
+            .filter(|(_, history)| history.topic.name == topic.name)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// The history of a partition whose promises still count.
+    pub fn binding(&mut self, partition: PartitionId) -> Option<&mut History> {
+        self.histories.get_mut(&partition).filter(|history| !history.is_void)
+    }
+
+    /// A record was acknowledged with `acks=1`. It may yet be lost with its leader.
+    pub fn acknowledged_by_leader(&mut self, id: RecordId, offset: i64, leader: Host) {
+        let Some(history) = self.binding(self.records[id].partition) else { return };
+        if history.topic.replicas == 1 {
+            self.committed(id, offset);
+        } else if history.topic.flush != Flush::Lazy {
+            let is_flushed = self.flushed_on.get(&id).is_some_and(|hosts| hosts.contains(&leader));
+            assert!(is_flushed, "server-{leader} has acknowledged record {id} before its flush");
+        }
+    }
+
+    /// A record was acknowledged with `acks=all`, or exposed to a consumer.
+    pub fn committed(&mut self, id: RecordId, offset: i64) {
+        let copies = self.flushed_on.get(&id).map_or(0, BTreeSet::len);
+        let sent = self.records[id];
+        let Some(history) = self.binding(sent.partition) else { return };
+
+        let is_durable = copies >= history.topic.min_in_sync || history.topic.flush == Flush::Lazy;
+        assert!(is_durable, "{history}: record {id} is committed at {offset}, but flushed on {copies} disks");
+        history.insert(offset, sent);
+    }
+
+    /// A producer or a `read_committed` consumer has learned how a transaction has ended.
+    pub fn transaction_ended(&mut self, id: TransactionId, outcome: Transaction) {
+        let before = std::mem::replace(&mut self.transactions[id], outcome);
+        let is_possible = match before {
+            // The coordinator may abort a transaction at its timeout.
+            Transaction::Open | Transaction::Ending { may_commit: false } => outcome == Transaction::Aborted,
+            Transaction::Ending { may_commit: true } => true,
+            Transaction::Committed | Transaction::Aborted => outcome == before,
+        };
+        assert!(is_possible, "transaction {id} was {before:?}, and now is {outcome:?}");
+    }
+}

@@ -1,0 +1,57 @@
+//! Waits until the cluster does what a healthy one must do.
+
+use futures::future::join_all;
+
+use super::{admin, consumer, producer, queue};
+use crate::oracle::PartitionId;
+use crate::plan::TopicPlan;
+use crate::world::{LIVENESS_TIMEOUT, World};
+
+fn partitions(world: &World) -> Vec<(TopicPlan, PartitionId)> {
+    world.oracle().histories.iter().map(|(id, history)| (history.topic.clone(), *id)).collect()
+}
+
+pub async fn write_everywhere(world: &World) {
+    join_all(partitions(world).iter().map(|(topic, id)| producer::write_one(world, topic, *id))).await;
+}
+
+/// Requires that every partition takes a record, and that all replicas are in sync.
+pub async fn await_recovery(world: &World) {
+    world.require("writes to resume", LIVENESS_TIMEOUT, write_everywhere(world)).await;
+    let in_sync = world.retry(async || admin::healthy_replicas(world).await);
+    world.require("all replicas to be in sync", LIVENESS_TIMEOUT, in_sync).await;
+}
+
+/// Requires that every replica serves every committed record.
+pub async fn read_everything(world: &World) {
+    for (topic, id) in partitions(world) {
+        let read_replicas = async || {
+            for (_, replica) in admin::healthy_replicas(world).await?.iter().filter(|(of, _)| *of == id) {
+                consumer::read_back(world, &topic, id, *replica).await?;
+            }
+            Some(())
+        };
+        world
+            .require("every replica to serve its records", LIVENESS_TIMEOUT, world.retry(read_replicas))
+            .await;
+    }
+}
+
+pub async fn drain_queues(world: &World) {
+    for (topic, id) in partitions(world).into_iter().filter(|(topic, _)| topic.is_queue) {
+        let drained = async {
+            while !world.oracle().histories[&id].is_all_delivered() {
+                queue::work(world, &topic, id).await;
+                world.pause(10..100).await;
+            }
+        };
+        world.require("a queue to deliver every record", LIVENESS_TIMEOUT, drained).await;
+    }
+}
+
+pub async fn wake_waiting_fetches(world: &World) {
+    for (topic, id) in partitions(world) {
+        let woken = world.retry(async || consumer::await_new_record(world, &topic, id).await);
+        world.require("a fetch at the end", LIVENESS_TIMEOUT, woken).await;
+    }
+}

@@ -1,0 +1,18 @@
+//! Kafka clients, which send frames over the simulated network and show each response to the oracle.
+
+pub mod admin;
+pub mod checks;
+mod connection;
+pub mod consumer;
+pub mod offsets;
+pub mod producer;
+pub mod queue;
+mod routing;
+pub mod transactions;
+
+use loggos_protocol::kafka::StrBytes;
+
+/// A name or a string in a request.
+fn text<T: From<StrBytes>>(text: &str) -> T {
+    StrBytes::from_string(text.to_owned()).into()
+}

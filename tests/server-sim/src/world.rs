@@ -1,0 +1,181 @@
+//! Runs the kernel and the workload's tasks in turn, and gives the tasks their time and their randomness.
+
+use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::hash::{Hash, Hasher};
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use futures::future::{Either, poll_fn, select};
+use rand::distr::uniform::SampleUniform;
+use rand::prelude::*;
+use rand::rngs::SmallRng;
+
+use crate::kernel::agenda::Event;
+use crate::kernel::{self, Exit, Kernel};
+use crate::oracle::Oracle;
+use crate::plan::Plan;
+
+/// How long anything may take once nothing stands in its way.
+pub const LIVENESS_TIMEOUT: Duration = Duration::from_secs(90);
+
+pub struct World {
+    pub plan: Plan,
+    kernel: RefCell<Kernel>,
+    oracle: RefCell<Oracle>,
+    reached: RefCell<BTreeMap<String, u64>>,
+    prints_trace: bool,
+}
+
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl World {
+    pub fn new(seed: u64, prints_trace: bool) -> Self {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let plan = Plan::draw(&mut rng);
+        let mut kernel = Kernel::new(rng, plan.servers);
+        kernel.prints_calls = std::env::var_os("LOGGOS_SIM_CALLS").is_some();
+
+        Self {
+            plan,
+            kernel: kernel.into(),
+            oracle: RefCell::default(),
+            reached: RefCell::default(),
+            prints_trace,
+        }
+    }
+
+    /// Runs `main` to its end, and returns a hash of all that has happened.
+    pub fn run(&self, main: impl Future<Output = ()>) -> u64 {
+        let _pinned = kernel::stay_on_this_core();
+        let woken = Arc::new(Woken(true.into()));
+        let waker = Waker::from(Arc::clone(&woken));
+
+        let mut main = pin!(main);
+        loop {
+            if !woken.0.swap(false, Ordering::Relaxed) {
+                self.kernel().step();
+                self.observe();
+            } else if main.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
+                break;
+            }
+        }
+
+        for (name, count) in self.reached.take() {
+            loggos_seeds::reached(name, count);
+        }
+        let kernel = self.kernel();
+        loggos_seeds::reached("system calls", kernel.calls);
+        loggos_seeds::reached("virtual seconds", kernel.agenda.now().as_secs());
+        kernel.trace.finish()
+    }
+
+    /// Shows the oracle what the servers have printed and flushed.
+    fn observe(&self) {
+        let printed = std::mem::take(&mut self.kernel().printed);
+        for (host, line) in &printed {
+            self.note(format_args!("server-{host}: {line}"));
+        }
+        for (host, line) in &printed {
+            self.oracle().check_output(*host, line);
+        }
+
+        for (host, machine) in self.kernel().machines.iter_mut().enumerate() {
+            assert!(!matches!(machine.exit, Some(Exit::Signal(_))), "server-{host}: {:?}", machine.exit);
+            for page in machine.hardware.disk.flushed.drain(..) {
+                self.oracle().note_flushed(host, &*page);
+            }
+        }
+    }
+
+    pub fn kernel(&self) -> RefMut<'_, Kernel> {
+        self.kernel.borrow_mut()
+    }
+
+    pub fn oracle(&self) -> RefMut<'_, Oracle> {
+        self.oracle.borrow_mut()
+    }
+
+    /// Adds a line to the trace.
+    pub fn note(&self, what: impl Display) {
+        let line = what.to_string();
+        line.hash(&mut self.kernel().trace);
+        if self.prints_trace {
+            eprintln!("{:10.6} {line}", self.now().as_secs_f64());
+        }
+    }
+
+    /// Counts a fault or a rare branch for the soak's report.
+    pub fn reach(&self, what: impl Display) {
+        self.note(&what);
+        *self.reached.borrow_mut().entry(what.to_string()).or_default() += 1;
+    }
+
+    pub fn pick<T: Clone>(&self, choices: &[T]) -> T {
+        choices.choose(&mut self.kernel().rng).unwrap().clone()
+    }
+
+    pub fn draw<T: SampleUniform + PartialOrd>(&self, range: Range<T>) -> T {
+        self.kernel().rng.random_range(range)
+    }
+
+    pub fn one_in(&self, count: u32) -> bool {
+        self.draw(0..count) == 0
+    }
+
+    pub fn now(&self) -> Duration {
+        self.kernel().agenda.now()
+    }
+
+    pub async fn sleep(&self, duration: Duration) {
+        let deadline = self.now() + duration;
+        let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+        self.kernel().agenda.schedule(deadline, Event::Alarm(waker));
+        poll_fn(|_| if self.now() < deadline { Poll::Pending } else { Poll::Ready(()) }).await;
+    }
+
+    /// Sleeps for a drawn number of milliseconds.
+    pub async fn pause(&self, ms: Range<u64>) {
+        self.sleep(Duration::from_micros(self.draw(ms.start * 1000..ms.end * 1000))).await;
+    }
+
+    pub async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+        match select(Box::pin(work), pin!(self.sleep(timeout))).await {
+            Either::Left((done, _)) => Some(done),
+            Either::Right(_) => None,
+        }
+    }
+
+    /// Fails the seed unless `work` ends in time.
+    pub async fn require<T>(&self, what: &str, timeout: Duration, work: impl Future<Output = T>) -> T {
+        let done = self.within(timeout, work).await;
+        done.unwrap_or_else(|| panic!("{timeout:?} were not enough for {what}"))
+    }
+
+    /// Repeats `attempt` until it has a result.
+    pub async fn retry<T>(&self, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+        loop {
+            if let Some(result) = attempt().await {
+                return result;
+            }
+            self.pause(20..250).await;
+        }
+    }
+
+    pub async fn until(&self, mut holds: impl FnMut() -> bool) {
+        while !holds() {
+            self.sleep(Duration::from_millis(10)).await;
+        }
+    }
+}
