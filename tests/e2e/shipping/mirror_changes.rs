@@ -80,3 +80,19 @@ async fn retention_on_either_side_stops_nothing_and_a_loss_is_reported() {
     let copy = &records(&to, "orders", 1)[0];
     assert_eq!((copy["offset"].as_i64(), copy["value"].as_str()), (Some(2), Some("b")));
 }
+
+#[test]
+fn an_opened_copy_is_never_replaced() {
+    let (source, target, dir) = (Server::start(&STEADY), Server::start(&STEADY), Scratch::new());
+    let (from, to) = (source.bootstrap(), target.bootstrap());
+    let (orders, copy) = (format!("orders --bootstrap {from}"), format!("orders --bootstrap {to}"));
+    let once = format!("mirror --once --from {from} --to {to} --on-recreated replace");
+    dir.produce(&orders, "old");
+    dir.ok(&once);
+    dir.ok(&format!("topic alter {copy} --config loggos.append.offsets=assigned"));
+    dir.produce(&copy, "live");
+
+    recreate(&dir, &orders, "new");
+    dir.run(&once, 1, &["open for producers"]);
+    assert_eq!(values(&records(&to, "orders", 2)), ["old", "live"]);
+}

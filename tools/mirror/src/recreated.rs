@@ -63,16 +63,23 @@ pub struct Recreated {
     pub target: TopicName,
     /// Whether that other topic was in the same source cluster.
     pub same_cluster: bool,
+    /// Whether the copy is open for producers. No policy deletes such a copy.
+    pub is_opened: bool,
 }
 
 impl fmt::Display for Recreated {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (what, automatic) = if self.same_cluster {
-            ("was deleted and created again in the source", " (--on-recreated replace deletes it for you)")
+        let (what, remark) = if self.same_cluster {
+            let remark = if self.is_opened {
+                " (the copy is open for producers, and may have records that exist nowhere else)"
+            } else {
+                " (--on-recreated replace deletes it for you)"
+            };
+            ("was deleted and created again in the source", remark)
         } else {
             ("was mirrored from a different cluster before", "")
         };
-        write!(f, "topic {} {what}, and is not mirrored: {}{automatic}", self.topic, choices(&self.target))
+        write!(f, "topic {} {what}, and is not mirrored: {}{remark}", self.topic, choices(&self.target))
     }
 }
 

@@ -258,17 +258,25 @@ impl Topic {
 
     /// Applies `--on-recreated replace` to a topic whose copy is of another topic by that name.
     async fn recreated(&mut self, pass: &Pass<'_>, origin: &Origin) -> Trouble {
+        self.copying = None;
+        let is_opened = match describe(&pass.to.admin, &self.target).await {
+            Ok(in_target) => is_opened(origin, &in_target),
+            Err(error) => return self.failed(error),
+        };
+
         let same_cluster = origin.came_from(&pass.from.cluster_id);
         // A mistyped --from must not delete the copies of another source.
-        if pass.source.on_recreated != OnRecreated::Replace || !same_cluster {
+        if pass.source.on_recreated != OnRecreated::Replace || !same_cluster || is_opened {
             return Trouble::Recreated(Recreated {
                 topic: self.name.clone(),
                 target: self.target.clone(),
                 same_cluster,
+                is_opened,
             });
         }
 
-        self.copying = None;
+        // The copy was not handed over to producers, so its records are those of the deleted source topic,
+        // which the user has chosen to give up.
         if let Err(error) = pass.to.admin.delete_topic(&self.target).await {
             return self.failed(error);
         }
@@ -461,6 +469,17 @@ impl Topic {
 
 async fn describe(admin: &Admin, topic: &TopicName) -> Result<Vec<ConfigValue>, ClientError> {
     admin.describe_configs(&ConfigOwner::Topic(topic.clone())).await
+}
+
+/// Whether a mirrored topic may have been handed over to producers, whose records exist nowhere else.
+fn is_opened(origin: &Origin, in_target: &[ConfigValue]) -> bool {
+    let was_original = origin.reversals > 0;
+    match in_target.value(APPEND_OFFSETS) {
+        Some(GIVEN) => false,
+        // An origin of version 0.1.0 doesn't say whether the copy was fenced.
+        Some(_) => was_original || origin.fenced != Some(false),
+        None => was_original,
+    }
 }
 
 fn rules(pass: &Pass<'_>, configs: &[ConfigValue]) -> Rules {
