@@ -123,3 +123,16 @@ fn added_partitions_are_loaded_whole_and_a_recreated_topic_is_rejected() {
     }
     await_lines(&["a", "b"]);
 }
+
+#[test]
+fn a_rewind_keeps_the_files_whose_records_the_topic_no_longer_has() {
+    let (server, dir) = (Server::start(&STEADY), Scratch::new());
+    let topic = format!("t --bootstrap {}", server.bootstrap());
+    let load = format!("load {topic} --to lake --format raw --max-records 2");
+    dir.produce(&topic, "a\nb\nc\nd\ne\nf");
+    dir.ok(&load);
+
+    dir.ok(&format!("topic delete-records {topic} --before 3 --execute"));
+    dir.run(&format!("{load} --rewind beginning"), 0, &["keeps the files", "2 records"]);
+    assert_eq!(lines(&dir, "lake"), ["a", "b", "c", "d", "e", "f"]);
+}

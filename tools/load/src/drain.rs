@@ -259,7 +259,7 @@ impl Drain<'_> {
     async fn recover(&mut self, files: &Files, stop: &mut watch::Receiver<bool>) -> Held {
         let spans: Vec<Span> = files.keys().copied().collect();
         if let Some(rewind) = self.job.rewind {
-            let offset = self.job.consumer.offset(self.tp, rewind).await?;
+            let offset = self.rewind_offset(&spans, rewind).await?;
             if let Some(offset) = self.manifest.rewound(&spans, offset) {
                 self.swap(self.manifest.moved(&self.job.run, offset)).await?;
             }
@@ -282,6 +282,23 @@ impl Drain<'_> {
             Some(span) => self.repeat(span, files.get(&span).map_or(&[], Vec::as_slice), stop).await,
             None => Ok(()),
         }
+    }
+
+    /// The offset of a rewind, moved past the files that begin before the log start: they may be the only
+    /// copy of their records. Removing the later files is safe, because the log still covers their offsets.
+    async fn rewind_offset(&mut self, spans: &[Span], rewind: OffsetSpec) -> Result<Offset, LoadError> {
+        let requested = self.job.consumer.offset(self.tp, rewind).await?;
+        let log_start = self.job.consumer.offset(self.tp, OffsetSpec::Earliest).await?;
+
+        let irreplaceable = spans.iter().filter(|span| span.first < log_start);
+        let offset = irreplaceable.map(|span| span.next).fold(requested, Ord::max);
+        if offset > requested {
+            telemetry::complain(&format!(
+                "{}: --rewind keeps the files before offset {offset}, because the log starts at {log_start}",
+                self.tp
+            ));
+        }
+        Ok(offset)
     }
 
     /// Writes the declared files again, with the same offsets and columns, except those that are
