@@ -1,8 +1,8 @@
 //! The disk buffer for records that can't be sent now: a bounded queue of segment files.
 //!
 //! A file holds frames: length (4 bytes, big-endian), length of the topic's name (2), the name, and a v2
-//! record batch, whose CRC shows whether it is intact. A corrupt frame ends its file; at the end of the
-//! newest one it is a torn write.
+//! record batch, whose CRC shows whether it is intact. A corrupt frame is skipped; a corrupt length ends its
+//! file. Searching on for a frame could mistake a record's content for one.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -79,10 +79,15 @@ impl Spool {
 
         for number in numbers {
             let file = OpenOptions::new().read(true).append(true).open(spool.path(number))?;
-            let len = truncate_to_intact(&file)?;
+            let len = truncate_to_intact(&file, number)?;
             spool.segments.push_back(Segment { number, len, file });
         }
         spool.release(delivered)?;
+
+        // Records that were appended before the cursor would count as delivered.
+        if spool.end() < delivered {
+            spool.roll()?;
+        }
         Ok(spool)
     }
 
@@ -296,11 +301,19 @@ fn encode(topic: &TopicName, messages: &[&Message]) -> Vec<u8> {
     frame
 }
 
-/// The frame at a position, if it is intact.
+/// The first intact frame from a position on.
 fn read_frame(segment: &Segment, at: Cursor) -> io::Result<Option<(TopicName, Vec<Message>, Cursor)>> {
-    let Some(body) = read_body(&segment.file, at.at)? else { return Ok(None) };
-    let next = Cursor { file: segment.number, at: at.at + PREFIX + body.len() as u64 };
-    Ok(decode(body).map(|(topic, messages)| (topic, messages, next)))
+    let mut at = at.at;
+    while let Some(body) = read_body(&segment.file, at)? {
+        let next = Cursor { file: segment.number, at: at + PREFIX + body.len() as u64 };
+        if let Some((topic, messages)) = decode(body) {
+            return Ok(Some((topic, messages, next)));
+        }
+
+        tracing::error!(file = segment.number, at, "skipping a corrupt frame of a spool file");
+        at = next.at;
+    }
+    Ok(None)
 }
 
 fn read_body(file: &File, at: u64) -> io::Result<Option<Bytes>> {
@@ -312,7 +325,7 @@ fn read_body(file: &File, at: u64) -> io::Result<Option<Bytes>> {
     }
 
     let length = u32::from_be_bytes(prefix) as usize;
-    if length > FRAME_LIMIT || file.metadata()?.len() < at + PREFIX + length as u64 {
+    if length == 0 || length > FRAME_LIMIT || file.metadata()?.len() < at + PREFIX + length as u64 {
         return Ok(None);
     }
     let mut body = vec![0; length];
@@ -338,17 +351,24 @@ fn decode(body: Bytes) -> Option<(TopicName, Vec<Message>)> {
 }
 
 /// Truncates a file after its last intact frame. Returns the new length.
-fn truncate_to_intact(file: &File) -> io::Result<u64> {
+///
+/// That deletes nothing that could be delivered: reading follows the same lengths, and finds no frame there.
+fn truncate_to_intact(file: &File, number: u64) -> io::Result<u64> {
     let mut at = 0;
+    let mut intact_end = 0;
     while let Some(body) = read_body(file, at)? {
-        let length = body.len() as u64;
-        if decode(body).is_none() {
-            break;
+        at += PREFIX + body.len() as u64;
+        if decode(body).is_some() {
+            intact_end = at;
         }
-        at += PREFIX + length;
     }
-    file.set_len(at)?;
-    Ok(at)
+
+    let bytes = file.metadata()?.len().saturating_sub(intact_end);
+    if bytes > 0 {
+        tracing::warn!(file = number, bytes, "truncating the torn or corrupt end of a spool file");
+        file.set_len(intact_end)?;
+    }
+    Ok(intact_end)
 }
 
 #[cfg(test)]
@@ -425,6 +445,41 @@ mod tests {
         fill(&mut spool, 10..11);
         let expected: Vec<Message> = (0..9).chain(10..11).map(message).collect();
         assert_eq!(drain(&mut spool), expected);
+    }
+
+    /// Inverts the last byte of the frame that ends at `end`.
+    fn corrupt(spool: &Spool, end: Cursor) {
+        let path = spool.path(end.file);
+        let mut bytes = fs::read(&path).expect("readable");
+        bytes[end.at as usize - 1] ^= 0xff;
+        fs::write(&path, bytes).expect("writable");
+    }
+
+    #[test]
+    fn a_corrupt_frame_loses_only_its_own_records() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = |delivered| Spool::open(dir.path(), 1 << 20, WhenFull::Block, delivered).expect("a spool");
+        let mut spool = open(Cursor::default());
+        fill(&mut spool, 0..2);
+        corrupt(&spool, spool.end());
+        fill(&mut spool, 2..4);
+
+        let expected = [0, 2, 3].map(message);
+        assert_eq!(drain(&mut spool), expected);
+        assert_eq!(drain(&mut open(Cursor::default())), expected);
+    }
+
+    #[test]
+    fn new_records_are_read_after_a_truncation_before_the_cursor() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = |delivered| Spool::open(dir.path(), 1 << 20, WhenFull::Block, delivered).expect("a spool");
+        let mut spool = open(Cursor::default());
+        fill(&mut spool, 0..2);
+        corrupt(&spool, spool.end());
+
+        let mut spool = open(spool.end());
+        fill(&mut spool, 2..3);
+        assert_eq!(drain(&mut spool), [message(2)]);
     }
 
     #[test]
