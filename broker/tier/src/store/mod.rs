@@ -88,18 +88,23 @@ pub fn redacted(url: &str) -> String {
     }
 }
 
-/// As [`redacted`], with all options: only the values of keys, secrets and tokens are hidden.
+/// As [`redacted`], with all options: only keys, secrets, tokens and URLs with a login are hidden.
 pub fn without_secrets(url: &str) -> String {
     if scheme(url).is_none() {
         return redacted(url);
     }
     let Some((_, query)) = url.split_once('?') else { return redacted(url) };
 
-    let is_secret = |name: &str| ["key", "secret", "token"].iter().any(|word| name.contains(word));
     let options = query.split('&').filter_map(|option| option.split_once('='));
     let options =
-        options.map(|(name, value)| format!("{name}={}", if is_secret(name) { "***" } else { value }));
+        options.map(|(name, value)| format!("{name}={}", if is_secret(name, value) { "***" } else { value }));
     format!("{}?{}", redacted(url), options.collect::<Vec<_>>().join("&"))
+}
+
+fn is_secret(name: &str, value: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let has_login = value.contains('@') || value.contains("%40");
+    has_login || ["key", "secret", "token"].iter().any(|word| name.contains(word))
 }
 
 fn invalid(url: &str, reason: impl ToString) -> StoreError {

@@ -15,6 +15,17 @@ fn names(store: &dyn Store, directory: &str) -> Vec<String> {
 }
 
 #[test]
+fn options_with_a_login_or_in_upper_case_are_hidden() {
+    for (name, value) in [
+        ("proxy_url", "http://user:hunter2@host"),
+        ("endpoint", "http%3A%2F%2Fuser%3Ahunter2%40host"),
+        ("AWS_SECRET_ACCESS_KEY", "hunter2"),
+    ] {
+        assert_eq!(without_secrets(&format!("s3://b?{name}={value}")), format!("s3://b?{name}=***"));
+    }
+}
+
+#[test]
 fn messages_have_no_credentials() {
     for url in [
         "s3://key:hunter2@bucket/prefix",
