@@ -351,6 +351,16 @@ fn voters_with_access_control_open_only_the_controllers_port() {
 }
 
 #[test]
+fn a_controller_with_an_authorizer_warns_of_its_open_registry() {
+    let plain = "process.roles=controller\nnode.id=1\ncontroller.quorum.voters=1@a:3,2@b:3,3@c:3\n\
+                 controller.listener.names=C\nlisteners=C://:3";
+    let authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let warns = |text: &str| translated(&server(text), "").problems().concat().contains("open to anybody");
+    assert!(warns(&format!("{plain}\n{authorizer}")));
+    assert!(!warns(plain));
+}
+
+#[test]
 fn a_zookeeper_container_keeps_its_name_and_its_limit() {
     let own =
         "ZOO_MY_ID=1\nZOO_SERVERS=0.0.0.0:1:2,b:1:2,c:1:2\nHOSTNAME=a\nJVMFLAGS=-Djute.maxbuffer=0x400000";

@@ -101,6 +101,12 @@ pub(super) fn translate(
     let mut registry_stays_local = false;
     if spans_machines && wants_private_registry && !operator_has_decided {
         registry_stays_local = keep_registry_local(translator, origin);
+    } else if spans_machines && has_access_control(translator, listeners) && !operator_has_decided {
+        // A controller without a broker can't close the port: its brokers are on other machines.
+        let text = format!(
+            "the registry, which stores users and ACLs, is open to anybody on port {COORDINATOR_PORT}; give --secure"
+        );
+        translator.warn(origin, text);
     }
 
     let Some(controller) = &listeners.controller else { return };
