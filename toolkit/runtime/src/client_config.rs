@@ -89,6 +89,7 @@ fn profile_path(name: &str) -> PathBuf {
 }
 
 /// The profile `default`, unless `bootstrap` names another cluster, which must not get its password.
+/// A profile without `bootstrap.servers` applies to every cluster, as the manual warns.
 pub fn default_profile(bootstrap: &[String]) -> Result<Option<ClientConfigFile>, ClientConfigError> {
     let path = profile_path("default");
     if !path.exists() {
