@@ -268,3 +268,17 @@ async fn the_offsets_topic_needs_its_own_acl_and_a_denied_read_does_not_create_i
         assert_eq!(fixture.output("topic list --internal").contains(TOPIC), code == 0, "{user}");
     }
 }
+
+#[tokio::test]
+async fn aborting_in_one_partition_needs_the_right_to_describe_all_transactional_ids() {
+    let fixture = Fixture::new(Server::secured(&[]));
+    fixture.output("topic create t");
+    fixture.allow("ops", "read topic t, alter cluster").await;
+    // This writes ops.properties.
+    let _security = fixture.security(Some("ops"));
+
+    let abort = "transaction abort --topic t --partition 0 --start-offset 0";
+    let as_ops = format!("{abort} -F ops.properties --bootstrap {}", fixture.server.bootstrap());
+    fixture.scratch.run(&as_ops, 1, &["may not describe all transactional ids"]);
+    fixture.run(abort, 1, &["no hanging transaction"]);
+}

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use clap::{Args, Subcommand};
 use loggos_client::admin::{ActiveProducer, Admin, TransactionListing, UNFINISHED_STATES};
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition, TransactionalId};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use loggos_runtime::options::{Bootstrap, topic_name};
 use loggos_runtime::terminal;
@@ -12,6 +13,9 @@ use serde_json::{Value, json};
 
 use crate::json::{self, Shown};
 use crate::{Failure, table};
+
+const HIDDEN_IDS: &str =
+    "this user may not describe all transactional ids, so healthy transactions can look hanging";
 
 /// The subcommands of `loggos transaction`.
 #[derive(Subcommand)]
@@ -171,6 +175,18 @@ async fn abort(Shown { options, json }: Shown<Abort>) -> Result<(), Failure> {
     if json { json::print(&shown) } else { Ok(writeln!(terminal::stdout(), "{message}")?) }
 }
 
+/// Whether the user may describe the transactional id `*`, as an ACL for all ids allows. ListTransactions
+/// silently omits the ids that the user may not describe. ACLs that exclude single ids are not detected.
+async fn may_describe_all_ids(admin: &Admin) -> Result<bool, Failure> {
+    let wildcard = TransactionalId::new("*");
+    let Err(error) = admin.describe_transaction(&wildcard).await else { return Ok(true) };
+    match error.code() {
+        Some(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND) => Ok(true),
+        Some(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED) => Ok(false),
+        _ => Err(error.into()),
+    }
+}
+
 /// Aborts a transaction in one partition, without its coordinator. That would break the atomicity of a live
 /// transaction, so it is done only if no coordinator reports one that covers the partition. This check
 /// relies on the user's right to describe all transactional ids.
@@ -179,6 +195,10 @@ async fn abort_hanging(
     partition: TopicPartition,
     start: Offset,
 ) -> Result<ActiveProducer, Failure> {
+    if !may_describe_all_ids(admin).await? {
+        return Err(Failure::Failed(format!("nothing was aborted: {HIDDEN_IDS}")));
+    }
+
     let hanging = admin.find_hanging_transactions(std::slice::from_ref(&partition)).await?;
     let Some(open) = hanging.into_iter().find(|open| open.transaction_start == Some(start)) else {
         return Err(Failure::Failed(format!(
@@ -209,6 +229,10 @@ async fn find_hanging(Shown { mut options, json }: Shown<FindHanging>) -> Result
     }
 
     let hanging = admin.find_hanging_transactions(&partitions).await?;
+    if !hanging.is_empty() && !may_describe_all_ids(&admin).await? {
+        writeln!(io::stderr(), "{HIDDEN_IDS}")?;
+    }
+
     let fields = ["topic", "partition", "producer_id", "producer_epoch", "start_offset", "last_timestamp_ms"];
     print(json, fields, hanging.iter().map(producer_json).collect())
 }
