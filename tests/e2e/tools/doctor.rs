@@ -165,3 +165,15 @@ fn doctor_announces_a_full_disk_unless_retention_holds_the_topic() {
         .ok(&format!("topic alter clicks --config retention.bytes=1000 --config segment.bytes=1048576 {at}"));
     loggos_harness::eventually("the topic levels off", || !says().contains("it will be full in"));
 }
+
+#[test]
+fn doctor_keeps_its_exit_code_when_stdout_is_closed() {
+    let mut server = Server::start(&[]);
+    server.kill();
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+
+    let mut command = Command::new(binary());
+    command.args(["doctor", "--bootstrap", &server.bootstrap()]).stdout(writer);
+    assert_eq!(command.status().expect("it runs").code(), Some(2));
+}

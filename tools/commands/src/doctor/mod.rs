@@ -84,11 +84,16 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     checks.extend(survey.iter().flat_map(Survey::checks));
     checks.sort_by_key(|check| Reverse(check.status));
 
-    if options.json {
-        super::json::print(&json!(checks))?;
+    let printed = if options.json {
+        super::json::print(&json!(checks))
     } else {
-        checks.iter().try_for_each(|check| writeln!(io::stdout(), "{check}"))?;
+        checks.iter().try_for_each(|check| writeln!(io::stdout(), "{check}")).map_err(Failure::from)
+    };
+    // A reader that leaves early, such as `head`, changes neither the bundle nor the exit code.
+    if !matches!(printed, Err(Failure::BrokenPipe)) {
+        printed?;
     }
+
     if let Some(file) = &options.bundle {
         bundle::write(file, &checks, survey.as_ref(), &server).await?;
     }
