@@ -46,7 +46,7 @@ impl ClientVerifier {
         is_mandatory: bool,
     ) -> Self {
         // As in Java: a client whose own certificate is trusted must not be able to issue others with its
-        // key.
+        // key. Java exempts certificates before version 3 too, which can't say whether they are authorities.
         let authorities: Vec<_> = trusted.iter().filter(|one| may_issue(one)).cloned().collect();
         let own = root_store(own);
         let mut anchors = root_store(&authorities).roots;
