@@ -55,16 +55,20 @@ impl<'a> Reader<'a> {
 
     fn take(&mut self, token: &str) -> bool {
         self.skip_space();
-        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.strip_prefix(token) else { return false };
+        self.rest = rest;
+        true
     }
 
     fn value(&mut self, depth: usize) -> Result<Value<'a>, JsonError> {
         self.values += 1;
         if depth > self.max_depth {
             return Err(JsonError::TooDeep(self.max_depth));
-        } else if self.values > RECORD_VALUES {
+        }
+        if self.values > RECORD_VALUES {
             return Err(JsonError::TooManyValues);
         }
+
         self.skip_space();
         match self.rest.bytes().next() {
             Some(b'"') => self.string().map(Value::Text),
@@ -108,11 +112,13 @@ impl<'a> Reader<'a> {
             is_plain &= byte >= b' ' && byte != b'\\';
             end += 1 + usize::from(byte == b'\\');
         }
+
         let (quoted, rest) =
             self.rest.split_at_checked(end + 2).ok_or_else(|| self.expected("a string that ends"))?;
-        let text = match is_plain {
-            true => Cow::Borrowed(&body[..end]),
-            false => Cow::Owned(serde_json::from_str(quoted).map_err(|_| self.expected("valid escapes"))?),
+        let text = if is_plain {
+            Cow::Borrowed(&body[..end])
+        } else {
+            Cow::Owned(serde_json::from_str(quoted).map_err(|_| self.expected("valid escapes"))?)
         };
         self.rest = rest;
         Ok(text)

@@ -65,11 +65,13 @@ impl Budget {
     #[inline]
     pub fn value(&mut self, depth: usize) -> Result<(), DecodeError> {
         self.values += 1;
-        match (depth > RECORD_DEPTH, self.values > RECORD_VALUES) {
-            (true, _) => Err(DecodeError::TooDeep),
-            (_, true) => Err(DecodeError::TooManyValues),
-            _ => Ok(()),
+        if depth > RECORD_DEPTH {
+            return Err(DecodeError::TooDeep);
         }
+        if self.values > RECORD_VALUES {
+            return Err(DecodeError::TooManyValues);
+        }
+        Ok(())
     }
 
     /// Counts output: text, bytes, and the names of fields and symbols.

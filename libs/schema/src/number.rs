@@ -21,8 +21,12 @@ impl Decimal {
         let digits: String =
             whole.chars().chain(fraction.chars()).skip_while(|digit| *digit == '0').collect();
         let scale = i32::try_from(fraction.len()).ok()?.checked_sub(exponent.parse().ok()?)?;
-        (!whole.is_empty() && digits.len() <= DIGITS_MAX && digits.bytes().all(|byte| byte.is_ascii_digit()))
-            .then(|| Self { is_negative: mantissa.starts_with('-'), digits, scale })
+
+        let is_numeric = !whole.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+        if !is_numeric || digits.len() > DIGITS_MAX {
+            return None;
+        }
+        Some(Self { is_negative: mantissa.starts_with('-'), digits, scale })
     }
 
     pub fn precision(&self) -> usize {
@@ -33,12 +37,14 @@ impl Decimal {
     pub fn rescaled(mut self, precision: u32, scale: u32) -> Option<Self> {
         if !self.digits.is_empty() {
             let length = self.digits.len() as i64 + i64::from(scale) - i64::from(self.scale);
-            self.digits.truncate(self.digits.trim_end_matches('0').len());
-            let zeros = usize::try_from(length - self.digits.len() as i64).ok();
             if length > i64::from(precision) {
                 return None;
             }
-            self.digits += &"0".repeat(zeros?);
+
+            // Only zeros may be cut off, since nothing is rounded.
+            self.digits.truncate(self.digits.trim_end_matches('0').len());
+            let zeros = usize::try_from(length - self.digits.len() as i64).ok()?;
+            self.digits += &"0".repeat(zeros);
         }
         Some(Self { scale: scale as i32, ..self })
     }
@@ -57,13 +63,14 @@ impl Decimal {
         if self.is_negative {
             negate(&mut bytes);
         }
+
         let only_signs =
             bytes.windows(2).take_while(|pair| matches!(pair, [0, 0..=0x7f] | [0xff, 0x80..=0xff])).count();
         if size.is_some() { bytes } else { bytes.split_off(only_signs) }
     }
 }
 
-/// Also `12.0` and `1e3`.
+/// Parses an integer, which may also be spelled like `12.0` or `1e3`.
 pub fn integer<T: TryFrom<i128>>(text: &str) -> Option<T> {
     let spelled = || {
         let Decimal { is_negative, digits, .. } = Decimal::parse(text)?.rescaled(20, 0)?;
@@ -78,6 +85,7 @@ pub fn fits_precision(unscaled: &[u8], precision: u32) -> bool {
         return unscaled.len() <= DECIMAL_MAX
             && decimal_text(unscaled, 0).trim_start_matches('-').len() <= precision as usize;
     }
+
     let sign = -i128::from(unscaled.first().is_some_and(|&byte| byte >= 0x80));
     let number = unscaled.iter().fold(sign, |sum, &byte| sum << 8 | i128::from(byte));
     10u128.checked_pow(precision).is_none_or(|limit| number.unsigned_abs() < limit)
@@ -98,6 +106,7 @@ pub fn decimal_text(unscaled: &[u8], scale: usize) -> String {
     if is_negative {
         negate(&mut magnitude);
     }
+
     let mut digits = String::new();
     while let Some(start) = magnitude.iter().position(|&byte| byte != 0) {
         let mut remainder = 0;
@@ -108,6 +117,7 @@ pub fn decimal_text(unscaled: &[u8], scale: usize) -> String {
         }
         digits.insert_str(0, &format!("{remainder:016}"));
     }
+
     let digits = digits.trim_start_matches('0');
     let mut text = "0".repeat((scale + 1).saturating_sub(digits.len())) + digits;
     if scale > 0 {

@@ -30,11 +30,14 @@ impl Schema {
         strictness: Strictness,
     ) -> Result<Self, ParseError> {
         let referenced_bytes: usize = references.iter().map(|reference| reference.text.len()).sum();
-        if text.len() > if strictness == Strictness::Strict { SCHEMA_BYTES } else { REFERENCED_BYTES } {
+        let bytes_max = if strictness == Strictness::Strict { SCHEMA_BYTES } else { REFERENCED_BYTES };
+        if text.len() > bytes_max {
             return Err(ParseError::TooLarge);
-        } else if references.len() > REFERENCED_SCHEMAS || text.len() + referenced_bytes > REFERENCED_BYTES {
+        }
+        if references.len() > REFERENCED_SCHEMAS || text.len() + referenced_bytes > REFERENCED_BYTES {
             return Err(ParseError::TooManyReferences);
         }
+
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
         Ok(Self(match format {
             Format::Avro => Parsed::Avro(avro::Schema::parse(&text, references, strictness)?),
@@ -73,6 +76,7 @@ impl Schema {
         if let Parsed::Protobuf(schema) = &self.0 {
             return schema.identity();
         }
+
         let normal = hash([&*self.normalized()]);
         let resolved = self.resolved(true).map(|text| hash([&*text]));
         Identity { canonical: hash([self.text()]), normal, compiled: normal, resolved }

@@ -21,11 +21,14 @@ pub struct Partial<'a> {
 
 impl<'a> Partial<'a> {
     pub fn complete(self) -> Result<Value<'a>, DecodeError> {
-        self.skipped.map_or(Ok(self.value), |reason| Err(DecodeError::Invalid(reason)))
+        match self.skipped {
+            None => Ok(self.value),
+            Some(reason) => Err(DecodeError::Invalid(reason)),
+        }
     }
 }
 
-/// It borrows from the schema and the payload. `Display` prints one line of JSON.
+/// Decoded data, which borrows from the schema and the payload. `Display` prints one line of JSON.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value<'a> {
     Null,

@@ -23,7 +23,7 @@ enum Problem<'a> {
     NoBranch,
 }
 
-/// It becomes text only at the end, since most reasons concern branches of unions that are merely tried.
+/// An incompatibility. It becomes text only at the end, since most concern branches that are merely tried.
 #[derive(Clone, Copy)]
 struct Reason<'a> {
     problem: Problem<'a>,
@@ -73,6 +73,7 @@ impl<'a> Check<'a> {
                 reasons
             }
         };
+
         self.steps.spend(1 + reasons.len() + writer.full_name().len() / 256)?;
         Ok(reasons)
     }
@@ -88,6 +89,7 @@ impl<'a> Check<'a> {
         if reader.keyword() == writer.keyword() && !self.has_name_of(reader, writer)? {
             reasons.push(reason(Problem::Name));
         }
+
         match (&reader.kind, &writer.kind) {
             (_, Kind::Union(branches)) => {
                 for branch in branches {
@@ -100,7 +102,8 @@ impl<'a> Check<'a> {
                     let found = self.pair(branch, writer, depth)?;
                     if found.is_empty() {
                         return Ok(found);
-                    } else if self.readers.resolve(branch).full_name() == writer.full_name() {
+                    }
+                    if self.readers.resolve(branch).full_name() == writer.full_name() {
                         reasons.extend(found);
                     }
                 }

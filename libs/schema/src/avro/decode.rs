@@ -19,11 +19,13 @@ pub fn decode<'a>(types: &'a Types, bytes: &'a [u8]) -> Result<Partial<'a>, Deco
         encoder: Encoder::new(types),
         skipped: None,
     };
+
     // Confluent's serializers write a schema of bytes alone without the length.
     let value = match types.root.kind {
         Kind::Bytes => decoder.bytes(&types.root, bytes.len())?,
         _ => decoder.value(&types.root, 0)?,
     };
+
     if decoder.rest.is_empty() {
         Ok(Partial { value, skipped: decoder.skipped })
     } else {
@@ -51,6 +53,7 @@ impl<'a> Decoder<'a> {
         if !matches!(of.kind, Kind::Union(_)) {
             self.budget.value(depth)?;
         }
+
         Ok(match &of.kind {
             Kind::Null | Kind::Named(_) => Value::Null,
             Kind::Boolean => match self.array()? {
@@ -83,6 +86,7 @@ impl<'a> Decoder<'a> {
                     self.budget.bytes(field.name.len())?;
                     entries.push((field.name.as_str().into(), self.value(&field.of, depth + 1)?));
                 }
+
                 match (of.logical, &entries[..]) {
                     (
                         Some(Logical::VariableDecimal),
@@ -97,13 +101,13 @@ impl<'a> Decoder<'a> {
             Kind::Union(branches) => {
                 let branch = self.types.resolve(self.choice(branches, "index of a union's branch")?);
                 let value = self.value(branch, depth)?;
-                match !branch.is_null() && has_several_types(branches) {
-                    true if self.encoder.is_ambiguous(branches, branch, &value) => {
-                        self.budget.bytes(branch.full_name().len())?;
-                        Value::Object(vec![(branch.full_name().into(), value)])
-                    }
-                    true => Value::Branch(branch.full_name(), Box::new(value)),
-                    false => value,
+                if branch.is_null() || !has_several_types(branches) {
+                    value
+                } else if self.encoder.is_ambiguous(branches, branch, &value) {
+                    self.budget.bytes(branch.full_name().len())?;
+                    Value::Object(vec![(branch.full_name().into(), value)])
+                } else {
+                    Value::Branch(branch.full_name(), Box::new(value))
                 }
             }
         })
@@ -157,7 +161,7 @@ impl<'a> Decoder<'a> {
         usize::try_from(index).ok().and_then(|index| among.get(index)).ok_or_else(|| invalid(what, index))
     }
 
-    /// The counts are not trusted for allocation.
+    /// Reads the items of an array or a map. The blocks' counts are not trusted for allocation.
     fn blocks<T>(
         &mut self,
         item: impl Fn(&mut Self) -> Result<T, DecodeError>,
@@ -167,10 +171,12 @@ impl<'a> Decoder<'a> {
             let count = read_zigzag(&mut self.rest)?;
             if count == 0 {
                 return Ok(items);
-            } else if count < 0 {
+            }
+            if count < 0 {
                 // The block's size in bytes, for readers that skip it.
                 self.length()?;
             }
+
             for _ in 0..count.unsigned_abs() {
                 items.push(item(self)?);
             }

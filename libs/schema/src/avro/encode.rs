@@ -29,6 +29,7 @@ pub fn encode(types: &Types, json: &Value<'_>, encoding: JsonEncoding) -> Result
     let spelling = if encoding == JsonEncoding::Plain { Spelling::Plain } else { Spelling::Avro };
     let mut encoder = Encoder::new(types);
     encoder.value(&types.root, json, spelling, 0).map_err(|error| within(error, || "$".into()))?;
+
     if types.root.kind == Kind::Bytes {
         // Confluent's serializers write a schema of bytes alone without the length.
         let mut rest = &encoder.out[..];
@@ -115,12 +116,13 @@ impl<'a> Encoder<'a> {
         if self.budget.bytes(fields.len() + entries.len()).is_err() {
             return true;
         }
-        let given = entries
-            .iter()
-            .map(|(key, _)| Some(usize::from(fields[*positions.get(&**key)?].default.is_none())));
-        given
-            .sum::<Option<usize>>()
-            .is_some_and(|given| given >= fields.iter().filter(|field| field.default.is_none()).count())
+
+        let mut required_given = 0;
+        for (key, _) in entries {
+            let Some(&position) = positions.get(&**key) else { return false };
+            required_given += usize::from(fields[position].default.is_none());
+        }
+        required_given >= fields.iter().filter(|field| field.default.is_none()).count()
     }
 
     fn value(
@@ -137,6 +139,7 @@ impl<'a> Encoder<'a> {
         {
             self.budget.bytes(text.len())?;
         }
+
         match (&of.kind, json) {
             (Kind::Union(branches), _) => return self.union(branches, json, spelling, depth),
             (Kind::Array(of), Value::List(items)) => {
@@ -167,6 +170,7 @@ impl<'a> Encoder<'a> {
                         return Err(mismatch(format!("the field '{key}' is given twice")));
                     }
                 }
+
                 for (field, given) in fields.iter().zip(given) {
                     match (given, &field.default) {
                         (Some(value), _) => self.member(&field.name, &field.of, value, spelling, depth)?,
@@ -217,6 +221,7 @@ impl<'a> Encoder<'a> {
             }
             _ => (None, json),
         };
+
         let types = self.types;
         let mut candidates: Vec<_> = (0..)
             .zip(branches.iter().map(|branch| types.resolve(branch)))
@@ -227,21 +232,25 @@ impl<'a> Encoder<'a> {
         if spelling == Spelling::Plain {
             candidates.sort_by_key(|(_, of)| rank(of, json));
         }
-        let mut chosen = None;
+
+        let mut chosen: Option<&str> = None;
         let mut deepest = None::<(String, String)>;
         for (index, of) in candidates {
-            if let (Some(_), Value::Object(entries)) = (chosen, json)
+            if chosen.is_some()
+                && let Value::Object(entries) = json
                 && !self.takes_keys(of, entries)
             {
                 continue;
             }
+
             let start = self.out.len();
             write_zigzag(index, &mut self.out);
             match self.value(of, json, spelling, depth) {
                 Err(EncodeError::Mismatch { path, problem }) => {
                     self.out.truncate(start);
-                    deepest =
-                        deepest.filter(|(known, _)| known.len() >= path.len()).or(Some((path, problem)));
+                    if deepest.as_ref().is_none_or(|(known, _)| known.len() < path.len()) {
+                        deepest = Some((path, problem));
+                    }
                 }
                 Ok(()) if spelling == Spelling::Plain && matches!(json, Value::Object(_)) => {
                     if let Some(first) = chosen.replace(of.full_name()) {
@@ -251,6 +260,7 @@ impl<'a> Encoder<'a> {
                 outcome => return outcome,
             }
         }
+
         if chosen.is_some() {
             return Ok(());
         }
@@ -270,8 +280,10 @@ impl<'a> Encoder<'a> {
                     Value::Number(text) => number::integer(text)?,
                     _ => time(logical?, json.as_str()?)?,
                 };
-                (of.kind == Kind::Long || i32::try_from(number).is_ok())
-                    .then(|| write_zigzag(number, &mut self.out))?;
+                if of.kind == Kind::Int && i32::try_from(number).is_err() {
+                    return None;
+                }
+                write_zigzag(number, &mut self.out);
             }
             (Kind::Float, _) => self.out.extend(float::<f32>(json)?.to_le_bytes()),
             (Kind::Double, _) => self.out.extend(float::<f64>(json)?.to_le_bytes()),
@@ -311,15 +323,18 @@ impl<'a> Encoder<'a> {
                     (Some(Logical::Decimal { precision, scale }), _) if size <= Some(DECIMAL_MAX) => {
                         let bytes =
                             Decimal::parse(&number_text(json)?)?.rescaled(precision, scale)?.unscaled(size);
-                        self.budget.bytes(8 * bytes.len()).ok().map(|()| bytes)?
+                        self.budget.bytes(8 * bytes.len()).ok()?;
+                        bytes
                     }
                     (Some(Logical::Uuid), Value::Text(text)) => Guid::parse(text)?.0.to_vec(),
                     (None, Value::Text(text)) => STANDARD.decode(&**text).ok()?,
                     _ => return None,
                 };
+
                 match size {
                     None => self.write_sized(&bytes),
-                    Some(size) => (size == bytes.len()).then(|| self.out.extend(bytes))?,
+                    Some(size) if size == bytes.len() => self.out.extend(bytes),
+                    Some(_) => return None,
                 }
             }
             _ => return None,
@@ -345,6 +360,7 @@ fn expectation(of: &Type, spelling: Spelling) -> String {
         .logical
         .filter(|logical| spelling == Spelling::Plain || matches!(logical, Logical::Decimal { .. }));
     let text = if spelling == Spelling::Plain { "" } else { ", without quotes" };
+
     let expected = match (logical, &of.kind) {
         (Some(Logical::VariableDecimal), _) => "a number",
         (Some(Logical::Decimal { precision, scale }), _) => {
@@ -405,14 +421,16 @@ fn time(logical: Logical, text: &str) -> Option<i64> {
             (time.num_seconds_from_midnight().into(), time.nanosecond(), per_second)
         }
         Logical::Timestamp { per_second, utc } => {
-            let time = match utc {
-                true => text.parse::<DateTime<FixedOffset>>().ok()?.to_utc(),
-                false => text.parse::<NaiveDateTime>().ok()?.and_utc(),
+            let time = if utc {
+                text.parse::<DateTime<FixedOffset>>().ok()?.to_utc()
+            } else {
+                text.parse::<NaiveDateTime>().ok()?.and_utc()
             };
             (time.timestamp(), time.nanosecond(), per_second)
         }
         _ => return None,
     };
+
     let units = (i128::from(seconds) * 1_000_000_000 + i128::from(nanos)) * i128::from(per_second);
     if units % 1_000_000_000 != 0 {
         return None;

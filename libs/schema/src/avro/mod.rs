@@ -43,6 +43,7 @@ impl Schema {
             // Printing can move a definition behind a name that finds it only if it comes first.
             parse::parse(&text, references, Strictness::Lenient)?;
         }
+
         let memory =
             text.capacity() + types.named.iter().chain([&types.root]).map(Type::memory).sum::<usize>();
         Ok(Self { types, text, memory })

@@ -115,7 +115,7 @@ pub struct Field {
     pub name: String,
     pub of: Type,
     pub default: Option<Value<'static>>,
-    /// Unless it is ascending.
+    /// The field's sort order; `None` if it is ascending.
     pub order: Option<&'static str>,
     pub notes: Notes,
     pub properties: Properties,
@@ -147,6 +147,7 @@ impl Type {
                 + notes(&field.notes)
                 + properties(&field.properties)
         };
+
         let content = match &self.kind {
             Kind::Array(inner) | Kind::Map(inner) => inner.memory(),
             Kind::Union(branches) => branches.iter().map(Self::memory).sum(),

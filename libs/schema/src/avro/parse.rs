@@ -28,12 +28,14 @@ pub fn parse(text: &str, references: &[Referenced<'_>], strictness: Strictness) 
             referenced.insert(index);
         }
     }
+
     let first_own = parser.named.len();
     parser.is_strict = strictness == Strictness::Strict;
     let root = parser.document(text)?;
     if let Some((name, _)) = parser.indexes.iter().find(|(_, index)| parser.named[**index].is_none()) {
         return Err(ParseError::Unresolved(name.clone()));
     }
+
     let types = Types { root, named: parser.named.into_iter().flatten().collect(), referenced };
     if parser.is_strict {
         check_defaults(&types, first_own)?;
@@ -121,6 +123,7 @@ impl Parser {
         if let Some(kind) = primitive(name) {
             return Ok(kind);
         }
+
         let full = if name.contains('.') { name.to_owned() } else { self.qualify(name, space)? };
         let defined =
             |name: &str| self.indexes.get(name).copied().filter(|&index| self.named[index].is_some());
@@ -137,20 +140,20 @@ impl Parser {
     fn qualify(&mut self, name: &str, space: &str) -> Result<String, ParseError> {
         let (space, name) = name.rsplit_once('.').unwrap_or((space, name));
         self.name_bytes += space.len() + name.len();
-        match space {
-            _ if self.name_bytes > 2 * REFERENCED_BYTES => invalid("the full names are longer than 16 MiB"),
-            "" => Ok(name.to_owned()),
-            _ => Ok(format!("{space}.{name}")),
+        if self.name_bytes > 2 * REFERENCED_BYTES {
+            return invalid("the full names are longer than 16 MiB");
         }
+
+        Ok(if space.is_empty() { name.to_owned() } else { format!("{space}.{name}") })
     }
 
     fn check_name(&self, name: &str) -> Result<(), ParseError> {
         let is_valid = name.starts_with(|first: char| first.is_alphabetic() || first == '_')
             && name.chars().all(|character| character.is_alphanumeric() || character == '_');
-        match is_valid || !self.is_strict {
-            true => Ok(()),
-            false => invalid(format!("'{name}' is not a name: use letters, '_', and digits after the first")),
+        if self.is_strict && !is_valid {
+            return invalid(format!("'{name}' is not a name: use letters, '_', and digits after the first"));
         }
+        Ok(())
     }
 
     fn union(&mut self, json: &[Json], space: &str, depth: usize) -> Result<Type, ParseError> {
@@ -205,6 +208,7 @@ impl Parser {
         if primitive(&full).is_some() {
             return invalid(format!("'{full}' is the name of a primitive type"));
         }
+
         let space = split_name(&full).0;
         let kind = match keyword {
             "enum" => self.symbols(json, &full)?,
@@ -225,6 +229,7 @@ impl Parser {
             self.check_name(split_name(&alias).1)?;
             self.qualify(&alias, space)
         })?;
+
         let index = self.index(full.clone());
         let defined = Type { name: Some(Box::new(Name { full, notes })), ..annotated(kind, json) };
         match &self.named[index] {
@@ -252,6 +257,7 @@ impl Parser {
         };
         self.check_name(name)?;
         let of = self.any(required(json, "type", name)?, space, depth + 1)?;
+
         let order = match json.get("order").map(|order| order.as_str().map(str::to_lowercase)) {
             None => None,
             Some(order) => match order.as_deref() {
@@ -265,6 +271,7 @@ impl Parser {
                 }
             },
         };
+
         let default = json.get("default").map(|default| match (&of.kind, default) {
             (Kind::Float | Kind::Double, Value::Text(text)) => {
                 text.trim().parse().map_or_else(|_| default.clone(), java_double)
@@ -294,23 +301,24 @@ fn annotated(kind: Kind, json: &Json) -> Type {
     Type { logical: logical(&kind, json).or_else(|| connect_type(&kind, json)), kind, properties, name: None }
 }
 
-/// The specification says to ignore an invalid one.
+/// The logical type that `json` names. The specification says to ignore an invalid one.
 fn logical(kind: &Kind, json: &Json) -> Option<Logical> {
     let name = text(json, "logicalType")?;
     let timestamp = |per_second| Logical::Timestamp { per_second, utc: !name.starts_with("local-") };
     Some(match (kind, name) {
         (Kind::Bytes | Kind::Fixed(_), "decimal") => {
-            let (&Value::Int(precision), &Value::Int(scale)) =
-                (json.get("precision")?, json.get("scale").unwrap_or(&Value::Int(0)))
-            else {
-                return None;
-            };
+            let &Value::Int(precision) = json.get("precision")? else { return None };
+            let &Value::Int(scale) = json.get("scale").unwrap_or(&Value::Int(0)) else { return None };
+
             let most = match kind {
                 Kind::Fixed(size) => (((8.0 * *size as f64 - 1.0) * 2f64.log10()) as i64).min(MAX_PRECISION),
                 _ => MAX_PRECISION,
             };
             let is_valid = (1..=most).contains(&precision) && (0..=precision).contains(&scale);
-            is_valid.then_some(Logical::Decimal { precision: precision as u32, scale: scale as u32 })?
+            if !is_valid {
+                return None;
+            }
+            Logical::Decimal { precision: precision as u32, scale: scale as u32 }
         }
         (Kind::Fixed(16), "uuid") => Logical::Uuid,
         (Kind::Int, "date") => Logical::Date,
@@ -383,9 +391,11 @@ fn as_jackson(json: Value<'_>) -> Json {
 pub fn java_double(number: f64) -> Json {
     if !number.is_finite() {
         return Value::Text(Value::Double(number).to_string().replace('"', "").into());
-    } else if number == 0.0 || (1e-3..1e7).contains(&number.abs()) {
+    }
+    if number == 0.0 || (1e-3..1e7).contains(&number.abs()) {
         return Value::Number(format!("{number:?}").into());
     }
+
     let text = format!("{number:E}");
     Value::Number(if text.contains('.') { text } else { text.replace('E', ".0E") }.into())
 }
@@ -416,6 +426,7 @@ fn is_valid_default(types: &Types, of: &Type, value: &Json, depth: usize, steps:
     if depth > 2 * SCHEMA_DEPTH || steps.spend(1 + size).is_err() {
         return false;
     }
+
     let mut fits = |of, value| is_valid_default(types, of, value, depth + 1, steps);
     match (&types.resolve(of).kind, value) {
         (Kind::Null, Value::Null) | (Kind::Boolean, Value::Bool(_)) | (Kind::Long, Value::Int(_)) => true,

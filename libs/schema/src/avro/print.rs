@@ -58,11 +58,13 @@ impl<'a> Printer<'a> {
         if depth > SCHEMA_DEPTH {
             return Err(ParseError::TooDeep);
         }
-        let is_defined = matches!(of.kind, Kind::Named(index) if !self.defined.insert(index));
+
+        let is_defined = if let Kind::Named(index) = of.kind { !self.defined.insert(index) } else { false };
         let of = self.types.resolve(of);
         if is_defined {
             return Ok(text(relative(of.full_name(), within)));
         }
+
         let is_error = matches!(of.kind, Kind::Record { is_error: true, .. }) && !self.normalize;
         let mut entries: Entries<'a> =
             vec![("type".into(), text(if is_error { "error" } else { of.keyword() }))];
@@ -77,6 +79,7 @@ impl<'a> Printer<'a> {
                 put("doc", text(doc));
             }
         }
+
         match &of.kind {
             Kind::Union(branches) => {
                 let branches = branches.iter().map(|branch| self.any(branch, within, depth + 1));
@@ -90,12 +93,15 @@ impl<'a> Printer<'a> {
             }
             Kind::Enum { symbols, default, .. } => {
                 put("symbols", Value::List(symbols.iter().map(|symbol| text(symbol)).collect()));
-                default.iter().for_each(|default| put("default", text(default)));
+                if let Some(default) = default {
+                    put("default", text(default));
+                }
             }
             Kind::Fixed(size) => put("size", Value::Int(*size as i64)),
             _ if of.properties.is_empty() => return Ok(text(of.keyword())),
             _ => {}
         }
+
         entries.extend(self.properties(&of.properties));
         let aliases = of.name.iter().flat_map(|named| &named.notes.aliases);
         entries.extend(self.aliases(aliases, |alias| relative(alias, space)));
@@ -111,6 +117,7 @@ impl<'a> Printer<'a> {
             }
             (_, default) => default,
         });
+
         let known = [
             ("name", Some(text(&field.name))),
             ("type", Some(self.any(&field.of, within, depth)?)),

@@ -22,6 +22,7 @@ impl<'a> Walk<'a> {
         if self.enclosing.len() > SCHEMA_DEPTH || self.enclosing.iter().any(|outer| ptr::eq(*outer, of)) {
             return Shape::Json;
         }
+
         self.enclosing.push(of);
         let shape = match (of.logical, &of.kind) {
             (Some(Logical::Decimal { precision, scale }), _) => Shape::Decimal { precision, scale },
@@ -64,6 +65,7 @@ impl<'a> Walk<'a> {
             self.fields +=
                 1 + (name.len() + aliases.iter().map(|alias| 8 + alias.len()).sum::<usize>()) / 256;
         }
+
         let field = |(name, aliases, of): (&str, &[String], _)| Field {
             aliases: aliases.to_vec(),
             ..Field::new(name, self.shape(of))

@@ -80,8 +80,11 @@ impl<'a> Allowed<'a> {
             for (pattern, schema) in part.named("patternProperties") {
                 let matches = part.matches(pattern, name);
                 is_additional &= matches == Some(false);
-                schemas.extend((matches == Some(true)).then_some(schema));
+                if matches == Some(true) {
+                    schemas.push(schema);
+                }
             }
+
             let additional = if is_additional { part.one("additionalProperties") } else { None };
             schemas.into_iter().chain(additional)
         }))
@@ -117,6 +120,7 @@ impl<'a> Allowed<'a> {
             Json::Array(items) => items.len().into(),
             _ => value.as_object().map_or(0, |entries| entries.len()).into(),
         };
+
         let is_declared = match (kind, is_lower) {
             (types::NUMBER, true) => declared("minimum", false) || declared("exclusiveMinimum", true),
             (types::NUMBER, false) => declared("maximum", false) || declared("exclusiveMaximum", true),

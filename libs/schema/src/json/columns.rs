@@ -25,12 +25,17 @@ impl<'a> Walk<'a> {
             let Some(branches) = allowed.undecided() else { break };
             let mut possible =
                 branches.into_iter().map(|one| allowed.and([one])).filter(|one| one.types != 0);
-            let (Some(only), None) = (possible.next(), possible.next()) else { break };
+            let Some(only) = possible.next() else { break };
+            if possible.next().is_some() {
+                break;
+            }
             allowed = only;
         }
+
         // Without the schemas that only lead to others, a recursive one is recognised however it is reached.
         let leads = ["allOf", "anyOf", "oneOf"];
         allowed.parts.retain(|part| part.node().keywords.iter().any(|(name, _)| !leads.contains(name)));
+
         match allowed.types {
             types::BOOLEAN => Shape::Bool,
             types::INTEGER => Shape::Int,
@@ -52,20 +57,24 @@ impl<'a> Walk<'a> {
             let is_tuple = allowed.each().any(|part| part.get("prefixItems").is_some());
             return Shape::List(Box::new(if is_tuple { Shape::Json } else { self.shape(allowed.item(0)) }));
         }
+
         // Positions follow the order of the text.
         let declared = allowed.each().flat_map(|part| part.named("properties"));
         let mut names = Vec::from_iter(declared.collect::<BTreeMap<_, _>>());
         names.sort_by_key(|(_, schema)| schema.position);
         let rest = allowed.undeclared(|_| false);
         self.fields += names.len();
+
         if names.is_empty() {
             return match self.shape(rest) {
                 Shape::Json => Shape::Json,
                 value => Shape::Map(Box::new(value)),
             };
-        } else if names.len() > SHAPE_FIELDS {
+        }
+        if names.len() > SHAPE_FIELDS {
             return Shape::Json;
         }
+
         let fields = names.into_iter().map(|(name, _)| Field::new(name, self.shape(allowed.property(name))));
         Shape::Record { fields: fields.collect(), open: rest.types != 0 }
     }

@@ -46,6 +46,7 @@ pub fn incompatibilities(reader: &[Node], writer: &[Node], policy: Policy) -> Re
     if check.are_equal(reader, writer)? {
         return Ok(Vec::new());
     }
+
     let mut found = Found::default();
     found.add("#", check.reads(reader, &Allowed::new([writer]))?);
     Ok(found.0)
@@ -103,6 +104,7 @@ impl<'a> Check<'a> {
             if self.equal.contains(&pair) || !seen.insert(pair) {
                 continue;
             }
+
             self.spend([one].into_iter())?;
             if (one.node().types, one.node().keywords.len())
                 != (other.node().types, other.node().keywords.len())
@@ -114,6 +116,7 @@ impl<'a> Check<'a> {
                 pending.extend(children);
             }
         }
+
         self.equal.extend(seen);
         Ok(true)
     }
@@ -136,15 +139,19 @@ impl<'a> Check<'a> {
         let pair = (reader, writer.clone());
         if writer.types == 0 || reader.is_true() {
             return Ok(Found::default());
-        } else if let Some(known) = self.verdicts.get(&pair) {
+        }
+        if let Some(known) = self.verdicts.get(&pair) {
             return Ok(known.clone());
-        } else if self.depth >= DEPTH_MAX {
+        }
+        if self.depth >= DEPTH_MAX {
             return Err(TooComplex);
         }
         self.spend(writer.each().chain([reader]))?;
+
         let mark = self.trail.len();
         self.trail.push(pair.clone());
         self.verdicts.insert(pair.clone(), Found::default());
+
         self.depth += 1;
         let mut found = self.keywords(reader, writer)?;
         if !found.is_empty()
@@ -156,8 +163,11 @@ impl<'a> Check<'a> {
             }
         }
         self.depth -= 1;
+
         if !found.is_empty() {
-            self.trail.drain(mark..).for_each(|relied| _ = self.verdicts.remove(&relied));
+            for relied in self.trail.drain(mark..) {
+                self.verdicts.remove(&relied);
+            }
             // A failure is kept, so its memory counts.
             self.steps.spend(found.0.iter().map(|one| 1 + one.path.len() / 128).sum())?;
             self.verdicts.insert(pair, found.clone());
@@ -173,6 +183,7 @@ impl<'a> Check<'a> {
             found.report(kind, "", format!("the reader accepts [{read}], and the writer allows [{written}]"));
             return Ok(found);
         }
+
         let is_simple =
             |name: &str| ["properties", "additionalProperties", "required", "items", "allOf"].contains(&name);
         if !reader.node().keywords.iter().all(|(name, _)| is_simple(name))
@@ -180,6 +191,7 @@ impl<'a> Check<'a> {
         {
             return Ok(found);
         }
+
         self.assertions(reader, writer, &mut found)?;
         for part in reader.many("allOf") {
             found.add("", self.reads(part, writer)?);
@@ -203,6 +215,7 @@ impl<'a> Check<'a> {
                 found.report("ENUM_ARRAY_NARROWED", "/enum", format!("the writer allows {}", short(value)));
             }
         }
+
         for (name, kind, error) in BOUNDS {
             if let Some(bound) = reader.plain(name).and_then(Json::as_number)
                 && writer.types & kind != 0
@@ -224,6 +237,7 @@ impl<'a> Check<'a> {
                 found.report("MULTIPLE_OF_CHANGED", "/multipleOf", message);
             }
         }
+
         let unjudged =
             |name| format!("the writer lacks the same '{name}', and only equal ones can be compared");
         for (name, kind, error, together) in OPAQUE {
@@ -247,6 +261,7 @@ impl<'a> Check<'a> {
                 found.report("CONTAINS_CHANGED", "/contains", unjudged("contains"));
             }
         }
+
         for (name, kind) in [("unevaluatedProperties", types::OBJECT), ("unevaluatedItems", types::ARRAY)] {
             if reader.one(name).is_some_and(|rest| !rest.is_true()) && writer.types & kind != 0 {
                 let message =
@@ -263,6 +278,7 @@ impl<'a> Check<'a> {
         {
             found.report("NOT_TYPE_EXTENDED", "/not", "the writer may allow what the reader forbids".into());
         }
+
         for name in ["anyOf", "oneOf"] {
             let branches = reader.many(name).enumerate();
             let kinds = types::NAMES.iter().filter(|(_, kind)| *kind != types::INTEGER && branches.len() > 0);
@@ -275,13 +291,15 @@ impl<'a> Check<'a> {
                     Ok(covers
                         && (name == "anyOf" || all(&mut others, |(_, other)| self.avoids(&some, other))?))
                 })?;
+
                 if !has_match {
                     let kind = types::names(some.types).concat();
-                    let message = match is_covered {
-                        false => format!("no branch accepts every {kind} that the writer allows"),
-                        true => format!(
+                    let message = if is_covered {
+                        format!(
                             "a writer's {kind} may match several branches; use anyOf, or a required constant"
-                        ),
+                        )
+                    } else {
+                        format!("no branch accepts every {kind} that the writer allows")
                     };
                     found.report("SUM_TYPE_NARROWED", &format!("/{name}"), message);
                     break;
@@ -305,17 +323,19 @@ impl<'a> Check<'a> {
         self.spend(both.each())?;
         if both.types == 0 || both.values().is_some_and(|values| values.is_empty()) {
             return Ok(true);
-        } else if depth >= DISCRIMINATOR_DEPTH {
+        }
+        if depth >= DISCRIMINATOR_DEPTH {
             return Ok(false);
         }
-        let mut names = both.required().into_iter();
-        if both.types == types::OBJECT
-            && any(&mut names, |name| {
-                self.are_disjoint(&one.property(name), &other.property(name), depth + 1)
-            })?
-        {
-            return Ok(true);
+
+        if both.types == types::OBJECT {
+            for name in both.required() {
+                if self.are_disjoint(&one.property(name), &other.property(name), depth + 1)? {
+                    return Ok(true);
+                }
+            }
         }
+
         let Some(branches) = other.undecided() else { return Ok(false) };
         all(branches, |branch| self.are_disjoint(one, &other.and([branch]), depth + 1))
     }
@@ -325,6 +345,7 @@ impl<'a> Check<'a> {
         let patterns: usize = writer.each().map(|part| part.named("patternProperties").count()).sum();
         let names = declared.len() + reader.named("properties").count();
         self.steps.spend(names * (patterns + reader.named("patternProperties").count()) / 4)?;
+
         for (name, schema) in reader.named("properties") {
             let step = format!("/properties/{}", short(name));
             let may_have_pattern = || {
@@ -345,6 +366,7 @@ impl<'a> Check<'a> {
                 found.report("PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL", &step, message);
             }
         }
+
         for (pattern, schema) in reader.named("patternProperties") {
             let mut written: Vec<_> =
                 writer.each().filter_map(|part| part.member("patternProperties", pattern)).collect();
@@ -366,6 +388,7 @@ impl<'a> Check<'a> {
                 found.add(&format!("/patternProperties/{}", short(pattern)), self.reads(schema, &case)?);
             }
         }
+
         self.additional_properties(reader, writer, found)
     }
 
@@ -381,6 +404,7 @@ impl<'a> Check<'a> {
         let Some(rest) = reader.one("additionalProperties") else {
             return Ok(());
         };
+
         let is_additional = |name: &&str| {
             reader.member("properties", name).is_none()
                 && reader
@@ -398,6 +422,7 @@ impl<'a> Check<'a> {
                 );
             }
         }
+
         if !self.covers(
             rest,
             &writer.undeclared(|pattern| reader.member("patternProperties", pattern).is_some()),
@@ -417,6 +442,7 @@ impl<'a> Check<'a> {
                 found.report("REQUIRED_ATTRIBUTE_ADDED", "/required", message);
             }
         }
+
         for (name, schema) in reader.named("dependentSchemas") {
             let written = writer.each().filter_map(|part| part.member("dependentSchemas", name));
             if writer.property(name).types != 0 {
@@ -424,6 +450,7 @@ impl<'a> Check<'a> {
                 found.add(&step, self.reads(schema, &writer.and(written).only(types::OBJECT))?);
             }
         }
+
         if let Some(schema) = reader.one("propertyNames") {
             let names = Allowed::new(writer.each().filter_map(|part| part.one("propertyNames")));
             found.add("/propertyNames", self.reads(schema, &names.only(types::STRING))?);
@@ -436,6 +463,7 @@ impl<'a> Check<'a> {
         let listed = writer.each().map(|part| part.many("prefixItems").len()).fold(first.len(), usize::max);
         let most =
             writer.each().filter_map(|part| part.plain("maxItems")?.as_u64()).min().unwrap_or(u64::MAX);
+
         // The last index stands for all further ones.
         for index in (0..=listed).take_while(|&index| (index as u64) < most) {
             if let Some(schema) = first.next().or_else(|| reader.one("items")) {

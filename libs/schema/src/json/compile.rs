@@ -60,13 +60,15 @@ pub fn compile<'a>(root: &'a Value<'a>, references: &'a [(&str, Value<'a>)]) -> 
             (error, _) => error,
         }
     })?;
+
     let mut measured = vec![None; compiler.nodes.len()];
     let mut heights = (0..measured.len()).map(|at| measure(&compiler.nodes, at, 0, &mut measured));
     let height = heights.try_fold(0, |max, own| own.map(|(height, _)| max.max(height)))?;
+
     // A validator follows all of them for each such keyword.
     let tracks = |node: &Node| node.keywords.iter().any(|(name, _)| name.starts_with("unevaluated"));
     let counts =
-        compiler.nodes.iter().zip(measured).filter_map(|(node, own)| if tracks(node) { own } else { None });
+        compiler.nodes.iter().zip(measured).filter(|(node, _)| tracks(node)).filter_map(|(_, own)| own);
     if counts.map(|(_, count)| count).sum::<usize>() > APPLIED_MAX {
         return Err(invalid("unevaluatedProperties", "not depend on more than 100,000 schemas in all"));
     }
@@ -84,20 +86,24 @@ fn measure(
     if known[at].is_none() && depth <= SCHEMA_DEPTH {
         let keywords = nodes[at].keywords.iter().filter(|(name, _)| IN_PLACE.contains(name));
         for child in keywords.flat_map(|(_, keyword)| keyword.children()) {
-            let own = measure(nodes, child, depth + 1, known)?;
-            height = height.max(own.0 + 1);
-            count += own.1;
+            let (child_height, child_count) = measure(nodes, child, depth + 1, known)?;
+            height = height.max(child_height + 1);
+            count += child_count;
         }
     }
+
     if depth + height > SCHEMA_DEPTH + 1 {
         return Err(invalid(
             "$ref",
             "lead to a property or an item, not in a circle or through over 64 schemas",
         ));
-    } else if count > APPLIED_MAX {
+    }
+    if count > APPLIED_MAX {
         return Err(ParseError::Invalid(format!("more than {APPLIED_MAX} schemas apply to one value")));
     }
-    Ok(*known[at].insert((height, count)))
+
+    known[at] = Some((height, count));
+    Ok((height, count))
 }
 
 fn invalid(keyword: &str, rule: &str) -> ParseError {
@@ -145,9 +151,9 @@ pub fn canonical(value: &Value<'_>) -> Json {
 struct Compiler<'a> {
     nodes: Vec<Node>,
     positions: BTreeMap<usize, usize>,
-    /// By URI or the name of a reference.
+    /// The resources, by their URI or the name of their reference.
     resources: BTreeMap<String, Resource<'a>>,
-    /// By the address of their resource, and their name.
+    /// The positions of anchored nodes, by the address of their resource and the anchor's name.
     anchors: BTreeMap<(usize, &'a str), usize>,
     /// How often each dynamic anchor is declared.
     dynamic: BTreeMap<&'a str, usize>,
@@ -170,6 +176,7 @@ impl<'a> Compiler<'a> {
             self.resources.entry(uri::join("", name)).or_insert_with(|| resource.clone());
             self.node(root, &resource, 0)?;
         }
+
         while let Some((position, keyword, target, resource)) = self.pending.pop() {
             let target = self.resolve(keyword, target, &resource)?;
             self.demand(position, target);
@@ -192,10 +199,12 @@ impl<'a> Compiler<'a> {
         let Some(id) = id(value, draft).filter(|id| !id.starts_with('#')) else {
             return Ok(Resource { draft, ..outer.clone() });
         };
+
         let base = uri::join(&outer.base, id.split('#').next().unwrap_or_default());
         if base.len() > URI_BYTES {
             return Err(invalid("$id", "be at most 1,024 bytes long"));
         }
+
         let resource = Resource { root: value, base: base.as_str().into(), draft };
         self.resources.entry(base).or_insert_with(|| resource.clone());
         Ok(resource)
@@ -207,11 +216,14 @@ impl<'a> Compiler<'a> {
         let mut found =
             [&*from.base, ""].into_iter().filter_map(|base| self.resources.get(&uri::join(base, document)));
         let resource = if document.is_empty() { from } else { found.next().ok_or_else(unresolved)? }.clone();
+
         if keyword != "$ref" && self.dynamic.get(fragment).is_some_and(|&count| count > 1) {
             return Err(invalid(keyword, "name an anchor that is declared only once"));
-        } else if let Some(&anchor) = self.anchors.get(&(address(resource.root), fragment)) {
+        }
+        if let Some(&anchor) = self.anchors.get(&(address(resource.root), fragment)) {
             return Ok(anchor);
         }
+
         let mut value = resource.root;
         for step in uri::pointer(fragment).ok_or_else(unresolved)? {
             let next = match value {
@@ -245,9 +257,13 @@ impl<'a> Compiler<'a> {
     fn put(&mut self, position: usize, name: &'static str, keyword: Keyword) {
         if self.nodes[position].keywords.iter().any(|(own, _)| *own == name) {
             let extra = self.push(types::ALL, vec![(name, keyword)]);
-            return self.demand(position, extra);
+            self.demand(position, extra);
+            return;
         }
-        if let ("patternProperties", Keyword::Named(patterns)) = (name, &keyword) {
+
+        if name == "patternProperties"
+            && let Keyword::Named(patterns) = &keyword
+        {
             let evaluated = patterns.keys().take(PATTERNS_MAX - self.matchers);
             self.matchers += evaluated.len();
             self.nodes[position].matchers =
@@ -257,17 +273,24 @@ impl<'a> Compiler<'a> {
     }
 
     fn node(&mut self, value: &'a Value<'a>, outer: &Resource<'a>, depth: usize) -> Result<usize> {
-        self.translate(value, outer, depth).inspect_err(|_| _ = self.failed.get_or_insert(address(value)))
+        let outcome = self.translate(value, outer, depth);
+        if outcome.is_err() && self.failed.is_none() {
+            self.failed = Some(address(value));
+        }
+        outcome
     }
 
     fn translate(&mut self, value: &'a Value<'a>, outer: &Resource<'a>, depth: usize) -> Result<usize> {
         if let Some(&known) = self.positions.get(&address(value)) {
             return Ok(known);
-        } else if depth > SCHEMA_DEPTH {
+        }
+        if depth > SCHEMA_DEPTH {
             return Err(ParseError::TooDeep);
-        } else if self.nodes.len() >= NODES_MAX {
+        }
+        if self.nodes.len() >= NODES_MAX {
             return Err(ParseError::TooManyReferences);
         }
+
         let position = self.push(if *value == Value::Bool(false) { 0 } else { types::ALL }, Vec::new());
         self.positions.insert(address(value), position);
         match value {
@@ -275,6 +298,7 @@ impl<'a> Compiler<'a> {
             Value::Object(_) => {}
             _ => return Err(ParseError::Invalid("a schema must be an object or a boolean".into())),
         }
+
         let resource =
             if address(value) == address(outer.root) { outer.clone() } else { self.enter(value, outer)? };
         self.links(position, value, &resource)?;
@@ -283,6 +307,7 @@ impl<'a> Compiler<'a> {
                 self.named(name, definitions, &resource, depth)?;
             }
         }
+
         // Older drafts ignore all beside `$ref`.
         if resource.draft >= Draft::V2019 || value.get("$ref").is_none() {
             self.applicators(position, value, &resource, depth)?;
@@ -298,12 +323,14 @@ impl<'a> Compiler<'a> {
         for name in text("$dynamicAnchor").into_iter().chain(recursive) {
             *self.dynamic.entry(name).or_default() += 1;
         }
+
         let in_id = id(value, resource.draft).and_then(|id| Some(id.split_once('#')?.1));
         let anchors = [in_id, text("$anchor"), text("$dynamicAnchor")].into_iter().flatten();
         // Generators put a schema's location into `$id`, often a stale one.
         for name in anchors.filter(|name| !name.is_empty() && !name.starts_with('/')) {
             self.anchors.entry((address(resource.root), name)).or_insert(position);
         }
+
         for (name, since) in
             [("$ref", Draft::V4), ("$recursiveRef", Draft::V2019), ("$dynamicRef", Draft::V2020)]
         {
@@ -389,6 +416,7 @@ impl<'a> Compiler<'a> {
             self.nodes[position].types =
                 all.iter().try_fold(0, |sum, one| set(one).map(|(_, set)| sum | set))?;
         }
+
         let listed = value.get("enum").map(|values| match values {
             Value::List(values) => Ok(&values[..]),
             _ => Err(invalid("enum", "be an array")),
@@ -400,12 +428,14 @@ impl<'a> Compiler<'a> {
             self.nodes[position].types &= values.values().fold(0, |sum, one| sum | type_of(one));
             self.put(position, "enum", Keyword::Set(values));
         }
+
         if draft < Draft::V2020 && value.get("contains").is_some() {
             self.put(position, OLD_CONTAINS, Keyword::Plain(true.into()));
         }
         if let Some(required) = value.get("required") {
             self.put(position, "required", names("required", required)?);
         }
+
         let numbers = ["minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf"];
         for name in numbers.into_iter().chain(COUNTS).chain(["pattern", "format", "uniqueItems"]) {
             let Some(given) = value.get(name).map(canonical) else { continue };
@@ -422,6 +452,7 @@ impl<'a> Compiler<'a> {
             if !is_valid {
                 return Err(invalid(name, rule));
             }
+
             // Draft 4 makes a bound exclusive by a flag.
             let flags = [("minimum", "exclusiveMinimum"), ("maximum", "exclusiveMaximum")];
             let flag = flags

@@ -61,7 +61,7 @@ impl Keyword {
         }
     }
 
-    /// Whether they are equal apart from their subschemas.
+    /// Whether two keywords are equal apart from their subschemas.
     pub fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::One(_), Self::One(_)) => true,
@@ -82,7 +82,7 @@ impl Keyword {
     }
 }
 
-/// Without types it is the schema `false`.
+/// One schema of the graph. Without types it is the schema `false`.
 #[derive(Debug)]
 pub struct Node {
     pub types: u8,
@@ -184,7 +184,7 @@ impl<'a> At<'a> {
         }
     }
 
-    /// Adds it and all that its `allOf` demands.
+    /// Adds this schema to `into`, with all that its `allOf` demands.
     #[expect(clippy::mutable_key_type, reason = "a schema is ordered by its address")]
     pub fn flatten(self, into: &mut BTreeSet<Self>) {
         if into.insert(self) {

@@ -30,7 +30,7 @@ use crate::value::Value;
 
 #[derive(Debug)]
 pub struct Schema {
-    /// Without white space.
+    /// The schema's JSON, without white space.
     text: String,
     title: Option<String>,
     graph: Vec<Node>,
@@ -38,7 +38,7 @@ pub struct Schema {
     height: Result<usize, ParseError>,
     /// It is built for the first record.
     validator: OnceLock<Validator>,
-    /// With the validator, since a cache doesn't notice when that is built.
+    /// The estimated bytes in memory. They include the validator, since a cache doesn't notice its building.
     pub memory: usize,
 }
 
@@ -59,6 +59,7 @@ impl Schema {
         let root = document(text)?;
         let references = references.iter().map(|one| Ok((one.name, document(one.text)?)));
         let references = references.collect::<Result<Vec<_>, ParseError>>()?;
+
         let text = root.to_string();
         let (graph, height) = match compile::compile(&root, &references) {
             Err(error) if strictness == Strictness::Strict => return Err(error),
@@ -69,6 +70,7 @@ impl Schema {
             }
             Ok((graph, height)) => (graph, Ok(height)),
         };
+
         Ok(Self {
             title: root.get("title").and_then(Value::as_str).map(str::to_owned),
             memory: text.capacity()
@@ -96,6 +98,7 @@ impl Schema {
                 _ => {}
             }
         }
+
         let mut root = document(&self.text).expect("it was printed from a document");
         sort(&mut root);
         root.to_string()
@@ -123,11 +126,8 @@ impl Schema {
 
     pub fn validate(&self, bytes: &[u8]) -> Result<(), DecodeError> {
         let height = *self.height.as_ref().map_err(validator::unusable)?;
-        self.validator.get_or_init(|| Validator::new(&self.graph)).check(
-            &self.decode(bytes)?,
-            bytes.len(),
-            height,
-        )
+        let validator = self.validator.get_or_init(|| Validator::new(&self.graph));
+        validator.check(&self.decode(bytes)?, bytes.len(), height)
     }
 
     pub fn encode(&self, json: &str) -> Result<Vec<u8>, EncodeError> {

@@ -11,7 +11,7 @@ pub const PATTERN_BYTES: usize = 32 << 10;
 const DIALECT: [&str; 13] =
     ["[[", "[:", "[]", "[^]", "&&", "--", "~~", r"\<", r"\>", r"\A", r"\z", r"\a", "(?i"];
 
-/// It is compiled at its first use.
+/// A pattern's regular expression, which is compiled at its first use.
 #[derive(Debug, Default)]
 pub struct Matcher(OnceLock<Option<Regex>>);
 
@@ -22,18 +22,19 @@ impl Matcher {
             |text: &str| text.len() <= 256 && text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         let regex = self.0.get_or_init(|| {
             let is_portable = is_simple(pattern) && !DIALECT.iter().any(|part| pattern.contains(part));
-            let mut builder = is_portable.then(|| RegexBuilder::new(pattern))?;
-            builder
+            if !is_portable {
+                return None;
+            }
+            RegexBuilder::new(pattern)
                 .unicode(false)
                 .size_limit(PATTERN_BYTES / 2)
                 .dfa_size_limit(PATTERN_BYTES / 2)
                 .build()
                 .ok()
         });
-        if !is_simple(name) {
-            return None;
-        }
-        regex.as_ref().map(|regex| regex.is_match(name.as_bytes()))
+
+        let regex = regex.as_ref()?;
+        if is_simple(name) { Some(regex.is_match(name.as_bytes())) } else { None }
     }
 }
 

@@ -3,12 +3,17 @@
 /// Resolves `relative` against `base`. Neither has a fragment, and the base may itself be relative.
 pub fn join(base: &str, relative: &str) -> String {
     let has_scheme = relative.split('/').next().is_some_and(|first| first.contains(':'));
-    if has_scheme || relative.is_empty() {
-        return if has_scheme { relative } else { base }.to_owned();
+    if has_scheme {
+        return relative.to_owned();
     }
+    if relative.is_empty() {
+        return base.to_owned();
+    }
+
     let host = base.find("://").map(|at| at + 3);
     let (origin, path) =
         base.split_at(host.map_or(0, |at| base[at..].find('/').map_or(base.len(), |end| at + end)));
+
     let mut segments: Vec<_> = if relative.starts_with('/') { Vec::new() } else { path.split('/').collect() };
     segments.pop();
     for segment in relative.split('/') {
@@ -19,6 +24,7 @@ pub fn join(base: &str, relative: &str) -> String {
         }
     }
     segments.retain(|segment| !segment.is_empty());
+
     let before = if origin.is_empty() { "" } else { "/" };
     let after = if relative.ends_with('/') { "/" } else { "" };
     format!("{origin}{before}{}{after}", segments.join("/"))
@@ -35,8 +41,11 @@ pub fn pointer(fragment: &str) -> Option<Vec<String>> {
             None => bytes.extend(b"%".iter().chain(part.as_bytes())),
         }
     }
+
     let text = String::from_utf8(bytes).ok()?;
     let mut steps = text.split('/');
-    steps.next().filter(|first| first.is_empty())?;
+    if steps.next() != Some("") {
+        return None;
+    }
     Some(steps.map(|step| step.replace("~1", "/").replace("~0", "~")).collect())
 }

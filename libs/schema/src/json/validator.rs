@@ -37,7 +37,9 @@ impl<'i> jsonschema::Keyword<'i> for Step {
     }
 
     fn is_valid(&self, _: &'i Json) -> bool {
-        STEPS_LEFT.replace(STEPS_LEFT.get().saturating_sub(1)) > 0
+        let left = STEPS_LEFT.get();
+        STEPS_LEFT.set(left.saturating_sub(1));
+        left > 0
     }
 }
 
@@ -65,6 +67,7 @@ impl Validator {
         let definitions: Map<_, _> =
             graph.iter().enumerate().map(|(at, node)| (at.to_string(), document(node))).collect();
         let root = json!({ "$ref": "#/$defs/0", "$defs": definitions });
+
         let options = || {
             jsonschema::options()
                 .offline()
@@ -72,6 +75,7 @@ impl Validator {
                 .should_validate_formats(false)
                 .with_keyword("step", |_, _, _| Ok(Box::new(Step)))
         };
+
         // The first engine takes linear time, but lacks lookarounds.
         let linear = PatternOptions::regex().size_limit(bytes).dfa_size_limit(bytes);
         let backtracking = PatternOptions::fancy_regex()
@@ -93,6 +97,7 @@ impl Validator {
                 "the data and its schema together are nested too deeply to be checked".into(),
             )
         })?;
+
         STEPS_LEFT.set(STEPS + STEPS_PER_BYTE * bytes);
         let problem = match validator.validate(&instance) {
             _ if STEPS_LEFT.get() == 0 => {
@@ -124,6 +129,7 @@ fn document(node: &Node) -> Json {
     if node.types == 0 {
         return false.into();
     }
+
     let link = |at: &usize| json!({ "if": { "step": true }, "then": { "$ref": format!("#/$defs/{at}") } });
     let mut keywords = Map::new();
     let mut all = Vec::new();
@@ -143,12 +149,17 @@ fn document(node: &Node) -> Json {
             (name, content) => _ = keywords.insert(name.into(), content),
         }
     }
+
     if keywords.remove(OLD_CONTAINS).is_some() {
         let names = ["contains", "minContains", "maxContains"].into_iter();
         let contains: Map<_, _> = names.filter_map(|name| keywords.remove_entry(name)).collect();
         all.push(json!({ "not": { "not": contains } }));
     }
-    keywords.extend((!all.is_empty()).then(|| ("allOf".into(), all.into())));
-    keywords.extend((node.types != types::ALL).then(|| ("type".into(), types::names(node.types).into())));
+    if !all.is_empty() {
+        keywords.insert("allOf".into(), all.into());
+    }
+    if node.types != types::ALL {
+        keywords.insert("type".into(), types::names(node.types).into());
+    }
     keywords.into()
 }

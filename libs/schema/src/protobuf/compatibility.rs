@@ -18,6 +18,7 @@ pub fn incompatibilities(reader: &Types, writer: &Types) -> Result<Vec<Incompati
         check.report("PACKAGE_CHANGED", "", message);
     }
     check.messages(&reader.roots, &writer.roots);
+
     let mut seen = BTreeSet::new();
     let mut steps = Steps::default();
     while let Some(pair) = check.pending.pop() {
@@ -86,6 +87,7 @@ impl Check<'_> {
                 None => {}
             }
         }
+
         // A oneof may go as a whole, with its name and all its members.
         let (kept, removed): (Vec<_>, Vec<_>) =
             old.fields.iter().partition(|field| numbered(new, field.number).is_some());
@@ -100,6 +102,7 @@ impl Check<'_> {
                 self.report("ONEOF_FIELD_REMOVED", &path(field), message);
             }
         }
+
         self.oneofs(new, old);
         self.messages(&new.nested, &old.nested);
     }
@@ -113,6 +116,7 @@ impl Check<'_> {
                 origins.entry(oneof).or_default().push(&written.oneof);
             }
         }
+
         for (oneof, origins) in origins {
             let kind = match origins.iter().filter(|origin| origin.is_none()).count() {
                 2.. => "MULTIPLE_FIELDS_MOVED_TO_ONEOF",
@@ -127,7 +131,10 @@ impl Check<'_> {
     fn field(&mut self, new: &Field, old: &Field, path: &str) {
         let kind = match (self.reader.entry(new), self.writer.entry(old)) {
             (Some(new), Some(old)) => {
-                return new.iter().zip(old).for_each(|(new, old)| self.field(new, old, path));
+                for (new, old) in new.iter().zip(old) {
+                    self.field(new, old, path);
+                }
+                return;
             }
             (Some(_), None) | (None, Some(_)) => "FIELD_KIND_CHANGED",
             _ if (new.is_message() || old.is_message()) && new.kind != old.kind => "FIELD_KIND_CHANGED",
@@ -135,7 +142,8 @@ impl Check<'_> {
             _ if new.is_message() => {
                 if self.reader.messages[new.target].local_name == self.writer.messages[old.target].local_name
                 {
-                    return self.pending.push((new.target, old.target));
+                    self.pending.push((new.target, old.target));
+                    return;
                 }
                 "FIELD_NAMED_TYPE_CHANGED"
             }
@@ -148,6 +156,7 @@ impl Check<'_> {
             }
             _ => return,
         };
+
         let read = declaration(self.reader, new);
         let written = declaration(self.writer, old);
         self.report(kind, path, format!("the reader has '{read}', and the writer '{written}'"));

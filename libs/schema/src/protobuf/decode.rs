@@ -100,16 +100,15 @@ impl<'a> Decoder<'a> {
                     self.skip(format_args!("the schema of {} has no field {number}", message.name));
                     continue;
                 };
+
                 let field = &message.fields[position];
                 let is_packable = field.is_repeated() && field.kind != Type::Group;
                 match wire {
                     _ if wire_type == field.wire_type() => found.push((position, wire)),
                     Wire::Bytes(mut packed) if is_packable && wire_type == WireType::LengthDelimited => {
                         while !packed.is_empty() {
-                            found.push((
-                                position,
-                                self.read(number, field.wire_type(), &mut packed, depth + 1)?,
-                            ));
+                            let item = self.read(number, field.wire_type(), &mut packed, depth + 1)?;
+                            found.push((position, item));
                         }
                     }
                     _ => {
@@ -119,6 +118,7 @@ impl<'a> Decoder<'a> {
                         )));
                     }
                 }
+
                 if let Some(oneof) = &field.oneof
                     && chosen.get(oneof).is_none_or(|&(last, _)| last != position)
                 {
@@ -126,6 +126,7 @@ impl<'a> Decoder<'a> {
                 }
             }
         }
+
         if !chosen.is_empty() {
             let mut count = 0;
             found.retain(|&(position, _)| {
@@ -137,6 +138,7 @@ impl<'a> Decoder<'a> {
                 self.skip(format_args!("a oneof of {} has several fields set", message.name));
             }
         }
+
         found.sort_by_key(|&(position, _)| position);
         Ok(found)
     }
@@ -165,6 +167,7 @@ impl<'a> Decoder<'a> {
             self.budget.bytes(field.name.len())?;
             entries.push((Cow::Borrowed(&*field.name), self.field(field, occurrences, depth + 1)?));
         }
+
         match message.role {
             Role::Plain | Role::MapEntry => Ok(Value::Object(entries)),
             Role::Any => self.any(entries, depth),
@@ -172,12 +175,13 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// One that can't be unpacked keeps its two fields, which loses nothing.
+    /// Unpacks an `Any`. One that can't be unpacked keeps its two fields, which loses nothing.
     fn any(&mut self, entries: Vec<(Cow<'a, str>, Value<'a>)>, depth: usize) -> Result<Value<'a>> {
         let [(_, Value::Text(url)), (_, Value::Bytes(Cow::Borrowed(bytes)))] = &entries[..] else {
             return Ok(Value::Object(entries));
         };
         let Some(at) = self.types.packed(url) else { return Ok(Value::Object(entries)) };
+
         let mut unpacked = vec![("@type".into(), Value::Text(url.clone()))];
         match self.message(at, &mut [*bytes].into_iter(), depth + 1) {
             Ok(Value::Object(fields)) if self.types.messages[at].role == Role::Plain => {
@@ -199,11 +203,13 @@ impl<'a> Decoder<'a> {
         if !field.is_repeated() {
             return self.single(field, occurrences, depth);
         }
+
         let present = occurrences.chunks(1).filter(|one| !matches!(one[0].1, Wire::Absent));
         let items = present.map(|one| self.single(field, one, depth)).collect::<Result<Vec<_>>>()?;
         if self.types.entry(field).is_none() {
             return Ok(Value::List(items));
         }
+
         let count = items.len();
         let entries = items.into_iter().filter_map(|entry| {
             let Value::Object(pair) = entry else { return None };
@@ -232,6 +238,7 @@ impl<'a> Decoder<'a> {
         };
         let (number, bytes) = occurrences.last().map(split).unwrap_or_default();
         let zigzag = |number: u64| (number >> 1) as i64 ^ -((number & 1) as i64);
+
         let value = match field.kind {
             Type::Message | Type::Group => {
                 return self.message(field.target, &mut occurrences.iter().map(|one| split(one).1), depth);
@@ -255,6 +262,7 @@ impl<'a> Decoder<'a> {
                 None => (number as i32).to_string().into(),
             }),
         };
+
         let fits = match field.kind {
             Type::Bool => number <= 1,
             Type::Int32 | Type::Enum => i32::try_from(number as i64).is_ok(),
@@ -273,11 +281,11 @@ impl<'a> Decoder<'a> {
     fn well_known(&mut self, role: Role, mut entries: Vec<(Cow<'a, str>, Value<'a>)>) -> Result<Value<'a>> {
         Ok(match (role, &entries[..]) {
             (Role::Timestamp, &[(_, Value::Int(seconds)), (_, Value::Int(nanos @ 0..NANOS))]) => {
-                match (DateTime::<Utc>::MIN_UTC.timestamp()..=DateTime::<Utc>::MAX_UTC.timestamp())
-                    .contains(&seconds)
-                {
-                    true => Value::Timestamp { seconds, nanos: nanos as u32, utc: true },
-                    false => Value::Object(entries),
+                let printable = DateTime::<Utc>::MIN_UTC.timestamp()..=DateTime::<Utc>::MAX_UTC.timestamp();
+                if printable.contains(&seconds) {
+                    Value::Timestamp { seconds, nanos: nanos as u32, utc: true }
+                } else {
+                    Value::Object(entries)
                 }
             }
             (Role::Duration, &[(_, Value::Int(seconds)), (_, Value::Int(nanos))])
@@ -316,9 +324,8 @@ impl<'a> Decoder<'a> {
 
 fn varint(input: &mut &[u8]) -> Result<u64> {
     let is_truncated = input.len() < 10;
-    decode_varint(input).map_err(|_| match is_truncated {
-        true => DecodeError::Truncated,
-        false => invalid("an integer is longer than 64 bits"),
+    decode_varint(input).map_err(|_| {
+        if is_truncated { DecodeError::Truncated } else { invalid("an integer is longer than 64 bits") }
     })
 }
 

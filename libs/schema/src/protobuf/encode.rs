@@ -38,8 +38,12 @@ fn message(types: &Types, at: usize, value: &Value<'_>) -> Result<Vec<u8>> {
     let parts = |(seconds, nanos): (i64, i32)| {
         vec![("seconds".into(), Value::Int(seconds)), ("nanos".into(), Value::Int(nanos.into()))]
     };
+
     let entries = match (message.role, value) {
-        (Role::Wrapper, _) => return field(types, &message.fields[0], value, &mut out).map(|()| out),
+        (Role::Wrapper, _) => {
+            field(types, &message.fields[0], value, &mut out)?;
+            return Ok(out);
+        }
         (Role::Json, _) => {
             let (position, value) = match value {
                 Value::Null => (0, &Value::Int(0)),
@@ -49,7 +53,8 @@ fn message(types: &Types, at: usize, value: &Value<'_>) -> Result<Vec<u8>> {
                 Value::List(_) => (5, value),
                 _ => (1, value),
             };
-            return field(types, &message.fields[position], value, &mut out).map(|()| out);
+            field(types, &message.fields[position], value, &mut out)?;
+            return Ok(out);
         }
         (Role::Any, Value::Object(entries)) if value.get("@type").is_some() => return any(types, entries),
         (_, Value::Object(entries)) => entries,
@@ -88,12 +93,18 @@ fn members<'a>(
             own.is_message() && !own.is_repeated() && types.messages[own.target].role == Role::Json;
         if matches!(value, Value::Null) && !takes_null {
             continue;
-        } else if given.insert(position, (name, value)).is_some() {
+        }
+
+        if given.insert(position, (name, value)).is_some() {
             return Err(error("the field is given twice".into()));
-        } else if let Some(oneof) = own.oneof.as_ref().filter(|oneof| !oneofs.insert(*oneof)) {
+        }
+        if let Some(oneof) = &own.oneof
+            && !oneofs.insert(oneof)
+        {
             return Err(error(format!("another field of the oneof {oneof} is given")));
         }
     }
+
     for (position, (name, value)) in given {
         field(types, &message.fields[position], value, &mut out).map_err(within(|| format!(".{name}")))?;
     }
@@ -113,6 +124,7 @@ fn any(types: &Types, entries: &[(Cow<'_, str>, Value<'_>)]) -> Result<Vec<u8>> 
         }
         _ => members(types, at, &mut fields.into_iter())?,
     };
+
     let mut out = Vec::new();
     write(1, WireType::LengthDelimited, url.as_bytes(), &mut out);
     if !content.is_empty() {
@@ -138,9 +150,10 @@ fn field(types: &Types, field: &Field, value: &Value<'_>, out: &mut Vec<u8>) -> 
             let mut packed = Vec::new();
             for (index, item) in items.iter().enumerate() {
                 let content = content(types, field, item).map_err(within(|| format!("[{index}]")))?;
-                match field.is_packed {
-                    true => packed.extend(content),
-                    false => write(field.number, field.wire_type(), &content, out),
+                if field.is_packed {
+                    packed.extend(content);
+                } else {
+                    write(field.number, field.wire_type(), &content, out);
                 }
             }
             if !packed.is_empty() {
@@ -209,6 +222,7 @@ fn scalar(types: &Types, field: &Field, value: &Value<'_>) -> Option<Vec<u8>> {
         Type::Sint64 => zigzag(integer(value)?),
         Type::Message | Type::Group => return None,
     };
+
     let mut out = Vec::new();
     match field.wire_type() {
         WireType::SixtyFourBit => out.extend(bits.to_le_bytes()),

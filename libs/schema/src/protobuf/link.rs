@@ -36,6 +36,7 @@ pub fn text(text: &str, references: &[Referenced<'_>], strictness: Strictness) -
         let mut lacks_options = false;
         let package = file.package().to_owned();
         Declarations::default().file(&file)?;
+
         if move_entries_last(&package, &mut file.message_type, &mut implied) {
             file.source_code_info = None;
         }
@@ -44,15 +45,17 @@ pub fn text(text: &str, references: &[Referenced<'_>], strictness: Strictness) -
             file = without_options(&file, true)?;
             lacks_options = file.encoded_len() != bytes;
         }
+
         let imports = file.dependency.len();
         linker.add(file, 0)?;
         Ok(Linked { file: linker.root_file()?, imports, implied, lacks_options })
     };
+
     // Other schema registries store options that nothing declares, and no record depends on them.
-    attempt(false).or_else(|error| match strictness == Strictness::Lenient || !references.is_empty() {
-        true => attempt(true),
-        false => Err(error),
-    })
+    match attempt(false) {
+        Err(_) if strictness == Strictness::Lenient || !references.is_empty() => attempt(true),
+        outcome => outcome,
+    }
 }
 
 pub fn descriptor(mut bytes: Vec<u8>, references: &[Referenced<'_>]) -> Result<Linked, ParseError> {
@@ -63,6 +66,7 @@ pub fn descriptor(mut bytes: Vec<u8>, references: &[Referenced<'_>]) -> Result<L
     if without_options(&file, false)?.encoded_len() != file.encoded_len() {
         return Err(invalid("the descriptor has options that are not interpreted"));
     }
+
     let imports = file.dependency.len();
     linker.import(&mut file, 0)?;
     // Appended fields override or extend the others. Encoding `file` would lose the custom options.
@@ -70,6 +74,7 @@ pub fn descriptor(mut bytes: Vec<u8>, references: &[Referenced<'_>]) -> Result<L
     let dependency = file.dependency.split_off(imports);
     bytes.extend(FileDescriptorProto { name, dependency, ..Default::default() }.encode_to_vec());
     linker.pool.decode_file_descriptor_proto(&bytes[..]).map_err(invalid)?;
+
     // Text can only declare a group's message in its one field.
     let members = linker.pool.all_messages().flat_map(|message| message.fields().collect::<Vec<_>>());
     let members =
@@ -102,8 +107,11 @@ fn parse(name: &str, text: &str) -> Result<FileDescriptorProto, ParseError> {
         // The library has the wrong words for this.
         error => invalid(error.replace(": invalid group name", ": invalid path of an import")),
     });
+
     let mut file = FileDescriptorProto::from(file?);
-    file.source_code_info.take_if(|_| text.len() > POSITIONS_BYTES);
+    if text.len() > POSITIONS_BYTES {
+        file.source_code_info = None;
+    }
     // Confluent's clients use these options without importing them.
     if text.contains("(confluent.") && !file.dependency.iter().any(|name| name == META) {
         file.dependency.push(META.into());
@@ -122,7 +130,9 @@ fn move_entries_last(
     for (index, message) in messages.iter_mut().enumerate() {
         let name = format!("{scope}.{}", message.name()).trim_start_matches('.').to_owned();
         has_moved |= move_entries_last(&name, &mut message.nested_type, implied);
-        implied.extend(is_implied(message).then_some((name, index)));
+        if is_implied(message) {
+            implied.insert(name, index);
+        }
     }
     messages.sort_by_key(is_implied);
     has_moved
@@ -142,6 +152,7 @@ fn without_options(file: &FileDescriptorProto, only_custom: bool) -> Result<File
             }
         }
     }
+
     let mut dynamic = DynamicMessage::new(file.descriptor());
     dynamic.transcode_from(file).map_err(invalid)?;
     clear(&mut dynamic, &|option| {
@@ -171,8 +182,15 @@ impl<'a> Linker<'a> {
         while references.contains_key(&*root) {
             root.push('_');
         }
-        let (pool, declarations, public) = Default::default();
-        Self { references, root, drops_options, pool, declarations, public }
+
+        Self {
+            references,
+            root,
+            drops_options,
+            pool: DescriptorPool::default(),
+            declarations: Declarations::default(),
+            public: BTreeMap::new(),
+        }
     }
 
     fn root_file(&self) -> Result<FileDescriptor, ParseError> {
@@ -202,7 +220,8 @@ impl<'a> Linker<'a> {
         for (name, index) in file.dependency.iter().zip(0..) {
             if !direct.insert(name.clone()) {
                 return Err(invalid(format!("'{name}' is imported twice")));
-            } else if !self.public.contains_key(name) {
+            }
+            if !self.public.contains_key(name) {
                 // This also ends a cycle. Built-in files may add two levels.
                 if depth >= REFERENCE_DEPTH + 2 {
                     return Err(ParseError::TooManyReferences);
@@ -210,12 +229,14 @@ impl<'a> Linker<'a> {
                 let imported = self.open(name)?;
                 self.add(imported, depth + 1)?;
             }
+
             let passed_on = self.public.get(name).into_iter().flatten();
             indirect.extend(passed_on.clone().cloned());
             if file.public_dependency.contains(&index) {
                 public.extend(passed_on.chain([name]).cloned());
             }
         }
+
         file.dependency.extend(indirect.difference(&direct).cloned());
         Ok(public)
     }
@@ -227,6 +248,7 @@ impl<'a> Linker<'a> {
                 ..file.file_descriptor_proto().clone()
             });
         }
+
         let text = self.references.get(name).map(|text| (*text).to_owned()).or_else(|| builtin::source(name));
         let file = parse(name, &text.ok_or_else(|| ParseError::Unresolved(name.to_owned()))?)?;
         if self.drops_options { without_options(&file, true) } else { Ok(file) }

@@ -37,7 +37,7 @@ use crate::value::{Partial, Value};
 
 #[derive(Debug)]
 pub struct Schema {
-    /// As it was given, or printed from a descriptor.
+    /// The text as it was given, or as printed from a descriptor.
     text: String,
     normalized: String,
     descriptor: Vec<u8>,
@@ -74,11 +74,13 @@ impl Schema {
         if strictness == Strictness::Strict && text.len() > SCHEMA_BYTES {
             return Err(ParseError::TooLarge);
         }
+
         let linked = link::text(&text, references, strictness)?;
         let of_file = linked.file.file_descriptor_proto().descriptor();
         let mut descriptor = DynamicMessage::decode(of_file, &linked.file.encode_to_vec()[..])
             .map_err(|error| ParseError::Invalid(error.to_string()))?;
         descriptor.clear_field_by_name("source_code_info");
+
         let normalized = print(&linked, Style::Normal)?;
         let types = Types::new(&linked);
         let descriptor = descriptor.encode_to_vec();

@@ -34,14 +34,21 @@ pub fn print(linked: &Linked, style: Style) -> Result<String, ParseError> {
     if !file.package_name().is_empty() {
         out.line(format!("package {};", file.package_name()));
     }
+
     let imports = proto.dependency.iter().take(linked.imports).zip(0..).map(|(name, index)| {
         let is_public = proto.public_dependency.contains(&index);
         format!("import {}{};", if is_public { "public " } else { "" }, quoted(name.as_bytes()))
     });
-    out.sorted(imports, String::clone).into_iter().for_each(|import| out.line(import));
+    for import in out.sorted(imports, String::clone) {
+        out.line(import);
+    }
+
     out.options(&file.options());
     out.types(file.messages().collect(), file.enums(), file.extensions().collect(), &[]);
-    file.services().for_each(|service| out.service(&service));
+    for service in file.services() {
+        out.service(&service);
+    }
+
     if out.text.len() > REFERENCED_BYTES { Err(ParseError::TooLarge) } else { Ok(out.text) }
 }
 
@@ -60,7 +67,9 @@ impl Printer {
     }
 
     fn block(&mut self, head: String, body: impl FnOnce(&mut Self)) {
-        self.text.push_str(if self.depth == 0 { "\n" } else { "" });
+        if self.depth == 0 {
+            self.text.push('\n');
+        }
         self.line(head + " {");
         self.depth += 1;
         body(self);
@@ -77,7 +86,9 @@ impl Printer {
     }
 
     fn options(&mut self, options: &DynamicMessage) {
-        assignments(options).into_iter().for_each(|option| self.line(format!("option {option};")));
+        for option in assignments(options) {
+            self.line(format!("option {option};"));
+        }
     }
 
     /// A group is declared by its field, so each of `groups` is printed where its message belongs.
@@ -92,6 +103,7 @@ impl Printer {
         let extending = extensions.iter().filter(|field| field.is_group());
         let extending = extending.map(|field| (field.field_descriptor_proto().type_name(), None));
         let groups: BTreeMap<_, _> = groups.chain(extending).collect();
+
         for message in messages {
             match groups.get(&*format!(".{}", message.full_name())) {
                 Some(Some(group)) if group.containing_oneof().is_none() => {
@@ -101,7 +113,10 @@ impl Printer {
                 None => self.block(format!("message {}", message.name()), |out| out.message(&message)),
             }
         }
-        self.sorted(enums, |inner| inner.name().to_owned()).iter().for_each(|inner| self.enumeration(inner));
+
+        for inner in self.sorted(enums, |inner| inner.name().to_owned()) {
+            self.enumeration(&inner);
+        }
         for field in self.sorted(extensions.into_iter(), |field| field.name().to_owned()) {
             self.block(format!("extend .{}", field.containing_message().full_name()), |out| {
                 out.field(field.field_descriptor_proto(), &field.kind(), &field.options(), false);
@@ -128,7 +143,9 @@ impl Printer {
         };
         let entry_name = |field: FieldDescriptor| Some(field.kind().as_message()?.name().to_owned());
         let mut maps: BTreeSet<_> = message.fields().filter(is_implied).filter_map(entry_name).collect();
-        nested[..kept].iter().for_each(|inner| _ = maps.remove(inner.name()));
+        for inner in &nested[..kept] {
+            maps.remove(inner.name());
+        }
         nested.retain(|inner| !maps.contains(inner.name()));
 
         let declared = proto.field.iter().filter_map(|field| message.get_field_by_name(field.name()));
@@ -144,9 +161,9 @@ impl Printer {
             if printed.insert(oneof.name().to_owned()) {
                 self.block(format!("oneof {}", oneof.name()), |out| {
                     out.options(&oneof.options());
-                    out.sorted(oneof.fields(), FieldDescriptor::number)
-                        .iter()
-                        .for_each(|one| out.member(one, &maps));
+                    for member in out.sorted(oneof.fields(), FieldDescriptor::number) {
+                        out.member(&member, &maps);
+                    }
                 });
             }
         }
@@ -168,6 +185,7 @@ impl Printer {
         let json_name = field.json_name.as_ref().filter(|name| **name != camel_case(field.name()));
         let json_name = json_name.map(|name| format!("json_name = {}", quoted(name.as_bytes())));
         let options = bracketed(default.into_iter().chain(json_name).chain(assignments(options)).collect());
+
         let label = match field.label() {
             _ if is_map => "",
             Label::Repeated => "repeated ",
@@ -199,6 +217,7 @@ impl Printer {
                 inner.reserved_ranges().map(|range| ((*range.start()).into(), (*range.end()).into()));
             out.ranges("reserved", ranges, i32::MAX.into());
             out.reserved_names(&inner.enum_descriptor_proto().reserved_name);
+
             let declared = &inner.enum_descriptor_proto().value;
             // The first value is the default, and so stays first.
             let first = declared.first().map(|value| value.number());

@@ -50,6 +50,7 @@ pub fn text(text: &str) -> Result<(), ParseError> {
             (b'"' | b'\'', _) => {
                 skipped = string_len(byte, rest).ok_or_else(|| error("a string does not end"))?
             }
+            // In ASCII, each of these closing brackets comes two after its opening one.
             (b'{' | b'[' | b'<', _) => open.push(byte + 2),
             (b'(', _) => open.push(b')'),
             (b'}' | b']' | b'>' | b')', _) if open.pop() != Some(byte) => {
@@ -59,6 +60,7 @@ pub fn text(text: &str) -> Result<(), ParseError> {
             (b'.', _) if option_parts > 0 && open.last() != Some(&b')') => option_parts += 1,
             _ => {}
         }
+
         if b";,={".contains(&byte) {
             weight = weight + 8 + open.len();
             option_parts = 0;
@@ -93,6 +95,7 @@ impl Declarations {
     pub fn file(&mut self, file: &FileDescriptorProto) -> Result<(), ParseError> {
         let is_known = matches!(file.syntax.as_deref(), None | Some("proto2" | "proto3"));
         require(is_known, || "only proto2 and proto3 are supported, and no editions".into())?;
+
         let mut parts = file.package().split_terminator('.');
         let scope = parts.try_fold(0, |scope, part| self.name(scope, part))?;
         file.message_type.iter().try_for_each(|message| self.message(scope, message, 1))?;
@@ -110,26 +113,32 @@ impl Declarations {
         self.name_bytes += len + 64;
         require(len <= NAME_BYTES, || format!("a qualified name is longer than {NAME_BYTES} bytes"))?;
         require(self.name_bytes <= ALL_NAMES_BYTES, || "the schema has too many declarations".into())?;
+
         let is_valid = name.starts_with(|first: char| !first.is_ascii_digit())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        require(is_valid, || format!("{name:?} is not a valid name")).map(|()| len)
+        require(is_valid, || format!("{name:?} is not a valid name"))?;
+        Ok(len)
     }
 
     fn message(&mut self, scope: usize, message: &DescriptorProto, depth: usize) -> Result<(), ParseError> {
         let name = message.name();
         let scope = self.name(scope, message.name())?;
-        if message.options.as_ref().is_some_and(|options| {
+
+        let is_map_entry = message.options.as_ref().is_some_and(|options| {
             let mut names = options.uninterpreted_option.iter().flat_map(|option| &option.name);
             options.map_entry() || names.any(|name| name.name_part == "map_entry")
-        }) {
+        });
+        if is_map_entry {
             require(is_entry(message), || format!("the map entry {name} needs exactly a key and a value"))?;
         } else {
             require(depth <= MESSAGE_DEPTH, || TOO_DEEP.into())?;
         }
+
         let reserved = message.reserved_range.iter().map(|range| (range.start(), range.end()));
         let extensions = message.extension_range.iter().map(|range| (range.start(), range.end()));
         let ranges = reserved.chain(extensions).map(|(start, end)| (start.into(), i64::from(end) - 1));
         members(name, message.field.len(), ranges.collect())?;
+
         let fields = message.field.iter().chain(&message.extension).map(FieldDescriptorProto::name);
         let mut names = fields.chain(message.oneof_decl.iter().map(|oneof| oneof.name()));
         names.try_for_each(|name| self.name(scope, name).map(drop))?;
@@ -163,6 +172,7 @@ fn members(name: &str, count: usize, mut ranges: Vec<(i64, i64)>) -> Result<(), 
     require(count <= MEMBERS && ranges.len() <= RANGES, || {
         format!("{name} has more than {MEMBERS} members or {RANGES} ranges")
     })?;
+
     ranges.sort_unstable();
     let is_ordered = ranges.iter().all(|(start, end)| start <= end);
     require(is_ordered && ranges.is_sorted_by(|one, next| one.1 < next.0), || {

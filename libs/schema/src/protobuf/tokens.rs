@@ -16,8 +16,9 @@ pub fn tokens(mut rest: &str) -> impl Iterator<Item = &str> {
             [quote @ (b'"' | b'\''), after @ ..] => string_len(*quote, after).map(|length| length + 1),
             _ => rest.find(|next: char| !next.is_ascii_alphanumeric() && next != '_').map(|end| end.max(1)),
         };
-        let token;
-        (token, rest) = rest.split_at(rest.ceil_char_boundary(length.unwrap_or(rest.len())));
+
+        let (token, after) = rest.split_at(rest.ceil_char_boundary(length.unwrap_or(rest.len())));
+        rest = after;
         Some(token)
     };
     std::iter::from_fn(next).filter(|token| !token.starts_with("//") && !token.starts_with("/*"))

@@ -25,14 +25,16 @@ pub struct Types {
 
 #[derive(Debug)]
 pub struct Message {
-    /// With its package, and without.
+    /// The message's name with its package.
     pub name: String,
+    /// The message's name without its package.
     pub local_name: String,
     pub role: Role,
-    /// By number, with the extensions, whose names are in brackets.
+    /// The fields in the order of their numbers, with the extensions, whose names are in brackets.
     pub fields: Vec<Field>,
-    /// The positions in `fields`: by name and by name in JSON, and of those that count even when absent.
+    /// The positions in `fields`, by declared name and by name in JSON.
     pub by_name: BTreeMap<String, usize>,
+    /// The positions of the fields that count even when they are absent.
     pub implicit: Vec<usize>,
     /// The messages within that an index can name.
     pub nested: Vec<usize>,
@@ -43,9 +45,9 @@ pub struct Message {
 /// How a serializer counts nested messages.
 #[derive(Clone, Copy)]
 pub enum Counting {
-    /// Those of the stored text.
+    /// It counts the messages of the stored text.
     Text,
-    /// Those of protoc's descriptor, in which each map is a message too.
+    /// It counts the messages of protoc's descriptor, in which each map is a message too.
     Compiled,
 }
 
@@ -80,7 +82,7 @@ pub struct Field {
     pub kind: Type,
     /// The position of its message or enum.
     pub target: usize,
-    /// As the text has it.
+    /// The label as the text has it.
     pub label: Option<Label>,
     pub oneof: Option<String>,
     /// Whether being absent differs from being zero.
@@ -126,6 +128,7 @@ impl Types {
             fields.extend(message.extensions().map(|field| found.extension(&field)));
             fields.sort_by_key(|field| field.number);
             fields.dedup_by_key(|field| field.number);
+
             let mut by_name = BTreeMap::new();
             for (position, field) in fields.iter().enumerate() {
                 if let Some(declared) = message.get_field(field.number) {
@@ -133,19 +136,24 @@ impl Types {
                 }
                 by_name.insert(field.name.clone(), position);
             }
+
             if role(&message) == Role::Any {
                 let all = message.parent_pool().all_messages().filter(|one| !one.is_map_entry());
                 packable = all.map(|one| (one.full_name().to_owned(), found.message(one))).collect();
             }
+
             let is_implicit = |field: &Field| !field.has_presence || field.label == Some(Label::Required);
             let mut nested = Vec::new();
             let mut compiled = Vec::new();
             for inner in message.child_messages() {
                 let index = linked.implied.get(inner.full_name());
                 let at = found.message(inner);
-                nested.extend(index.is_none().then_some(at));
+                if index.is_none() {
+                    nested.push(at);
+                }
                 compiled.insert(index.map_or(compiled.len(), |&index| index.min(compiled.len())), at);
             }
+
             messages.push(Message {
                 name: message.full_name().to_owned(),
                 local_name: message.full_name()[message.package_name().len()..]
@@ -159,6 +167,7 @@ impl Types {
                 by_name,
             });
         }
+
         Self { package: linked.file.package_name().to_owned(), roots, messages, enums: found.enums, packable }
     }
 
@@ -176,11 +185,14 @@ impl Types {
         let within = |path: &[u32], list: &[usize]| -> Vec<_> {
             list.iter().enumerate().rev().map(|(index, &at)| ([path, &[index as u32]].concat(), at)).collect()
         };
+
         let mut all = Vec::new();
         let mut left = within(&[], &self.roots);
         while let Some((path, at)) = left.pop() {
             left.extend(within(&path, self.messages[at].children(counting)));
-            all.extend((self.messages[at].role != Role::MapEntry).then_some((path, &self.messages[at])));
+            if self.messages[at].role != Role::MapEntry {
+                all.push((path, &self.messages[at]));
+            }
         }
         all
     }
@@ -210,8 +222,11 @@ impl Types {
 
     /// The key and the value, if `field` is a map.
     pub fn entry(&self, field: &Field) -> Option<&[Field; 2]> {
-        let entry =
-            (field.kind == Type::Message && field.is_repeated()).then(|| &self.messages[field.target])?;
+        if field.kind != Type::Message || !field.is_repeated() {
+            return None;
+        }
+
+        let entry = &self.messages[field.target];
         if entry.role == Role::MapEntry { entry.fields[..].try_into().ok() } else { None }
     }
 
@@ -250,6 +265,7 @@ impl Types {
         if let Some([_, value]) = self.entry(field) {
             return Shape::Map(Box::new(self.field_shape(value, within, count)));
         }
+
         let shape = match field.kind {
             Type::Bool => Shape::Bool,
             Type::Double | Type::Float => Shape::Float,
@@ -267,9 +283,10 @@ fn role(message: &MessageDescriptor) -> Role {
     // Only the built-in files are known to have the expected fields.
     let is_built_in = || DescriptorPool::global().get_file_by_name(message.parent_file().name()).is_some();
     let well_known = match message.full_name().strip_prefix("google.protobuf.") {
-        Some(name) if is_built_in() => Some(name),
-        _ => None,
+        Some(_) if !is_built_in() => None,
+        name => name,
     };
+
     match well_known {
         _ if message.is_map_entry() => Role::MapEntry,
         Some("Any") => Role::Any,
