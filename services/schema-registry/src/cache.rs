@@ -10,6 +10,7 @@ const ENTRIES_MIN: usize = 2;
 struct Entry<V> {
     value: V,
     bytes: usize,
+    /// The value of `Cache::uses` at the entry's last use.
     used: u64,
 }
 
@@ -45,26 +46,29 @@ impl<K: Ord, V: Clone> Cache<K, V> {
         let bytes = ENTRY_BYTES + (self.memory)(&value);
         self.uses += 1;
         self.bytes += bytes;
-        self.bytes -=
-            self.entries.insert(key, Entry { value, bytes, used: self.uses }).map_or(0, |old| old.bytes);
+        if let Some(replaced) = self.entries.insert(key, Entry { value, bytes, used: self.uses }) {
+            self.bytes -= replaced.bytes;
+        }
         self.evict();
     }
 
-    /// It frees a quarter, so that it rarely sorts.
+    /// Frees a quarter of a full cache, so that the entries are rarely sorted.
     fn evict(&mut self) {
         if self.bytes <= self.bytes_max {
             return;
         }
+
         let mut by_age: Vec<_> = self.entries.values().map(|entry| (entry.used, entry.bytes)).collect();
         by_age.sort_unstable();
-        let mut evicted = 0;
+
+        let mut evicted_up_to = 0;
         for &(used, bytes) in &by_age[..by_age.len().saturating_sub(ENTRIES_MIN)] {
             if self.bytes > self.bytes_max / 4 * 3 {
-                evicted = used;
+                evicted_up_to = used;
                 self.bytes -= bytes;
             }
         }
-        self.entries.retain(|_, entry| entry.used > evicted);
+        self.entries.retain(|_, entry| entry.used > evicted_up_to);
     }
 }
 

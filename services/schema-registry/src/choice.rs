@@ -30,7 +30,7 @@ impl fmt::Display for Usage {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Relation {
     Own,
-    /// That of the topic without a mirror's prefix.
+    /// The subject of the topic without a mirror's prefix.
     Mirrored,
     TopicRecordName,
     RecordName,
@@ -60,18 +60,20 @@ pub fn choose(candidates: &[(&str, Guid)], own: &str, usage: Usage) -> Option<(u
         Usage::LongKey | Usage::Key => Relation::OtherTopic,
         Usage::Framed | Usage::LongValue => Relation::OtherPart,
     };
+
     let mut ranked = candidates.iter().enumerate().filter_map(|(index, (subject, guid))| {
-        let relation = Some(relation(subject, own)).filter(|relation| *relation <= farthest)?;
-        // Names without the topic's are all equally weak evidence.
-        Some((
-            relation.min(Relation::RecordName),
-            subject::context(subject) != context,
-            relation,
-            index,
-            guid,
-        ))
+        let relation = relation(subject, own);
+        if relation > farthest {
+            return None;
+        }
+
+        // Subjects that lack the topic's name are all equally weak evidence.
+        let rank = relation.min(Relation::RecordName);
+        let is_elsewhere = subject::context(subject) != context;
+        Some((rank, is_elsewhere, relation, index, guid))
     });
     let (rank, is_elsewhere, relation, index, guid) = ranked.clone().min()?;
+
     let doubt = if ranked.any(|(other_rank, .., other)| other_rank == rank && other != guid) {
         Some("its id has several schemas that may be this topic's; name the context in --schema-registry")
     } else if relation >= Relation::OtherTopic && is_elsewhere {

@@ -69,7 +69,7 @@ pub struct Stored {
 /// What the first comparison has derived from a stored text, so that no later one parses it.
 #[derive(Debug, Default)]
 pub(crate) struct Hashes {
-    /// `None` if it can't be parsed.
+    /// `None` if the text can't be parsed.
     pub identity: OnceLock<Option<Identity>>,
     pub outline: OnceLock<[u8; 32]>,
 }
@@ -96,6 +96,7 @@ impl Stored {
         let context = context.to_owned();
         let id = id.unwrap_or(-1);
         let given = guid.as_deref().and_then(Guid::parse);
+
         let stored = Self {
             context,
             id,
@@ -114,17 +115,23 @@ impl Stored {
     pub(crate) fn fingerprint(&self) -> Guid {
         let mut extra = Vec::new();
         if let Some(metadata) = &self.metadata {
-            ["tags", "properties", "sensitive"].iter().for_each(|name| flatten(&metadata[name], &mut extra));
+            for name in ["tags", "properties", "sensitive"] {
+                flatten(&metadata[name], &mut extra);
+            }
         }
+
         let phases = ["migrationRules", "domainRules", "encodingRules"];
         let rules =
             self.rule_set.iter().flat_map(|set| phases.iter().filter_map(move |phase| set[phase].as_array()));
         for rule in rules.flatten() {
             let fields =
                 ["name", "doc", "kind", "mode", "type", "tags", "params", "expr", "onSuccess", "onFailure"];
-            fields.iter().for_each(|name| flatten(&rule[name], &mut extra));
+            for name in fields {
+                flatten(&rule[name], &mut extra);
+            }
             extra.push(u8::from(rule["disabled"] == true));
         }
+
         let references =
             self.references.iter().map(|one| (one.name.as_str(), one.subject.as_str(), one.version));
         Guid::of(&self.text, references, &extra)
@@ -141,7 +148,7 @@ impl Stored {
         self.references.iter().map(|one| (subject::qualify(&self.context, &one.subject), one.version))
     }
 
-    /// Roughly, its bytes in memory.
+    /// Roughly the bytes that the schema takes in memory.
     pub(crate) fn size(&self) -> usize {
         let references = self.references.iter().map(|one| one.name.len() + one.subject.len() + 128);
         let extras = self.metadata.iter().chain(&self.rule_set).map(json_memory);
@@ -268,7 +275,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Takes from `fallback` what it leaves open.
+    /// Takes from `fallback` the settings that this config leaves open.
     pub fn or(self, fallback: &Self) -> Self {
         Self {
             compatibility_level: self.compatibility_level.or(fallback.compatibility_level),
@@ -279,7 +286,7 @@ impl Config {
         }
     }
 
-    /// Those of its settings that are switched on, and have no effect here.
+    /// The names of the settings that are switched on, but have no effect here.
     pub fn unsupported(&self) -> impl Iterator<Item = &str> {
         let set = self.other.iter().filter(|(_, value)| pruned(Some(value)).is_some_and(|value| value != ""));
         set.map(|(name, _)| name.as_str()).filter(|name| *name != "subject" && !CONFIG_KEYS.contains(name))
@@ -296,6 +303,7 @@ pub fn pruned(value: Option<&Value>) -> Option<Value> {
         }
         other => other.clone(),
     };
+
     let is_empty =
         value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(|map| map.is_empty());
     (!is_empty).then_some(value)

@@ -16,7 +16,7 @@ pub enum KeyType {
     /// Removes soft-deleted versions.
     ClearSubject,
     Context,
-    /// Others ignore its value; ours is the greatest id of a context, or the GUID of a deleted id.
+    /// Other registries ignore the value. Ours holds the greatest id of a context, or a deleted id's GUID.
     Noop,
 }
 

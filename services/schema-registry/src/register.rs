@@ -50,11 +50,12 @@ impl View<'_> {
             if known.get().is_none() {
                 (self.in_time)()?;
                 match parse(self.state, &one.schema, Strictness::Lenient) {
-                    // An import may still bring it.
+                    // An import may still bring the reference, so this failure is not remembered.
                     Err(Error::MissingReference(..)) => {}
                     parsed => _ = known.set(parsed.ok().map(|parsed| parsed.identity())),
                 }
             }
+
             if known.get().and_then(Option::as_ref).is_some_and(matches) {
                 return Ok(Some(one));
             }
@@ -99,26 +100,31 @@ impl Request {
         rights: Arc<dyn Rights>,
     ) -> Result<Self, Error> {
         Permission::describe(subject).require(&*rights)?;
+
         let version = json.version.filter(|version| *version > 0);
         let mut schema = Stored::new(subject::context(subject), NewSchema { guid: None, ..json })?;
         if schema.text.trim().is_empty() {
             return Err(ParseError::Invalid("the request has no \"schema\"".to_owned()).into());
-        } else if !schema.metadata.iter().chain(&schema.rule_set).all(Value::is_object) {
+        }
+        if !schema.metadata.iter().chain(&schema.rule_set).all(Value::is_object) {
             return Err(Error::BadRequest("metadata and ruleSet must be objects".to_owned()));
-        } else if schema.size() - schema.text.len() > EXTRA_BYTES_MAX {
+        }
+        if schema.size() - schema.text.len() > EXTRA_BYTES_MAX {
             return Err(Error::TooLarge("The schema's references, metadata and rules exceed 256 KiB"));
         }
+
         for reference in &mut schema.references {
             let target = subject::qualify(&schema.context, &reference.subject);
             let selector =
                 if reference.version == -1 { Selector::Latest } else { Selector::Number(reference.version) };
-            reference.version =
-                match state.select_for(&target, selector, selector != Selector::Latest, &*rights) {
-                    Ok(found) => found.version,
-                    Err(denied @ Error::Denied(_)) => return Err(denied),
-                    Err(_) => return Err(Error::MissingReference(target, reference.version)),
-                };
+            let with_deleted = selector != Selector::Latest;
+            reference.version = match state.select_for(&target, selector, with_deleted, &*rights) {
+                Ok(found) => found.version,
+                Err(denied @ Error::Denied(_)) => return Err(denied),
+                Err(_) => return Err(Error::MissingReference(target, reference.version)),
+            };
         }
+
         let normalize = normalize || state.config(subject).normalize == Some(true);
         Ok(Self { subject: subject.to_owned(), schema, version, normalize, rights })
     }
@@ -143,6 +149,7 @@ impl Request {
         if state.config(&self.subject).validate_new_schemas != Some(false) {
             return self.candidate(state, Strictness::Strict);
         }
+
         let candidate = self.candidate(state, Strictness::Lenient)?;
         if candidate.stored.text.len() > SCHEMA_BYTES {
             Err(ParseError::TooLarge.into())
@@ -169,6 +176,7 @@ impl Request {
                 && agrees(&own.metadata, &other.metadata)
                 && agrees(&own.rule_set, &other.rule_set)
         };
+
         state
             .versions(&self.subject)
             .rev()
@@ -192,9 +200,11 @@ impl Request {
         let with_text = |text: &str| alike.iter().copied().find(|one| one.schema.text == text);
         if let Some(found) = with_text(&self.schema.text) {
             return Ok(Some(found));
-        } else if alike.is_empty() && with_references.is_empty() {
+        }
+        if alike.is_empty() && with_references.is_empty() {
             return Ok(None);
         }
+
         let Candidate { stored, parsed } = match self.candidate(view.state, Strictness::Lenient) {
             // A text that lacks its references has not inlined them.
             Err(Error::InvalidSchema(_)) if alike.is_empty() => return Ok(None),
@@ -203,6 +213,7 @@ impl Request {
         if let Some(found) = with_text(&stored.text) {
             return Ok(Some(found));
         }
+
         let own = parsed.identity();
         for step in [Sameness::Canonical, Sameness::Normal, Sameness::Compiled]
             .into_iter()
@@ -217,6 +228,7 @@ impl Request {
                 return Ok(found);
             }
         }
+
         view.find(&with_references, &|other| other.resolved == Some(own.normal))
     }
 
@@ -229,6 +241,7 @@ impl Request {
         if same.is_some() || own.format != Format::Protobuf {
             return Ok(same);
         }
+
         let own_outline = outline(&own.text);
         let identity = new.parsed.identity();
         let is_alike = |other: &Stored| {
@@ -248,13 +261,17 @@ impl Request {
 
     /// Why the schema doesn't suit one version, or without one those that a registration is checked against.
     pub fn check(&self, view: &View<'_>, selector: Option<Selector>) -> Result<Vec<String>, Error> {
-        let only =
-            match selector.map(|selector| (selector, view.state.select(&self.subject, selector, false))) {
-                // Any schema may be the first.
-                None | Some((Selector::Latest, Err(_))) => None,
-                Some((Selector::Number(number), Err(_))) => return Err(Error::VersionNotFound(number)),
-                Some((_, Ok(version))) => Some(version),
-            };
+        let mut only = None;
+        if let Some(selector) = selector {
+            only = view.state.select(&self.subject, selector, false).ok();
+            // A missing `latest` is no error: any schema may be a subject's first.
+            if only.is_none()
+                && let Selector::Number(number) = selector
+            {
+                return Err(Error::VersionNotFound(number));
+            }
+        }
+
         self.incompatibilities(view, &self.validated(view.state)?.parsed, only)
     }
 
@@ -273,6 +290,7 @@ impl Request {
             Some(version) => vec![version],
             None => live.take(if level.is_transitive() { usize::MAX } else { 1 }).collect(),
         };
+
         for version in against {
             let old = (view.parsed)(&version.schema)?;
             let number = version.version;
@@ -287,6 +305,7 @@ impl Request {
                 messages
                     .extend(found.map(|why| format!("version {number} can't read the new schema: {why}")));
             }
+
             if !messages.is_empty() {
                 messages.truncate(MESSAGES_MAX);
                 messages.push(format!("the compatibility level is {level}"));
@@ -304,6 +323,7 @@ impl Request {
         if !subject::is_valid(subject) {
             return Err(Error::InvalidSubject);
         }
+
         let sameness =
             if self.normalize || self.is_descriptor() { Sameness::Normal } else { Sameness::Canonical };
         let existing = match self.find(view, false, sameness) {
@@ -313,9 +333,11 @@ impl Request {
         if let Some(existing) = existing.filter(|one| given_id < 0 || one.schema.id == given_id) {
             return Ok(Decision::new(existing.clone(), Vec::new()));
         }
+
         let exhausted = || Error::TooLarge("No version number or id is left");
         let next = state.versions(subject).next_back().map_or(Some(1), |last| last.version.checked_add(1));
         let version = self.version.or(next).ok_or_else(exhausted)?;
+
         let (schema, needs) = match (writable_mode(state, subject)?, given_id >= 0) {
             (Mode::Import, true) => (self.imported(state, version)?, Permission::ALTER_CLUSTER),
             (Mode::Import, false) => {
@@ -331,17 +353,18 @@ impl Request {
             }
             _ => {
                 let new = self.checked(view)?;
-                let unused = state
+                let next_id = state
                     .greatest_ids
                     .get(&new.stored.context)
                     .map_or(Some(1), |id| id.max(&0).checked_add(1));
                 let schema = match self.equal(view, &new)? {
                     Some(equal) => Stored::clone(&equal.schema),
-                    None => Stored { id: unused.ok_or_else(exhausted)?, ..new.stored },
+                    None => Stored { id: next_id.ok_or_else(exhausted)?, ..new.stored },
                 };
                 (schema, Permission::on(Operation::Write, subject))
             }
         };
+
         // The GUID's input has no separators, so metadata can complete another schema's text and take its
         // records.
         if state.with_id("", SchemaId::Guid(schema.guid)).any(|one| one.schema.text != schema.text) {
@@ -352,6 +375,7 @@ impl Request {
                 "All schemas together would exceed 256 MiB; delete some permanently",
             ));
         }
+
         let outcome =
             Version { subject: subject.to_owned(), version, is_deleted: false, schema: Arc::new(schema) };
         Ok(Decision { entries: vec![entry_of(&outcome)], outcome, needs: Some(needs) })
@@ -366,10 +390,12 @@ impl Request {
         if let Some((subject, number)) = stored.targets().find(is_deleted) {
             return Err(Error::MissingReference(subject, number));
         }
+
         let messages = self.incompatibilities(view, &parsed, None)?;
         if !messages.is_empty() {
             return Err(Error::Incompatible(self.subject.clone(), messages));
         }
+
         // Rules may encrypt fields, so a serializer that doesn't know them must not drop them.
         if let Ok(latest) = view.state.select(&self.subject, Selector::Latest, false) {
             stored.metadata = stored.metadata.or_else(|| latest.schema.metadata.clone());
@@ -381,12 +407,14 @@ impl Request {
     /// The schema with its text as it is, and so with its GUID, if its id and version are free.
     fn imported(&self, state: &Catalog, version: i32) -> Result<Stored, Error> {
         state.dependencies(&self.schema)?;
+
         // Records have the id, and other clients can read them, even if the text can't be parsed here.
         let mut stored = self.schema.clone();
         if self.is_descriptor() {
             stored.text = parse(state, &self.schema, Strictness::Lenient)?.text().to_owned();
         }
         let stored = Stored { guid: stored.fingerprint(), ..stored };
+
         let differs = |one: &Version| one.schema.id != stored.id || !one.schema.is_same(&stored);
         let retired = state.retired.get(&(stored.context.clone(), stored.id));
         if retired.is_some_and(|guid| *guid != stored.guid)

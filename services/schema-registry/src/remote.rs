@@ -48,13 +48,16 @@ impl FromStr for Url {
 
     fn from_str(text: &str) -> Result<Self, RemoteError> {
         let uri: Uri = text.trim().parse().map_err(|_| RemoteError::InvalidUrl)?;
-        let (Some(scheme @ ("http" | "https")), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
+        let Some(scheme @ ("http" | "https")) = uri.scheme_str() else {
             return Err(RemoteError::InvalidUrl);
         };
+        let authority = uri.authority().ok_or(RemoteError::InvalidUrl)?;
+
         let (user, host) = authority.as_str().rsplit_once('@').unzip();
         let basic =
             |user| format!("Basic {}", BASE64_STANDARD.encode(percent_decode_str(user).collect::<Vec<u8>>()));
         let is_tls = scheme == "https";
+
         Ok(Self {
             is_tls,
             host: host.unwrap_or(authority.as_str()).to_owned(),
@@ -88,12 +91,12 @@ impl Remote {
     }
 
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, RemoteError> {
-        let response = tokio::time::timeout(TIMEOUT, self.exchange(path)).await;
-        let response = response.map_err(|_| "no response within 30 s".to_owned());
-        let response = response.and_then(|response| response.map_err(|error| error.to_string()));
-        parse_response(
-            response.map_err(|reason| RemoteError::Unreachable { url: self.url.to_string(), reason })?,
-        )
+        let reason = match tokio::time::timeout(TIMEOUT, self.exchange(path)).await {
+            Ok(Ok(response)) => return parse_response(response),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no response within 30 s".to_owned(),
+        };
+        Err(RemoteError::Unreachable { url: self.url.to_string(), reason })
     }
 
     #[boxed]
@@ -107,6 +110,7 @@ impl Remote {
             Security::from_properties(&[("security.protocol", "SSL")])
                 .map_err(|error| client::Error::Handshake(error.to_string()))
         };
+
         let stream = match (is_tls, self.security.settings().tls.is_some()) {
             (false, _) => connect(Security::plaintext()).await?,
             (true, false) => connect(system()?).await?,
@@ -115,6 +119,7 @@ impl Remote {
                 Err(error) => connect(system()?).await.map_err(|_| error)?,
             },
         };
+
         let path = format!("{}{path}", self.url.path);
         client::send(stream, Request { host: Some(host), login: login.clone(), ..Request::get(&path) }).await
     }
@@ -127,6 +132,7 @@ pub fn parse_response<T: DeserializeOwned>(Response { status, body }: Response) 
         error_code: u32,
         message: String,
     }
+
     let parsed = match status {
         200 => serde_json::from_str(&body).map(Ok),
         _ => serde_json::from_str(&body)

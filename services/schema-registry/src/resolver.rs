@@ -85,13 +85,18 @@ type Known = Cache<Key, (Outcome, Instant)>;
 
 /// Clones share what they have found.
 #[derive(Clone)]
-pub struct Resolver(Arc<(Source, Mutex<Known>)>);
+pub struct Resolver(Arc<Shared>);
+
+struct Shared {
+    source: Source,
+    known: Mutex<Known>,
+}
 
 impl Resolver {
     fn new(source: Source, bytes_max: usize) -> Self {
         let known =
             Known::new(bytes_max, |(outcome, _)| outcome.as_ref().map_or(0, |found| found.schema.memory()));
-        Self(Arc::new((source, Mutex::new(known))))
+        Self(Arc::new(Shared { source, known: Mutex::new(known) }))
     }
 
     /// A server's resolver for one user. It keeps a schema that the user was allowed to read once.
@@ -102,7 +107,7 @@ impl Resolver {
     /// The latest version of a subject.
     #[boxed]
     pub async fn latest(&self, subject: &str) -> Result<Resolved, DecodeError> {
-        self.0.0.fetch(subject, None).await
+        self.0.source.fetch(subject, None).await
     }
 
     /// The schema of a part of a record; `None` if the part is null, or a key without a schema, as most are.
@@ -117,19 +122,23 @@ impl Resolver {
             Some(Err(loggos_schema::DecodeError::NoSchemaId)) if part == Part::Key => return Ok(None),
             Some(frame) => frame.map_err(|error| DecodeError::Undecodable(error.to_string()))?,
         };
-        let usage = match (part, part.data(record).is_some_and(|data| data.len() == size_of::<i64>())) {
+
+        let may_be_long = part.data(record).is_some_and(|data| data.len() == size_of::<i64>());
+        let usage = match (part, may_be_long) {
             _ if frame.is_in_header() => Usage::Framed,
             (Part::Key, true) => Usage::LongKey,
             (Part::Key, false) => Usage::Key,
             (Part::Value, true) => Usage::LongValue,
             (Part::Value, false) => Usage::Framed,
         };
+
         let key = (frame.id, part, usage, topic.clone());
-        let known = self.0.1.lock().get(&key);
+        let known = self.0.known.lock().get(&key);
         let outcome = match known {
             Some((outcome, at)) if outcome.is_ok() || at.elapsed() < MISS_LIFETIME => outcome,
             _ => self.fetch(key).await,
         };
+
         match outcome {
             Err(DecodeError::NotFound(_)) if matches!(usage, Usage::Key | Usage::LongKey) => Ok(None),
             // A number can look like the id of any schema, also of one that is closed to the user.
@@ -150,9 +159,10 @@ impl Resolver {
     async fn fetch(&self, key: Key) -> Outcome {
         let (id, part, usage, topic) = &key;
         let subject = format!("{topic}-{}", if *part == Part::Key { "key" } else { "value" });
-        let outcome = self.0.0.fetch(&subject, Some((*id, *usage))).await.map(Arc::new);
+        let outcome = self.0.source.fetch(&subject, Some((*id, *usage))).await.map(Arc::new);
+
         if !matches!(outcome, Err(DecodeError::Unreachable(_))) {
-            self.0.1.lock().insert(key, (outcome.clone(), Instant::now()));
+            self.0.known.lock().insert(key, (outcome.clone(), Instant::now()));
         }
         outcome
     }

@@ -59,7 +59,7 @@ impl From<RemoteError> for DecodeError {
 
 #[derive(Debug)]
 pub struct Resolved {
-    /// It is -1 if another schema registry was given a GUID, and doesn't tell the id.
+    /// The schema's id; -1 if another schema registry was given a GUID, and doesn't tell the id.
     pub id: i32,
     pub context: String,
     pub schema: Arc<Schema>,
@@ -68,9 +68,9 @@ pub struct Resolved {
 }
 
 pub enum Source {
-    /// A server's, for one user.
+    /// A server's store, read with one user's rights.
     Store(Store, Arc<dyn Rights>),
-    /// A tool's, which turns to the brokers if it may not read the topic.
+    /// A tool's store. The tool asks the brokers instead if it may not read the topic.
     Cluster(Store, Brokers),
     Remote(Remote),
 }
@@ -96,6 +96,7 @@ impl Source {
             },
             Self::Remote(remote) => Api::Remote(remote),
         };
+
         let name = path_segment(subject);
         let (json, doubt) = match id {
             None => (api.get(&format!("/subjects/{name}/versions/latest")).await?, None),
@@ -104,6 +105,7 @@ impl Source {
             }
             Some((SchemaId::Id(id), usage)) => api.by_id(id, subject, usage).await?,
         };
+
         let context = subject::context(json.subject.as_deref().unwrap_or(subject)).to_owned();
         let stored = Stored::new(&context, json).map_err(Error::from)?;
         Ok(Resolved { id: stored.id, context, schema: Arc::new(api.parse(&stored).await?), doubt })
@@ -122,6 +124,7 @@ async fn stored(
         }
         None => (store.latest(subject, rights).await?, None),
     };
+
     let id = version.schema.id;
     let context = version.schema.context.clone();
     let schema = store.compute(store.state(), move |view| (view.parsed)(&version.schema)).await?;
@@ -140,11 +143,20 @@ impl Api<'_> {
             Self::Remote(remote) => return Ok(remote.get(path).await?),
             Self::Brokers(brokers) => brokers,
         };
+
         match tagged::get(cluster, path).await {
-            Ok(Some(response)) => { have_responded.store(true, Relaxed); Ok(parse_response(response)?) }
-            Ok(None) if have_responded.load(Relaxed) => Err(DecodeError::Unreachable("no broker serves schemas now".into())),
-            Ok(None) => Err(DecodeError::Denied("you may not read the topic _schemas, and these brokers don't serve schemas on Kafka's port: \
-                 use --schema-registry https://USER:PASSWORD@HOST:PORT".into())),
+            Ok(Some(response)) => {
+                have_responded.store(true, Relaxed);
+                Ok(parse_response(response)?)
+            }
+            Ok(None) if have_responded.load(Relaxed) => {
+                Err(DecodeError::Unreachable("no broker serves schemas now".into()))
+            }
+            Ok(None) => Err(DecodeError::Denied(
+                "you may not read the topic _schemas, and these brokers don't serve schemas on Kafka's \
+                 port: use --schema-registry https://USER:PASSWORD@HOST:PORT"
+                    .into(),
+            )),
             Err(error) => Err(DecodeError::Unreachable(error.to_string())),
         }
     }
@@ -166,6 +178,7 @@ impl Api<'_> {
         struct Version {
             subject: String,
         }
+
         let mut query = format!("subject={}&usage={usage}", path_segment(subject));
         let Found { json, doubts } = match self.get(&format!("/schemas/ids/{id}?{query}")).await {
             // Some schema registries take the subject for a condition.
@@ -180,6 +193,7 @@ impl Api<'_> {
             }
             found => found?,
         };
+
         let doubt = match doubts {
             Some(mut doubts) => doubts.pop(),
             None if usage == Usage::Framed => None,
@@ -188,10 +202,9 @@ impl Api<'_> {
                     self.get(&format!("/schemas/ids/{id}/versions?deleted=true&{query}")).await?;
                 let candidates: Vec<_> =
                     versions.iter().map(|one| (subject::split(&one.subject).1, Guid([0; 16]))).collect();
-                choose(&candidates, subject, usage)
-                    .ok_or(Error::IdNotFound(SchemaId::Id(id)))?
-                    .1
-                    .map(str::to_owned)
+                let (_, doubt) =
+                    choose(&candidates, subject, usage).ok_or(Error::IdNotFound(SchemaId::Id(id)))?;
+                doubt.map(str::to_owned)
             }
         };
         Ok((NewSchema { id: Some(id), ..json }, doubt))
@@ -204,6 +217,7 @@ impl Api<'_> {
             let Some(Error::MissingReference(subject, version)) = state.dependencies(stored).err() else {
                 break;
             };
+
             // The URL may have a context of its own.
             let default =
                 if subject::context(&subject).is_empty() && !stored.context.is_empty() { ":.:" } else { "" };
@@ -213,6 +227,7 @@ impl Api<'_> {
                 break;
             }
         }
+
         Ok(register::parse(&state, stored, Strictness::Lenient)?)
     }
 }

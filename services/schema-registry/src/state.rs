@@ -23,7 +23,7 @@ const VERSION_BYTES: usize = 512;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Term {
     Subject,
-    /// With its context.
+    /// An id, and the context in which it is unique.
     Id(i32, String),
     Guid(Guid),
     /// The subject and version that it refers to.
@@ -87,11 +87,13 @@ pub struct Catalog {
 
 impl Catalog {
     pub fn apply(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
-        if key.and_then(|key| self.try_apply(key, value)).is_none() {
+        let applied = key.and_then(|key| self.try_apply(key, value));
+        if applied.is_none() {
             self.skipped += 1;
         }
     }
 
+    /// Applies a record; `None` if it is unknown or broken.
     fn try_apply(&mut self, spelling: &[u8], value: Option<&[u8]>) -> Option<()> {
         let key = Key::parse(spelling)?;
         if matches!(key.keytype, KeyType::Schema | KeyType::Config | KeyType::Mode)
@@ -99,11 +101,14 @@ impl Catalog {
         {
             let mut known = self.spellings.remove(&key).map(Arc::unwrap_or_clone).unwrap_or_default();
             known.retain(|known| known != spelling);
-            known.extend(value.map(|_| Bytes::copy_from_slice(spelling)));
+            if value.is_some() {
+                known.push(Bytes::copy_from_slice(spelling));
+            }
             if !known.is_empty() {
                 self.spellings.insert(key.clone(), Arc::new(known));
             }
         }
+
         let scope = key.scope();
         let field = |name: &str| Some(serde_json::from_slice::<Value>(value?).ok()?.get_mut(name)?.take());
         let number = |name: &str| i32::try_from(field(name)?.as_i64()?).ok();
@@ -153,6 +158,7 @@ impl Catalog {
         let is_deleted = json.deleted.unwrap_or(false);
         // Even the id of a schema of an unknown type is taken.
         self.note_id(context, json.id?);
+
         let stored = Stored::new(context, json).ok().filter(|stored| !stored.text.is_empty())?;
         let same = self.with_id(context, SchemaId::Id(stored.id)).next().filter(|one| *one.schema == stored);
         let schema = same.map_or_else(|| Arc::new(stored), |one| Arc::clone(&one.schema));
@@ -169,6 +175,7 @@ impl Catalog {
     fn insert(&mut self, version: Version) {
         self.remove(&version.subject, version.version);
         self.bytes += size(&version);
+
         let subject = Arc::<str>::from(version.subject.as_str());
         let version = Arc::new(version);
         for term in terms(&version.schema) {
@@ -247,6 +254,8 @@ impl Catalog {
             let (key, version) = self.index.range(start..).next()?;
             (key.0 == Term::of(&version.schema.context, id)).then_some(&**version)
         };
+
+        // One version with the id from each context.
         let default = self.with_id("", id).find(|one| one.schema.context.is_empty());
         let mut start = ":.".to_owned();
         let others = std::iter::from_fn(|| {
@@ -255,6 +264,7 @@ impl Catalog {
             start = format!("{};", one.schema.context.trim_end_matches(':'));
             Some(one)
         });
+
         default.into_iter().chain(others).find_map(|Version { schema, .. }| {
             let subject = format!("{}{}", schema.context, name(schema)?);
             first_from(&schema.context, &subject).filter(|one| one.subject == subject)
@@ -273,9 +283,11 @@ impl Catalog {
             if Permission::describe(&one.subject).is_in(rights) {
                 return true;
             }
-            open.extend(
-                self.referrers(one).filter(|referrer| seen.insert((&referrer.subject, referrer.version))),
-            );
+            for referrer in self.referrers(one) {
+                if seen.insert((&referrer.subject, referrer.version)) {
+                    open.push(referrer);
+                }
+            }
         }
         false
     }
@@ -301,10 +313,12 @@ impl Catalog {
         let Lookup { id, subject, is_confined, usage } = lookup;
         let (context, name) = subject::split(subject);
         let is_guid = matches!(id, SchemaId::Guid(_));
-        let found: Vec<&Version> = match is_confined || !context.is_empty() {
-            true => self.with_id(context, id).collect(),
-            false => self.with_id_anywhere(id).collect(),
+        let found: Vec<&Version> = if is_confined || !context.is_empty() {
+            self.with_id(context, id).collect()
+        } else {
+            self.with_id_anywhere(id).collect()
         };
+
         // The choice must not depend on the caller.
         let choice = match usage {
             Some(usage) if !is_guid => {
@@ -320,6 +334,7 @@ impl Catalog {
             }
         };
         let (chosen, doubt) = choice.ok_or(Error::IdNotFound(id))?;
+
         let is_same = |one: &&Version| {
             one.schema.guid == chosen.schema.guid && (is_guid || one.schema.context == chosen.schema.context)
         };
@@ -333,7 +348,8 @@ impl Catalog {
     /// All that a schema refers to, by the name of the reference, each after what it refers to.
     pub fn dependencies<'a>(&'a self, schema: &'a Stored) -> Result<Vec<(&'a str, &'a Stored)>, Error> {
         let mut found = Vec::new();
-        self.visit(schema, 0, &mut BTreeSet::new(), &mut found).map(|()| found)
+        self.visit(schema, 0, &mut BTreeSet::new(), &mut found)?;
+        Ok(found)
     }
 
     fn visit<'a>(
@@ -349,9 +365,11 @@ impl Catalog {
             };
             if !seen.insert(reference.name.as_str()) {
                 continue;
-            } else if depth >= REFERENCE_DEPTH || seen.len() > REFERENCED_SCHEMAS {
+            }
+            if depth >= REFERENCE_DEPTH || seen.len() > REFERENCED_SCHEMAS {
                 return Err(ParseError::TooManyReferences.into());
             }
+
             self.visit(&target.schema, depth + 1, seen, found)?;
             found.push((reference.name.as_str(), &*target.schema));
         }

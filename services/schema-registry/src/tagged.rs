@@ -35,6 +35,7 @@ pub async fn respond(store: &Store, path: &[u8], rights: &dyn Rights) -> Bytes {
 pub(crate) async fn get(cluster: &Cluster, path: &str) -> Result<Option<Response>, ClientError> {
     let request = DescribeClusterRequest::default().with_unknown_tagged_field(TAG, path.to_owned().into());
     let admin = Admin::new(cluster.clone());
+
     let mut outcome = Ok(None);
     for broker in cluster.refresh_now(&[]).await?.brokers.keys() {
         match admin.broker(*broker).call(&request).await {

@@ -12,7 +12,7 @@ use crate::subject;
 
 #[derive(Clone)]
 pub struct Call {
-    /// That of a path which starts with `/contexts/NAME/`.
+    /// The context that a path names if it starts with `/contexts/NAME/`.
     pub context: Option<String>,
     segments: Vec<String>,
     pub query: Parameters,
@@ -28,14 +28,16 @@ impl Call {
             .map(|segment| percent_decode_str(segment).decode_utf8().map(String::from));
         let mut segments: Vec<String> =
             decoded.collect::<Result<_, _>>().map_err(|_| Error::InvalidSubject)?;
+
         let mut context = None;
         if let [first, name, _, ..] = &segments[..]
             && first == "contexts"
         {
-            context =
-                Some(subject::qualify("", &format!(":.{}:", name.trim_matches(':').trim_start_matches('.'))));
+            let name = name.trim_matches(':').trim_start_matches('.');
+            context = Some(subject::qualify("", &format!(":.{name}:")));
             segments.drain(..2);
         }
+
         let query = Parameters::parse(uri.query().unwrap_or_default());
         Ok(Self { context, segments, query, body })
     }
@@ -44,7 +46,7 @@ impl Call {
         self.segments.iter().map(String::as_str).collect()
     }
 
-    /// The qualified form of a subject; of the empty one, the request's context.
+    /// The qualified form of a subject. An empty name gives the request's context.
     pub fn subject(&self, name: &str) -> String {
         if name.starts_with(subject::ALL_CONTEXTS) {
             name.to_owned()
@@ -53,7 +55,7 @@ impl Call {
         }
     }
 
-    /// Python sends `True`.
+    /// Whether a parameter is `true` in any letter case, since Python sends `True`.
     pub fn flag(&self, name: &str) -> bool {
         self.query.text(name).eq_ignore_ascii_case("true")
     }

@@ -18,7 +18,7 @@ use crate::subject;
 
 /// The most schemas in one response of `/schemas`, as in Confluent.
 const SCHEMAS_MAX: usize = 1000;
-/// How much of them is printed at a time, unless one is larger.
+/// How many bytes of schemas are printed at a time, unless one schema is larger.
 const CHUNK_BYTES: usize = 256 << 10;
 
 pub async fn respond(store: &Store, call: &Call, rights: &Arc<dyn Rights>) -> Result<Body, Error> {
@@ -29,8 +29,10 @@ pub async fn respond(store: &Store, call: &Call, rights: &Arc<dyn Rights>) -> Re
 
 fn list(state: &Catalog, call: &Call, rights: &dyn Rights) -> Body {
     let given = call.query.text("subjectPrefix");
-    let prefix = Some(call.subject(given)).filter(|prefix| !(prefix.is_empty() && given.is_empty()));
-    let prefix = prefix.as_deref().unwrap_or(subject::ALL_CONTEXTS);
+    let qualified = call.subject(given);
+    let is_unfiltered = qualified.is_empty() && given.is_empty();
+    let prefix = if is_unfiltered { subject::ALL_CONTEXTS } else { qualified.as_str() };
+
     let versions: Vec<_> = state
         .all()
         .filter(|one| subject::has_prefix(&one.subject, prefix))
@@ -38,6 +40,7 @@ fn list(state: &Catalog, call: &Call, rights: &dyn Rights) -> Body {
         .collect();
     let latest =
         versions.chunk_by(|one, next| one.subject == next.subject).filter_map(|all| all.last().copied());
+
     let names: BTreeSet<&str> = match call.path()[..] {
         ["subjects"] => {
             let is_live = |one: &Version| state.select(&one.subject, Selector::Latest, false).is_ok();
@@ -66,14 +69,18 @@ fn schemas<'a>(page: impl Iterator<Item = &'a Version>) -> Body {
         }
         chunks.push(chunk);
     }
+
     let print = |chunk: Vec<(usize, Version)>| {
         let mut text = Vec::new();
         for (index, one) in chunk {
-            text.extend((index > 0).then_some(b','));
+            if index > 0 {
+                text.push(b',');
+            }
             serde_json::to_writer(&mut text, &one.to_json()).expect("writing to memory does not fail");
         }
         text
     };
+
     let printed = stream::iter(chunks).then(move |chunk| tokio::task::spawn_blocking(move || print(chunk)));
     let bracket = |byte: u8| stream::iter([Ok(vec![byte])]);
     Body::from_stream(bracket(b'[').chain(printed).chain(bracket(b']')))

@@ -56,6 +56,7 @@ pub fn routes(
         let access = access(request.extensions());
         async move { handle(&store, &in_flight, access, request).await }
     });
+
     let paths = PATHS
         .iter()
         .flat_map(|first| [format!("/{first}"), format!("/{first}/"), format!("/{first}/{{*rest}}")]);
@@ -71,29 +72,36 @@ async fn handle(
     if !access.reads {
         return Err(Error::Closed("read"));
     }
+
     let (head, body) = request.into_parts();
     let rights = head.extensions.get::<Arc<dyn Rights>>().ok_or(Error::NoRoute)?;
     let accept = head.headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     let content_type = content_type(accept.unwrap_or_default()).ok_or(Error::NotAcceptable)?;
+
     let too_large = || Error::TooLarge("The request is larger than 3 MiB; a schema may have 1 MB");
-    let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
+    let expected_bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
     let receiving = async {
-        let bytes = reserve(&in_flight.bytes, bytes as usize).await;
+        let bytes_permit = reserve(&in_flight.bytes, expected_bytes as usize).await;
         let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| too_large())?;
-        match count_values(&body) {
-            values @ ..=BODY_VALUES_MAX => Ok(((bytes, reserve(&in_flight.values, values).await), body)),
-            _ => Err(Error::TooLarge("The request has more than 10,000 JSON values beside its schema")),
+
+        let values = count_values(&body);
+        if values > BODY_VALUES_MAX {
+            return Err(Error::TooLarge("The request has more than 10,000 JSON values beside its schema"));
         }
+        let values_permit = reserve(&in_flight.values, values).await;
+        Ok(((bytes_permit, values_permit), body))
     };
     let late = |_| Error::Unavailable("receiving the request takes too long".to_owned());
     let (_permits, body) = timeout(BODY_TIMEOUT, receiving).await.map_err(late)??;
     let call = Call::new(&head.uri, body)?;
+
     // Only the state tells whether a registration changes anything, so the port limits the rights.
     let is_open = move |operation: Operation| access.writes || operation == Operation::Describe;
     let all = Arc::clone(rights);
     let limited: Arc<dyn Rights> = Arc::new(move |operation: Operation, resource: Resource<'_>| {
         is_open(operation) && all.allows(operation, resource)
     });
+
     let mut outcome = respond(store, &head.method, &call, &limited).await;
     if let Err(Error::Denied(denied) | Error::SchemaDenied(_, denied)) = &outcome
         && is_open(denied.operation)
@@ -101,6 +109,7 @@ async fn handle(
     {
         outcome = respond(store, &head.method, &call, &limited).await;
     }
+
     match outcome {
         Err(Error::Denied(denied)) if !is_open(denied.operation) => Err(Error::Closed("change")),
         outcome => Ok(([(header::CONTENT_TYPE, content_type)], outcome).into_response()),
@@ -117,12 +126,15 @@ fn content_type(accept: &str) -> Option<&'static str> {
         let served = [CONTENT_TYPE, "application/vnd.schemaregistry+json", "application/json"];
         let served = served.into_iter().find(|served| !is_named || served.eq_ignore_ascii_case(name))?;
         let quality = parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok()).unwrap_or(1.0);
-        (quality > 0.0).then_some((((quality * 1000.0) as u32, is_named), served))
+        let rank = ((quality * 1000.0) as u32, is_named);
+        (quality > 0.0).then_some((rank, served))
     });
-    offers
-        .max_by_key(|(rank, _)| *rank)
-        .map(|(_, served)| served)
-        .or((!accept.contains("vnd.schemaregistry")).then_some(CONTENT_TYPE))
+
+    match offers.max_by_key(|(rank, _)| *rank) {
+        Some((_, served)) => Some(served),
+        None if accept.contains("vnd.schemaregistry") => None,
+        None => Some(CONTENT_TYPE),
+    }
 }
 
 /// A request that needs nothing doesn't queue behind large ones.

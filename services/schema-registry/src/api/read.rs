@@ -19,8 +19,8 @@ pub fn is_listed<'a>(call: &Call, rights: &'a dyn Rights) -> impl Fn(&&Version) 
     let with_deleted = call.flag("deleted");
     let only_deleted = call.flag("deletedOnly");
     move |one| {
-        (if only_deleted { one.is_deleted } else { with_deleted || !one.is_deleted })
-            && Permission::describe(&one.subject).is_in(rights)
+        let is_requested = if only_deleted { one.is_deleted } else { with_deleted || !one.is_deleted };
+        is_requested && Permission::describe(&one.subject).is_in(rights)
     }
 }
 
@@ -28,6 +28,7 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
     let with_deleted = call.flag("deleted") || call.flag("deletedOnly");
     let is_listed = is_listed(call, rights);
     let path = call.path();
+
     Ok(match path[..] {
         ["schemas", "types"] => json!([Format::Json, Format::Protobuf, Format::Avro]),
         ["v1", "metadata", "version"] => {
@@ -65,6 +66,7 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
             let subject = call.subject(name);
             let state = store.current().await?;
             Permission::describe(&subject).require(rights)?;
+
             let has_all = |one: &&Version| {
                 let properties = &one.schema.metadata.as_ref().unwrap_or(&Value::Null)["properties"];
                 call.query
@@ -83,6 +85,7 @@ pub async fn respond(store: &Store, call: &Call, rights: &dyn Rights) -> Result<
             if is_subject {
                 Permission::describe(&scope).require(rights)?;
             }
+
             let needs_own = is_subject && !call.flag("defaultToGlobal");
             match kind {
                 "config" if needs_own && !state.configs.contains_key(&scope) => {
@@ -110,6 +113,7 @@ async fn by_id(
     let subject = &call.subject(call.query.text("subject"));
     let (found, doubt) =
         store.resolve(Lookup { id, subject, is_confined: call.context.is_some(), usage }, rights).await?;
+
     let context = &found.schema.context;
     Ok(match rest {
         [] => {
@@ -144,7 +148,8 @@ async fn by_id(
 }
 
 pub fn context_name(version: &Version) -> &str {
-    Some(version.schema.context.trim_matches(':')).filter(|name| !name.is_empty()).unwrap_or(".")
+    let name = version.schema.context.trim_matches(':');
+    if name.is_empty() { "." } else { name }
 }
 
 /// A version in the format that the request asks for.

@@ -33,6 +33,7 @@ pub async fn respond(
         ("POST", ["subjects", name, "versions"]) => {
             let request = request(store, call, name, shared).await?;
             let version = store.write(rights, move |view| request.register(view)).await?;
+
             let stored = &version.schema;
             // Clients cache a returned text in place of their own, which may be a descriptor.
             if stored.metadata.is_some() || stored.rule_set.is_some() {
@@ -45,9 +46,10 @@ pub async fn respond(
             let selector = version.first().map(|text| selector(text)).transpose()?;
             let request = request(store, call, name, shared).await?;
             let messages = store.compute(store.state(), move |view| request.check(view, selector)).await?;
-            match call.flag("verbose") {
-                true => json!({ "is_compatible": messages.is_empty(), "messages": messages }),
-                false => json!({ "is_compatible": messages.is_empty() }),
+            if call.flag("verbose") {
+                json!({ "is_compatible": messages.is_empty(), "messages": messages })
+            } else {
+                json!({ "is_compatible": messages.is_empty() })
             }
         }
         ("DELETE", ["subjects", name, rest @ ..]) => {
@@ -59,6 +61,7 @@ pub async fn respond(
             let subject = call.subject(name);
             let is_permanent = call.flag("permanent");
             Permission::on(Operation::Delete, &subject).require(rights)?;
+
             store.catch_up().await?;
             let numbers = store
                 .write(rights, move |view| change::delete(view.state, &subject, selector, is_permanent))
@@ -68,7 +71,8 @@ pub async fn respond(
         ("PUT" | "DELETE", [kind @ ("config" | "mode"), name @ ..]) if name.len() <= 1 => {
             let scope = call.subject(name.first().unwrap_or(&""));
             Permission::configure(&scope).require(rights)?;
-            let body: Option<Map<String, Value>> = (method == "PUT").then(|| call.json()).transpose()?;
+            let body: Option<Map<String, Value>> = if method == "PUT" { Some(call.json()?) } else { None };
+
             store.catch_up().await?;
             if *kind == "config" {
                 let update = body.clone().map(config).transpose()?;
@@ -96,11 +100,13 @@ async fn set_mode(
     let mode = body.map(|body| named::<Mode>(body.get("mode")).ok().flatten().ok_or(Error::InvalidMode));
     let mode = mode.transpose()?;
     let force = call.flag("force");
+
     if let Some(ids) = reserved {
         let ids =
             serde_json::from_value(ids).map_err(|error| Error::BadRequest(format!("maxIds: {error}")))?;
         store.write(rights, move |view| change::reserve_ids(view.state, &ids)).await?;
     }
+
     let before = store.write(rights, move |view| change::set_mode(view.state, &scope, mode, force)).await?;
     Ok(mode.unwrap_or(before))
 }
@@ -127,6 +133,7 @@ fn config(body: Map<String, Value>) -> Result<Config, Error> {
             .map(|value| value.as_bool().or_else(|| value.as_str()?.parse().ok()).ok_or_else(invalid))
             .transpose()
     };
+
     let config = Config {
         compatibility_level: named(level).map_err(|_| Error::InvalidLevel)?,
         compatibility_policy: named(body.get("compatibilityPolicy"))
@@ -135,8 +142,9 @@ fn config(body: Map<String, Value>) -> Result<Config, Error> {
         validate_new_schemas: flag("validateNewSchemas")?,
         other: body,
     };
-    let unsupported = config.unsupported().next().map(str::to_owned);
-    unsupported.map_or(Ok(config), |name| {
-        Err(Error::NotPermitted(format!("Loggos does not support {name} in a config")))
-    })
+
+    if let Some(name) = config.unsupported().next() {
+        return Err(Error::NotPermitted(format!("Loggos does not support {name} in a config")));
+    }
+    Ok(config)
 }
