@@ -33,7 +33,9 @@ impl Buffer {
         if self.bytes.len() + chunk.len() > BODY_MAX {
             return Err(Error::TooLarge);
         }
-        self.held.merge(self.memory.take(chunk.len()).ok_or(Error::Busy("bytes"))?);
+
+        let permit = self.memory.take(chunk.len()).ok_or(Error::Busy("bytes"))?;
+        self.held.merge(permit);
         self.bytes.extend_from_slice(chunk);
         Ok(())
     }
@@ -66,6 +68,7 @@ pub async fn read(call: &Call, body: Body) -> Result<Bytes> {
     if body.size_hint().lower() > BODY_MAX as u64 {
         return Err(Error::TooLarge);
     }
+
     let mut buffer = Buffer::new(call.proxy.requests.clone());
     let mut chunks = body.into_data_stream();
     let receive = async {
@@ -75,7 +78,9 @@ pub async fn read(call: &Call, body: Body) -> Result<Bytes> {
         Result::Ok(())
     };
     tokio::time::timeout(BODY_TIMEOUT, receive).await.map_err(|_| Error::BodyTimeout)??;
-    Ok(Bytes::from_owner(if is_gzip { off_thread(move || buffer.inflate()).await? } else { buffer }))
+
+    let plain = if is_gzip { off_thread(move || buffer.inflate()).await? } else { buffer };
+    Ok(Bytes::from_owner(plain))
 }
 
 /// Runs work that may take long enough to delay the broker's tasks.

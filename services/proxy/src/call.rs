@@ -18,7 +18,7 @@ pub struct Call {
     pub proxy: Arc<Proxy>,
     pub user: User,
     pub cluster: Cluster,
-    /// On schemas.
+    /// The user's rights on schemas.
     pub rights: Arc<dyn Rights>,
     pub headers: HeaderMap,
     path: BTreeMap<String, String>,
@@ -32,6 +32,7 @@ impl FromRequestParts<Arc<Proxy>> for Call {
         if is_embedded_by_another_site(&parts.headers) {
             return Err(Error::CrossSite);
         }
+
         let user = proxy.server.backend().user(&parts.extensions);
         let access = proxy.server.access(&parts.extensions, &user);
         let (is_allowed, verb) =
@@ -50,6 +51,7 @@ impl FromRequestParts<Arc<Proxy>> for Call {
         {
             return Err(Error::parameter(name, "it is not UTF-8"));
         }
+
         let cluster = proxy.clusters.get(proxy.server.backend(), &user)?;
         let headers = std::mem::take(&mut parts.headers);
         Ok(Self { proxy: Arc::clone(proxy), user, cluster, rights, headers, path, query })

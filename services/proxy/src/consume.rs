@@ -69,6 +69,7 @@ pub async fn of_partition(call: Call) -> Result<Response> {
         _ => (lines(&call)?, JSON),
     };
     let (timeout, max_bytes) = limits(&call)?;
+
     let cursor = start_at(&call, call.partition()?.into_iter().collect(), start, None).await?;
     let page = Reader::new(call, cursor, style, max_bytes)?.next(timeout).await?;
     Ok(([(header::CONTENT_TYPE, media_type)], page.between("[", "]\n")).into_response())
@@ -80,6 +81,7 @@ pub async fn of_topic(call: Call) -> Result<Response> {
     let streams = wants_events(&call.headers);
     let style = lines(&call)?;
     let (timeout, max_bytes) = limits(&call)?;
+
     let cursor = first_cursor(&call, streams).await?;
     let mut reader = Reader::new(call, cursor, style, max_bytes)?;
     // A stream's first page comes before its status too, so that a lost position ends the reconnecting.
@@ -87,13 +89,15 @@ pub async fn of_topic(call: Call) -> Result<Response> {
     if streams {
         return Ok(stream(reader, page));
     }
+
     let text = page.between(r#"{"records":["#, &format!("],\"cursor\":\"{}\"}}\n", reader.cursor));
     Ok(([(header::CONTENT_TYPE, JSON)], text).into_response())
 }
 
 fn lines(call: &Call) -> Result<Style> {
-    let resolver = || Resolver::of_store(call.proxy.schemas.clone(), Arc::clone(&call.rights));
-    Ok(Style::Lines(call.query.one("decode", str::parse::<bool>)?.unwrap_or(false).then(resolver)))
+    let decodes = call.query.one("decode", str::parse::<bool>)?.unwrap_or(false);
+    let resolver = decodes.then(|| Resolver::of_store(call.proxy.schemas.clone(), Arc::clone(&call.rights)));
+    Ok(Style::Lines(resolver))
 }
 
 fn limits(call: &Call) -> Result<(Duration, usize)> {
@@ -109,6 +113,7 @@ async fn first_cursor(call: &Call, streams: bool) -> Result<Cursor> {
     let named = named.map_err(|why| Error::parameter("partition", why))?;
     let since = call.query.one("since", options::position)?;
     let group = call.query.one("group", str::parse::<String>)?;
+
     let resumed = match call.header("last-event-id") {
         "" => call.query.one("after", str::parse::<Cursor>)?,
         id => Some(id.parse::<Cursor>().map_err(|why| Error::parameter("Last-Event-ID", why))?),
@@ -117,11 +122,14 @@ async fn first_cursor(call: &Call, streams: bool) -> Result<Cursor> {
         let default = if streams && group.is_none() { OffsetSpec::Latest } else { OffsetSpec::Earliest };
         return start_at(call, named, since.unwrap_or(default), group.map(GroupId::new)).await;
     };
+
     if cursor.topic != call.topic()? {
         return Err(Error::parameter("the cursor", format!("it belongs to topic '{}'", cursor.topic)));
-    } else if !named.is_empty() && !cursor.offsets.keys().eq(&named) {
+    }
+    if !named.is_empty() && !cursor.offsets.keys().eq(&named) {
         return Err(Error::parameter("partition", "the cursor has other partitions"));
     }
+
     topics::fresh(&call.cluster, &cursor.topic).await?;
     Ok(cursor)
 }
@@ -141,6 +149,7 @@ async fn start_at(
         Some(group) => Admin::new(call.cluster.clone()).group_offsets(&group).await?,
         None => BTreeMap::new(),
     };
+
     let consumer = &consumer(&call.cluster, 0);
     let mut lookups = Vec::new();
     for partition in partitions {
@@ -158,6 +167,7 @@ fn stream(mut reader: Reader, first: Page) -> Response {
     let proxy = Arc::clone(&reader.call.proxy);
     let user = reader.call.user.clone();
     let topic = reader.cursor.topic.clone();
+
     let (sender, mut events) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut next = event(RETRY, first, &reader.cursor);
@@ -170,11 +180,13 @@ fn stream(mut reader: Reader, first: Page) -> Response {
                 Ok(page) => next = event("", page, &reader.cursor),
                 Err(error) => {
                     let failure = Bytes::from(format!("{FAILURE}data: {}\n\n", error.json()));
-                    return drop(sender.send_timeout(failure, STALL_TIMEOUT).await);
+                    let _ = sender.send_timeout(failure, STALL_TIMEOUT).await;
+                    return;
                 }
             }
         }
     });
+
     let body = futures::stream::poll_fn(move |context| {
         events.poll_recv(context).map(|event| {
             // Brokers decide each fetch; this decides about records that have waited for a slow client.
@@ -184,6 +196,7 @@ fn stream(mut reader: Reader, first: Page) -> Response {
             event.filter(may_see).map(Ok::<_, Infallible>)
         })
     });
+
     // The second header stops nginx from holding events back.
     ([("content-type", EVENTS), ("x-accel-buffering", "no")], Body::from_stream(body)).into_response()
 }
@@ -209,12 +222,15 @@ pub async fn commit(call: Call, body: Body) -> Result<StatusCode> {
     call.query.accept_only(&[])?;
     let Commit { cursor } = formats::parse(&body::read(&call, body).await?)?;
     let cursor = cursor.parse::<Cursor>().map_err(|why| Error::parameter("cursor", why))?;
+
     let topic = topics::fresh(&call.cluster, &cursor.topic).await?;
     if topic.id != cursor.id {
         return Err(Error::Recreated(cursor.topic));
-    } else if let Some(unknown) = cursor.offsets.keys().find(|id| !topic.partitions.contains_key(id)) {
+    }
+    if let Some(unknown) = cursor.offsets.keys().find(|id| !topic.partitions.contains_key(id)) {
         return Err(topics::unknown_partition(&cursor.topic, *unknown));
     }
+
     let at = |partition: &PartitionId| TopicPartition { topic: cursor.topic.clone(), partition: *partition };
     let offsets = cursor.offsets.iter().map(|(partition, offset)| (at(partition), *offset)).collect();
     let group = GroupId::new(call.segment("group").unwrap_or_default());

@@ -47,6 +47,7 @@ impl FromStr for Cursor {
 fn parse(text: &str) -> Option<Cursor> {
     let (topic, rest) = text.split_once('~').filter(|(topic, _)| TopicName::is_valid(topic))?;
     let (id, offsets) = rest.split_once('~')?;
+
     let entry = |(entry, nth): (&str, i32)| {
         let (partition, offset) = match entry.split_once(':') {
             Some((partition, offset)) => (partition.parse().ok()?, offset.parse().ok()?),
@@ -54,6 +55,7 @@ fn parse(text: &str) -> Option<Cursor> {
         };
         (partition >= 0 && offset >= 0_i64).then(|| (PartitionId::new(partition), Offset::new(offset)))
     };
+
     Some(Cursor {
         topic: topic.into(),
         id: TopicId::parse(id)?,

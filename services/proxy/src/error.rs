@@ -38,7 +38,7 @@ pub enum Error {
     Body(String),
     #[error("the records have a {0}, so the request needs {0}_schema or {0}_schema_id")]
     NoSchema(&'static str),
-    /// It fails that record alone.
+    /// One record is invalid, which doesn't fail the others.
     #[error("{0}")]
     Record(String),
     #[error("{0}")]

@@ -31,9 +31,9 @@ pub type Addressed = (Option<PartitionId>, Message);
 /// The records of a request.
 #[derive(Default)]
 pub struct Records {
-    /// An invalid one is empty.
+    /// Every record in the request's order. An empty record stands in for an invalid one.
     pub all: Vec<Addressed>,
-    /// The reasons, by index.
+    /// Why records are invalid, by their index in `all`.
     pub invalid: BTreeMap<usize, String>,
 }
 
@@ -149,9 +149,9 @@ pub fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T> {
 pub struct V2 {
     pub body: Bytes,
     pub format: Format,
-    /// Those of the keys and of the values.
+    /// The schema of the keys, and the schema of the values.
     pub schemas: [Option<Registered>; 2],
-    /// The one in the path.
+    /// The partition that the path names.
     pub partition: Option<PartitionId>,
 }
 
@@ -161,6 +161,7 @@ impl V2 {
         if let Ok(Request { records: Bounded(given) }) = parse(&self.body) {
             return self.collect(given.into_iter().map(Ok));
         }
+
         let Request::<&RawValue> { records: Bounded(given) } = parse(&self.body)?;
         self.collect(given.into_iter().map(|json| serde_json::from_str(json.get())))
     }
@@ -186,6 +187,7 @@ impl V2 {
                 }
                 Err(error) => return Err(error),
             }
+
             // A schema's defaults can make a record far longer than its JSON.
             if bytes > BODY_MAX {
                 return Err(Error::TooLarge);
@@ -199,11 +201,13 @@ impl V2 {
         let invalid = |part: &str, why: &dyn fmt::Display| {
             Error::Record(format!("the {part} of record {index}: {why}"))
         };
+
         let record = record.map_err(|why| invalid("fields", &why))?;
         let own = record.partition.map(PartitionId::new);
         if own.zip(*partition).is_some_and(|(own, partition)| own != partition) {
             return Err(invalid("partition", &"the path names another"));
         }
+
         let base64 = |part, text: &str| {
             let decoded = BASE64_STANDARD.decode(text).map(Bytes::from);
             decoded.map_err(|error| invalid(part, &format_args!("it is not base64: {error}")))
@@ -221,6 +225,7 @@ impl V2 {
             (Format::Binary, _) => Err(invalid(part, &"it must be a string in base64")),
             (Format::Json | Format::Unnamed, _) => Ok(body.slice_ref(json.as_bytes())),
         };
+
         let mut message = Message {
             key: record.key.map(|key| encode("key", key.get(), &schemas[0])).transpose()?,
             value: record.value.map(|value| encode("value", value.get(), &schemas[1])).transpose()?,
@@ -247,10 +252,12 @@ pub fn lines(body: &Bytes, (partition, template): &Addressed) -> Result<Vec<Addr
     for line in text.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()) {
         let value = Some(body.slice_ref(line.strip_suffix(b"\r").unwrap_or(line)));
         let message = Message { value, ..template.clone() };
+
         bytes += size(&message);
         if bytes > BODY_MAX {
             return Err(Error::TooLarge);
-        } else if records.len() == RECORDS_MAX {
+        }
+        if records.len() == RECORDS_MAX {
             return Err(Error::Body(format!("it has more than {RECORDS_MAX} lines")));
         }
         records.push((*partition, message));

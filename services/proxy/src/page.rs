@@ -26,7 +26,7 @@ pub enum Style {
     Lines(Option<Resolver>),
     /// Confluent's v2, with keys and values as JSON.
     Json,
-    /// Likewise, in base64.
+    /// Confluent's v2, with keys and values in base64.
     Binary,
 }
 
@@ -56,12 +56,12 @@ enum Embedded<'a> {
 /// Data that is no JSON must not block its reader, so it comes in base64 with the reason.
 fn embed(data: Option<&Bytes>, as_json: bool) -> (Option<Embedded<'_>>, Option<&'static str>) {
     let Some(data) = data else { return (None, None) };
-    match as_json.then(|| serde_json::from_slice(data)) {
-        Some(Ok(json)) => (Some(Embedded::Json(json)), None),
-        failed => {
-            (Some(Embedded::Base64(BASE64_STANDARD.encode(data))), failed.map(|_| "not JSON, so in base64"))
-        }
+    if as_json && let Ok(json) = serde_json::from_slice(data) {
+        return (Some(Embedded::Json(json)), None);
     }
+
+    let reason = as_json.then_some("not JSON, so in base64");
+    (Some(Embedded::Base64(BASE64_STANDARD.encode(data))), reason)
 }
 
 pub struct Page {
@@ -94,8 +94,11 @@ impl Page {
                 .await
                 .map_err(|error| Error::Unavailable(error.to_string()))?;
         }
-        let before = self.text.len();
-        self.text.extend((self.records > 0).then_some(b','));
+
+        let len_before = self.text.len();
+        if self.records > 0 {
+            self.text.push(b',');
+        }
         let written = if let Style::Lines(_) = style {
             let line = Line::new(topic, at.partition, record, None);
             serde_json::to_writer(
@@ -117,11 +120,12 @@ impl Page {
             serde_json::to_writer(&mut self.text, &v2)
         };
         written.expect("writing to memory does not fail");
+
         let fits = self.records == 0 || self.text.len() <= self.max_bytes;
         if fits {
             self.records += 1;
         } else {
-            self.text.truncate(before);
+            self.text.truncate(len_before);
         }
         Ok(fits)
     }

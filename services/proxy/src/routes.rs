@@ -22,8 +22,8 @@ const NO_INSTANCES: &str = "consumer instances are not served, since they live o
 const HEADERS: [(HeaderName, &str); 2] =
     [(header::X_CONTENT_TYPE_OPTIONS, "nosniff"), (header::CACHE_CONTROL, "no-store")];
 
-/// They connect at the first request. The caller checks logins, `Host` and `Origin`, and puts the user's
-/// `Arc<dyn Rights>` among a request's extensions.
+/// The proxy's routes, which connect at the first request. The caller checks logins, `Host` and `Origin`, and
+/// puts the user's `Arc<dyn Rights>` among a request's extensions.
 pub fn routes(server: Arc<dyn Server>, schemas: Store) -> Router {
     Router::new()
         .route("/openapi.json", get(async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI)))

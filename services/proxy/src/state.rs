@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const IN_FLIGHT_BYTES: usize = 64 << 20;
 /// Polls and streams at a time.
 const READERS_MAX: usize = 1_000;
-/// Under a low limit there are fewer, so that their connections don't take the descriptors of the logs.
+/// A low limit of open files allows fewer readers, so that they don't take the descriptors of the logs.
 const DESCRIPTORS_PER_READER: usize = 20;
 
 /// The server that the proxy runs in.
@@ -35,9 +35,15 @@ pub struct Proxy {
 
 impl Proxy {
     pub fn new(server: Arc<dyn Server>, schemas: Store) -> Self {
-        let (clusters, requests, responses) = Default::default();
         let readers = Slots::new(READERS_MAX.min(server.descriptors() / DESCRIPTORS_PER_READER));
-        Self { server, schemas, clusters, readers, requests, responses }
+        Self {
+            server,
+            schemas,
+            clusters: SharedClusters::default(),
+            readers,
+            requests: Memory::default(),
+            responses: Memory::default(),
+        }
     }
 }
 

@@ -43,6 +43,7 @@ pub async fn topic(call: Call) -> Result<Json<Value>> {
         Err(error) if error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => Vec::new(),
         configs => configs?,
     };
+
     let configs: BTreeMap<_, _> = configs.into_iter().map(|config| (config.name, config.value)).collect();
     let partitions: Value = topic.partitions.iter().map(describe).collect();
     Ok(Json(json!({ "name": name, "configs": configs, "partitions": partitions })))
@@ -70,6 +71,7 @@ pub async fn offsets(call: Call) -> Result<Json<Value>> {
     if !fresh(&call.cluster, &topic).await?.partitions.contains_key(&partition) {
         return Err(unknown_partition(&topic, partition));
     }
+
     let consumer = SimpleConsumer::with_cluster(call.cluster, ConsumerConfig::default());
     let id = TopicPartition { topic, partition };
     let start = consumer.offset(&id, OffsetSpec::Earliest).await?;
