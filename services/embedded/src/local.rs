@@ -47,6 +47,7 @@ impl Embedded {
         let id = broker.broker_id();
         let facts = broker.facts();
         facts.keep_history(data_dir.join("history"));
+
         let sampler = Sampler::new(id, Arc::clone(&facts));
         let listener = broker.listeners().iter().find(|listener| listener.is_inter_broker);
         let address = dialable(listener.map_or(broker.kafka_addr(), |listener| listener.listen));
@@ -59,10 +60,12 @@ impl Embedded {
             security: broker.security(),
         });
         let weak = Arc::downgrade(&local);
+
         let server = Weak::clone(&weak);
         let schemas =
             Store::new(move || server.upgrade().map(|local| local.connect(local.dialer.client_id())));
         broker.validate_with(Arc::new(Validator(schemas.clone())));
+
         let backend = Box::new(LocalBackend(Weak::clone(&weak)));
         let is_on_loopback = port.address().ip().is_loopback();
         port.add_api(api_routes(&schemas, Records { backend, policy, is_on_loopback }));
@@ -76,6 +79,7 @@ impl Embedded {
         port.add_metrics(Box::new(move || {
             weak.upgrade().map(|local| local.sampler.metrics()).unwrap_or_default()
         }));
+
         let sample = async move { local.sampler.run(|| local.connect(local.dialer.client_id())).await };
         Self(essential::spawn("sampler", sample))
     }
@@ -109,9 +113,9 @@ struct LocalBackend(Weak<Local>);
 
 impl Backend for LocalBackend {
     fn user(&self, request: &Extensions) -> User {
-        let Some((local, caller)) = self.0.upgrade().zip(request.get::<Caller>()) else {
-            return User::UNAUTHENTICATED;
-        };
+        let Some(local) = self.0.upgrade() else { return User::UNAUTHENTICATED };
+        let Some(caller) = request.get::<Caller>() else { return User::UNAUTHENTICATED };
+
         let principal = caller.identity().principal.clone();
         let host = caller.address().ip();
         let may = |operation| local.security.allows(&principal, host, operation, Resource::CLUSTER);

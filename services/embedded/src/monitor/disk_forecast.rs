@@ -38,13 +38,14 @@ impl DiskForecast {
 
     /// Runs until it is dropped. `connect` makes a client with a broker's rights.
     pub async fn run(&self, broker: BrokerId, facts: &Collector, connect: impl Fn() -> Cluster) {
-        let mut last_log_bytes = None;
+        let mut last_log_bytes: Option<u64> = None;
         loop {
             sleep(INTERVAL).await;
 
             // An idle broker queries nobody, unless it has a forecast to withdraw.
             let log_bytes: u64 = facts.totals().topics.values().map(|topic| topic.log_bytes).sum();
-            let is_idle = last_log_bytes.replace(log_bytes).is_none_or(|last| last == log_bytes);
+            let is_idle = last_log_bytes.is_none_or(|last| last == log_bytes);
+            last_log_bytes = Some(log_bytes);
             if is_idle && self.metrics.lock().is_empty() {
                 continue;
             }

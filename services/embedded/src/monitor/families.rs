@@ -62,10 +62,12 @@ const OTHERS: &str = "(others)";
 pub fn add_traffic(out: &mut Exposition, totals: &Totals) {
     let mut labelled: BTreeMap<&str, TopicTotals> = BTreeMap::new();
     for (index, (name, topic)) in totals.topics.iter().enumerate() {
-        let sum = labelled.entry(if index < TOPICS_MAX { name.as_str() } else { OTHERS }).or_default();
+        let label = if index < TOPICS_MAX { name.as_str() } else { OTHERS };
+        let sum = labelled.entry(label).or_default();
         sum.traffic += topic.traffic;
         sum.log_bytes += topic.log_bytes;
     }
+
     for (name, TopicTotals { traffic, log_bytes }) in labelled {
         let labels = [("topic", name)];
         out.add(&RECORDS_IN_TOTAL, &labels, traffic.records_in);
@@ -82,9 +84,10 @@ pub fn add_clients(out: &mut Exposition, clients: &[ClientFacts]) {
         let library =
             [&client.software, &client.version].map(|name| if name.is_empty() { "unknown" } else { name });
         let has_capacity = connections.len() < LIBRARIES_MAX || connections.contains_key(&library);
-        *connections.entry(if has_capacity { library } else { [OTHERS; 2] }).or_default() +=
-            client.connections;
+        let labels = if has_capacity { library } else { [OTHERS; 2] };
+        *connections.entry(labels).or_default() += client.connections;
     }
+
     for ([software, version], count) in connections {
         out.add(&CLIENTS, &[("software", software), ("version", version)], count);
     }
@@ -109,6 +112,7 @@ pub fn add_groups(out: &mut Exposition, groups: &mut [Group]) {
             out.add(&GROUP_STUCK, &[label, ("reason", reason)], 1);
         }
     }
+
     let lags =
         groups.iter().flat_map(|group| group.lag_by_topic().map(move |(topic, lag)| (group, topic, lag)));
     for (group, topic, lag) in lags.take(GROUPS_MAX) {
@@ -135,6 +139,7 @@ pub fn add_shares(out: &mut Exposition, groups: &[Group], now: Timestamp) {
     for group in groups.iter().filter(|group| group.dead_letters.is_some()).take(GROUPS_MAX) {
         out.add_known(&SHARE_DEAD_LETTERS, &[("group", group.summary.group.as_str())], group.dead_letters);
     }
+
     let topics =
         groups.iter().flat_map(|group| group.by_topic().map(move |(topic, rows)| (group, topic, rows)));
     let reported = topics.filter(|(.., rows)| rows.iter().any(|row| row.share.is_some()));

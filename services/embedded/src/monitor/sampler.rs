@@ -68,11 +68,17 @@ impl Sampler {
             // A rate over a very short time would be noise.
             let at = ((now + interval / 4) / interval + 1) * interval;
             sleep(Duration::from_millis((at - now).unsigned_abs())).await;
+
+            // A drained group keeps its last measurement until it is due, or no longer sampled here.
             let mut ids = BTreeSet::from_iter(self.facts.sampled_groups().await);
             let is_due = |id: &str| id.bytes().map(usize::from).sum::<usize>() % DRAINED_STRIDE == round;
             drained.retain(|Group { summary, .. }| {
-                !is_due(summary.group.as_str()) && ids.remove(&summary.group)
+                if is_due(summary.group.as_str()) {
+                    return false;
+                }
+                ids.remove(&summary.group)
             });
+
             let mut groups = drained;
             let ids = Vec::from_iter(ids);
             if !ids.is_empty() {
@@ -82,14 +88,18 @@ impl Sampler {
                     groups.extend(inspector.groups(Scope::Coordinator(self.broker, &ids)).await);
                     // After a failure the next sample reconnects, because the brokers' credentials may have
                     // changed.
-                    cluster = inspector.missing().is_empty().then_some(client);
+                    if inspector.missing().is_empty() {
+                        cluster = Some(client);
+                    }
                 }
             }
             let lags = self.publish(&mut groups);
-            let facts = Arc::clone(&self.facts);
+
             groups.retain(|group| group.is_share() && group.summary.lag == Some(0));
             let partitions: usize = groups.iter().map(|group| group.partitions.len()).sum();
             drained = if partitions > DRAINED_PARTITIONS_MAX { groups } else { Vec::new() };
+
+            let facts = Arc::clone(&self.facts);
             let _ = tokio::task::spawn_blocking(move || facts.sample(Timestamp::new(at), lags)).await;
         }
     }
@@ -99,6 +109,7 @@ impl Sampler {
         families::add_groups(&mut out, groups);
         families::add_shares(&mut out, groups, clock::now());
         *self.group_metrics.lock() = out.finish();
+
         let lag = |Group { summary, .. }: &Group| {
             let seconds = summary.lag_seconds.map(|seconds| seconds as f64);
             Some(Lag { records: summary.lag? as f64, seconds, group: summary.group.clone() })
