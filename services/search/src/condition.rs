@@ -47,7 +47,7 @@ type Result<T> = std::result::Result<T, SyntaxError>;
 /// The way to a field: `$.items[0].id`. The `$.` is optional, and `["a.b"]` names a member with a dot.
 #[derive(Clone, Debug)]
 pub struct Path {
-    /// As it was typed.
+    /// The path as it was typed.
     pub text: String,
     names: Vec<String>,
 }
@@ -75,14 +75,15 @@ impl Path {
 }
 
 fn document(value: &[u8]) -> Option<&str> {
-    Some(str::from_utf8(value).ok()?.trim_start_matches('\u{feff}').trim()).filter(|text| !text.is_empty())
+    let text = str::from_utf8(value).ok()?.trim_start_matches('\u{feff}').trim();
+    if text.is_empty() { None } else { Some(text) }
 }
 
 /// What a field is compared with.
 #[derive(Debug)]
 enum Literal {
     Text(String),
-    /// With its spelling, because JSON often has numbers in strings.
+    /// A number and its spelling, because JSON often has numbers in strings.
     Number(Decimal, String),
     Constant(&'static str),
 }
@@ -162,10 +163,11 @@ struct Parser<'a> {
 
 /// What follows a sign, or a word in either case, at the start of `text`.
 fn after<'a>(text: &'a str, token: &str) -> Option<&'a str> {
-    let (_, rest) = text
-        .trim_start()
-        .split_at_checked(token.len())
-        .filter(|(start, _)| start.eq_ignore_ascii_case(token))?;
+    let (start, rest) = text.trim_start().split_at_checked(token.len())?;
+    if !start.eq_ignore_ascii_case(token) {
+        return None;
+    }
+
     let is_whole = rest.chars().next().is_none_or(|next| next.is_whitespace() || "($".contains(next));
     (is_whole || !token.starts_with(char::is_alphabetic)).then_some(rest)
 }
@@ -180,7 +182,9 @@ impl<'a> Parser<'a> {
     }
 
     fn take(&mut self, token: &str) -> bool {
-        after(self.rest, token).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = after(self.rest, token) else { return false };
+        self.rest = rest;
+        true
     }
 
     /// Takes the text before the first character that `ends` it.
@@ -212,6 +216,7 @@ impl<'a> Parser<'a> {
         if depth > DEPTH_MAX {
             return Err(SyntaxError::TooLong);
         }
+
         if self.take("not") || self.take("!") {
             return Ok(Node::Not(Box::new(self.single(depth + 1)?)));
         }
@@ -219,6 +224,7 @@ impl<'a> Parser<'a> {
             let node = self.any(depth + 1)?;
             return if self.take(")") { Ok(node) } else { Err(self.expected("`)`")) };
         }
+
         let path = self.path()?;
         match OPERATORS.iter().find(|(sign, _)| self.take(sign)) {
             Some(&(_, accepted)) => Ok(Node::Compares(path, accepted, self.literal(is_ordered(accepted))?)),
@@ -238,14 +244,17 @@ impl<'a> Parser<'a> {
         let start = self.rest;
         let mut names = Vec::new();
         let invalid = || SyntaxError::Expected { expected: PATH, rest: start.trim().to_owned() };
+
         match self.take_until(ends_name) {
             "$" | "@" => {}
             "" if self.rest.starts_with(['.', '[']) => {}
             "" => return Err(invalid()),
             name => names.push(name.to_owned()),
         }
+
         while let Some(rest) = self.rest.strip_prefix(['.', '[']) {
-            let is_bracket = std::mem::replace(&mut self.rest, rest).starts_with('[');
+            let is_bracket = self.rest.starts_with('[');
+            self.rest = rest;
             if is_bracket {
                 self.rest = self.rest.trim_start();
             }
@@ -263,6 +272,7 @@ impl<'a> Parser<'a> {
                 return Err(invalid());
             }
         }
+
         if self.rest.starts_with(['(', '*', '?']) {
             return Err(invalid());
         }
@@ -275,6 +285,7 @@ impl<'a> Parser<'a> {
         let Some(len) = json_text::quoted_len(self.rest, quote) else {
             return Err(self.expected("a string with its closing quote"));
         };
+
         let content = &self.rest[1..len - 1];
         self.rest = &self.rest[len..];
         let content = if quote == b'\'' { content.replace("\\'", "\\u0027") } else { content.to_owned() };
@@ -286,6 +297,7 @@ impl<'a> Parser<'a> {
         if let Some(text) = self.quoted()? {
             return Ok(Literal::Text(text));
         }
+
         let start = self.rest;
         let is_at_end = |rest: &str| {
             rest.trim().is_empty()
@@ -299,10 +311,13 @@ impl<'a> Parser<'a> {
             }
         }
         let text = &start[..start.len() - self.rest.len()];
+
         let constant = CONSTANTS.iter().find(|constant| **constant == first);
         // JSON has no number such as 007, so that is a code.
-        let may_be_number = is_ordered || json_text::valid(first.as_bytes()).is_some();
-        let number = if may_be_number { Decimal::parse(first) } else { None };
+        let number = match Decimal::parse(first) {
+            Some(_) if !is_ordered && json_text::valid(first.as_bytes()).is_none() => None,
+            number => number,
+        };
         let is_date = text.trim_start_matches('-').contains(['-', ':']);
         match (constant, number) {
             _ if text.is_empty() => Err(self.expected("a value")),
@@ -322,7 +337,8 @@ impl<'a> Parser<'a> {
 /// Whether text without quotes looks like a pattern, a list, a path or another condition.
 fn is_ambiguous(text: &str) -> bool {
     // Base64 ends in `=`.
-    let inner = Some(text.trim_end_matches('=')).filter(|inner| !inner.is_empty()).unwrap_or(text);
+    let unpadded = text.trim_end_matches('=');
+    let inner = if unpadded.is_empty() { text } else { unpadded };
     inner.contains(['=', '<', '>', '*', ',', ';', '(', '[', '{', '"', '“', '”', '„', '‘', '`'])
         || text.starts_with(['~', '!'])
         || ["$.", "@."].iter().any(|root| text.contains(root))

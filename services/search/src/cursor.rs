@@ -124,7 +124,7 @@ impl Cursor {
         })
     }
 
-    /// Takes the result of that fetch: all records before `next`.
+    /// Takes the result of a fetch at `fetch_offset`: all records before `next`.
     pub(super) fn feed(&mut self, records: &[Record], marks: &Marks, next: Offset, matches: Matches<'_>) {
         let records = &records[..records.partition_point(|record| record.offset.raw() < self.left.end)];
         match self.order {
@@ -161,12 +161,15 @@ impl Cursor {
             has_overflowed: false,
         };
         let mut window = Window { next, ..self.window.take().unwrap_or(new) };
+
         for record in records {
             window.bytes += size(record);
             window.start_time.get_or_insert(record.timestamp);
             if matches(record) {
                 self.keep(record, marks);
             }
+
+            // The window shrinks past each match that is dropped, so a later window finds it again.
             while self.matches_bytes > self.budget
                 && self.matches.len() > 1
                 && let Some((dropped, _)) = self.matches.pop_front()
@@ -177,10 +180,12 @@ impl Cursor {
                 window.has_overflowed = true;
             }
         }
+
         if next < self.left.end {
             self.window = Some(window);
             return;
         }
+
         if window.has_overflowed {
             self.span = (self.left.end - window.start).max(1);
         } else if window.bytes < WINDOW_BYTES && self.matches_bytes <= self.budget / 2 {

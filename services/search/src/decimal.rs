@@ -19,6 +19,7 @@ impl Decimal {
         if whole.is_empty() || !all.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
+
         let digits = all.trim_start_matches('0');
         let exponent = i64::from(exponent.parse::<i32>().ok()?) + digits.len() as i64 - fraction.len() as i64;
         let sign = if digits.is_empty() { 0 } else { sign };

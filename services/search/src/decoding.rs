@@ -16,7 +16,7 @@ const OUTAGE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub enum Decoding {
-    /// It is null or names no schema.
+    /// The key or value is null, or names no schema.
     Plain,
     Json {
         schema_id: i32,
@@ -47,7 +47,8 @@ impl Decoded {
         [("key", &self.key), ("value", &self.value)]
     }
 
-    /// Adds them to a record's JSON, as strings so that no reader rounds numbers, or the reasons instead.
+    /// Adds the key and the value to a record's JSON, as strings so that no reader rounds numbers. A part
+    /// that failed adds its reason instead.
     pub fn add_to(&self, object: &mut serde_json::Value) {
         for (name, part) in self.parts() {
             match part {
@@ -120,6 +121,7 @@ impl Schemas {
             },
             Some(Err(error)) => Err(undecodable(error)),
         };
+
         let outcome = outcome.and_then(|resolved| {
             let Some(resolved) = resolved else { return Ok(Decoding::Plain) };
             let Partial { value, skipped } = resolved
@@ -133,6 +135,7 @@ impl Schemas {
                 skipped,
             })
         });
+
         match outcome {
             Ok(decoding) => decoding,
             Err(error) if part.data(record).and_then(encoding::integer).is_none() => Decoding::Failed(error),
@@ -145,6 +148,7 @@ impl Schemas {
         if self.store.has_id(id) {
             return Ok(());
         }
+
         let known = self.caught_up.lock().clone();
         if let Some((outcome, _)) = known {
             outcome?;
@@ -153,6 +157,7 @@ impl Schemas {
             *self.caught_up.lock() = Some((outcome.clone(), Instant::now()));
             outcome?;
         }
+
         if !self.store.has_id(id) {
             return Err(DecodeError::NotFound(format!("schema {id} is not registered")));
         }

@@ -23,8 +23,11 @@ pub fn readable(bytes: &[u8]) -> Option<&str> {
 
 /// Four or eight bytes that are not text, as the big-endian integer that Kafka's serializers write.
 pub fn integer(bytes: &[u8]) -> Option<i64> {
-    let short = || Some(i32::from_be_bytes(bytes.try_into().ok()?).into());
-    let number = bytes.try_into().ok().map(i64::from_be_bytes).or_else(short)?;
+    let number = match bytes.len() {
+        4 => i64::from(i32::from_be_bytes(bytes.try_into().ok()?)),
+        8 => i64::from_be_bytes(bytes.try_into().ok()?),
+        _ => return None,
+    };
     if readable(bytes).is_some() { None } else { Some(number) }
 }
 
@@ -39,10 +42,12 @@ pub struct Encoded {
 impl Encoded {
     /// Encodes bytes. Text with one of `unsafe_chars` becomes base64 too.
     pub fn new(bytes: Option<&[u8]>, unsafe_chars: &[char]) -> Self {
-        match (bytes, bytes.and_then(readable).filter(|text| !text.contains(unsafe_chars))) {
-            (_, Some(text)) => Self { encoding: "text", text: Some(text.to_owned()) },
-            (Some(bytes), None) => Self { encoding: "base64", text: Some(BASE64.encode(bytes)) },
-            (None, None) => Self { encoding: "null", text: None },
+        let Some(bytes) = bytes else { return Self { encoding: "null", text: None } };
+        match readable(bytes) {
+            Some(text) if !text.contains(unsafe_chars) => {
+                Self { encoding: "text", text: Some(text.to_owned()) }
+            }
+            _ => Self { encoding: "base64", text: Some(BASE64.encode(bytes)) },
         }
     }
 }

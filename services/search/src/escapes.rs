@@ -8,6 +8,7 @@ fn escape(bytes: &[u8]) -> Option<(char, usize)> {
         let digits = bytes.get(at..at + 6)?.strip_prefix(b"\\u")?;
         digits.iter().try_fold(0_u32, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)?))
     };
+
     let simple = match *bytes.get(1)? {
         b'u' => {
             return match unit(0)? {
@@ -32,6 +33,7 @@ fn escape(bytes: &[u8]) -> Option<(char, usize)> {
 /// Replaces the escapes of the characters that `is_wanted` accepts. Invalid ones stay.
 fn replace(bytes: &[u8], is_wanted: impl Fn(char) -> bool) -> Cow<'_, [u8]> {
     let Some(mut at) = memchr::memchr(b'\\', bytes) else { return Cow::Borrowed(bytes) };
+
     let mut decoded = Vec::with_capacity(bytes.len());
     let mut rest = bytes;
     loop {
@@ -43,11 +45,13 @@ fn replace(bytes: &[u8], is_wanted: impl Fn(char) -> bool) -> Cow<'_, [u8]> {
             }
             None => decoded.extend_from_slice(&rest[..at + len]),
         }
+
         rest = &rest[at + len..];
         let next = if rest.first() == Some(&b'\\') { Some(0) } else { memchr::memchr(b'\\', rest) };
         let Some(next) = next else { break };
         at = next;
     }
+
     decoded.extend_from_slice(rest);
     Cow::Owned(decoded)
 }
@@ -74,7 +78,7 @@ pub fn legible(json: &str) -> Cow<'_, str> {
 pub(super) struct Escapes {
     /// A bit for each ASCII character.
     ascii: u128,
-    /// Whether any `\u` may.
+    /// Whether the text has characters beyond ASCII, in which case every `\u` counts.
     has_unicode: bool,
 }
 
@@ -103,6 +107,7 @@ pub fn any_reading(bytes: &[u8], is_match: impl Fn(&[u8]) -> bool) -> bool {
     if is_match(bytes) {
         return true;
     }
+
     let mut current = Cow::Borrowed(bytes);
     for _ in 0..LEVELS_MAX {
         let Cow::Owned(decoded) = replace(&current, |_| true) else { return false };

@@ -15,9 +15,9 @@ use crate::escapes::{self, Escapes};
 pub struct Filter {
     pub key: Option<Exact>,
     pub header: Option<Header>,
-    /// Found in the key, the value or a header's value.
+    /// Text to find in the key, the value or a header's value.
     pub text: Option<Text>,
-    /// On a value that is JSON, or an integer.
+    /// A condition on a value that is JSON, or an integer.
     pub condition: Option<Condition>,
     /// The earliest time.
     pub since: Option<Timestamp>,
@@ -35,6 +35,7 @@ impl Filter {
         let key = decoded.key.json();
         let value = decoded.value.json().or(record.value.as_deref());
         let keys = [key, record.key.as_deref()];
+
         self.since.is_none_or(|since| record.timestamp >= since)
             && self.until.is_none_or(|until| record.timestamp <= until)
             && self.key.as_ref().is_none_or(|key| keys.iter().flatten().any(|own| key.matches(own)))
@@ -105,13 +106,14 @@ impl Header {
     }
 
     fn matches(&self, header: &RecordHeader) -> bool {
-        let has_value = |(len, expected): &(usize, Exact)| {
-            if *len != header.key.len() {
+        let has_value = |(name_len, expected): &(usize, Exact)| {
+            if *name_len != header.key.len() {
                 return false;
             }
             let value = header.value.as_deref();
             value.is_some_and(|value| expected.matches(value) || expected.matches(value.trim_ascii()))
         };
+
         self.text.as_bytes().starts_with(&header.key)
             && (self.text.len() == header.key.len() || self.values.iter().any(has_value))
     }
@@ -134,6 +136,7 @@ impl Text {
         if text.contains("\\\"") || text.contains("\\u") || (text.contains('\\') && !text.is_ascii()) {
             pattern = format!("{pattern}|{}", regex::escape(&decoded));
         }
+
         let pattern = Regex::new(&pattern).map_err(|_| SyntaxError::TooLong)?;
         let escapes = Escapes::of(&format!("{text}{decoded}"));
         Ok(Self { pattern, escapes, is_number: text.parse::<i64>().is_ok() })

@@ -93,7 +93,9 @@ pub fn children(mut text: &str) -> impl Iterator<Item = (Option<&str>, &str)> {
         let mut key = None;
         if opening == Some("{") {
             key = token(&mut text);
-            token(&mut text).filter(|colon| *colon == ":")?;
+            if token(&mut text) != Some(":") {
+                return None;
+            }
         }
         let value = value(&mut text)?;
 

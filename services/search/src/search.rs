@@ -84,7 +84,7 @@ pub struct Search {
     turns: BinaryHeap<Turn>,
     progress: Progress,
     began: Instant,
-    /// Before the next fetch.
+    /// How long to wait before the next fetch.
     pause: Duration,
 }
 
@@ -93,6 +93,7 @@ impl Search {
     pub fn new(consumer: SimpleConsumer, Query { mut ranges, order, filter, decoder }: Query) -> Self {
         let forms = filter.key.iter().flat_map(|key| &key.forms);
         let likely: Vec<_> = forms.flat_map(|key| default_partitions(key, ranges.len())).collect();
+
         ranges.retain(|_, range| !range.is_empty());
         let budget = BUFFER_BYTES / ranges.len().max(1);
         let cursors: Vec<_> =
@@ -102,6 +103,7 @@ impl Search {
             rank: i64::MAX,
             index,
         });
+
         let total = cursors.iter().map(|(_, cursor)| cursor.remaining()).fold(0, i64::saturating_add);
         let progress = Progress { total, ..Progress::default() };
         Self {
@@ -132,6 +134,7 @@ impl Search {
         let turn = self.turns.pop()?;
         let (id, cursor) = &mut self.cursors[turn.index];
         self.progress.reached = cursor.time().or(self.progress.reached);
+
         let step = match cursor.pop() {
             Some((record, uncommitted)) => {
                 self.progress.found += 1;
@@ -142,6 +145,7 @@ impl Search {
                 Err(error) => return Some(Step::Failed(error)),
             },
         };
+
         let (_, cursor) = &self.cursors[turn.index];
         if !cursor.is_done() {
             let sign = if self.order == Order::NewestFirst { 1 } else { -1 };
@@ -157,24 +161,32 @@ impl Search {
         if self.pause >= Duration::from_millis(1) {
             sleep(std::mem::take(&mut self.pause)).await;
         }
+
         let requested = Instant::now();
         let (id, cursor) = &mut self.cursors[index];
         let (records, marks, mut next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
         self.decoder.fetched();
+
         let began = Instant::now();
         let mut matches = Vec::new();
         let mut step = Step::Fetched;
         for record in &records {
-            let decoded = match self.filter.needs_decoding() {
-                true => self.decoder.decode(&id.topic, record).await,
-                false => Decoded::PLAIN,
+            let decoded = if self.filter.needs_decoding() {
+                self.decoder.decode(&id.topic, record).await
+            } else {
+                Decoded::PLAIN
             };
-            matches.extend(self.filter.matches(record, &decoded).then_some(record.offset));
+            if self.filter.matches(record, &decoded) {
+                matches.push(record.offset);
+            }
+
             if let Some(reason) = decoded.outage()
-                && !std::mem::replace(&mut self.is_incomplete, true)
+                && !self.is_incomplete
             {
+                self.is_incomplete = true;
                 step = Step::Incomplete(format!("{reason}; records with a schema are searched as bytes"));
             }
+
             if !matches!(decoded, Decoded { key: Decoding::Plain, value: Decoding::Plain })
                 && began.elapsed() >= FILTER_TIME
             {
@@ -182,10 +194,12 @@ impl Search {
                 break;
             }
         }
+
         let before = cursor.remaining();
         let searched = records.partition_point(|one| one.offset < next);
         cursor.feed(&records[..searched], &marks, next, &|one| matches.binary_search(&one.offset).is_ok());
         self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
+
         let bytes = records.iter().map(|record| size(record) - size_of::<Record>()).sum();
         self.pause += loggos_scheduler::pause_after(requested.elapsed(), bytes, Some(BYTES_PER_SECOND_MAX));
         Ok(step)
