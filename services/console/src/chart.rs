@@ -45,6 +45,7 @@ impl Scale {
             points.windows(2).map(|pair| elapsed_ms(pair[0].0, pair[1].0)).collect();
         intervals.sort_unstable();
         let gap = intervals[intervals.len() / 2].saturating_mul(GAP_INTERVALS);
+
         let mut line = String::new();
         let mut area = String::new();
         for run in points.chunk_by(|(a, _), (b, _)| elapsed_ms(*a, *b) <= gap) {
@@ -64,6 +65,7 @@ pub fn chart(title: &str, points: &Points, show: fn(f64) -> String) -> Markup {
     let Some(scale) = Scale::new(points) else {
         return html! { figure.card { figcaption { (title) } p.muted { "No history for this range yet." } } };
     };
+
     let (line, area) = scale.paths(points);
     let format = if elapsed_ms(scale.start, scale.end) > 3_600_000 { "%b %d %H:%M" } else { "%H:%M:%S" };
     html! {
@@ -76,7 +78,8 @@ pub fn chart(title: &str, points: &Points, show: fn(f64) -> String) -> Markup {
                     path.area d=(area) {}
                     path.line d=(line) {}
                     @for column in points.chunks(points.len().div_ceil(TOOLTIPS)) {
-                        @let (at, peak) = (column[0].0, column.iter().map(|(_, value)| *value).fold(0.0, f64::max));
+                        @let at = column[0].0;
+                        @let peak = column.iter().map(|(_, value)| *value).fold(0.0, f64::max);
                         rect x=(scale.x(at)) width=(WIDTH - scale.x(at)) height=(HEIGHT) {
                             @let format = format!("{format} UTC");
                             title data-at=(at) data-format=(format) data-suffix={ ": " (show(peak)) } {

@@ -86,6 +86,7 @@ async fn query(
     let Some(status) = operator.status().await else {
         return (StatusCode::SERVICE_UNAVAILABLE, Json(failed(name, "the coordination server has stopped")));
     };
+
     let serves = !matches!(status.mode, "looking" | "removed");
     // If it isn't serving, the probes' commands report an error; the operators' still show the state.
     let mut error = None;
@@ -117,7 +118,9 @@ async fn query(
         | "connections"
         | "stat_reset"
         | "connection_stat_reset" => {
-            error = (!serves).then_some(NOT_SERVING);
+            if !serves {
+                error = Some(NOT_SERVING);
+            }
             match name {
                 "is_read_only" => json!({ "read_only": status.mode == "read-only" }),
                 "server_stats" => server_stats(&operator, &status).await,
@@ -140,6 +143,7 @@ async fn query(
         }
         _ => return (StatusCode::NOT_FOUND, Json(failed(name, "no such command"))),
     };
+
     let mut body = succeeded(name, body);
     body["error"] = json!(error);
     (StatusCode::OK, Json(body))
@@ -232,6 +236,7 @@ async fn server_stats(operator: &Operator, status: &EnsembleStatus) -> Value {
     };
     let replies = sizes(&body, "client_response");
     let proposals = sizes(&body, "proposal");
+
     let stats = json!({
         "server_state": body["server_state"],
         "min_latency": body["min_latency"],
@@ -248,6 +253,7 @@ async fn server_stats(operator: &Operator, status: &EnsembleStatus) -> Value {
         "log_dir_size": dirs["logdir_size"],
         "client_response_stats": replies,
     });
+
     body["server_stats"] = stats;
     body["client_response"] = replies;
     if status.mode == "leader" {
@@ -276,6 +282,7 @@ fn connections(text: &str) -> Value {
         ("avglat", "avg_latency"),
         ("maxlat", "max_latency"),
     ];
+
     let client = |line: &str| {
         let (peer, rest) = line.strip_prefix(" /")?.split_once("[1](")?;
         let mut body = Map::from_iter([

@@ -44,10 +44,13 @@ pub struct Selection {
 /// The body of a scrape. A value that is unknown has no sample.
 pub async fn render(inspector: &Inspector, selection: &Selection) -> String {
     let mut out = Exposition::default();
-    out.add_known(&BROKERS, &[], (!inspector.lacks_quorum()).then_some(inspector.metadata.brokers.len()));
+    if !inspector.lacks_quorum() {
+        out.add(&BROKERS, &[], inspector.metadata.brokers.len());
+    }
     for (id, address) in &inspector.advertised {
         out.add(&BROKER_INFO, &[("address", address), ("id", &id.to_string())], 1);
     }
+
     for group in inspector.groups(Scope::All).await {
         if selection.groups.is_match(group.summary.group.as_str()) {
             add_group(&mut out, group, &selection.topics);
@@ -62,6 +65,7 @@ async fn add_topics(out: &mut Exposition, inspector: &Inspector, selected: &Rege
     {
         out.add(&PARTITIONS, &[("topic", name.as_str())], topic.partitions.len());
     }
+
     let (ids, partitions): (Vec<_>, Vec<_>) = health::partitions(&inspector.metadata)
         .filter(|(id, _)| selected.is_match(id.topic.as_str()))
         .unzip();
@@ -77,6 +81,7 @@ async fn add_topics(out: &mut Exposition, inspector: &Inspector, selected: &Rege
         if is_stale {
             continue;
         }
+
         out.add(&PARTITION_LEADER, &labels, leader);
         out.add(&PARTITION_LEADER_IS_PREFERRED, &labels, u8::from(replicas.first() == Some(&leader)));
         out.add(&PARTITION_IN_SYNC_REPLICA, &labels, partition.isr.len());
@@ -88,11 +93,13 @@ fn add_group(out: &mut Exposition, mut group: Group, topics: &Regex) {
     group.partitions.retain(|row| row.committed.is_some() && topics.is_match(row.id.topic.as_str()));
     let label = ("consumergroup", group.summary.group.as_str());
     out.add(&GROUP_MEMBERS, &[label], group.members.len());
+
     for row in &group.partitions {
         let labels = [label, ("partition", &*row.id.partition.to_string()), ("topic", row.id.topic.as_str())];
         out.add_known(&GROUP_CURRENT_OFFSET, &labels, row.committed);
         out.add_known(&GROUP_LAG, &labels, row.lag);
     }
+
     for (topic, rows) in group.by_topic() {
         let sum = rows.iter().filter_map(|row| Some(row.committed?.raw())).fold(0, i64::saturating_add);
         out.add(&GROUP_CURRENT_OFFSET_SUM, &[label, ("topic", topic.as_str())], sum);

@@ -13,7 +13,7 @@ const UNFOLDED_CHILDREN_MAX: usize = 20;
 /// How much a view shows. It marks what it leaves out.
 #[derive(Clone, Copy)]
 pub struct Limit {
-    /// Of keys and scalars.
+    /// The bytes of keys and scalars.
     bytes: usize,
     values: usize,
 }

@@ -53,6 +53,7 @@ pub fn error(request: &Request, error: &Error) -> Response {
         let code = error.code.and_then(|code| code.name());
         return (error.status, Json(json!({ "error": error.message, "code": code }))).into_response();
     }
+
     let title = error.status.canonical_reason().unwrap_or("Error");
     let body = html! {
         h1 { (title) }

@@ -35,7 +35,8 @@ impl Policy {
         (reads, reads && self.writes.unwrap_or(is_trusted))
     }
 
-    /// Likewise, whether schemas may be read, and whether they may be changed.
+    /// Whether schemas may be read, and whether they may be changed. A user on loopback or with a login
+    /// `is_trusted`.
     pub fn allows_schemas(self, is_trusted: bool) -> (bool, bool) {
         (self.is_on, self.writes.unwrap_or(is_trusted))
     }
@@ -58,6 +59,7 @@ impl Options {
             "off" | "false" => (false, Some(false)),
             _ => return Err(InvalidOption::Console(self.console.clone())),
         };
+
         let records = match self.console_records.to_ascii_lowercase().as_str() {
             // A port that was opened for Prometheus must not start to show records by itself.
             "auto" => writes.map(|_| true),

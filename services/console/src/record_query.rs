@@ -14,7 +14,7 @@ use loggos_search::search::{Order, Query};
 
 use crate::request::{Error, Request, Result, number};
 
-/// Their names.
+/// The names of a search's parameters.
 pub const PARAMS: &[&str] = &[
     "from",
     "partition",
@@ -80,11 +80,14 @@ pub fn partitions(
     let mut all = inspector.partitions(topic)?;
     let named = request.numbers::<i32>("partition")?;
     all.retain(|id| named.is_empty() || named.contains(&id.partition.raw()));
-    let mut named =
-        named.into_iter().map(|number| TopicPartition::new(topic.clone(), PartitionId::new(number)));
-    named
-        .find(|id| !all.contains(id))
-        .map_or(Ok(all), |partition| Err(ClientError::UnknownPartition { partition }.into()))
+
+    for number in named {
+        let partition = TopicPartition::new(topic.clone(), PartitionId::new(number));
+        if !all.contains(&partition) {
+            return Err(ClientError::UnknownPartition { partition }.into());
+        }
+    }
+    Ok(all)
 }
 
 /// Finds the offsets that the request covers now.
@@ -93,6 +96,7 @@ pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
     let mut filter = filter(request)?;
     let after = After::of(request)?;
     let position = position(request)?;
+
     match (position, order) {
         (Some(OffsetSpec::At(at)), Order::OldestFirst) => filter.since = filter.since.max(Some(at)),
         (Some(OffsetSpec::At(at)), Order::NewestFirst) => {
@@ -103,6 +107,7 @@ pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
     if filter.since.zip(filter.until).is_some_and(|(since, until)| since > until) {
         return Err(Error::invalid("since", "it is later than until, so no record can match"));
     }
+
     let inspector = request.inspect().await?;
     let ids = partitions(request, &inspector, topic)?;
     let (starts, ends) = tokio::join!(
@@ -112,6 +117,7 @@ pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
     if let (Some(OffsetSpec::Exactly(offset)), Some(end)) = (position, ends.values().max()) {
         instant::check_offset(offset, *end, clock::now()).map_err(|why| Error::invalid("offset", why))?;
     }
+
     let mut ranges = BTreeMap::new();
     let mut unavailable = Vec::new();
     for id in ids {
@@ -119,6 +125,7 @@ pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
             unavailable.push(id);
             continue;
         };
+
         let start = if start.raw() < 0 { end } else { start };
         let shown = after.0.get(&id.partition).copied();
         let offset = match position {
@@ -134,6 +141,7 @@ pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
         };
         ranges.insert(id, range);
     }
+
     let missing =
         (!unavailable.is_empty()).then(|| format!("no leader responds for {}", some_of(&unavailable)));
     Ok(Resolved { query: Query { ranges, order, filter, decoder: request.decoder()? }, missing })

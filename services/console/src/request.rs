@@ -22,7 +22,7 @@ use crate::state::{Console, User};
 
 /// How long a page waits for a broker, once another has responded.
 const BROKER_TIMEOUT: Duration = Duration::from_millis(600);
-/// How long it waits for the coordination servers.
+/// How long a page waits for the coordination servers.
 const TREE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -102,7 +102,7 @@ pub struct Request {
     /// The user's ACLs, for schemas, which don't pass through a broker.
     pub rights: Arc<dyn Rights>,
     pub is_api: bool,
-    /// Its path, and the parameters of its query and its body.
+    /// The request's path, and the parameters of its query and its body.
     pub link: Link,
 }
 
@@ -116,7 +116,7 @@ impl Request {
         self.console.policy.writes.unwrap_or(self.is_trusted())
     }
 
-    /// Whether it shows keys, values and headers.
+    /// Whether the console shows keys, values and headers to this user.
     pub fn shows_records(&self) -> bool {
         self.console.policy.records.unwrap_or(self.is_trusted())
     }
@@ -147,6 +147,7 @@ impl Request {
             "this console doesn't show or send records. On an address other than loopback, it needs a login \
              or --console-records on",
         )?;
+
         let cluster = self.console.backend.connect(&self.user).map_err(Error::unavailable)?;
         let isolation =
             if self.flag("committed")? { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
@@ -156,10 +157,10 @@ impl Request {
 
     /// Decodes records as the user, unless the parameter `raw` is on.
     pub fn decoder(&self) -> Result<Decoder> {
-        Ok(match self.flag("raw")? {
-            true => Decoder::default(),
-            false => Decoder::new(self.console.schemas.clone(), Arc::clone(&self.rights)),
-        })
+        if self.flag("raw")? {
+            return Ok(Decoder::default());
+        }
+        Ok(Decoder::new(self.console.schemas.clone(), Arc::clone(&self.rights)))
     }
 
     /// A session with the coordination servers. It has no identity, so it sees only what the nodes' ACLs show
@@ -169,6 +170,7 @@ impl Request {
         require(self.user.may_alter_cluster, "the tree needs the permission Alter on the cluster")?;
         let is_open = self.console.ensemble.trust.mode() != loggos_trust::Mode::Required;
         require(is_open, "the tree of a secured cluster has users of its own; use `loggos registry`")?;
+
         let ensemble = self.console.ensemble.connect_string.as_deref();
         let ensemble = ensemble
             .ok_or_else(|| Error::not_found("start the console with --coordinator to see the tree"))?;

@@ -20,7 +20,7 @@ use crate::{actions, layout, pages};
 
 /// The largest form: a record of 1 MiB, percent-encoded.
 const BODY_MAX: usize = 4 << 20;
-/// How long a client may take to send it.
+/// How long a client may take to send a form.
 const BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 /// Pages load nothing from elsewhere, run no inline script, and can't be framed or cached.
 const HEADERS: [(HeaderName, &str); 4] = [
@@ -55,11 +55,13 @@ pub fn routes(console: Console) -> loggos_runtime::http::ConsoleRoutes {
 async fn serve(State(console): State<Arc<Console>>, http: axum::extract::Request) -> Response {
     let (parts, body) = http.into_parts();
     let (area, path) = parts.uri.path().trim_start_matches('/').split_once('/').unwrap_or_default();
+
     let user = console.backend.user(&parts.extensions);
     // A console alone has no logins, and sees the schemas that its own client may read.
     let is_alone = user == User::GUEST;
     let rights = parts.extensions.get::<Arc<dyn Rights>>().cloned();
     let rights = rights.unwrap_or_else(|| Arc::new(move |_: Operation, _: Resource<'_>| is_alone));
+
     let mut request = Request { console, user, rights, is_api: area != "ui", link: Link::to(path) };
     let outcome = async {
         request.link.params = params(&parts, body, request.is_api).await?;
@@ -74,12 +76,16 @@ async fn dispatch(request: &Request, area: &str, method: &Method) -> Result<Resp
     if let Some((_, media_type, content)) = ASSETS.iter().find(|(name, ..)| *name == request.link.path) {
         return Ok(([(header::CONTENT_TYPE, *media_type)], *content).into_response());
     }
+
     let segments: Option<Vec<String>> = request.link.path.split_terminator('/').map(link::decode).collect();
     let segments = segments.ok_or_else(|| Error::invalid("the path", "it is not UTF-8"))?;
     let mut path: Vec<&str> = segments.iter().map(String::as_str).collect();
-    if let (["groups", name @ "-", ..], Some(given)) = (&mut path[..], request.link.params.get("group")) {
+    if let ["groups", name @ "-", ..] = &mut path[..]
+        && let Some(given) = request.link.params.get("group")
+    {
         *name = given;
     }
+
     let _permit = request.console.requests.acquire().await;
     match *method {
         Method::GET | Method::HEAD if area == "metrics" => Box::pin(export_metrics(request)).await,
@@ -103,6 +109,7 @@ async fn params(parts: &Parts, body: Body, is_api: bool) -> Result<Params> {
     let query = parts.uri.query().unwrap_or_default();
     let mut params = link::parse_params(query).ok_or_else(not_utf8)?;
     refuse_repeated(query)?;
+
     let Ok(Ok(body)) = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, BODY_MAX)).await else {
         return Err(Error::new(
             StatusCode::PAYLOAD_TOO_LARGE,
@@ -116,9 +123,12 @@ async fn params(parts: &Parts, body: Body, is_api: bool) -> Result<Params> {
         refuse_repeated(body)?;
         params.extend(link::parse_params(body).ok_or_else(not_utf8)?);
     }
+
     if !is_api {
         // Browsers send each line end of a form as CRLF.
-        params.values_mut().for_each(|value| *value = value.replace("\r\n", "\n"));
+        for value in params.values_mut() {
+            *value = value.replace("\r\n", "\n");
+        }
     }
     Ok(params)
 }
@@ -129,8 +139,10 @@ fn refuse_repeated(text: &str) -> Result<()> {
         let mut values = text.split('&').filter_map(|pair| pair.strip_prefix(*name)?.strip_prefix('='));
         values.next().is_some_and(|first| values.any(|value| value != first))
     };
-    let repeated = crate::record_query::PARAMS.iter().copied().find(is_repeated);
-    repeated.map_or(Ok(()), |name| Err(Error::invalid(name, "it is given twice, with different values")))
+    match crate::record_query::PARAMS.iter().copied().find(is_repeated) {
+        Some(name) => Err(Error::invalid(name, "it is given twice, with different values")),
+        None => Ok(()),
+    }
 }
 
 fn json_params(body: &str) -> Result<Params> {

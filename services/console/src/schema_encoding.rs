@@ -9,7 +9,7 @@ use loggos_schema_registry::{Stored, Version};
 use crate::request::{Error, Request, Result};
 
 pub struct Encoded {
-    /// With the schema's id in front.
+    /// The encoded data, with the schema's id in front.
     pub bytes: Bytes,
     /// Names the schema, and nothing of the data.
     pub description: String,

@@ -65,15 +65,18 @@ async fn serve(options: Options) -> Result<(), Failure> {
     let policy = options.console.policy().map_err(Failure::usage)?;
     let cluster = options.bootstrap.cluster().await?;
     cluster.refresh_now(&[]).await?;
+
     let listener = http::bind(options.http_listen)
         .await
         .map_err(|error| Failure::of_start(&error, error.is_transient()))?;
     let address = listener.local_addr()?;
+
     let ensemble = Ensemble { connect_string: options.coordinator, ..Ensemble::default() };
     let source = Remote(cluster.clone());
     let schemas = Store::new(move || source.connect(&User::GUEST).ok());
     let routes = routes(Console::new(Box::new(Remote(cluster)), policy, address, ensemble, schemas));
     let names = Names { own: Vec::new(), given: options.http_host };
+
     writeln!(std::io::stdout(), "console at http://{address}/")?;
     tokio::select! {
         served = http::serve_console(listener, routes, names) => served.map_err(Failure::failed),

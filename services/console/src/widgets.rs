@@ -60,6 +60,7 @@ pub fn preview(bytes: Option<&[u8]>) -> Markup {
     if let Some(integer) = encoding::integer(bytes) {
         return html! { code title={ "int" (8 * bytes.len()) ", hex " (encoding::hex(bytes)) } { (integer) } i { " int" } };
     }
+
     let text = encoding::readable(bytes);
     let shown =
         text.map_or(bytes.len().min(PREVIEW_BYTES / 8), |text| text.floor_char_boundary(PREVIEW_BYTES));
@@ -155,6 +156,7 @@ impl Paging {
             None if request.is_api => return Ok(Self { rows: 0..total, links: html! {} }),
             page => page.unwrap_or(1).max(1),
         };
+
         let [start, end] = [page - 1, page].map(|pages| pages.saturating_mul(PAGE_ROWS).min(total));
         let links = html! {
             @if end - start < total {
@@ -284,11 +286,12 @@ pub fn payload_fields(label: &str, text: &str, encoding: &str) -> Markup {
 /// A finding with its buttons. `evidence` goes between them.
 pub fn finding(request: &Request, finding: &Finding, evidence: Markup) -> Markup {
     let is_elsewhere = !request.link.path.starts_with("groups/");
+    let linked_group = if is_elsewhere { finding.group.as_ref() } else { None };
     html! {
         .finding.(class(finding.severity)) {
             p {
                 (reason_badge(finding))
-                @if let (true, Some(group)) = (is_elsewhere, &finding.group) {
+                @if let Some(group) = linked_group {
                     "Group " a href=(Link::group(group)) { (group) } ": "
                 }
                 (finding.message)

@@ -25,6 +25,7 @@ pub async fn reassign(request: &Request, topic: TopicName) -> Result<Plan> {
     if plan.moves.is_empty() {
         return Err(Error::conflict(format_args!("the replicas of {topic} are assigned like that already")));
     }
+
     let title = format!("Start moving {} of {topic}", count(plan.moves.len(), "partition"));
     let steps = steps(&plan.moves);
     Ok(Plan::new(title, Link::topic(&topic), async move { Ok(plan.start(&admin).await?) })
@@ -77,6 +78,7 @@ pub async fn elect_unclean(request: &Request, topic: TopicName) -> Result<Plan> 
     let inspector = request.inspect().await?;
     let mut ids = inspector.partitions(&topic)?;
     ids.retain(|id| inspector.metadata.leader(&id.topic, id.partition).is_none());
+
     let warning = "Replicas that are out of sync become leaders. Acknowledged records that they lack are lost for good.";
     Ok(elect(request, ids, Election::Unclean)?.warning(warning).confirmed_by(topic.as_str()))
 }
@@ -87,6 +89,7 @@ fn elect(request: &Request, ids: Vec<TopicPartition>, election: Election) -> Res
     if ids.is_empty() {
         return Err(Error::conflict(format_args!("no partition needs {kind} leader election")));
     }
+
     let title = format!("Hold {kind} leader election for {}", count(ids.len(), "partition"));
     let steps: Vec<String> = ids.iter().map(ToString::to_string).collect();
     let run = async move { Ok(reassignment::elect(&admin, &ids, election).await?) };

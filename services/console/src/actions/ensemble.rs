@@ -38,6 +38,7 @@ pub fn change(request: &Request, change: &str) -> Result<Plan> {
     )?;
     let operator = request.console.ensemble.operator.clone();
     let operator = operator.ok_or_else(|| Error::not_found("no coordination server runs in this process"))?;
+
     let servers: Vec<u16> = request.numbers("servers")?;
     let named = joined(&servers);
     let back = Link::to("cell");
@@ -63,6 +64,7 @@ pub async fn set_data(request: &Request) -> Result<Plan> {
     let path = request.required("path")?.to_owned();
     let version = request.required_number("version")?;
     require(is_editable_node(&path), "the console doesn't edit the cluster's own nodes")?;
+
     let data = payload(request, "data", "text")?.unwrap_or_default();
     let session = request.tree().await?;
     let title = format!("Replace version {version} of {path} with {}", count(data.len(), "byte"));

@@ -22,6 +22,7 @@ use crate::{record_query, send_form};
 /// Plans the action of a path, and shows or runs it.
 pub async fn perform(request: &Request, path: &[&str]) -> Result<Response> {
     require(request.may_write(), "this console is read-only; see --console")?;
+
     match (plan_and_respond(request, path).await, path) {
         // The user corrects the record, and doesn't type it again.
         (Err(error), &["topics", name, "records"]) if !request.is_api && request.shows_records() => {
@@ -40,10 +41,12 @@ async fn plan_and_respond(request: &Request, path: &[&str]) -> Result<Response> 
         _ => {}
     }
     request.accept_only(&known)?;
+
     let plan = planning.await?;
     if request.is_api || !plan.is_outdated(request) {
         return plan.respond(request).await;
     }
+
     // The page shows a new preview, which must not keep the offsets of the old one.
     let link = request.link.with("plan", plan::OUTDATED);
     let console = request.console.clone();

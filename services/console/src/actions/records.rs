@@ -31,7 +31,7 @@ pub const SEND_PARAMS: &[&str] = &[
     "value_message",
     "headers",
 ];
-/// The records that are sent again at once. They are held in memory.
+/// The most bytes of records that are sent again at once. They are held in memory.
 const RESEND_BYTES_MAX: usize = 16 << 20;
 /// How long a record may take to be acknowledged.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -59,13 +59,17 @@ impl Part {
             return Err(Error::invalid(name, format_args!("{name}_message needs {name}_subject")));
         }
 
-        let (Some(subject), Some(_)) = (subject, &bytes) else { return Ok(Self { bytes, schema: None }) };
+        let subject = match subject {
+            Some(subject) if bytes.is_some() => subject,
+            _ => return Ok(Self { bytes, schema: None }),
+        };
         if request.text(&format!("{name}_encoding")) == "base64" {
             return Err(Error::invalid(
                 name,
                 "a schema takes JSON as text; to send base64, choose no schema",
             ));
         }
+
         let encoded = schema_encoding::encode(request, name, subject).await?;
         Ok(Self { bytes: Some(encoded.bytes), schema: Some(encoded.description) })
     }
@@ -117,7 +121,11 @@ pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
     // keys.
     let keeps_partitions = target_partitions == Some(inspector.partitions(&topic)?.len());
     let Matches { found, left_out, pinned } = matches(request, &topic).await?;
-    let mut steps = Vec::from_iter(target_partitions.is_none().then(|| format!("Create topic {target}")));
+
+    let mut steps = Vec::new();
+    if target_partitions.is_none() {
+        steps.push(format!("Create topic {target}"));
+    }
     for run in found.chunk_by(|a, b| a.partition == b.partition) {
         let first = &run[0];
         let last = &run[run.len() - 1];
@@ -129,24 +137,30 @@ pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
             last.record.offset
         ));
     }
+
     let included: Vec<_> = found.iter().filter_map(|one| one.uncommitted).collect();
-    steps.extend(
-        tally(&included).map(|tally| format!("Includes {tally}, whose copies will be committed data")),
-    );
-    steps.extend(tally(&left_out).map(|tally| format!("Leaves out {tally}")));
-    if let tombstones @ 1.. = found.iter().filter(|one| one.record.value.is_none()).count() {
+    if let Some(tally) = tally(&included) {
+        steps.push(format!("Includes {tally}, whose copies will be committed data"));
+    }
+    if let Some(tally) = tally(&left_out) {
+        steps.push(format!("Leaves out {tally}"));
+    }
+    let tombstones = found.iter().filter(|one| one.record.value.is_none()).count();
+    if tombstones > 0 {
         steps.push(format!(
             "Includes {}; in a compacted topic, each deletes its key",
             count(tombstones, "tombstone")
         ));
     }
     let title = format!("Send {} of {topic} to {target}", count(found.len(), "record"));
+
     // Other records may match by the time of the confirmation, in the same number.
     let mut digest = crc32fast::Hasher::new();
     (target_partitions, keeps_partitions).hash(&mut digest);
     for Found { partition, record, uncommitted } in &found {
         (partition, record.offset, record.timestamp, uncommitted.map(Uncommitted::name)).hash(&mut digest);
     }
+
     let message = |Found { partition, record, .. }| {
         let message =
             Message { key: record.key, value: record.value, headers: record.headers, timestamp: None };
@@ -170,6 +184,7 @@ pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
         }
         deliver(producer, target, messages).await
     };
+
     Ok(Plan::new(title, back, run)
         .steps(steps)
         .pinned(digest.finalize(), pinned)
@@ -188,7 +203,7 @@ fn tally(marks: &[Uncommitted]) -> Option<String> {
 }
 
 struct Matches {
-    /// By partition and offset.
+    /// The matching records, sorted by partition and offset.
     found: Vec<Found>,
     left_out: Vec<Uncommitted>,
     /// The parameters that find the same records later, while time passes and the topic grows.
@@ -200,8 +215,11 @@ async fn matches(request: &Request, topic: &TopicName) -> Result<Matches> {
     let consumer = request.consumer()?;
     let _slot = request.slot(&request.console.searches)?;
     let Resolved { mut query, missing } = record_query::resolve(request, topic).await?;
-    missing.map_or(Ok(()), |missing| Err(Error::unavailable(missing)))?;
+    if let Some(missing) = missing {
+        return Err(Error::unavailable(missing));
+    }
     let limit = request.number("limit")?.unwrap_or(usize::MAX);
+
     let times = [("since", query.filter.since), ("until", query.filter.until)];
     let mut pinned: Params =
         times.into_iter().filter_map(|(name, at)| Some((name.to_owned(), format!("@{}ms", at?)))).collect();
@@ -209,14 +227,16 @@ async fn matches(request: &Request, topic: &TopicName) -> Result<Matches> {
         let ends = After(query.ranges.iter().map(|(id, range)| (id.partition, range.end)).collect());
         pinned.insert("after".to_owned(), ends.to_param());
     }
+
     // One record at an offset means that record, and not its neighbour if it is gone.
     if let (1, Some(OffsetSpec::Exactly(offset))) = (limit, record_query::position(request)?) {
         query.order = Order::OldestFirst;
-        query
-            .ranges
-            .values_mut()
-            .for_each(|range| *range = offset..if range.contains(&offset) { offset.next() } else { offset });
+        for range in query.ranges.values_mut() {
+            let end = if range.contains(&offset) { offset.next() } else { offset };
+            *range = offset..end;
+        }
     }
+
     let mut search = Search::new(consumer, query);
     let mut found = Vec::new();
     let mut bytes = 0;
@@ -234,6 +254,7 @@ async fn matches(request: &Request, topic: &TopicName) -> Result<Matches> {
             Some(Step::Fetched) => continue,
             None => break,
         };
+
         bytes += search::size(&one.record);
         if bytes > RESEND_BYTES_MAX {
             return Err(Error::conflict(
@@ -242,6 +263,7 @@ async fn matches(request: &Request, topic: &TopicName) -> Result<Matches> {
         }
         found.push(one);
     }
+
     found.sort_by_key(|one| (one.partition, one.record.offset));
     match tally(&left_out) {
         _ if !found.is_empty() => Ok(Matches { found, left_out, pinned }),
@@ -285,6 +307,7 @@ async fn deliver(
             }
         }
     }
+
     let mut sent = 0;
     for delivery in deliveries {
         match delivery.await {
@@ -292,7 +315,9 @@ async fn deliver(
             Err(error) => failure = failure.or(Some(error)),
         }
     }
-    failure.map_or(Ok(()), |error| {
-        Err(Error { message: format!("{error} ({sent} of {total} sent)"), ..error.into() })
-    })
+
+    match failure {
+        None => Ok(()),
+        Some(error) => Err(Error { message: format!("{error} ({sent} of {total} sent)"), ..error.into() }),
+    }
 }

@@ -26,10 +26,12 @@ pub async fn list(request: &Request) -> Result<Response> {
     {
         moves.forecast(&mut request.console.move_history.lock(), inspector.now);
     }
+
     if request.is_api {
         let model = json!({ "brokers": brokers, "moves": moves, "balance": status });
         return Ok(layout::api(request, model, &inspector.missing()));
     }
+
     let columns = [
         Text("Broker"),
         Text("Disk"),
@@ -100,11 +102,13 @@ pub async fn show(request: &Request, id: BrokerId) -> Result<Response> {
     let inspector = request.inspect().await?;
     let mut broker = inspector.broker(id).await?;
     let [bytes_in, bytes_out, disk_used] = inspector.broker_history(id, request.hours()?).await;
+
     if request.is_api {
         let mut model = json!(broker);
         model["history"] = json!({ "bytes_in": bytes_in, "bytes_out": bytes_out, "disk_used": disk_used });
         return Ok(layout::api(request, model, &inspector.missing()));
     }
+
     broker.replicas.sort_by_key(|replica| replica.in_sync);
     let paging = Paging::new(request, "page", broker.replicas.len())?;
     let summary = &broker.summary;

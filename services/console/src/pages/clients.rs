@@ -23,10 +23,14 @@ pub async fn list(request: &Request) -> Result<Response> {
         "connections" => |client| client.connections as u64,
         _ => return Err(Error::invalid("sort", "it must be requests or connections")),
     };
+
     let inspector = request.inspect().await?;
     let clients = inspector.clients().await;
     let mut missing = inspector.missing();
-    missing.extend(clients.is_none().then(|| UNAVAILABLE.to_owned()));
+    if clients.is_none() {
+        missing.push(UNAVAILABLE.to_owned());
+    }
+
     let is_known = clients.is_some();
     let mut clients = clients.unwrap_or_default();
     clients.retain(|one| {
@@ -36,9 +40,11 @@ pub async fn list(request: &Request) -> Result<Response> {
     let total = is_known.then_some(clients.len());
     let paging = Paging::new(request, "page", clients.len())?;
     let clients = &clients[paging.rows];
+
     if request.is_api {
         return Ok(layout::api(request, json!({ "clients": clients, "total": total }), &missing));
     }
+
     let columns = [
         Text("Client id"),
         Text("Host"),

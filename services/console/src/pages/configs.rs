@@ -15,10 +15,13 @@ pub async fn show(request: &Request, owner: ConfigOwner) -> Result<Response> {
     let inspector = request.inspect().await?;
     let (heading, own_source) = match &owner {
         ConfigOwner::Topic(name) => {
-            inspector.partitions(name).map(|_| (topics::heading(request, name), "topic"))?
+            // This fails for an unknown topic.
+            inspector.partitions(name)?;
+            (topics::heading(request, name), "topic")
         }
         ConfigOwner::Broker(id) => (brokers::heading(request, *id), "broker"),
     };
+
     let mut configs = inspector.all_configs(owner).await;
     let mut missing = inspector.missing();
     if configs.is_empty() {

@@ -31,14 +31,14 @@ const RESPONSE_MAX: u64 = 4096;
 /// A coordination server.
 #[derive(Default, Serialize)]
 struct Server {
-    /// Its id and role are known only for the ensemble of this process.
+    /// The server's id. Id and role are known only for the ensemble of this process.
     server: Option<u16>,
     role: Option<&'static str>,
     /// Where clients connect; empty for a witness.
     address: String,
     /// The lines of its response to `srvr`.
     report: Option<BTreeMap<String, String>>,
-    /// The leader's view of it.
+    /// The leader's view of the server.
     health: Option<MemberHealth>,
 }
 
@@ -73,6 +73,7 @@ fn servers(status: Option<&EnsembleStatus>, connect_string: &str) -> Vec<Server>
             .map(|address| Server { address: address.trim().to_owned(), ..Server::default() })
             .collect();
     };
+
     let members = status.members.iter();
     members
         .map(|one| Server {
@@ -93,6 +94,7 @@ fn heading(request: &Request) -> Markup {
 
 pub async fn show(request: &Request) -> Result<Response> {
     require(request.user.may_describe_cluster, "the ensemble needs the permission Describe on the cluster")?;
+
     let ensemble = &request.console.ensemble;
     let status = match &ensemble.operator {
         Some(operator) => operator.status().await,
@@ -102,6 +104,7 @@ pub async fn show(request: &Request) -> Result<Response> {
     // A secured server reports to anonymous clients only that it is up.
     let word = if ensemble.trust.mode() == loggos_trust::Mode::Required { b"ruok" } else { b"srvr" };
     let servers = join_all(servers.into_iter().map(|server| server.query(word))).await;
+
     let down = servers.iter().filter(|server| server.is_down());
     let mut missing: Vec<String> =
         down.map(|one| format!("the server at {} doesn't respond", one.address)).collect();
@@ -110,9 +113,11 @@ pub async fn show(request: &Request) -> Result<Response> {
             "if the cluster has coordination servers or a ZooKeeper, name them with --coordinator".to_owned(),
         );
     }
+
     if request.is_api {
         return Ok(layout::api(request, json!({ "status": status, "servers": servers }), &missing));
     }
+
     let columns = [
         Text("Server"),
         Text("Address"),
@@ -195,9 +200,11 @@ pub async fn tree(request: &Request) -> Result<Response> {
     let failed = |error| Error::conflict(format_args!("{path}: {error}"));
     let node = session.get(&path).await.map_err(failed)?;
     let node = node.ok_or_else(|| Error::not_found(format_args!("there is no node {path}")))?;
+
     let mut children = session.children(&path).await.map_err(failed)?;
     children.retain(|name| request.selects(name));
     children.sort();
+
     if request.is_api {
         let data = Encoded::new(Some(&node.data), &[]);
         let model = json!({
@@ -206,6 +213,7 @@ pub async fn tree(request: &Request) -> Result<Response> {
         });
         return Ok(layout::api(request, model, &[]));
     }
+
     let paging = Paging::new(request, "page", children.len())?;
     let link = |names: &[&str]| Link::to("cell/tree").with("path", format!("/{}", names.join("/")));
     let names: Vec<&str> = path.split('/').filter(|name| !name.is_empty()).collect();

@@ -37,6 +37,7 @@ pub async fn list(request: &Request) -> Result<Response> {
         "seconds" => |group| group.lag_seconds,
         _ => return Err(Error::invalid("sort", "it must be name, lag or seconds")),
     };
+
     let inspector = request.inspect().await?;
     let mut groups: Vec<GroupSummary> =
         inspector.groups(Scope::All).await.into_iter().map(|group| group.summary).collect();
@@ -45,9 +46,11 @@ pub async fn list(request: &Request) -> Result<Response> {
     let total = inspector.knows_all_groups().then_some(groups.len());
     let paging = Paging::new(request, "page", groups.len())?;
     let groups = &groups[paging.rows];
+
     if request.is_api {
         return Ok(layout::api(request, json!({ "groups": groups, "total": total }), &inspector.missing()));
     }
+
     let body = html! {
         (widgets::list_heading(request, "Groups", total))
         (widgets::list(total.is_some() || !groups.is_empty(), table(request, groups)))
@@ -95,6 +98,7 @@ pub async fn show(request: &Request, id: GroupId) -> Result<Response> {
         settings = inspector.queue_configs(&mut group).await;
         config::sort_by_relevance(&mut settings, config_table::GROUP);
     }
+
     if request.is_api {
         let mut model = json!(group);
         if group.is_share() {
@@ -103,6 +107,7 @@ pub async fn show(request: &Request, id: GroupId) -> Result<Response> {
         model["history"] = json!({ "lag": lag, "lag_seconds": lag_seconds });
         return Ok(layout::api(request, model, &inspector.missing()));
     }
+
     group.partitions.sort_by_key(|row| row.reason.is_none());
     let suspects = join_all(group.summary.findings.iter().map(|finding| suspect(request, finding))).await;
     let paging = Paging::new(request, "page", group.partitions.len())?;
@@ -144,7 +149,10 @@ async fn suspect(request: &Request, finding: &Finding) -> Option<Markup> {
         Fix::SkipRecord { partition, offset } => Some((partition, *offset)),
         _ => None,
     });
-    let (Some((partition, offset)), None) = (candidates.next(), candidates.next()) else { return None };
+    let (partition, offset) = candidates.next()?;
+    if candidates.next().is_some() {
+        return None;
+    }
 
     let read = super::record_fetch::read_marked(request, partition, offset);
     let (record, uncommitted) = tokio::time::timeout(SUSPECT_TIMEOUT, read).await.ok()?.ok()??;
@@ -152,6 +160,7 @@ async fn suspect(request: &Request, finding: &Finding) -> Option<Markup> {
         tokio::time::timeout(SUSPECT_TIMEOUT, request.decoder().ok()?.decode(&partition.topic, &record))
             .await;
     let Decoded { key, value } = decoded.unwrap_or(Decoded::PLAIN);
+
     Some(html! {
         (super::record_list::notice(uncommitted))
         dl.suspect {

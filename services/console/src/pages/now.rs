@@ -17,7 +17,7 @@ use crate::{chart, layout};
 
 /// The findings that the page shows.
 const FINDINGS_MAX: usize = 10;
-/// The groups that may be stuck which it shows after them.
+/// How many groups that may be stuck the page shows after the findings.
 const UNSURE_MAX: usize = 3;
 
 pub async fn show(request: &Request) -> Result<Response> {
@@ -25,11 +25,13 @@ pub async fn show(request: &Request) -> Result<Response> {
     let history = inspector.history([Series::BytesIn(None), Series::BytesOut(None)], request.hours()?);
     let (overview, [bytes_in, bytes_out]) = tokio::join!(inspector.overview(), history);
     let missing = inspector.missing();
+
     if request.is_api {
         let mut model = json!(overview);
         model["history"] = json!({ "bytes_in": bytes_in, "bytes_out": bytes_out });
         return Ok(layout::api(request, model, &missing));
     }
+
     let findings = overview.findings.len();
     let problems = overview.findings.iter().filter(|finding| finding.severity != Severity::Info).count();
     let is_partial = overview.brokers.iter().any(|broker| broker.address.is_some() && !broker.responds);

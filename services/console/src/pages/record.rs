@@ -42,16 +42,23 @@ pub async fn download(request: &Request, id: TopicPartition, offset: Offset) -> 
 pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Result<Response> {
     let inspector = request.inspect().await?;
     let (record, batch) = read(request, &inspector, &id, offset).await?;
-    let uncommitted = match batch.is_transactional() {
-        true => read_marked(request, &id, offset).await?.and_then(|(_, uncommitted)| uncommitted),
-        false => None,
+    let uncommitted = if batch.is_transactional() {
+        read_marked(request, &id, offset).await?.and_then(|(_, uncommitted)| uncommitted)
+    } else {
+        None
     };
+
     let mut passed = Vec::new();
     let mut pending = Vec::new();
     for group in inspector.groups(Scope::Topic(&id.topic)).await {
         let has_passed = group.partitions.iter().any(|row| row.id == id && row.committed > Some(offset));
-        if has_passed { &mut passed } else { &mut pending }.push(group.summary.group);
+        if has_passed {
+            passed.push(group.summary.group);
+        } else {
+            pending.push(group.summary.group);
+        }
     }
+
     let decoded = request.decoder()?.decode(&id.topic, &record).await;
     let compression = batch.compression().map_or("unknown", |codec| codec.name());
     let producer = batch.has_producer().then_some(batch.producer_id);
@@ -65,6 +72,7 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
         });
         return Ok(layout::api(request, model, &inspector.missing()));
     }
+
     let actions = actions(request, &id, &record, &decoded, uncommitted.is_some()).await;
     let body = html! {
         (layout::incomplete(&inspector.missing()))
@@ -127,6 +135,7 @@ async fn actions(
     let target =
         origin.and_then(|header| encoding::readable(header.value.as_deref()?)).unwrap_or(id.topic.as_str());
     let edit = send_form::copy(request, &id.topic, target, record, decoded).await;
+
     let at = |view| {
         Link::topic(&id.topic).join(view).with("partition", id.partition).with("offset", record.offset)
     };
@@ -157,6 +166,7 @@ pub fn decoded_payload(title: &str, bytes: Option<&[u8]>, decoding: &Decoding) -
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty() || !matches!(decoding, Decoding::Plain)) else {
         return html! { h2 { (title) } p.card { (widgets::preview(bytes)) } };
     };
+
     let as_text = |text: &str, is_truncated: bool| {
         html! { pre { "\n" (text) @if is_truncated { "\n… (truncated)" } } }
     };

@@ -25,17 +25,20 @@ pub async fn read(
     let consumer = request.consumer()?;
     inspector.partitions(&id.topic)?;
     let connection = consumer.cluster().connection(consumer.cluster().leader(id).await?, Lane::Fetch).await?;
+
     let fetch_partition =
         FetchPartition::default().with_partition(id.partition.raw()).with_fetch_offset(offset.raw());
     let topic = FetchTopic::default()
         .with_topic(wire_text(id.topic.as_str()))
         .with_partitions(vec![fetch_partition.with_partition_max_bytes(1)]);
     let fetch = FetchRequest::default().with_topics(vec![topic]);
+
     let began = Instant::now();
     let data = loop {
         let response = connection.call(&fetch, FETCH_TIMEOUT).await?;
         let data =
             response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
+
         // A broker responds without the record while it throttles, or downloads it from its tier.
         let is_empty = data.error_code == 0 && data.records.as_ref().is_none_or(|records| records.is_empty());
         if !is_empty || offset.raw() >= data.high_watermark {
@@ -47,10 +50,12 @@ pub async fn read(
         }
         tokio::time::sleep(EMPTY_PAUSE).await;
     };
+
     let code = ErrorCode::new(data.error_code);
     if !matches!(code, ErrorCode::NONE | ErrorCode::OFFSET_OUT_OF_RANGE) {
         return Err(ClientError::refused(format!("reading {id}"), code).into());
     }
+
     for batch in batch::split(data.records.unwrap_or_default()) {
         let batch = batch.map_err(ClientError::from)?;
         for record in batch::records(&batch).map_err(ClientError::from)? {
@@ -60,6 +65,7 @@ pub async fn read(
             }
         }
     }
+
     let why = "it is deleted, compacted away, a transaction marker, or not written yet";
     Err(Error::not_found(format_args!("{id} has no record at offset {offset}: {why}")))
 }

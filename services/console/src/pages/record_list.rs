@@ -110,12 +110,13 @@ impl List {
 
     pub fn progress(&self, progress: &Progress, is_running: bool) -> Markup {
         let rate = progress.searched.saturating_mul(1000) / progress.elapsed_ms.max(1);
-        let left_ms = (progress.total - progress.searched).saturating_mul(1000).checked_div(rate);
+        let offsets_left = progress.total - progress.searched;
+        let left_ms = if is_running { offsets_left.saturating_mul(1000).checked_div(rate) } else { None };
         html! {
             tr.progress { td colspan=(self.width()) {
                 @if is_running { progress max=(progress.total) value=(progress.searched) {} " " }
                 (progress.found) " found in " (number(progress.searched)) " of " (count(progress.total, "offset"))
-                @if let (true, Some(left_ms)) = (is_running, left_ms) {
+                @if let Some(left_ms) = left_ms {
                     " · " (number(rate)) "/s · " (duration(left_ms)) " left"
                     @if let Some(at) = progress.reached { " · at " (widgets::time(at)) }
                 }
@@ -137,7 +138,7 @@ pub fn badge(uncommitted: Option<Uncommitted>) -> Markup {
     }
 }
 
-/// What that mark means.
+/// Explains the mark of an aborted or open record.
 pub fn notice(uncommitted: Option<Uncommitted>) -> Markup {
     html! {
         @if let Some(mark) = uncommitted {

@@ -94,23 +94,22 @@ impl Output {
                 None => Some(Err(io::Error::other("the search was broken off"))),
             })
         });
+
         let console = Arc::clone(&request.console);
         let user = request.user.clone();
-        (
-            Self {
-                format,
-                list,
-                decoder,
-                has_uncommitted: !format.is_export() || record_query::asks_for_uncommitted(request),
-                buffer: String::new(),
-                records: 0,
-                chunks,
-                console,
-                user,
-                _slot: slot,
-            },
-            Body::from_stream(body),
-        )
+        let output = Self {
+            format,
+            list,
+            decoder,
+            has_uncommitted: !format.is_export() || record_query::asks_for_uncommitted(request),
+            buffer: String::new(),
+            records: 0,
+            chunks,
+            console,
+            user,
+            _slot: slot,
+        };
+        (output, Body::from_stream(body))
     }
 
     pub fn push(&mut self, text: &str) {
@@ -123,6 +122,7 @@ impl Output {
         if uncommitted.is_some() && !self.has_uncommitted {
             return;
         }
+
         // Exports keep the bytes, so that they can be produced again.
         let is_shown = !self.format.is_export() || list.names().next().is_some();
         let decoded = &if is_shown { self.decoder.decode(&list.topic, record).await } else { Decoded::PLAIN };
@@ -147,6 +147,7 @@ impl Output {
             Format::RowEvents => format!("data: {}\n\n", json!(list.row(found, decoded).0)),
             Format::JsonEvents => format!("data: {}\n\n", model(list, found, decoded)),
         };
+
         self.push(&text);
         self.records += 1;
     }
@@ -240,6 +241,7 @@ pub async fn search(mut search: Search, mut page: Page, mut output: Output) -> O
             Some(Step::Incomplete(reason)) => page.missing.push(reason),
             Some(Step::Fetched) => {}
         }
+
         if output.buffer.len() >= CHUNK_BYTES || reported.elapsed() >= REPORT_INTERVAL {
             if output.format == Format::Page {
                 output.push(&output.list.progress(&search.progress(), true).0);
@@ -248,6 +250,7 @@ pub async fn search(mut search: Search, mut page: Page, mut output: Output) -> O
             reported = Instant::now();
         }
     }
+
     output.push(&ending(&output, &search, &page));
     output.finish().await
 }
@@ -289,36 +292,44 @@ pub async fn tail(consumer: SimpleConsumer, query: Query, mut output: Output) ->
     loop {
         output.push(":\n\n");
         output.flush().await?;
+
         let fetched = match reader.poll_marked(KEEP_ALIVE).await {
             Ok(fetched) => fetched,
             Err(error) => return output.fail(&error.to_string()).await,
         };
+
         let mut matches = VecDeque::<Found>::new();
         query.decoder.fetched();
         for (id, fetched, marks) in fetched {
             for record in fetched.records {
-                let decoded = match query.filter.needs_decoding() {
-                    true => query.decoder.decode(&id.topic, &record).await,
-                    false => Decoded::PLAIN,
+                let decoded = if query.filter.needs_decoding() {
+                    query.decoder.decode(&id.topic, &record).await
+                } else {
+                    Decoded::PLAIN
                 };
                 if let Some(reason) = decoded.outage() {
                     return output.fail(reason).await;
-                } else if query.filter.matches(&record, &decoded) {
+                }
+                if query.filter.matches(&record, &decoded) {
                     let uncommitted = marks.of(record.offset);
                     matches.push_back(Found { partition: id.partition, uncommitted, record });
                 }
                 output.pause().await?;
             }
         }
+
         if output.format == Format::RowEvents {
             matches.make_contiguous().sort_by_key(|found| found.record.timestamp);
-            if let skipped @ 1.. = matches.drain(..matches.len().saturating_sub(TAIL_ROWS)).len() {
+            let skipped = matches.len().saturating_sub(TAIL_ROWS);
+            if skipped > 0 {
+                matches.drain(..skipped);
                 let note =
                     output.list.note(&format!("{} came too fast to be shown", count(skipped, "record")));
                 output.push(&format!("data: {}\n\n", json!(note.0)));
             }
             sleep(TAIL_PAUSE).await;
         }
+
         for found in &matches {
             output.push_record(found).await;
             output.pause().await?;

@@ -32,6 +32,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
         ("tail", true) => (Format::JsonEvents, "text/event-stream"),
         _ => return Err(Error::invalid("format", "it must be json, ndjson, jsonl, csv or tail")),
     };
+
     let Resolved { query, missing } = record_query::resolve(request, &topic).await?;
     if let Some(missing) = &missing
         && !matches!(format, Format::Page | Format::Json)
@@ -40,6 +41,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
             "{missing}; choose the other partitions to go on without them"
         )));
     }
+
     // Once the response has begun, a rejection can't change its status.
     if let Some((id, range)) = query.ranges.first_key_value()
         && let Err(error) = consumer.fetch(id, range.end, 1, std::time::Duration::ZERO).await
@@ -47,6 +49,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
     {
         return Err(error.into());
     }
+
     let is_tail = request.text("format") == "tail";
     let slot = request.slot(if is_tail { &request.console.tails } else { &request.console.searches })?;
     let (mut output, body) = Output::new(request, format, list, query.decoder.clone(), slot);
@@ -54,6 +57,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
         let controls = controls(request, &topic, send_form::blank(request, &topic).await);
         output.push(&(layout::opening(request, topic.as_str()) + &controls.0));
     }
+
     if is_tail {
         tokio::spawn(record_stream::tail(consumer, query, output));
     } else {
@@ -67,6 +71,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
         };
         tokio::spawn(record_stream::search(Search::new(consumer, query), page, output));
     }
+
     let file = format!("attachment; filename=\"{topic}.{}\"", request.text("format"));
     let file = format.is_export().then_some([(header::CONTENT_DISPOSITION, file)]);
     // nginx would hold back the progress.
@@ -84,6 +89,7 @@ fn controls(request: &Request, topic: &TopicName, send_form: Markup) -> Markup {
     let choice = html! {
         @if is_committed { input type="hidden" name="committed" value="true"; } @else { (record::uncommitted_choice()) }
     };
+
     html! {
         (topics::heading(request, topic))
         form.card.search role="search" action=(Link::to(&request.link.path)) {

@@ -31,6 +31,7 @@ pub async fn list(request: &Request) -> Result<Response> {
     subjects.retain(|one| request.selects(&one.subject));
     let paging = Paging::new(request, "page", subjects.len())?;
     let shown = &subjects[paging.rows];
+
     if request.is_api {
         return Ok(layout::api(
             request,
@@ -38,6 +39,7 @@ pub async fn list(request: &Request) -> Result<Response> {
             &[],
         ));
     }
+
     let rows = html! {
         @for one in shown {
             tr {
@@ -59,6 +61,7 @@ async fn versions(request: &Request, id: Option<i32>) -> Result<Vec<Version>> {
     let store = &request.console.schemas;
     let rights = &*request.rights;
     let Some(id) = id else { return Ok(store.versions(request.required("name")?, rights).await?) };
+
     let schema = store.schema(SchemaId::Id(id), request.text("name"), rights).await?;
     for one in store.versions_of(&schema) {
         match store.versions(&one.subject, rights).await {
@@ -79,7 +82,7 @@ fn legible(schema: &Stored) -> String {
     as_json(schema).map_or_else(|| schema.text.clone(), json_text::indent)
 }
 
-/// With the references, since a version may differ only in those.
+/// The text by which versions are compared. It lists the references, since only those may differ.
 fn compared(schema: &Stored) -> String {
     let references = schema.references.iter();
     let lines =
@@ -92,6 +95,7 @@ pub async fn show(request: &Request) -> Result<Response> {
     let id = request.number("id")?;
     let mut versions = versions(request, id).await?;
     versions.reverse();
+
     let numbered = |name: &str| -> Result<Option<&Version>> {
         let Some(number) = request.number::<i32>(name)? else { return Ok(None) };
         let found = versions.iter().find(|one| one.version == number);
@@ -101,11 +105,13 @@ pub async fn show(request: &Request) -> Result<Response> {
     let shown = numbered("version")?.or(wanted).or(versions.first());
     let shown = shown.ok_or_else(|| Error::not_found("the subject has no versions"))?;
     let against = numbered("against")?.or(versions.iter().find(|one| one.version < shown.version));
+
     let level = request.console.schemas.level(&shown.subject, &*request.rights).await?;
     let texts = against.map(|old| [compared(&old.schema), compared(&shown.schema)]);
     let changes = texts.as_ref().map(|[old, new]| difference(old, new));
     let paging = Paging::new(request, "page", versions.len())?;
     let listed = &versions[paging.rows];
+
     if request.is_api {
         let mut model = json!(shown.to_json());
         model["compatibility"] = json!(level);
@@ -114,6 +120,7 @@ pub async fn show(request: &Request) -> Result<Response> {
         model["difference"] = json!(changes);
         return Ok(layout::api(request, model, &[]));
     }
+
     let at = |version: i32| Link::subject(&shown.subject).with("version", version);
     let rows = html! {
         @for one in listed {

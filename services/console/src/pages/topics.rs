@@ -28,19 +28,23 @@ pub async fn list(request: &Request) -> Result<Response> {
         "lag" => |topic| topic.lag,
         _ => return Err(Error::invalid("sort", "it must be name, partitions, bytes, in, out or lag")),
     };
+
     let inspector = request.inspect().await?;
     let mut topics = inspector.topics().await;
     topics.retain(|topic| request.selects(topic.topic.as_str()));
     inspector.add_lag(&mut topics).await;
     topics.sort_by_key(|topic| Reverse(key(topic)));
+
     let total = topics.len();
     let paging = Paging::new(request, "page", topics.len())?;
     let topics = &mut topics[paging.rows];
     inspector.add_retention(topics).await;
     inspector.add_records(topics).await;
+
     if request.is_api {
         return Ok(layout::api(request, json!({ "topics": topics, "total": total }), &inspector.missing()));
     }
+
     let create = html! {
         (field("Name", "name", "", ""))
         (field("Partitions", "partitions", "", "default"))
@@ -126,11 +130,13 @@ pub async fn show(request: &Request, name: TopicName) -> Result<Response> {
     let topic = inspector.topic(&name).await?;
     let series = [Series::BytesIn(Some(name.clone())), Series::BytesOut(Some(name.clone()))];
     let [bytes_in, bytes_out] = inspector.history(series, request.hours()?).await;
+
     if request.is_api {
         let mut model = json!(topic);
         model["history"] = json!({ "bytes_in": bytes_in, "bytes_out": bytes_out });
         return Ok(layout::api(request, model, &inspector.missing()));
     }
+
     let readers = Paging::new(request, "groups_page", topic.groups.len())?;
     let paging = Paging::new(request, "page", topic.partitions.len())?;
     let shown = &topic.partitions[paging.rows];

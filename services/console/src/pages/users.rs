@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Serialize)]
 struct User {
     principal: String,
-    /// Those for which it has a password.
+    /// The SASL mechanisms for which the user has a password.
     mechanisms: Option<Vec<&'static str>>,
     acls: Option<usize>,
 }
@@ -51,6 +51,7 @@ fn users(passwords: Option<&BTreeMap<String, Vec<&'static str>>>, acls: Option<&
     for acl in acls.into_iter().flatten() {
         found.entry(acl.entry.principal.clone()).or_default().1 += 1;
     }
+
     let user = |(principal, (mechanisms, count))| User {
         principal,
         mechanisms: passwords.and(Some(mechanisms)),
@@ -61,21 +62,25 @@ fn users(passwords: Option<&BTreeMap<String, Vec<&'static str>>>, acls: Option<&
 
 pub async fn list(request: &Request) -> Result<Response> {
     require(request.user.may_describe_cluster, "users and ACLs need the permission Describe on the cluster")?;
+
     let admin = request.admin()?;
     let mut missing = Vec::new();
     let passwords = fetch("users", &mut missing, admin.list_users()).await;
     let acls = fetch("ACLs", &mut missing, admin.describe_acls(&AclFilter::default())).await;
+
     let mut users = users(passwords.as_ref(), acls.as_deref());
     users.retain(|user| request.selects(&user.principal));
     let knows_acls = acls.is_some();
     let mut acls = acls.unwrap_or_default();
     acls.retain(|acl| request.selects(&acl.to_string()));
     acls.sort_by(|a, b| a.entry.principal.cmp(&b.entry.principal));
+
     let total = missing.is_empty().then_some(users.len());
     let paging = Paging::new(request, "page", users.len())?;
     let acl_paging = Paging::new(request, "acls_page", acls.len())?;
     let users = &users[paging.rows];
     let shown_acls = &acls[acl_paging.rows];
+
     if request.is_api {
         let acl = |Acl { pattern, entry }: &Acl| {
             json!({
@@ -87,6 +92,7 @@ pub async fn list(request: &Request) -> Result<Response> {
         let acls = knows_acls.then(|| Vec::from_iter(shown_acls.iter().map(acl)));
         return Ok(layout::api(request, json!({ "users": users, "total": total, "acls": acls }), &missing));
     }
+
     let body = html! {
         (widgets::list_heading(request, "Users", total))
         p.muted {
