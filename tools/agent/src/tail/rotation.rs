@@ -1,6 +1,25 @@
 //! Works out what has happened to a log's files, by matching what is known against what a survey found: first
 //! by identity, then by contents. A rotated file that matches nothing was written and rotated unseen, and is
 //! queued. Pure.
+//!
+//! A *generation* is what the log's path held between two rotations. Its *fingerprint* is its read position,
+//! with the file's first bytes and the bytes before that position. A *sibling* is a file whose name may be a
+//! rotated one of the log, and the *archive* lists the siblings that need no reading.
+//!
+//! A search changes no file. It could skip lines by giving a position to the wrong file, and repeat lines by
+//! taking a copy for a new generation. These rules guard against both:
+//!
+//! - A position follows contents. An inode alone proves nothing, since files are truncated and inodes reused,
+//!   so a generation's fingerprint must match too. An unchanged compressed file is spared that check, and a
+//!   copy that ends before the position is known by its first bytes.
+//! - A sibling is queued from its start only after it has matched neither the archive nor a generation.
+//! - A generation with data that isn't found stays as `Missing`. Newer files wait until it is found, or until
+//!   `Turn::retire` gives it up, which reports a loss unless it was read to its known end.
+//! - Files may move during a search. So `Tail::locate` runs it on a copy of the log's state, and keeps the
+//!   result only if a second survey agrees with the first.
+//!
+//! Equal bytes count as proof only if a fingerprint is *distinctive*: long enough not to be a banner with
+//! which every file begins. For a shorter one, names, lengths and times decide, and they can mislead.
 
 mod archive;
 
@@ -20,7 +39,7 @@ const ABSENT_LIMIT: usize = 8;
 /// A sibling that its identity doesn't explain.
 struct Candidate {
     sibling: Sibling,
-    /// Its fingerprint at its end.
+    /// The fingerprint at the sibling's end.
     whole: Fingerprint,
     /// The generation that an earlier search found it to be a copy of.
     copy_of: Option<u32>,
@@ -46,11 +65,13 @@ pub struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Brings the log's files and archive up to date.
+    /// Brings the log's files and archive up to date. After an error the log is incomplete, and the caller
+    /// must discard it.
     pub fn run(mut self, all: &[Sibling]) -> io::Result<Findings> {
         self.findings.is_same_file = self.log.cursor.live().is_some_and(|file| self.is_at_path(&file.at));
         self.locate_by_identity(all)?;
 
+        // The siblings that neither a generation nor the archive explains become candidates.
         let mut siblings = all.to_vec();
         siblings.retain(|sibling| {
             sibling.at.len > 0 && !self.is_at_path(&sibling.at) && !self.log.reads(sibling.at.id)
@@ -60,6 +81,7 @@ impl Search<'_> {
         self.sort(&mut candidates, all);
         let has_rotated = candidates.iter().any(|candidate| self.has_rotated_name(&candidate.sibling));
 
+        // Missing generations choose first, or their copies would be queued and read from the start.
         self.set_copies_aside(&mut candidates);
         self.locate_by_contents(&mut candidates);
         if self.detect_hidden_truncation(&candidates) {
@@ -67,6 +89,7 @@ impl Search<'_> {
         }
         self.adopt_live(&mut vanished, has_rotated);
 
+        // The remaining candidates go oldest first, which is the order in which queued ones are read.
         self.log.cursor.scheme =
             self.rotated_names(all).last().map(|name| name.scheme).or(self.log.cursor.scheme);
         self.sort(&mut candidates, all);
@@ -102,6 +125,7 @@ impl Search<'_> {
                     has_live = true;
                     Some((live.clone(), FileState::Live))
                 }
+                // The inode is still at the path, but no longer holds this generation.
                 Some(_) => {
                     file.truncate(self.now);
                     self.findings.truncated = true;
@@ -124,6 +148,7 @@ impl Search<'_> {
         Ok(())
     }
 
+    /// The file that has a generation's identity and contents, away from the log's path.
     fn find_renamed(&mut self, file: &Generation, siblings: &[Sibling]) -> Option<FileStat> {
         let id = file.at.id;
         let named = siblings.iter().find(|sibling| sibling.at.id.is(id)).map(|sibling| sibling.at.clone());
@@ -195,14 +220,19 @@ impl Search<'_> {
 
             let at_path = self.replacement(&file.at, &file.print, file.moved < self.now);
             let copy = candidates.iter().position(|Candidate { sibling, whole, .. }| {
-                (file.print.is_distinctive()
+                let is_plausible = file.print.is_distinctive()
                     || sibling.name.scheme.stamp != Stamp::Instance
                     || sibling.at.is_compressed()
-                    || file.is_truncated())
-                    && file.print.matches(&sibling.at, self.disk)
-                    && !at_path
-                        .as_ref()
-                        .is_some_and(|live| file.print.is_distinctive() && whole.matches(live, self.disk))
+                    || file.is_truncated();
+                if !is_plausible || !file.print.matches(&sibling.at, self.disk) {
+                    return false;
+                }
+
+                // If the file at the path has all that this copy has, the generation goes on there.
+                let continues_at_path = at_path
+                    .as_ref()
+                    .is_some_and(|live| file.print.is_distinctive() && whole.matches(live, self.disk));
+                !continues_at_path
             });
 
             if copy.is_none()
@@ -212,6 +242,7 @@ impl Search<'_> {
                 index -= 1;
                 let files = &mut self.log.cursor.files;
                 files.remove(index);
+                // No position is lost: `replacement` has checked that the live generation is unread.
                 files.retain(|other| other.state != FileState::Live);
                 files.push(file);
                 continue;
@@ -220,6 +251,7 @@ impl Search<'_> {
             let found = copy.or_else(|| candidates.iter().position(|copy| self.is_short_copy(&file, copy)));
             if let Some(found) = found {
                 let Candidate { sibling, whole, .. } = candidates.remove(found);
+                // A copy that ends before the position has no unread line, so reading resumes at its end.
                 let mark =
                     if whole.position() < file.print.position() { whole.mark } else { file.print.mark };
                 file.print = Fingerprint { mark, ..whole };
@@ -274,6 +306,7 @@ impl Search<'_> {
             self.log.cursor.files.retain(|file| file.state != FileState::Live);
         }
 
+        // A file that was read and has come back keeps its position. Any other is read from its start.
         let returned = vanished.iter().rposition(|old| {
             old.role == Role::Read
                 && self.replacement(&old.at, &old.print, has_rotated || !old.at.id.is(live.id)).is_some()
@@ -343,10 +376,11 @@ impl Search<'_> {
             return;
         }
 
-        let mut files = self.log.cursor.files.iter();
-        if let Some(serial) = copy_of.filter(|serial| {
-            files.any(|file| file.serial == *serial && whole.position() <= file.print.position())
-        }) {
+        // An earlier search took it for a copy of a generation that has been read at least as far.
+        let files = &self.log.cursor.files;
+        if let Some(serial) = copy_of
+            && files.iter().any(|file| file.serial == serial && whole.position() <= file.print.position())
+        {
             self.archive(sibling.at, whole, Role::CopyOf(serial));
             return;
         }
@@ -396,6 +430,8 @@ impl Search<'_> {
                     && !self.disk.stat(&file.at.path).is_ok_and(|at| at.id == file.at.id)
             }
         };
+
+        // Either the generation's file has all of the candidate, or the candidate has all that was read.
         (is_plausible && whole.matches(&file.at, self.disk))
             || (file.print.is_distinctive() && file.print.matches(&sibling.at, self.disk))
     }
