@@ -1,5 +1,16 @@
 //! A round makes a snapshot: the controller reads the registry, then each broker packs and reports the tails
 //! that it leads. Here the reports become tails, and old snapshots are dropped. Pure.
+//!
+//! A partition's *head* points at its uploaded parts, and its *tail* is the records from there to the high
+//! watermark. An exact snapshot has every record that was committed when the registry was read, and that
+//! retention or an operator hasn't deleted since:
+//!
+//! - Leaders pack only after that read, and only once they know a high watermark that no earlier leader's
+//!   exceeds.
+//! - A report counts only if its leader epoch is at least the one that was read. A deposed leader's doesn't.
+//! - A tail grows only by ranges that continue it. A report reuses ranges of the previous snapshot only as
+//!   far as the leader has confirmed them against its log.
+//! - Whatever falls short (no report, a gap, a leader's shortfall) is listed in `inexact`.
 
 use std::collections::BTreeMap;
 
@@ -85,6 +96,8 @@ impl Draft {
     pub fn add_tails(&mut self, previous: &Snapshot, reports: &BTreeMap<BrokerId, Report>) {
         let before = previous.by_key();
         let has_transactions = decisions::has_ids(&self.nodes) || !self.snapshot.later_producers.is_empty();
+
+        // Of several reports for a partition, the map keeps the last: that of the greatest leader epoch.
         let mut tails: Vec<_> = reports.values().flat_map(|report| &report.tails).collect();
         tails.sort_by_key(|led| led.leader_epoch);
         let latest: BTreeMap<_, _> =
@@ -176,6 +189,8 @@ impl Draft {
                 pin.time = pin_time;
             }
         }
+
+        // The previous snapshot is the last that has the deleted records, so it gets the pin.
         if let Some(last) = all.last_mut()
             && let Some(cause) = self.deletion
         {
@@ -206,8 +221,8 @@ fn deletion(before: &Snapshot, after: &Snapshot) -> Option<PinCause> {
 
         let mut partitions = old.partitions.values().zip(new.partitions.values());
         let is_purged = partitions.any(|(old, new)| new.head.deleted_end > Some(old.head.start));
-        (old.retention != new.retention || (is_purged && !name.as_str().ends_with(REPARTITION)))
-            .then_some(PinCause::RecordDeletion)
+        let is_purged_by_operator = is_purged && !name.as_str().ends_with(REPARTITION);
+        (old.retention != new.retention || is_purged_by_operator).then_some(PinCause::RecordDeletion)
     });
     causes.max().flatten()
 }
@@ -216,6 +231,7 @@ impl PartitionSnapshot {
     /// Takes the tail that a leader has reported; returns why it is inexact.
     fn follow(&mut self, led: &LedTail, before: Option<&Self>) -> Option<String> {
         let later = led.head.or(before.map(|before| before.head)).unwrap_or_default();
+        // The log start has passed the head that the round read, so no tail could continue that head.
         if later.start > self.head.end {
             self.head = Head { deleted_end: later.deleted_end, ..self.head.emptied(later.start) };
         }
@@ -239,10 +255,12 @@ impl PartitionSnapshot {
         // The cleaner may have removed a record in favour of one that a restore truncates.
         let is_rewritten =
             self.tail.parts.is_some() && later.start < head.end && later.written != head.written;
-        let reason = match (is_whole, is_rewritten) {
-            (false, _) => Some("its packs have a gap"),
-            (_, true) => Some(REWRITTEN),
-            _ => None,
+        let reason = if !is_whole {
+            Some("its packs have a gap")
+        } else if is_rewritten {
+            Some(REWRITTEN)
+        } else {
+            None
         };
         led.shortfall.clone().or(reason.map(str::to_owned))
     }
@@ -263,7 +281,8 @@ impl PartitionSnapshot {
         for range in ranges {
             if range.start > self.tail.end {
                 return false;
-            } else if range.end > self.tail.end {
+            }
+            if range.end > self.tail.end {
                 self.tail.packs.push(*range);
                 self.tail.end = range.end;
                 self.tail.last_epoch = last_epoch;
@@ -285,6 +304,11 @@ pub struct Keeping {
 impl Keeping {
     /// Selects among snapshots, the oldest first. A sealed one drops those that have credentials
     /// in the clear, except for the newest exact one and those of an earlier owner.
+    ///
+    /// Garbage collection deletes what is left out, but only once the snapshot whose header has this list is
+    /// the catalog's newest. Whatever the settings are, the newest snapshot and the newest exact one stay, so
+    /// no run of inexact rounds takes away the last exact restore. Ages count back from the newest snapshot,
+    /// and a round without a confirmed clock passes `u32::MAX` hours, so that nothing expires by age.
     pub fn apply(self, all: &[Summary]) -> Vec<Summary> {
         let Some(last) = all.last() else { return Vec::new() };
         let is_inherited = |summary: &Summary| summary.pin.is_some_and(|pin| pin.cause == PinCause::Restore);
@@ -312,7 +336,8 @@ impl Keeping {
         }
 
         for (_, pins) in pinned.iter_mut().filter(|(cause, _)| **cause != PinCause::Restore) {
-            // Of the older half, that of the smallest topics goes, or else the one closest to another.
+            // Of the older half, the pin with the fewest deleted offsets goes, and among equals the one
+            // closest in time to its predecessor. The oldest pin stays.
             while pins.len() > PINS_MAX
                 && let Some(at) = (1..pins.len() - PINS_MAX / 2).min_by_key(|at| {
                     let one = pins[*at];
@@ -325,8 +350,8 @@ impl Keeping {
         }
 
         let newest = eligible().rev().take(self.newest.max(1));
-        let kept =
-            hourly.into_values().filter(is_recent).chain(newest).chain(all.iter().rfind(|one| one.is_exact));
+        let newest_exact = all.iter().rfind(|one| one.is_exact);
+        let kept = hourly.into_values().filter(is_recent).chain(newest).chain(newest_exact);
         let kept: BTreeMap<_, _> =
             kept.chain(pinned.into_values().flatten()).map(|summary| (summary.number, *summary)).collect();
         kept.into_values().collect()

@@ -3,6 +3,21 @@
 //! The tails were read after the registry, each at another moment. So they have every record of the
 //! transactions that the registry has committed, and parts of later ones. A tail is truncated before the
 //! first commit that the registry doesn't know, and its open transactions end as the registry says.
+//!
+//! In an exact snapshot, that makes each transaction all or nothing, because every partition and every group
+//! is judged by the same registry nodes:
+//!
+//! - *Committed before the snapshot.* Its records precede its decision, so none is truncated. Where a tail
+//!   lacks its marker, `finish` appends one, and `offset` applies its pending offsets.
+//! - *Aborted, or decided later.* No commit marker of it survives, so `finish` aborts what is left open, and
+//!   `offset` drops its pending offsets. The heads hold no record of a later decision: they were read before
+//!   the transactions, and uploads stop at the last stable offset.
+//!
+//! Truncating loses nothing that the snapshot promises. A marker is written after its decision, so an unknown
+//! commit and all batches behind it were appended after the registry was read.
+//!
+//! A marker's `coordinator_epoch` is the number of its transaction, which tells whether the registry knows
+//! it. Only for a producer id that the registry lacks does `known_len` go by the marker's epoch and age.
 
 #[cfg(test)]
 mod tests;
@@ -105,6 +120,8 @@ impl Decisions {
             .map(|(_, marker)| marker.producer_id)
             .collect();
 
+        // A producer's latest transaction was decided before the snapshot unless it is ongoing, and so were
+        // all with earlier numbers.
         let is_known = |marker: &Marker| match self.record(marker.producer_id) {
             Some(record) if marker.coordinator_epoch == record.number => {
                 record.state != TransactionState::Ongoing
@@ -112,6 +129,8 @@ impl Decisions {
             Some(record) => precedes(Sequence::new(marker.coordinator_epoch), Sequence::new(record.number)),
             None => old.contains(&marker.producer_id),
         };
+
+        // An unknown abort can stay, since the restore would abort that transaction too.
         let unknown = markers().find(|(at, marker)| is_recent(*at) && marker.committed && !is_known(marker));
         unknown.map_or(tail.len(), |(at, _)| at)
     }
@@ -157,6 +176,7 @@ impl Decisions {
                             .is_none_or(|last| is_earlier(last.coordinator_epoch)),
                     }
                 }
+                // No commit of this producer awaits its marker here.
                 _ => false,
             };
 

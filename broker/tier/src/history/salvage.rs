@@ -1,5 +1,15 @@
 //! Reads and continues a manifest that has lost a page. Every part ends with the root of its time, so the
 //! lost part's predecessor lists all others. Nothing is discarded: an object that is put back is read again.
+//!
+//! These rules keep a loss from spreading:
+//!
+//! - Nothing here writes to the store, and a page is salvaged only after `is_lost`. A timeout or a mistyped
+//!   URL stays an error.
+//! - A salvaged page covers all live offsets of the lost one. Those that no intact root lists get an entry
+//!   that points at the lost object, so a reader fails there unless the head has accepted that gap.
+//! - A continued manifest refers to the lost root itself, and `page_of` always tries the real page first.
+//! - Readers get the likeliest of several predecessors. Garbage collection must not guess which parts stay,
+//!   so it uses `substitute`, which gives up if there is a choice.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -37,6 +47,7 @@ impl History {
             return Ok(error.is_data_loss());
         }
 
+        // Damage in transit wouldn't give the same wrong bytes to two requests for different ranges.
         let name = location.part.to_string();
         let alone = self.store.get(&name, Some(location.range()))?;
         let longer = self.store.get(&name, Some(0..location.range().end))?;
@@ -60,6 +71,10 @@ impl History {
     }
 
     /// The head and the root from which the offsets from `end` on are uploaded again.
+    ///
+    /// This deletes and commits nothing: `head` stays in force until the caller commits its upload. The new
+    /// root covers every live offset before `end`. Entries that end by then are kept whole, and a page that
+    /// crosses `end` is replaced by its children. Any other entry is kept as a reference to its part.
     pub fn truncated(&self, head: &Head, end: Offset) -> Result<(Head, Page), TierError> {
         if end <= head.start {
             return Ok((head.emptied(head.start), Page::default()));
@@ -70,7 +85,9 @@ impl History {
         self.walk(&Head { gaps: None, ..*head }, |entry| {
             if entry.start >= end {
                 return ControlFlow::Break(());
-            } else if entry.end <= end && entry.level != Entry::LOST {
+            }
+
+            if entry.end <= end && entry.level != Entry::LOST {
                 root.entries.push(*entry);
             } else if entry.is_page() {
                 return ControlFlow::Continue(true);
@@ -92,6 +109,9 @@ impl History {
     }
 
     /// All that a lost page can have listed, with its own part last; `None` if that is in doubt.
+    ///
+    /// A page lies in the last part that it covers, and the root before that part lists all earlier ones. The
+    /// result may list more parts than the page did, so it serves only to keep parts.
     pub(crate) fn substitute(&self, lost: &Entry) -> Result<Option<Page>, TierError> {
         let Some(root) = self.unrivalled_predecessor(&lost.location)? else { return Ok(None) };
         let start = root.entries.last().map_or(lost.end, |last| last.end);
@@ -122,6 +142,7 @@ impl History {
         Ok(Some(root))
     }
 
+    /// Rebuilds a lost page from an intact root, with an entry for the offsets that it lacks at either end.
     fn salvage(&self, head: &Head, lost: &Entry) -> Result<Page, TierError> {
         let own = if lost.location.len == 0 { self.trailer(&lost.location.part)? } else { None };
         let mut page = match own {
@@ -134,6 +155,7 @@ impl History {
         let first = page.entries.first().map_or(start, |first| first.start);
         let end = page.entries.last().map_or(start, |last| last.end);
 
+        // An accepted gap looks like a lost part, which readers skip.
         let gap = |start, end| {
             let level = if head.skips(end) { 0 } else { Entry::LOST };
             (start < end).then_some(Entry { level, start, end, bytes: 1, ..*lost })
@@ -172,9 +194,8 @@ impl History {
 
         for rivals in candidates.chunk_by(|one, other| one.stamp == other.stamp) {
             let roots = rivals.iter().map(|rival| self.trailer(rival)).collect::<Result<Vec<_>, _>>()?;
-            if let Some(root) =
-                roots.into_iter().flatten().max_by_key(|root| (Reverse(absent(root)), end(root)))
-            {
+            let likeliest = roots.into_iter().flatten().max_by_key(|root| (Reverse(absent(root)), end(root)));
+            if let Some(root) = likeliest {
                 if lost.location.len > 0 {
                     self.salvaged.lock().insert(lost.location, Arc::new(root.clone()));
                 }
