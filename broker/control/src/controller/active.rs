@@ -165,6 +165,10 @@ impl Controller {
     }
 
     /// Deletes the marked topics. It runs beside the elections, because a wide topic takes many writes.
+    ///
+    /// The view only says where to look. Each write requires the topic's mark and this controller's epoch in
+    /// the registry, so an outdated view can't delete a topic that was created again, and a deposed
+    /// controller deletes nothing. The mark goes with the last write, so a successor finds what is left.
     async fn complete_deletions(&self, fence: &Fence) {
         let mut views = self.metadata.changes();
         loop {

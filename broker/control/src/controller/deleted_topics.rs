@@ -23,6 +23,10 @@ impl Admin {
     }
 
     /// Adds a topic whose deletion is decided.
+    ///
+    /// An entry lets brokers delete records, so the caller must have marked the topic first. It names the
+    /// topic by id, which a new topic of the same name doesn't share. An entry that is missing, or that newer
+    /// ones have pushed out, only keeps strays on disk for longer.
     pub(super) async fn record_deletion(&self, id: TopicId) -> Result<(), RegistryError> {
         let session = self.registry.session();
         for _ in 0..ATTEMPTS {

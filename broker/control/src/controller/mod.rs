@@ -332,11 +332,20 @@ impl Admin {
     }
 
     /// Deletes the topic of this name, if it has this id or none is given.
+    ///
+    /// One write decides the deletion: it creates a mark in the registry, on condition that the topic exists
+    /// and has `id`, if that is given. All that follows is cleanup, which the controller repeats until the
+    /// mark is gone. So success may be reported while nodes remain, and a later error undoes nothing.
+    ///
+    /// The cleanup can't hit a new topic of this name. Each of its writes requires the mark, and the last
+    /// removes the mark together with the topic's node, before which the name can't be taken again.
     #[boxed]
     pub async fn delete_topic(&self, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
         // A view that lags names an earlier topic of this name, which is deleted as well.
         let known_id = id.or_else(|| self.metadata.view().topics.get(name).map(|topic| topic.id));
         self.registry.mark_deleted(name, id).await?;
+
+        // Only after the mark: a broker with a full disk deletes its stray logs of the recorded ids.
         if let Some(id) = known_id
             && let Err(error) = self.record_deletion(id).await
         {
