@@ -319,3 +319,30 @@ fn the_writer_thread_groups_waiting_appends_and_acknowledges_in_order() {
     .expect("opens");
     assert_eq!(found, (0..2000).collect::<Vec<u64>>());
 }
+
+#[test]
+fn a_group_that_is_replayed_from_the_page_cache_survives_a_power_cut() {
+    let disk = SimDisk::new(1, Faults::default());
+    let journal = open(&disk, false, None).0.expect("opens");
+    journal.append(vec![entry(0, 100)], Box::new(|_| ())).expect("fits");
+
+    let mut replayed_from_cache = 0;
+    for step in 1..20 {
+        let disk = disk.copy();
+        let journal = open(&disk, false, None).0.expect("opens");
+        let results = Results::default();
+        disk.set_faults(Faults { fail_sync_at: Some(disk.steps() + step), ..Faults::default() });
+        let _ = journal.append(vec![entry(1, 100)], note(&results, 1));
+
+        let restarted = disk.after_kill();
+        let (_journal, replayed, _) = open(&restarted, false, None);
+        if replayed == [0, 1] && acknowledged(&results, 1).is_empty() {
+            replayed_from_cache += 1;
+        }
+
+        let (_journal, found, corruptions) =
+            open(&restarted.after_crash(step, Faults::default()), false, None);
+        assert_eq!((found, corruptions), (replayed, 0), "step {step}");
+    }
+    assert!(replayed_from_cache > 0);
+}

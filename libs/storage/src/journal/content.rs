@@ -1,10 +1,10 @@
-//! The names of the journal's files, and reading one as a whole.
+//! The names of the journal's files, and access to them outside the writer.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use crate::disk::{Disk, OpenMode, read_lossy};
+use crate::disk::{Disk, OpenMode, is_full, read_lossy};
 
 const SUFFIX: &str = ".journal";
 /// A plain file is this much longer than a prepared one, which distinguishes them.
@@ -40,6 +40,21 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, max_len: u64) -> io::Result<Con
         );
     }
     Ok(Content { bytes, unreadable })
+}
+
+/// Writes a range of a file over itself, and syncs it. A sync alone would skip the pages of an earlier one
+/// that has failed, which Linux counts as clean.
+pub(super) fn rewrite(disk: &dyn Disk, path: &Path, position: u64, len: usize) -> io::Result<()> {
+    let file = disk.open(path, OpenMode::default())?;
+    let mut bytes = vec![0; len];
+    read_lossy(file.as_ref(), &mut bytes, position)?;
+
+    match file.write_all_at(&[IoSlice::new(&bytes)], position) {
+        // A copy-on-write file system needs space for an overwrite, and a start must work without any.
+        Err(error) if is_full(&error) => {}
+        written => written?,
+    }
+    file.sync_data()
 }
 
 /// The numbers of the existing files, ascending.

@@ -4,6 +4,7 @@
 //! for nothing, and a small server writes little.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,7 @@ use std::time::Duration;
 use loggos_sync::{mpsc, thread};
 use memmap2::MmapMut;
 
-use super::content::{Content, PLAIN_EXCESS, number_of, path, read};
+use super::content::{Content, PLAIN_EXCESS, number_of, path, read, rewrite};
 use super::layout::{ID_FILE, Layout};
 use super::{JournalError, JournalOptions, Space, newest};
 use crate::disk::{Disk, DiskFile, OpenMode, is_full};
@@ -161,6 +162,15 @@ impl Files {
     pub(super) fn read(&self, number: u64) -> Result<Content, JournalError> {
         read(self.disk.as_ref(), &self.path(number), self.options.file_bytes)
             .map_err(|source| self.failed("read", number, source))
+    }
+
+    /// Makes the bytes at these positions durable. They lie in one file.
+    pub(super) fn flush_again(&self, positions: Range<u64>) -> Result<(), JournalError> {
+        let number = positions.start / self.options.file_bytes;
+        let at = positions.start % self.options.file_bytes;
+        let len = (positions.end - positions.start) as usize;
+        rewrite(self.disk.as_ref(), &self.path(number), at, len)
+            .map_err(|source| self.failed("sync", number, source))
     }
 
     pub(super) fn location(&self) -> (Arc<dyn Disk>, PathBuf, JournalOptions) {

@@ -35,6 +35,8 @@ pub enum Replayed {
 pub(super) struct End {
     /// The last whole group, and where the next may begin.
     pub last: Lsn,
+    /// Where that group begins, if it was replayed.
+    pub last_start: Option<u64>,
     /// The highest group number seen on any sector: new ones are above it.
     pub highest: u64,
 }
@@ -100,7 +102,7 @@ pub(super) fn replay(
     if let Some(Suspect { path, position, certain: true }) = scan.suspect.take() {
         (scan.visit)(Replayed::Corruption { path, position });
     }
-    Ok(End { last: scan.last, highest: scan.highest })
+    Ok(End { last: scan.last, last_start: scan.last_start, highest: scan.highest })
 }
 
 /// A position without the expected group: the torn end, the unused end of a file, or corruption.
@@ -115,6 +117,7 @@ struct Suspect {
 /// An intact group.
 struct Intact {
     previous: u64,
+    start: u64,
     end: Lsn,
     entries: Vec<Bytes>,
 }
@@ -122,6 +125,7 @@ struct Intact {
 pub(super) struct Scan<'a> {
     journal_id: u32,
     last: Lsn,
+    last_start: Option<u64>,
     highest: u64,
     /// Whether `last.group` is really the group before: not so at the beginning of a replay of a whole ring.
     known: bool,
@@ -140,7 +144,17 @@ impl<'a> Scan<'a> {
     pub(super) fn new(journal_id: u32, last: Lsn, known: bool, visit: &'a mut dyn FnMut(Replayed)) -> Self {
         let highest = last.group;
         let overtaking = Vec::new();
-        Self { journal_id, last, highest, known, is_strict: false, suspect: None, overtaking, visit }
+        Self {
+            journal_id,
+            last,
+            last_start: None,
+            highest,
+            known,
+            is_strict: false,
+            suspect: None,
+            overtaking,
+            visit,
+        }
     }
 
     /// The end of the last intact group.
@@ -158,7 +172,7 @@ impl<'a> Scan<'a> {
             match self.group_at(rest, position) {
                 Some((previous, Found::Group { number, disk_len, entries })) => {
                     let end = Lsn { group: number, position: position + disk_len as u64 };
-                    self.take(Intact { previous, end, entries }, path, at as u64);
+                    self.take(Intact { previous, start: position, end, entries }, path, at as u64);
                     at += disk_len;
                 }
                 _ => {
@@ -209,8 +223,9 @@ impl<'a> Scan<'a> {
             }
         }
 
-        for Intact { end, entries, .. } in groups.into_iter().rev() {
+        for Intact { start, end, entries, .. } in groups.into_iter().rev() {
             self.last = end;
+            self.last_start = Some(start);
             self.known = true;
             (self.visit)(Replayed::Group { end, entries });
         }

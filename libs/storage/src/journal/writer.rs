@@ -94,6 +94,13 @@ impl Writer {
         end: End,
         disk_reserve: Option<Reserve>,
     ) -> Result<Self, JournalError> {
+        // From here on, the replayed groups count as durable. The last one may be in the page cache alone, if
+        // its process was killed or its sync failed. No earlier one can be, because buffered groups are
+        // written one at a time.
+        if let Some(start) = end.last_start {
+            files.flush_again(start..end.last.position())?;
+        }
+
         let current = files.resume_at(end.last.position())?.map(Arc::new);
         let file_reserve = if files.is_chain() {
             0
