@@ -220,4 +220,23 @@ mod tests {
         let kept = disk.list(Path::new("/data/aside/t-0")).expect("a directory");
         assert!(kept.len() == COPIES_MAX && kept.iter().any(|copy| copy.name == "10-20-1"));
     }
+
+    #[test]
+    fn a_kill_while_a_stray_is_moved_leaves_no_corrupt_log() {
+        let disk = SimDisk::new(0, Faults::default());
+        let (dir, log) = filled(&disk).expect("a healthy disk");
+        let before = disk.steps();
+        dir.set_aside(&mut vec![log]).expect("moved");
+
+        for step in before + 1..=disk.steps() {
+            let disk = SimDisk::new(0, Faults { crash_at: Some(step), ..Faults::default() });
+            let (dir, log) = filled(&disk).expect("the crash comes later");
+            let _ = dir.set_aside(&mut vec![log]);
+
+            let after = disk.after_kill();
+            let logs = open(&after).expect("it recovers").logs();
+            let strays = crate::replica_dir::strays(&after, Path::new("/data"));
+            assert_eq!(logs.len() + strays.len(), 1, "step {step}");
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! The directories of replicas: their names, creation and removal, and foreign files at their paths.
 
+use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
@@ -200,4 +201,24 @@ fn free_name(disk: &dyn Disk, path: &Path, suffix: &str) -> io::Result<PathBuf> 
         }
     }
     Err(io::ErrorKind::AlreadyExists.into())
+}
+
+/// The directories of a log directory's stray replicas.
+pub(super) fn strays(disk: &dyn Disk, log_dir: &Path) -> Vec<PathBuf> {
+    let children = |parent: PathBuf| {
+        let entries = disk.list(&parent).unwrap_or_default();
+        entries.into_iter().map(move |entry| parent.join(entry.name))
+    };
+    children(log_dir.join(STRAYS)).flat_map(children).collect()
+}
+
+/// The stray replicas whose former paths are vacant.
+pub(super) fn moved_to_strays(disk: &dyn Disk, log_dir: &Path) -> BTreeSet<Replica> {
+    let moved = strays(disk, log_dir).into_iter().filter_map(|stray| {
+        if disk.exists(&log_dir.join(stray.file_name()?)).ok()? {
+            return None;
+        }
+        ReplicaFile::read(disk, &stray).ok()??.replica()
+    });
+    moved.collect()
 }

@@ -3,13 +3,12 @@
 //! `stray/<time>/<topic>-<partition>`.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use loggos_protocol::ids::{Timestamp, TopicId};
 
 use super::LogDir;
-use crate::replica_dir::{ReplicaFile, STRAYS};
+use crate::replica_dir::{self, ReplicaFile, STRAYS};
 use crate::{Log, LogError};
 
 /// How long a stray replica is kept: seven days.
@@ -92,12 +91,7 @@ impl LogDir {
     /// deleted the topics, so no old registry has merely forgotten them. Waits for the disk.
     pub fn delete_strays_of(&self, deleted: &[TopicId]) {
         let disk = self.inner.disk.as_ref();
-        let children = |parent: PathBuf| {
-            let entries = disk.list(&parent).unwrap_or_default();
-            entries.into_iter().map(move |entry| parent.join(entry.name))
-        };
-
-        for dir in children(self.path().join(STRAYS)).flat_map(children) {
+        for dir in replica_dir::strays(disk, self.path()) {
             let Ok(Some(identity)) = ReplicaFile::read(disk, &dir) else { continue };
             if !identity.replica().is_some_and(|replica| deleted.contains(&replica.topic_id)) {
                 continue;

@@ -138,9 +138,16 @@ impl Recovery {
         let was_suspect = recovery.files.disk().exists(&path.join(SUSPECT_FILE)).map_err(failed)?;
         if let Found::Intact(checkpoint) = checkpoint {
             let is_many = checkpoint.logs.len() >= defer_from;
+            let strays = replica_dir::moved_to_strays(recovery.files.disk().as_ref(), path);
             let mut due = Vec::new();
             let records = checkpoint.logs.into_iter().filter_map(|record| {
                 let replica = record.id()?.replica();
+                if strays.contains(&replica) {
+                    // A crash may have come between its move and its deletion in the journal. Its files are
+                    // not lost, so the log is neither corrupt nor needed.
+                    return None;
+                }
+
                 recovery
                     .owners
                     .insert(replica_dir::path_of(path, &record.topic, record.partition).into(), replica);
