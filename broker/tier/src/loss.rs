@@ -181,4 +181,25 @@ mod tests {
         elsewhere.set_right_store(true);
         assert!(elsewhere.root(&builder.head).is_ok(), "a lost root has a substitute");
     }
+
+    #[test]
+    fn a_failed_upload_is_no_substitute_for_lost_parts() {
+        let store = Arc::new(MemoryStore::default());
+        let mut committed = builder();
+        upload(&mut committed, &store, 2);
+
+        let mut failed = builder();
+        failed.head = committed.head;
+        failed.root = committed.root.clone();
+        upload(&mut failed, &store, 2);
+        upload(&mut failed, &store, 2);
+
+        // The next leader commits three parts, and the store loses the last two.
+        committed.writer.1 = loggos_protocol::ids::LeaderEpoch::new(3);
+        upload(&mut committed, &store, 2);
+        upload(&mut committed, &MemoryStore::default(), 2);
+        upload(&mut committed, &MemoryStore::default(), 2);
+
+        assert!(History::new(store).substitute(&committed.head.entry().unwrap()).unwrap().is_none());
+    }
 }

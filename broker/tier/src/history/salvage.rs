@@ -12,7 +12,7 @@
 //!   so it uses `substitute`, which gives up if there is a choice.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -126,17 +126,28 @@ impl History {
         }
 
         let part = lost.part;
-        let mut rivals = Vec::new();
-        let precedes = |other: &PartName| {
-            other.lineage() == part.lineage()
-                && Some(other.stamp.sequence) == part.stamp.sequence.checked_sub(1)
-        };
+        let mut listed: BTreeMap<_, Vec<PartName>> = BTreeMap::new();
         self.store.list(&part.directory(), &mut |object| {
-            rivals.extend(PartName::parse(&object.name).filter(precedes))
+            if let Some(other) = PartName::parse(&object.name)
+                && other.lineage() == part.lineage()
+            {
+                listed.entry(other.stamp.sequence).or_default().push(other);
+            }
         })?;
+        let numbered = |sequence| listed.get(&sequence).map_or(&[][..], Vec::as_slice);
 
-        let [only] = rivals[..] else { return Ok(None) };
-        let Some(root) = self.trailer(&only)? else { return Ok(None) };
+        let Some([only]) = part.stamp.sequence.checked_sub(1).map(numbered) else { return Ok(None) };
+        let Some(root) = self.trailer(only)? else { return Ok(None) };
+
+        // If the true predecessor is lost too, this root may be a failed upload's. It then lists that
+        // upload's earlier parts in place of the committed ones, which would pass for garbage.
+        let has_rival = |own: PartName| {
+            own.lineage() == part.lineage() && numbered(own.stamp.sequence).iter().any(|other| *other != own)
+        };
+        if root.entries.iter().any(|entry| has_rival(entry.location.part)) {
+            return Ok(None);
+        }
+
         let root = Arc::new(root);
         self.unrivalled.lock().insert(*lost, Arc::clone(&root));
         Ok(Some(root))
