@@ -120,7 +120,11 @@ async fn delete(context: &RequestContext, name: &TopicName, id: Option<TopicId>)
     schemas::check_unprotected(&topic.configs)?;
     context.check_mutation_quota()?;
 
-    context.admin.delete_topic(name, id).await?;
+    // Only the topic that was checked: the view may lag behind a new one of this name.
+    if id.is_some_and(|id| id != topic.id) {
+        return Err(no_topic(name));
+    }
+    context.admin.delete_topic(name, Some(topic.id)).await?;
     context.charge_mutations(topic.partitions.len());
     tracing::info!(topic = %name, "topic deleted");
     Ok(())
