@@ -156,11 +156,14 @@ impl<'a> Faults<'a> {
         world.pause(0..world.pick(&[100, 1_500, 3_000])).await;
 
         if world.plan.servers > 1 && !world.plan.is_storm && world.one_in(2) {
-            world
-                .require("writes beside one faulty server", FAILOVER_TIMEOUT, checks::write_everywhere(world))
-                .await;
-            world.reach("writes during a fault");
+            self.require_writes().await;
         }
+    }
+
+    async fn require_writes(&self) {
+        let written = checks::write_everywhere(self.world);
+        self.world.require("writes beside one faulty server", FAILOVER_TIMEOUT, written).await;
+        self.world.reach("writes during a fault");
     }
 
     /// Often waits for the middle of a change on the disk, which a moment drawn in time would seldom hit.
@@ -266,39 +269,43 @@ impl<'a> Faults<'a> {
     async fn replace_disk(&self, fault: Fault, host: Host) {
         let world = self.world;
         checks::await_recovery(world).await;
-        let crashed = if world.one_in(2) { self.all() } else { host..host + 1 };
-        if crashed.len() > 1 && fault != Fault::RestoredSnapshot && world.one_in(2) {
-            // Then only one other server has all records.
-            self.crash((host + world.draw(1..world.plan.servers)) % world.plan.servers, false);
-            world
-                .require("writes beside one faulty server", FAILOVER_TIMEOUT, checks::write_everywhere(world))
-                .await;
+
+        // The worst case: only one other server has all records, and it returns last. A snapshot of the
+        // device passes for the original, so the manual promises nothing for it then.
+        let laggard = (host + world.draw(1..world.plan.servers)) % world.plan.servers;
+        let is_worst_case = fault != Fault::RestoredSnapshot && world.one_in(2);
+        if is_worst_case {
+            self.crash(laggard, false);
+            self.require_writes().await;
         }
-        for host in crashed.clone() {
+
+        let crashed = if is_worst_case || !world.one_in(3) { self.all() } else { host..host + 1 };
+        for host in crashed {
             self.crash(host, true);
         }
+        self.restore(fault, host);
 
-        {
-            let Kernel { machines, agenda, .. } = &mut *world.kernel();
-            let disk = &mut machines[host].hardware.disk;
-            let snapshot = &self.snapshots.borrow()[host];
-            match fault {
-                Fault::RestoredSnapshot => disk.restore(BROKER_DIRECTORY, snapshot, |inode| inode),
-                Fault::CopiedDirectory => disk.restore(BROKER_DIRECTORY, snapshot, |_| agenda.new_id()),
-                _ => *disk = Disk::formatted(),
-            }
-        }
-
-        // Only a snapshot of the device passes for the original. Any other replacement must also be safe while
-        // the servers with the latest records are late.
         servers::start(world, host);
-        for other in crashed {
-            if fault != Fault::RestoredSnapshot {
-                world.pause(0..world.pick(&[10, 2_500])).await;
-            }
-            servers::start(world, other);
+        servers::start(world, laggard);
+        if is_worst_case {
+            world.pause(2_000..8_000).await;
+        }
+        for host in self.all() {
+            servers::start(world, host);
         }
         checks::await_recovery(world).await;
+    }
+
+    fn restore(&self, fault: Fault, host: Host) {
+        let Kernel { machines, agenda, .. } = &mut *self.world.kernel();
+        let disk = &mut machines[host].hardware.disk;
+        let snapshot = &self.snapshots.borrow()[host];
+
+        match fault {
+            Fault::RestoredSnapshot => disk.restore(BROKER_DIRECTORY, snapshot, |inode| inode),
+            Fault::CopiedDirectory => disk.restore(BROKER_DIRECTORY, snapshot, |_| agenda.new_id()),
+            _ => *disk = Disk::formatted(),
+        }
     }
 
     /// Corrupts a segment of a stopped server. Reading everything then makes its broker find and repair that.

@@ -1,5 +1,5 @@
-//! What a seed draws before the start. Each run has only a few kinds of faults and clients, so that these meet
-//! often and no other hides their effect.
+//! What a seed draws before the start. Each run has only a few kinds of faults and clients, so that these
+//! meet often and no other hides their effect.
 
 use rand::prelude::*;
 use rand::rngs::SmallRng;

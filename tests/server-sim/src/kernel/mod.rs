@@ -123,6 +123,14 @@ impl Kernel {
 
     /// Ends the program at once. The page cache stays.
     pub fn kill(&mut self, host: Host) {
+        let Machine { hardware, process, .. } = &mut self.machines[host];
+        for (inode, start, end) in process.iter().flat_map(|process| &process.durable_writes) {
+            let _ = hardware.disk.sync(*inode, *start..*end);
+        }
+        self.end_process(host);
+    }
+
+    fn end_process(&mut self, host: Host) {
         let machine = &mut self.machines[host];
         let Some(mut process) = machine.process.take() else { return };
         for description in std::mem::take(&mut process.descriptors).into_values() {
@@ -131,7 +139,7 @@ impl Kernel {
     }
 
     pub fn cut_power(&mut self, host: Host) {
-        self.kill(host);
+        self.end_process(host);
         self.network.cut_power(host);
 
         let hardware = &mut self.machines[host].hardware;

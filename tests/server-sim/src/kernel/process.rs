@@ -1,7 +1,7 @@
 //! What the kernel knows of a running program: its threads and its descriptors.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -83,6 +83,8 @@ pub struct Process {
     pub descriptors: BTreeMap<i32, Rc<Description>>,
     /// The holders of `flock`'s locks.
     pub locks: BTreeMap<InodeId, std::rc::Weak<Description>>,
+    /// The writes with `O_DSYNC` that are under way: file, start and end. A kill waits for them.
+    pub durable_writes: BTreeSet<(InodeId, usize, usize)>,
     /// Standard output and error, since their last whole line.
     pub output: String,
 }
@@ -97,6 +99,7 @@ impl Process {
             threads: BTreeMap::new(),
             descriptors: streams.map(|(number, stream)| (number, Rc::new(stream))).into(),
             locks: BTreeMap::new(),
+            durable_writes: BTreeSet::new(),
             output: String::new(),
         }
     }

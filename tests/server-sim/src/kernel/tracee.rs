@@ -1,7 +1,7 @@
 //! Runs a program under `ptrace`, so that each of its threads stops before a system call.
 //!
-//! A program could also learn the time by `rdtsc`, and get random addresses. Both are closed here, so that its
-//! course depends only on what the simulation gives it.
+//! A program could also learn the time by `rdtsc`, and get random addresses. Both are closed here, so that
+//! its course depends only on what the simulation gives it.
 
 #![expect(unsafe_code, reason = "rustix has no ptrace, and nix would change libc's features for all crates")]
 

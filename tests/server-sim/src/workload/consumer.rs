@@ -63,7 +63,7 @@ async fn browse(world: &World, topic: &TopicPlan, partition: PartitionId) -> Opt
     consumer.position = if start >= end || world.one_in(2) { end } else { world.draw(start..end) };
     consumer.max_bytes = world.pick(&[1, 1_000, 100_000, 1 << 20]);
 
-    for _ in 0..world.draw(1..15) {
+    for _ in 0..world.draw(1..8) {
         consumer.fetch().await?;
     }
     Some(())
@@ -77,10 +77,15 @@ pub async fn read_back(
     replica: Host,
 ) -> Option<()> {
     let Some(end) = world.oracle().binding(partition).map(|history| history.end()) else { return Some(()) };
-    let start = Consumer::at_leader(world, topic, partition).await?.list_offset(EARLIEST).await?;
+    let mut consumer = Consumer::at_leader(world, topic, partition).await?;
+    let start = consumer.list_offset(EARLIEST).await?;
 
-    let mut consumer = Consumer::at_replica(world, topic, partition, replica);
+    // Only a leader reads from the tier.
+    if !topic.is_tiered {
+        consumer = Consumer::at_replica(world, topic, partition, replica);
+    }
     consumer.position = start;
+    consumer.max_bytes = world.pick(&[2 * topic.value_bytes as i32, 1 << 20]);
     while consumer.position < end {
         consumer.fetch().await?;
     }

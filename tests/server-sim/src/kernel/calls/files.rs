@@ -87,6 +87,7 @@ impl Caller<'_> {
 
         if file.flags & libc::O_DSYNC != 0 {
             // Until the call returns, a power cut may tear the write.
+            self.process.durable_writes.insert((file.inode, start, end));
             self.wait_for_device(file.inode, bytes.len())?;
         }
         Ok(())
@@ -100,6 +101,7 @@ impl Caller<'_> {
     ) -> Outcome {
         self.wait_for_device(file.inode, len)?;
         let start = position.map_or_else(|| file.position.get() - len, |position| position as usize);
+        self.process.durable_writes.remove(&(file.inode, start, start + len));
         self.disk_of(file.inode).sync(file.inode, start..start + len)?;
         Ok(len)
     }
