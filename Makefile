@@ -43,14 +43,14 @@ check: fmt
 	$(CARGO) clippy --all-targets -- -D warnings
 	$(CARGO) test --lib --bins --test tidy
 
-# tests/targets assigns each test to one of these four. None of them skips a test.
-.PHONY: test test-system test-peers test-root test-lists build-tests
+# A test's module path assigns it to one of these four. None of them skips a test.
+.PHONY: test test-system test-peers test-root build-tests
 
 # Needs Rust and a C compiler: unit and property tests, a slice of each simulation, end-to-end tests of each feature.
 test:
 	tests/run $@
 
-# Also needs a C++ compiler and git: the other end-to-end tests, more seeds, model checking.
+# Also needs a C++ compiler and git: the other end-to-end tests, slow tests, more seeds, model checking, doc tests.
 test-system:
 	tests/run $@
 
@@ -66,18 +66,15 @@ test-root:
 	LOGGOS_SKIPS_FAIL=true LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-180} \
 	$(CARGO) test $(ALL_TESTS) --test e2e -- --ignored --show-output chaos_of_three
 
-# Checks that the lists of these targets add up to the whole list.
-test-lists:
-	tests/run --check
-
 # Checks that everything compiles for macOS, and runs `make test` on Linux with the code that macOS uses.
 .PHONY: portable
 portable:
 	tests/portable/check
 	LOGGOS_PLATFORM=portable tests/run test
 
-# Compiles the tests without running them.
+# Compiles the tests without running them. e2e must also compile without its librdkafka tests; the libraries are shared.
 build-tests:
+	$(CARGO) test --locked --workspace --test e2e --no-run
 	$(CARGO) test --locked $(ALL_TESTS) --no-run
 
 # Mends what can be mended by a tool.
@@ -157,7 +154,7 @@ interop: setup
 	benches/peers/fetch
 	tests/setup --interop
 	LOGGOS_DIFFERENTIAL_SEEDS=$${LOGGOS_DIFFERENTIAL_SEEDS:-3000} \
-	$(CARGO) test $(LONG_TESTS) --test integration differential::
+	$(CARGO) test $(LONG_TESTS) --test integration differential_with_peers::
 	tests/interop/conformance $(LONG_TESTS)
 	$(CARGO) test $(LONG_TESTS) --test schemas -- --ignored --nocapture interop_
 	LOGGOS_SCHEMA_SEEDS=$${LOGGOS_SCHEMA_SEEDS:-20000} $(CARGO) test -p loggos-schema --lib --test schemas

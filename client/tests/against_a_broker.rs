@@ -327,13 +327,17 @@ async fn a_batch_that_is_too_large_for_its_topic_is_sent_in_parts() {
     producer.send_and_wait(&topic(), None, Message::of("x")).await.expect("the next one does");
 }
 
-#[tokio::test]
-async fn a_broker_that_is_far_away_is_waited_for() {
-    let stub = Stub::start(1).await;
-    stub.faults.late_ms.store(600, Ordering::SeqCst);
-    let admin = Admin::new(Cluster::new(cluster(&stub)));
-    for _ in 0..2 {
-        assert_eq!(admin.list_topics().await.expect("a list").len(), 1);
+mod system_tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_broker_that_is_far_away_is_waited_for() {
+        let stub = Stub::start(1).await;
+        stub.faults.late_ms.store(600, Ordering::SeqCst);
+        let admin = Admin::new(Cluster::new(cluster(&stub)));
+        for _ in 0..2 {
+            assert_eq!(admin.list_topics().await.expect("a list").len(), 1);
+        }
     }
 }
 

@@ -22,17 +22,21 @@ fn for_each_release(script: &str, expected: &str) {
     }
 }
 
-#[test]
-fn released_data_opens_whole_and_is_written_on() {
-    for_each_release("check.py", "expected.json");
-}
+mod with_peers {
+    use super::*;
 
-#[test]
-fn released_commands_flags_keys_routes_and_metrics_are_served() {
-    for_each_release("commands.py", "commands.json");
-}
+    #[test]
+    fn released_data_opens_whole_and_is_written_on() {
+        for_each_release("check.py", "expected.json");
+    }
 
-#[test]
-fn released_tiers_schemas_and_queues_open_whole_and_are_restored() {
-    for_each_release("services.py", "services.json");
+    #[test]
+    fn released_commands_flags_keys_routes_and_metrics_are_served() {
+        for_each_release("commands.py", "commands.json");
+    }
+
+    #[test]
+    fn released_tiers_schemas_and_queues_open_whole_and_are_restored() {
+        for_each_release("services.py", "services.json");
+    }
 }

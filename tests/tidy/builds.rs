@@ -46,25 +46,31 @@ fn missing_lines(part: &Libraries, whole: &Libraries) -> Vec<String> {
     lines
 }
 
-#[test]
-#[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64")), ignore = "features differ by platform")]
-fn the_tests_of_one_crate_share_the_whole_build() {
-    let mut users = packages();
-    users.retain(|_, (_, manifest)| manifest.contains("loggos-shared-build.workspace"));
-    assert!(users.contains_key("loggos-broker"));
+mod system_tests {
+    use super::*;
 
-    // Macros and build scripts have their own features. Once the linked libraries agree, they are the rest.
-    for (section, edges) in [("dependencies", "normal,no-proc-macro"), ("build-dependencies", "normal,build")]
-    {
-        let whole = libraries(&format!("--edges {edges}"));
-        for name in users.keys() {
-            let lines = missing_lines(&libraries(&format!("--edges {edges},dev -p {name}")), &whole);
-            assert!(
-                lines.is_empty(),
-                "`cargo test -p {name}` compiles libraries again. \
-                 Write under [{section}] in tests/shared-build/Cargo.toml:\n{}",
-                lines.join("\n")
-            );
+    #[test]
+    #[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64")), ignore = "features differ by platform")]
+    fn the_tests_of_one_crate_share_the_whole_build() {
+        let mut users = packages();
+        users.retain(|_, (_, manifest)| manifest.contains("loggos-shared-build.workspace"));
+        assert!(users.contains_key("loggos-broker"));
+
+        // Macros and build scripts have their own features. Once the linked libraries agree, they are the
+        // rest.
+        for (section, edges) in
+            [("dependencies", "normal,no-proc-macro"), ("build-dependencies", "normal,build")]
+        {
+            let whole = libraries(&format!("--edges {edges}"));
+            for name in users.keys() {
+                let lines = missing_lines(&libraries(&format!("--edges {edges},dev -p {name}")), &whole);
+                assert!(
+                    lines.is_empty(),
+                    "`cargo test -p {name}` compiles libraries again. \
+                     Write under [{section}] in tests/shared-build/Cargo.toml:\n{}",
+                    lines.join("\n")
+                );
+            }
         }
     }
 }

@@ -169,26 +169,30 @@ mod tests {
         found
     }
 
-    #[test]
-    fn at_no_step_does_a_crash_lose_what_is_put_aside() {
-        let disk = SimDisk::new(0, Faults::default());
-        let (_dir, log) = filled(&disk).expect("a healthy disk");
-        assert!(log.segments.read().len() > 2);
-        let before = disk.steps();
-        log.move_aside(Offset::new(30), NOW).expect("moved");
-        assert_eq!(log.log_end(), Offset::new(30));
-        assert_eq!(aside(&disk), (3..BATCHES).map(|at| at * 10).collect());
-        for step in before + 1..=disk.steps() {
-            let disk = SimDisk::new(0, Faults { crash_at: Some(step), ..Faults::default() });
-            let (_dir, log) = filled(&disk).expect("the crash comes later");
-            let _ = log.move_aside(Offset::new(30), NOW);
-            let after = disk.after_crash(step, Faults::default());
-            let log = open(&after).expect("it recovers").logs().remove(0);
-            assert!(log.failure().is_none(), "step {step}: {:?}", log.failure());
-            let end = log.log_end().raw();
-            let aside = aside(&after);
-            let lost = (0..BATCHES).map(|at| at * 10).find(|base| *base >= end && !aside.contains(base));
-            assert_eq!(lost, None, "step {step}: the log ends at {end}, aside are {aside:?}");
+    mod system_tests {
+        use super::*;
+
+        #[test]
+        fn at_no_step_does_a_crash_lose_what_is_put_aside() {
+            let disk = SimDisk::new(0, Faults::default());
+            let (_dir, log) = filled(&disk).expect("a healthy disk");
+            assert!(log.segments.read().len() > 2);
+            let before = disk.steps();
+            log.move_aside(Offset::new(30), NOW).expect("moved");
+            assert_eq!(log.log_end(), Offset::new(30));
+            assert_eq!(aside(&disk), (3..BATCHES).map(|at| at * 10).collect());
+            for step in before + 1..=disk.steps() {
+                let disk = SimDisk::new(0, Faults { crash_at: Some(step), ..Faults::default() });
+                let (_dir, log) = filled(&disk).expect("the crash comes later");
+                let _ = log.move_aside(Offset::new(30), NOW);
+                let after = disk.after_crash(step, Faults::default());
+                let log = open(&after).expect("it recovers").logs().remove(0);
+                assert!(log.failure().is_none(), "step {step}: {:?}", log.failure());
+                let end = log.log_end().raw();
+                let aside = aside(&after);
+                let lost = (0..BATCHES).map(|at| at * 10).find(|base| *base >= end && !aside.contains(base));
+                assert_eq!(lost, None, "step {step}: the log ends at {end}, aside are {aside:?}");
+            }
         }
     }
 

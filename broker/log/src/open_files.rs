@@ -563,25 +563,6 @@ mod tests {
         (0..count).map(one).collect()
     }
 
-    #[test]
-    fn no_more_files_are_open_than_allowed_and_each_can_be_used_again() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let files = files(dir.path(), 4, 20);
-        for (number, file) in files.iter().enumerate() {
-            file.create().expect("created");
-            file.open().expect("open").write_all_at(&[IoSlice::new(&[number as u8])], 0).expect("written");
-            file.appended(1);
-            assert!(descriptors_in(dir.path()) <= 4);
-        }
-        assert!(files[..10].iter().all(|file| !file.is_unsynced()), "synced before they were closed");
-        for (number, file) in files.iter().enumerate() {
-            let mut byte = [0];
-            file.open().expect("open again").read_exact_at(&mut byte, 0).expect("read");
-            assert_eq!(byte[0], number as u8);
-        }
-        assert!(descriptors_in(dir.path()) <= 4);
-    }
-
     fn write_to(file: &Arc<SegmentFile>) {
         file.create().expect("created");
         let open = file.open().expect("open");
@@ -589,24 +570,50 @@ mod tests {
         file.appended(1);
     }
 
-    #[test]
-    fn eviction_syncs_as_blocking_work_and_a_checkpoint_meanwhile_does_not_reopen_the_file() {
-        static VICTIM: OnceLock<Arc<SegmentFile>> = OnceLock::new();
-        static SYNCS: AtomicUsize = AtomicUsize::new(0);
-        let dir = tempfile::tempdir().expect("a directory");
-        let files = files(dir.path(), 1, 2);
-        let victim = VICTIM.get_or_init(|| Arc::clone(&files[0]));
-        victim.files.run_blocking_with(|sync| {
-            let victim = VICTIM.get().expect("it is set");
-            assert!(!victim.slot.is_locked(), "users of the file would wait for the sync");
-            std::fs::remove_file(victim.path()).expect("retention removes it");
-            victim.write_out().expect("written out");
-            sync();
-            SYNCS.fetch_add(1, Ordering::Relaxed);
-        });
-        files.iter().for_each(write_to);
-        assert_eq!((SYNCS.load(Ordering::Relaxed), descriptors_in(dir.path())), (1, 1));
-        victim.write_out().and_then(|()| victim.sync()).expect("a closed file needs no sync");
+    mod on_linux {
+        use super::*;
+
+        #[test]
+        fn no_more_files_are_open_than_allowed_and_each_can_be_used_again() {
+            let dir = tempfile::tempdir().expect("a directory");
+            let files = files(dir.path(), 4, 20);
+            for (number, file) in files.iter().enumerate() {
+                file.create().expect("created");
+                file.open()
+                    .expect("open")
+                    .write_all_at(&[IoSlice::new(&[number as u8])], 0)
+                    .expect("written");
+                file.appended(1);
+                assert!(descriptors_in(dir.path()) <= 4);
+            }
+            assert!(files[..10].iter().all(|file| !file.is_unsynced()), "synced before they were closed");
+            for (number, file) in files.iter().enumerate() {
+                let mut byte = [0];
+                file.open().expect("open again").read_exact_at(&mut byte, 0).expect("read");
+                assert_eq!(byte[0], number as u8);
+            }
+            assert!(descriptors_in(dir.path()) <= 4);
+        }
+
+        #[test]
+        fn eviction_syncs_as_blocking_work_and_a_checkpoint_meanwhile_does_not_reopen_the_file() {
+            static VICTIM: OnceLock<Arc<SegmentFile>> = OnceLock::new();
+            static SYNCS: AtomicUsize = AtomicUsize::new(0);
+            let dir = tempfile::tempdir().expect("a directory");
+            let files = files(dir.path(), 1, 2);
+            let victim = VICTIM.get_or_init(|| Arc::clone(&files[0]));
+            victim.files.run_blocking_with(|sync| {
+                let victim = VICTIM.get().expect("it is set");
+                assert!(!victim.slot.is_locked(), "users of the file would wait for the sync");
+                std::fs::remove_file(victim.path()).expect("retention removes it");
+                victim.write_out().expect("written out");
+                sync();
+                SYNCS.fetch_add(1, Ordering::Relaxed);
+            });
+            files.iter().for_each(write_to);
+            assert_eq!((SYNCS.load(Ordering::Relaxed), descriptors_in(dir.path())), (1, 1));
+            victim.write_out().and_then(|()| victim.sync()).expect("a closed file needs no sync");
+        }
     }
 
     #[test]

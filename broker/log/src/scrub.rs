@@ -164,43 +164,48 @@ mod tests {
     use super::*;
     use crate::{LogDir, LogDirOptions, TopicConfig};
 
-    #[test]
-    fn corruption_behind_the_cache_is_rewritten_and_any_other_is_reported() {
-        // Beside the test binary, because a temporary file system may lack direct I/O.
-        let binary = std::env::current_exe().expect("a path");
-        let root = tempfile::tempdir_in(binary.parent().expect("a directory")).expect("a directory");
-        let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
-        let dir = LogDir::open(Arc::new(FsDisk), root.path(), options, || Timestamp::new(1)).expect("opens");
-        let requested = [(TopicId::from_bytes([1; 16]), "t".into(), PartitionId::new(0))];
-        let log = dir.create(&requested, &TopicConfig::default()).expect("created").remove(0);
-        for _ in 0..5 {
-            let mut builder = BatchBuilder::new(BatchOptions::default());
-            let timestamp = Timestamp::new(1);
-            builder.push(&RecordView { key: None, value: Some(&[7; 3000]), headers: &[], timestamp });
-            log.append_as_leader(builder.build(), LeaderEpoch::new(0), timestamp).expect("appended");
-        }
-        dir.checkpoint().expect("synced");
-        let pass = || {
-            let mut at = Offset::ZERO;
-            loop {
-                match log.repairer().scrub(at, 1 << 20).expect("read") {
-                    Scrubbed::Intact { next, .. } => at = next,
-                    last => break last,
-                }
-            }
-        };
-        let (path, cache) = (log.segments.read()[0].path().to_owned(), root.path().join("cached"));
-        let intact = fs::read(&path).expect("a segment");
-        let mut corrupt = intact.clone();
-        corrupt[intact.len() / 2] ^= 1;
-        // The file that the log has open stands for the cache, and the one at its path for the disk.
-        fs::rename(&path, &cache).expect("renamed");
-        fs::write(&path, &corrupt).expect("written");
-        assert_eq!(pass(), Scrubbed::End);
-        assert!(fs::read(&path).expect("a segment") == intact && dir.logs_to_repair().is_empty());
+    mod on_linux {
+        use super::*;
 
-        [path, cache].iter().for_each(|path| fs::write(path, &corrupt).expect("written"));
-        assert_eq!(pass(), Scrubbed::Corrupt(Offset::new(2)));
-        assert_eq!([dir.logs_to_repair().len(), dir.logs_to_repair().len()], [1, 1]);
+        #[test]
+        fn corruption_behind_the_cache_is_rewritten_and_any_other_is_reported() {
+            // Beside the test binary, because a temporary file system may lack direct I/O.
+            let binary = std::env::current_exe().expect("a path");
+            let root = tempfile::tempdir_in(binary.parent().expect("a directory")).expect("a directory");
+            let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
+            let dir =
+                LogDir::open(Arc::new(FsDisk), root.path(), options, || Timestamp::new(1)).expect("opens");
+            let requested = [(TopicId::from_bytes([1; 16]), "t".into(), PartitionId::new(0))];
+            let log = dir.create(&requested, &TopicConfig::default()).expect("created").remove(0);
+            for _ in 0..5 {
+                let mut builder = BatchBuilder::new(BatchOptions::default());
+                let timestamp = Timestamp::new(1);
+                builder.push(&RecordView { key: None, value: Some(&[7; 3000]), headers: &[], timestamp });
+                log.append_as_leader(builder.build(), LeaderEpoch::new(0), timestamp).expect("appended");
+            }
+            dir.checkpoint().expect("synced");
+            let pass = || {
+                let mut at = Offset::ZERO;
+                loop {
+                    match log.repairer().scrub(at, 1 << 20).expect("read") {
+                        Scrubbed::Intact { next, .. } => at = next,
+                        last => break last,
+                    }
+                }
+            };
+            let (path, cache) = (log.segments.read()[0].path().to_owned(), root.path().join("cached"));
+            let intact = fs::read(&path).expect("a segment");
+            let mut corrupt = intact.clone();
+            corrupt[intact.len() / 2] ^= 1;
+            // The file that the log has open stands for the cache, and the one at its path for the disk.
+            fs::rename(&path, &cache).expect("renamed");
+            fs::write(&path, &corrupt).expect("written");
+            assert_eq!(pass(), Scrubbed::End);
+            assert!(fs::read(&path).expect("a segment") == intact && dir.logs_to_repair().is_empty());
+
+            [path, cache].iter().for_each(|path| fs::write(path, &corrupt).expect("written"));
+            assert_eq!(pass(), Scrubbed::Corrupt(Offset::new(2)));
+            assert_eq!([dir.logs_to_repair().len(), dir.logs_to_repair().len()], [1, 1]);
+        }
     }
 }

@@ -121,21 +121,25 @@ fn wrong_clock_seeds(each: usize) -> impl Iterator<Item = u64> {
 }
 
 #[test]
-fn a_wrong_clock_loses_nothing() {
-    // In these, a broker stamps producers or a part by a clock that is behind, before its first survey.
-    let found = from_zero([20_000_000_045, 20_000_000_062, 20_000_000_089, 20_000_003_684]);
-    simulate(wrong_clock_seeds(2).chain(found), &[]);
-}
-
-#[test]
 fn a_wrong_clock_loses_nothing_with_many_seeds() {
     let each = (seeds().all().end / 6) as usize;
     simulate(wrong_clock_seeds(each), &["expiry suspended", "expired beside a wrong clock"]);
 }
 
-#[test]
-fn seeds_that_have_found_bugs() {
-    simulate(from_zero(FOUND.iter().copied()), &[]);
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_loses_nothing() {
+        // In these, a broker stamps producers or a part by a clock that is behind, before its first survey.
+        let found = from_zero([20_000_000_045, 20_000_000_062, 20_000_000_089, 20_000_003_684]);
+        simulate(wrong_clock_seeds(2).chain(found), &[]);
+    }
+
+    #[test]
+    fn seeds_that_have_found_bugs() {
+        simulate(from_zero(FOUND.iter().copied()), &[]);
+    }
 }
 
 /// A pinned or printed seed is worthless if the order of a hash map or a real clock changes its run.

@@ -103,7 +103,11 @@ fn every_deliberate_bug_is_found() {
     assert_bugs_are_caught(BUGS, same_scenario, breaks);
 }
 
-#[test]
-fn every_deliberate_bug_of_tiering_is_found() {
-    assert_bugs_are_caught(TIER_BUGS, same_scenario, breaks);
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn every_deliberate_bug_of_tiering_is_found() {
+        assert_bugs_are_caught(TIER_BUGS, same_scenario, breaks);
+    }
 }

@@ -66,37 +66,6 @@ async fn next(stream: &mut MessageStream) -> loggos_client::Received {
     timeout(DEADLINE, stream.next()).await.expect("in time").expect("an open stream").expect("a record")
 }
 
-#[test]
-fn a_holder_that_was_suspended_does_not_trust_its_lock() {
-    let awake = tokio::runtime::Runtime::new().expect("a runtime");
-    let server = awake.block_on(Server::start());
-    let acquire = async || {
-        let options = LockOptions { session_timeout: Duration::from_secs(3), ..LockOptions::default() };
-        let service = LockService::connect(&server.address, options).await.expect("a service");
-        let lock = service.lock("/lock").expect("a lock");
-        (lock.acquire(Mode::Exclusive, b"", DEADLINE).await.expect("acquired"), service)
-    };
-    // No task of this runtime runs outside `block_on`, while the clock goes on.
-    let suspended = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let (first, service) = suspended.block_on(acquire());
-    let _second = awake.block_on(acquire());
-    assert!(!first.is_held(), "two holders of an exclusive lock");
-    assert_ne!(service.lease().borrow().state, LeaseState::Safe);
-}
-
-#[tokio::test]
-async fn an_unresponsive_leader_delays_only_its_own_partition_of_a_stream() {
-    let (server, stub) = (Server::start().await, broker(2, 2, &[]).await);
-    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let port = i32::from(silent.local_addr().expect("an address").port());
-    *stub.elsewhere.lock() = (BTreeSet::from([1]), port);
-    let (_connector, mut stream) = server.stream(&stub).await;
-    assert_eq!(next(&mut stream).await.partition, partition(0));
-    *stub.elsewhere.lock() = (BTreeSet::new(), 0);
-    drop(silent);
-    assert_eq!(next(&mut stream).await.partition, partition(1));
-}
-
 #[tokio::test]
 async fn the_next_owner_of_a_stream_starts_at_the_chosen_offset() {
     let (server, stub) = (Server::start().await, broker(1, 10, &[]).await);
@@ -159,35 +128,6 @@ async fn a_partition_of_a_stream_moves_only_after_its_message_is_processed() {
 }
 
 #[tokio::test]
-async fn the_partition_of_a_dropped_stream_goes_to_another() {
-    let (server, stub) = (Server::start().await, broker(2, 2, &[]).await);
-    let mut config = server.config(&stub);
-    config.group.rebalance_timeout = Duration::from_secs(1);
-    let connector = ConsumerConnector::connect(config).await.expect("a member");
-    let mut survivor = connector.create_message_streams(TOPIC, 2).await.expect("streams").remove(1);
-    while next(&mut survivor).await.partition != partition(0) {}
-    assert!(connector.assignment().contains(&(partition(0), 1)));
-}
-
-#[test]
-fn a_stream_whose_session_has_expired_delivers_nothing() {
-    let awake = tokio::runtime::Runtime::new().expect("a runtime");
-    let (server, stub) = (awake.block_on(Server::start()), awake.block_on(broker(2, 100, &[])));
-    let suspended = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let (first, mut stream) = suspended.block_on(async {
-        let config = StreamsConfig { session_timeout: Duration::from_secs(3), ..server.config(&stub) };
-        let connector = ConsumerConnector::connect(config).await.expect("a member");
-        let mut stream = connector.create_message_streams(TOPIC, 1).await.expect("a stream").remove(0);
-        next(&mut stream).await;
-        eventually("more is prefetched", || connector.metrics().prefetched_bytes > 0).await;
-        (connector, stream)
-    });
-    awake.block_on(async { next(&mut server.stream(&stub).await.1).await });
-    assert!(first.metrics().prefetched_bytes > 0);
-    assert!((0..3).all(|_| stream.next().now_or_never().is_none()), "two owners");
-}
-
-#[tokio::test]
 async fn a_stream_that_is_not_polled_keeps_only_the_partition_of_its_message() {
     let (server, stub) = (Server::start().await, broker(2, 10, &[]).await);
     let (_first, mut stream) = server.stream(&stub).await;
@@ -203,16 +143,82 @@ async fn a_stream_that_is_not_polled_keeps_only_the_partition_of_its_message() {
     eventually("both have moved", || second.assignment().len() == 2).await;
 }
 
-#[tokio::test]
-async fn a_commit_reports_once_that_the_partition_of_its_message_was_lost() {
-    let (server, stub) = (Server::start().await, broker(2, 2, &[]).await);
-    let mut config = server.config(&stub);
-    config.group.rebalance_timeout = Duration::from_secs(1);
-    let connector = ConsumerConnector::connect(config).await.expect("a member");
-    next(&mut connector.create_message_streams(TOPIC, 1).await.expect("a stream").remove(0)).await;
-    eventually("the partitions are given up", || connector.metrics().partitions == 0).await;
-    assert!(matches!(connector.commit().await, Err(ConsumerError::Fenced { .. })));
-    connector.commit().await.expect("nothing is left to commit");
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn a_holder_that_was_suspended_does_not_trust_its_lock() {
+        let awake = tokio::runtime::Runtime::new().expect("a runtime");
+        let server = awake.block_on(Server::start());
+        let acquire = async || {
+            let options = LockOptions { session_timeout: Duration::from_secs(3), ..LockOptions::default() };
+            let service = LockService::connect(&server.address, options).await.expect("a service");
+            let lock = service.lock("/lock").expect("a lock");
+            (lock.acquire(Mode::Exclusive, b"", DEADLINE).await.expect("acquired"), service)
+        };
+        // No task of this runtime runs outside `block_on`, while the clock goes on.
+        let suspended =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let (first, service) = suspended.block_on(acquire());
+        let _second = awake.block_on(acquire());
+        assert!(!first.is_held(), "two holders of an exclusive lock");
+        assert_ne!(service.lease().borrow().state, LeaseState::Safe);
+    }
+
+    #[tokio::test]
+    async fn an_unresponsive_leader_delays_only_its_own_partition_of_a_stream() {
+        let (server, stub) = (Server::start().await, broker(2, 2, &[]).await);
+        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let port = i32::from(silent.local_addr().expect("an address").port());
+        *stub.elsewhere.lock() = (BTreeSet::from([1]), port);
+        let (_connector, mut stream) = server.stream(&stub).await;
+        assert_eq!(next(&mut stream).await.partition, partition(0));
+        *stub.elsewhere.lock() = (BTreeSet::new(), 0);
+        drop(silent);
+        assert_eq!(next(&mut stream).await.partition, partition(1));
+    }
+
+    #[tokio::test]
+    async fn the_partition_of_a_dropped_stream_goes_to_another() {
+        let (server, stub) = (Server::start().await, broker(2, 2, &[]).await);
+        let mut config = server.config(&stub);
+        config.group.rebalance_timeout = Duration::from_secs(1);
+        let connector = ConsumerConnector::connect(config).await.expect("a member");
+        let mut survivor = connector.create_message_streams(TOPIC, 2).await.expect("streams").remove(1);
+        while next(&mut survivor).await.partition != partition(0) {}
+        assert!(connector.assignment().contains(&(partition(0), 1)));
+    }
+
+    #[test]
+    fn a_stream_whose_session_has_expired_delivers_nothing() {
+        let awake = tokio::runtime::Runtime::new().expect("a runtime");
+        let (server, stub) = (awake.block_on(Server::start()), awake.block_on(broker(2, 100, &[])));
+        let suspended =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let (first, mut stream) = suspended.block_on(async {
+            let config = StreamsConfig { session_timeout: Duration::from_secs(3), ..server.config(&stub) };
+            let connector = ConsumerConnector::connect(config).await.expect("a member");
+            let mut stream = connector.create_message_streams(TOPIC, 1).await.expect("a stream").remove(0);
+            next(&mut stream).await;
+            eventually("more is prefetched", || connector.metrics().prefetched_bytes > 0).await;
+            (connector, stream)
+        });
+        awake.block_on(async { next(&mut server.stream(&stub).await.1).await });
+        assert!(first.metrics().prefetched_bytes > 0);
+        assert!((0..3).all(|_| stream.next().now_or_never().is_none()), "two owners");
+    }
+
+    #[tokio::test]
+    async fn a_commit_reports_once_that_the_partition_of_its_message_was_lost() {
+        let (server, stub) = (Server::start().await, broker(2, 2, &[]).await);
+        let mut config = server.config(&stub);
+        config.group.rebalance_timeout = Duration::from_secs(1);
+        let connector = ConsumerConnector::connect(config).await.expect("a member");
+        next(&mut connector.create_message_streams(TOPIC, 1).await.expect("a stream").remove(0)).await;
+        eventually("the partitions are given up", || connector.metrics().partitions == 0).await;
+        assert!(matches!(connector.commit().await, Err(ConsumerError::Fenced { .. })));
+        connector.commit().await.expect("nothing is left to commit");
+    }
 }
 
 #[tokio::test]

@@ -93,12 +93,16 @@ fn the_cache_keeps_its_promises() {
     check_promises(&runtime, &runtime.block_on(Server::start()).address);
 }
 
-#[test]
-fn the_cache_keeps_its_promises_on_zookeeper() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    let runtime = Runtime::new().expect("a runtime");
-    check_promises(&runtime, &zookeeper.address());
-    super::histories::check_seeds(&runtime, &zookeeper.address());
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn the_cache_keeps_its_promises_on_zookeeper() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        let runtime = Runtime::new().expect("a runtime");
+        check_promises(&runtime, &zookeeper.address());
+        crate::histories::check_seeds(&runtime, &zookeeper.address());
+    }
 }
 
 #[tokio::test]

@@ -482,37 +482,41 @@ fn a_witness_knows_after_a_repair_which_votes_it_deleted() {
     assert_eq!(open(&disk).expect("a healthy disk").1.chosen_upto, Slot::new(4));
 }
 
-#[test]
-fn a_write_longer_than_a_journal_file_is_kept_and_its_hint_is_trusted_only_with_all_of_it() {
-    const RECORDS: u64 = 10;
-    let open = |disk: &SimDisk| {
-        Ledger::open(Arc::new(disk.clone()), Path::new(DIR), 0, true)
-            .map(|(ledger, state)| (Arc::new(ledger), state))
-    };
-    let record = |slot: u64| {
-        let value = Value::batch(Timestamp::new(0), vec![Bytes::from(vec![slot as u8; 1_800_000])]);
-        Record::Accepted { ballot: Ballot::of(1, ServerId::new(1)), slot: Slot::new(slot), value }
-    };
-    let records: Vec<Record> = (1..=RECORDS).map(record).collect();
-    let write = Write { records, chosen_upto: Slot::new(RECORDS), ..accepted(1) };
-    let healthy = SimDisk::new(8, Faults::default());
-    let (ledger, _) = open(&healthy).expect("a healthy disk");
-    let before = healthy.steps();
-    let mut model = Model::default();
-    assert!(model.persist(&ledger, write.clone()), "it is no failure of the disk");
-    drop(ledger);
-    // Most steps prepare files: one before the first append, and another before the last.
-    let crash_at = before + (healthy.steps() - before) * 3 / 4;
-    let (_, memory) = open(&healthy).expect("again");
-    model.check(&memory, "a healthy disk");
-    assert_eq!(memory.chosen_upto, write.chosen_upto);
+mod system_tests {
+    use super::*;
 
-    let disk = SimDisk::new(8, Faults { crash_at: Some(crash_at), ..Faults::default() });
-    let (ledger, _) = open(&disk).expect("it crashes later");
-    let mut model = Model::default();
-    assert!(!model.persist(&ledger, write), "it isn't acknowledged");
-    let (_, memory) = open(&disk.after_crash(8, Faults::default())).expect("it starts");
-    model.check(&memory, "after a crash");
-    assert!((1..RECORDS as usize).contains(&memory.records.len()), "the crash came between two appends");
-    assert_eq!(memory.chosen_upto, Slot::ZERO, "nothing is taken for chosen while records are missing");
+    #[test]
+    fn a_write_longer_than_a_journal_file_is_kept_and_its_hint_is_trusted_only_with_all_of_it() {
+        const RECORDS: u64 = 10;
+        let open = |disk: &SimDisk| {
+            Ledger::open(Arc::new(disk.clone()), Path::new(DIR), 0, true)
+                .map(|(ledger, state)| (Arc::new(ledger), state))
+        };
+        let record = |slot: u64| {
+            let value = Value::batch(Timestamp::new(0), vec![Bytes::from(vec![slot as u8; 1_800_000])]);
+            Record::Accepted { ballot: Ballot::of(1, ServerId::new(1)), slot: Slot::new(slot), value }
+        };
+        let records: Vec<Record> = (1..=RECORDS).map(record).collect();
+        let write = Write { records, chosen_upto: Slot::new(RECORDS), ..accepted(1) };
+        let healthy = SimDisk::new(8, Faults::default());
+        let (ledger, _) = open(&healthy).expect("a healthy disk");
+        let before = healthy.steps();
+        let mut model = Model::default();
+        assert!(model.persist(&ledger, write.clone()), "it is no failure of the disk");
+        drop(ledger);
+        // Most steps prepare files: one before the first append, and another before the last.
+        let crash_at = before + (healthy.steps() - before) * 3 / 4;
+        let (_, memory) = open(&healthy).expect("again");
+        model.check(&memory, "a healthy disk");
+        assert_eq!(memory.chosen_upto, write.chosen_upto);
+
+        let disk = SimDisk::new(8, Faults { crash_at: Some(crash_at), ..Faults::default() });
+        let (ledger, _) = open(&disk).expect("it crashes later");
+        let mut model = Model::default();
+        assert!(!model.persist(&ledger, write), "it isn't acknowledged");
+        let (_, memory) = open(&disk.after_crash(8, Faults::default())).expect("it starts");
+        model.check(&memory, "after a crash");
+        assert!((1..RECORDS as usize).contains(&memory.records.len()), "the crash came between two appends");
+        assert_eq!(memory.chosen_upto, Slot::ZERO, "nothing is taken for chosen while records are missing");
+    }
 }

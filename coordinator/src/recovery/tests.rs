@@ -110,25 +110,29 @@ fn a_survivor_keeps_its_votes_ends_sessions_and_skips_counters() {
     assert_eq!((after.tree.stat("/ephemeral"), after.tree.session_count()), (None, 0));
 }
 
-#[test]
-fn a_crash_at_any_step_loses_nothing_and_never_shrinks_the_old_ensemble() {
-    let original = survivor();
-    for step in 1.. {
-        let disk = original.after_crash(step, Faults::default());
-        let opened = open(&disk).expect("a survivor");
-        disk.set_faults(Faults { crash_at: Some(disk.steps() + step), ..Faults::default() });
-        let is_done = opened.recover().is_ok();
-        let disk = disk.after_crash(step, Faults::default());
-        let mut again = open(&disk).expect("it opens after a crash");
-        if !again.is_standalone() {
-            assert!(!is_done, "a finished recovery is durable");
-            again.recover().expect("it is repeated");
-            again = open(&disk).expect("an ensemble");
-        }
-        assert!(again.is_standalone() && again.preview().ensemble.succeeds(OLD), "step {step}");
-        assert_eq!(again.tree.data("/last").as_deref(), Some(&b"voted"[..]), "step {step}");
-        if is_done {
-            return assert!(step > 5, "the crashes were injected");
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn a_crash_at_any_step_loses_nothing_and_never_shrinks_the_old_ensemble() {
+        let original = survivor();
+        for step in 1.. {
+            let disk = original.after_crash(step, Faults::default());
+            let opened = open(&disk).expect("a survivor");
+            disk.set_faults(Faults { crash_at: Some(disk.steps() + step), ..Faults::default() });
+            let is_done = opened.recover().is_ok();
+            let disk = disk.after_crash(step, Faults::default());
+            let mut again = open(&disk).expect("it opens after a crash");
+            if !again.is_standalone() {
+                assert!(!is_done, "a finished recovery is durable");
+                again.recover().expect("it is repeated");
+                again = open(&disk).expect("an ensemble");
+            }
+            assert!(again.is_standalone() && again.preview().ensemble.succeeds(OLD), "step {step}");
+            assert_eq!(again.tree.data("/last").as_deref(), Some(&b"voted"[..]), "step {step}");
+            if is_done {
+                return assert!(step > 5, "the crashes were injected");
+            }
         }
     }
 }

@@ -96,23 +96,6 @@ async fn a_brokers_write_overtakes_a_crowds_listings() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_session_itself_declares_its_timeout() {
-    let (handle, address, _dir) = start(1000).await;
-    let (_silent, other) = connect(&address, &broker()).await.expect("a session");
-    // The library pings too seldom for what this session declares.
-    let client =
-        Client::connector().with_session_timeout(DEADLINE * 3).connect(&address).await.expect("a session");
-    client.create(&declared_path(other.session), b"500", &OPEN).await.expect("a new node");
-    let own = declared_path(SessionId::new(client.session_id().0));
-    client.create(&own, b"1500", &EPHEMERAL).await.expect("a new node");
-    let watcher = Client::connect(&address).await.expect("a session");
-    if let (Some(_), gone) = watcher.check_and_watch_stat(&own).await.expect("a response") {
-        within(gone.changed()).await;
-    }
-    assert_eq!(handle.operator().status().await.expect("it runs").sessions, 2, "the silent one lives");
-}
-
 fn of_another_ensemble() -> ConnectRequest {
     let (last_zxid_seen, session) = (Zxid::new(1 << 20), SessionId::new(0x4c << 56 | 77));
     ConnectRequest { last_zxid_seen, session, timeout_ms: 4000, ..connect_request() }
@@ -129,20 +112,47 @@ async fn expect_expired(address: &str) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_majority_knows_that_a_session_is_of_another_ensemble() {
-    let mut ensemble = Ensemble::form(|_| {}).await;
-    let leader = ensemble.leader().await;
-    let follower = (leader + 1) % 3;
-    expect_expired(&ensemble.address(follower)).await;
-    ensemble.stop((leader + 2) % 3).await;
-    ensemble.stop(leader).await;
-    assert!(connect(&ensemble.address(follower), &of_another_ensemble()).await.is_none(), "it may only lag");
-}
+mod system_tests {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lone_server_lets_a_foreign_session_look_for_its_ensemble_first() {
-    let (_handle, address, _dir) = start(1000).await;
-    assert!(connect(&address, &of_another_ensemble()).await.is_none());
-    expect_expired(&address).await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn only_a_session_itself_declares_its_timeout() {
+        let (handle, address, _dir) = start(1000).await;
+        let (_silent, other) = connect(&address, &broker()).await.expect("a session");
+        // The library pings too seldom for what this session declares.
+        let client = Client::connector()
+            .with_session_timeout(DEADLINE * 3)
+            .connect(&address)
+            .await
+            .expect("a session");
+        client.create(&declared_path(other.session), b"500", &OPEN).await.expect("a new node");
+        let own = declared_path(SessionId::new(client.session_id().0));
+        client.create(&own, b"1500", &EPHEMERAL).await.expect("a new node");
+        let watcher = Client::connect(&address).await.expect("a session");
+        if let (Some(_), gone) = watcher.check_and_watch_stat(&own).await.expect("a response") {
+            within(gone.changed()).await;
+        }
+        assert_eq!(handle.operator().status().await.expect("it runs").sessions, 2, "the silent one lives");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn only_a_majority_knows_that_a_session_is_of_another_ensemble() {
+        let mut ensemble = Ensemble::form(|_| {}).await;
+        let leader = ensemble.leader().await;
+        let follower = (leader + 1) % 3;
+        expect_expired(&ensemble.address(follower)).await;
+        ensemble.stop((leader + 2) % 3).await;
+        ensemble.stop(leader).await;
+        assert!(
+            connect(&ensemble.address(follower), &of_another_ensemble()).await.is_none(),
+            "it may only lag"
+        );
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_lone_server_lets_a_foreign_session_look_for_its_ensemble_first() {
+        let (_handle, address, _dir) = start(1000).await;
+        assert!(connect(&address, &of_another_ensemble()).await.is_none());
+        expect_expired(&address).await;
+    }
 }

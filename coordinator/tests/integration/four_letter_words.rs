@@ -128,12 +128,16 @@ async fn speaks_as_zookeeper(address: &str) {
     assert_eq!(value(&monitor, "quorum_size"), None);
 }
 
-#[tokio::test]
-async fn texts_have_the_shape_that_zookeeper_gives_them() {
-    let ours = Server::start_of_our_own(|_| {}).await;
-    speaks_as_zookeeper(ours.address()).await;
-    if let Some(zookeeper) = ZooKeeper::start_pinned() {
-        speaks_as_zookeeper(&zookeeper.address()).await;
+mod with_peers {
+    use super::*;
+
+    #[tokio::test]
+    async fn texts_have_the_shape_that_zookeeper_gives_them() {
+        let ours = Server::start_of_our_own(|_| {}).await;
+        speaks_as_zookeeper(ours.address()).await;
+        if let Some(zookeeper) = ZooKeeper::start_pinned() {
+            speaks_as_zookeeper(&zookeeper.address()).await;
+        }
     }
 }
 

@@ -130,28 +130,32 @@ async fn sync_shows_all_earlier_acknowledged_writes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_sent_before_a_session_moved_has_taken_effect_or_never_will() {
-    let ensemble = Ensemble::form(|_| {}).await;
-    let follower = (ensemble.leader().await + 1) % 3;
-    let (mut raw, session) = Raw::open(&ensemble.address(follower)).await;
-    raw.send(&[(1, create("/sealed"))]).await;
-    let mut seen = done(&mut raw).await;
-    for round in 0..ROUNDS {
-        let base = (round + 1) * 1000;
-        let burst: Vec<(i32, Request)> = (0..100).map(|n| (n, set("/sealed", base + n))).collect();
-        raw.send(&burst).await;
-        // No response is read, so the connection is left with all its requests in flight.
-        let mut next = resume(&ensemble.address((follower + round as usize) % 3), &session, seen).await;
-        next.send(&[(1, get("/sealed"))]).await;
-        let (zxid, first) = number(&mut next).await;
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        next.send(&[(2, Request::Sync { path: "/sealed".to_owned() }), (3, get("/sealed"))]).await;
-        done(&mut next).await;
-        let (later, second) = number(&mut next).await;
-        assert_eq!(first, second, "nothing of the old connection arrives late");
-        assert!(later >= zxid && zxid >= seen);
-        (raw, seen) = (next, later);
+mod system_tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn what_was_sent_before_a_session_moved_has_taken_effect_or_never_will() {
+        let ensemble = Ensemble::form(|_| {}).await;
+        let follower = (ensemble.leader().await + 1) % 3;
+        let (mut raw, session) = Raw::open(&ensemble.address(follower)).await;
+        raw.send(&[(1, create("/sealed"))]).await;
+        let mut seen = done(&mut raw).await;
+        for round in 0..ROUNDS {
+            let base = (round + 1) * 1000;
+            let burst: Vec<(i32, Request)> = (0..100).map(|n| (n, set("/sealed", base + n))).collect();
+            raw.send(&burst).await;
+            // No response is read, so the connection is left with all its requests in flight.
+            let mut next = resume(&ensemble.address((follower + round as usize) % 3), &session, seen).await;
+            next.send(&[(1, get("/sealed"))]).await;
+            let (zxid, first) = number(&mut next).await;
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            next.send(&[(2, Request::Sync { path: "/sealed".to_owned() }), (3, get("/sealed"))]).await;
+            done(&mut next).await;
+            let (later, second) = number(&mut next).await;
+            assert_eq!(first, second, "nothing of the old connection arrives late");
+            assert!(later >= zxid && zxid >= seen);
+            (raw, seen) = (next, later);
+        }
+        assert_ne!(session.session, SessionId::new(0));
     }
-    assert_ne!(session.session, SessionId::new(0));
 }

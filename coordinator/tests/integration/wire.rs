@@ -96,12 +96,16 @@ async fn a_session_needs_its_password_and_moves_with_it() {
     assert_eq!(second.outcome().await, (1, ErrorCode::OK));
 }
 
-#[tokio::test]
-async fn a_client_that_has_seen_the_future_is_not_served() {
-    let server = Server::start().await;
-    let mut raw = Raw::connect(server.address()).await;
-    raw.send_connect(&ConnectRequest { last_zxid_seen: Zxid::new(i64::MAX), ..connect_request() }).await;
-    assert_eq!(raw.frame().await, None);
+mod system_tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_that_has_seen_the_future_is_not_served() {
+        let server = Server::start().await;
+        let mut raw = Raw::connect(server.address()).await;
+        raw.send_connect(&ConnectRequest { last_zxid_seen: Zxid::new(i64::MAX), ..connect_request() }).await;
+        assert_eq!(raw.frame().await, None);
+    }
 }
 
 #[tokio::test]

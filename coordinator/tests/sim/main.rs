@@ -191,13 +191,17 @@ fn every_invariant_holds_on_narrow_links_with_many_seeds() {
     simulate(distant_seeds(seeds().after_slice(SLICE)).step_by(4).map(|seed| seed - DISTANT + NARROW));
 }
 
-#[test]
-fn seeds_that_have_found_bugs() {
-    simulate(KEPT.iter().copied().filter(|_| !seeds().is_replay()));
-}
+mod system_tests {
+    use super::*;
 
-/// A pinned or printed seed is worthless if the order of a hash map or a real clock changes its run.
-#[test]
-fn a_seed_always_gives_the_same_run() {
-    assert_eq!(run(0, false).0.to_string(), run(0, false).0.to_string());
+    #[test]
+    fn seeds_that_have_found_bugs() {
+        simulate(KEPT.iter().copied().filter(|_| !seeds().is_replay()));
+    }
+
+    /// A pinned or printed seed is worthless if the order of a hash map or a real clock changes its run.
+    #[test]
+    fn a_seed_always_gives_the_same_run() {
+        assert_eq!(run(0, false).0.to_string(), run(0, false).0.to_string());
+    }
 }

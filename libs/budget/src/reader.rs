@@ -374,28 +374,32 @@ mod tests {
         assert_eq!([&slow, &slow, &fast].map(acquire).map(|permit| permit.is_some()), [true, false, true]);
     }
 
-    #[tokio::test]
-    async fn a_stalled_frame_yields_the_budget_and_resumes_unless_its_own_bytes_fill_it() {
-        let frame = incompressible(100_000);
-        let mut wire = BytesMut::new();
-        put_frame(&mut wire, &frame);
-        for (sent, expected) in
-            [(9_000, (vec![frame.to_vec()], None)), (30_000, (vec![], Some(io::ErrorKind::TimedOut)))]
-        {
-            let (mut client, stream) = connected().await;
-            let budget = budget(40_000);
-            client.write_all(&wire[..sent]).await.expect("sent");
-            let mut reading = std::pin::pin!(read_all(budget, stream));
-            while !budget.is_full() {
-                tokio::task::yield_now().await;
-                assert!(futures::poll!(&mut reading).is_pending());
+    mod system_tests {
+        use super::*;
+
+        #[tokio::test]
+        async fn a_stalled_frame_yields_the_budget_and_resumes_unless_its_own_bytes_fill_it() {
+            let frame = incompressible(100_000);
+            let mut wire = BytesMut::new();
+            put_frame(&mut wire, &frame);
+            for (sent, expected) in
+                [(9_000, (vec![frame.to_vec()], None)), (30_000, (vec![], Some(io::ErrorKind::TimedOut)))]
+            {
+                let (mut client, stream) = connected().await;
+                let budget = budget(40_000);
+                client.write_all(&wire[..sent]).await.expect("sent");
+                let mut reading = std::pin::pin!(read_all(budget, stream));
+                while !budget.is_full() {
+                    tokio::task::yield_now().await;
+                    assert!(futures::poll!(&mut reading).is_pending());
+                }
+                let resuming = async {
+                    drop(budget.acquire(Lane::Produce, 1).await);
+                    let _ = client.write_all(&wire[sent..]).await;
+                    drop(client);
+                };
+                assert!(tokio::join!(reading, resuming).0 == expected, "after {sent} bytes");
             }
-            let resuming = async {
-                drop(budget.acquire(Lane::Produce, 1).await);
-                let _ = client.write_all(&wire[sent..]).await;
-                drop(client);
-            };
-            assert!(tokio::join!(reading, resuming).0 == expected, "after {sent} bytes");
         }
     }
 }

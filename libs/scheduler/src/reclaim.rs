@@ -101,23 +101,27 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_file_shrinks_in_steps_once_it_has_no_name_and_no_reader() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("segment");
-        let len = 3 * step_bytes() + 1;
-        let file = File::create(&path).unwrap();
-        file.set_len(len).unwrap();
-        let len_after = |steps| {
-            let left = Cell::new(steps);
-            shrink(&file, dir.path(), || left.replace(left.get() - 1) > 0).unwrap();
-            file.metadata().unwrap().len()
-        };
-        assert_eq!(len_after(9), len, "it has a name");
-        let reader = File::open(&path).unwrap();
-        remove_file(&path).unwrap();
-        assert_eq!(len_after(9), len, "it has a reader");
-        drop(reader);
-        assert_eq!([2, 9].map(len_after), [2 * step_bytes(), 0]);
+    mod on_linux {
+        use super::*;
+
+        #[test]
+        fn a_file_shrinks_in_steps_once_it_has_no_name_and_no_reader() {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("segment");
+            let len = 3 * step_bytes() + 1;
+            let file = File::create(&path).unwrap();
+            file.set_len(len).unwrap();
+            let len_after = |steps| {
+                let left = Cell::new(steps);
+                shrink(&file, dir.path(), || left.replace(left.get() - 1) > 0).unwrap();
+                file.metadata().unwrap().len()
+            };
+            assert_eq!(len_after(9), len, "it has a name");
+            let reader = File::open(&path).unwrap();
+            remove_file(&path).unwrap();
+            assert_eq!(len_after(9), len, "it has a reader");
+            drop(reader);
+            assert_eq!([2, 9].map(len_after), [2 * step_bytes(), 0]);
+        }
     }
 }

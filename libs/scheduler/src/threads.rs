@@ -84,18 +84,22 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn only_background_threads_have_a_lower_priority() {
-        start_background_threads().unwrap();
-        let niceness = || getpriority_process(None).unwrap();
-        let own = niceness();
-        let lower = (niceness() + 5).min(19);
-        let nested =
-            in_background(async move { (niceness(), spawn_blocking(niceness).await.unwrap()) }.boxed());
-        assert_eq!(block_on(nested), (lower, lower));
-        assert_eq!(
-            (block_on(on_coordination_thread(async move { niceness() }.boxed())), niceness()),
-            (own, own)
-        );
+    mod on_linux {
+        use super::*;
+
+        #[test]
+        fn only_background_threads_have_a_lower_priority() {
+            start_background_threads().unwrap();
+            let niceness = || getpriority_process(None).unwrap();
+            let own = niceness();
+            let lower = (niceness() + 5).min(19);
+            let nested =
+                in_background(async move { (niceness(), spawn_blocking(niceness).await.unwrap()) }.boxed());
+            assert_eq!(block_on(nested), (lower, lower));
+            assert_eq!(
+                (block_on(on_coordination_thread(async move { niceness() }.boxed())), niceness()),
+                (own, own)
+            );
+        }
     }
 }

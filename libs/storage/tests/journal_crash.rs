@@ -235,32 +235,36 @@ fn a_lost_group_is_corruption_if_a_later_one_began_after_its_acknowledgement() {
     assert_eq!((found, corruptions), (vec![0, 1, 2, 3, 5, 6, 7], 1));
 }
 
-#[test]
-fn threads_whose_writes_overtake_each_other_lose_nothing_acknowledged() {
-    let options =
-        JournalOptions { space: Space::Chain, file_bytes: 256 << 10, inline: false, ..options(true) };
-    for seed in 0..SEEDS {
-        let faults = Faults {
-            write_delay: Some(Duration::from_millis(3)),
-            crash_at: Some(250 + seed * 37),
-            full_write_in: (seed % 4 == 0).then_some(200),
-            ..Faults::default()
-        };
-        let (disk, results) = (SimDisk::new(seed, faults), Results::default());
-        let journal = open_with(&disk, options, None).0.expect("opens");
-        for number in 0..1500 {
-            journal.append(vec![entry(number, 3000)], note(&results, number)).expect("fits");
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn threads_whose_writes_overtake_each_other_lose_nothing_acknowledged() {
+        let options =
+            JournalOptions { space: Space::Chain, file_bytes: 256 << 10, inline: false, ..options(true) };
+        for seed in 0..SEEDS {
+            let faults = Faults {
+                write_delay: Some(Duration::from_millis(3)),
+                crash_at: Some(250 + seed * 37),
+                full_write_in: (seed % 4 == 0).then_some(200),
+                ..Faults::default()
+            };
+            let (disk, results) = (SimDisk::new(seed, faults), Results::default());
+            let journal = open_with(&disk, options, None).0.expect("opens");
+            for number in 0..1500 {
+                journal.append(vec![entry(number, 3000)], note(&results, number)).expect("fits");
+            }
+            // A close would fail the groups that wait for space.
+            while results.lock().len() < 1500 {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            assert!(journal.failure().is_some() && journal.waits_at().is_none(), "seed {seed}");
+            journal.close();
+            let (_journal, found, corruptions) =
+                open_with(&disk.after_crash(seed, Faults::default()), options, None);
+            assert!(found.iter().copied().eq(0..found.len() as u64), "seed {seed}: {found:?}");
+            assert!(found.len() >= acknowledged(&results, 0).len() && corruptions == 0, "seed {seed}");
         }
-        // A close would fail the groups that wait for space.
-        while results.lock().len() < 1500 {
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        assert!(journal.failure().is_some() && journal.waits_at().is_none(), "seed {seed}");
-        journal.close();
-        let (_journal, found, corruptions) =
-            open_with(&disk.after_crash(seed, Faults::default()), options, None);
-        assert!(found.iter().copied().eq(0..found.len() as u64), "seed {seed}: {found:?}");
-        assert!(found.len() >= acknowledged(&results, 0).len() && corruptions == 0, "seed {seed}");
     }
 }
 

@@ -2,8 +2,8 @@
 
 mod certificates;
 pub mod fixture;
-mod http;
+mod http_with_peers;
 mod limits;
 mod listeners;
-mod oauth;
+mod oauth_with_peers;
 mod passwords;

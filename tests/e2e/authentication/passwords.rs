@@ -37,26 +37,31 @@ fn a_password_works_at_once_on_another_broker_and_its_connections_end_with_it() 
     assert!(!second.log().contains("pässword"));
 }
 
-#[test]
-fn a_session_ends_unless_it_is_renewed_in_either_version_of_the_handshake() {
-    let users = r#"listener.name.sasl_plaintext.plain.sasl.jaas.config=PlainLoginModule required user_ann="s3;cret";"#;
-    let server = first_broker(&set(&[WITH_SASL, users, "connections.max.reauth.ms=2000"]));
-    let [mut renewing, mut old] = [(); 2].map(|()| connect(&server, "SASL_PLAINTEXT"));
-    assert!(!is_served(&mut renewing));
-    assert!((1..=2000).contains(&log_in(&mut renewing, "PLAIN", "ann", "s3;cret").session_lifetime_ms));
-    assert_eq!(handshake(&mut old, "PLAIN", 0), 0);
-    assert_eq!(old.call_raw(&plain::message("ann", "s3;cret")).expect("accepted"), b"");
-    eventually("the session ends", || !is_served(&mut old));
-    server.logs(&["session has expired", "KIP-368"]);
-    assert_eq!(log_in(&mut renewing, "PLAIN", "ann", "s3;cret").error_code, 0);
-    assert!(is_served(&mut renewing));
+mod system_tests {
+    use super::*;
 
-    let broker = describe_configs_request::DescribeConfigsResource::default()
-        .with_resource_type(4)
-        .with_resource_name(text("1"));
-    let request = DescribeConfigsRequest::default().with_include_synonyms(true).with_resources(vec![broker]);
-    let described = format!("{:?}", Client::connect(&server).call(4, &request));
-    assert!(described.contains("plain.sasl.jaas.config") && !described.contains("s3;cret"));
+    #[test]
+    fn a_session_ends_unless_it_is_renewed_in_either_version_of_the_handshake() {
+        let users = r#"listener.name.sasl_plaintext.plain.sasl.jaas.config=PlainLoginModule required user_ann="s3;cret";"#;
+        let server = first_broker(&set(&[WITH_SASL, users, "connections.max.reauth.ms=2000"]));
+        let [mut renewing, mut old] = [(); 2].map(|()| connect(&server, "SASL_PLAINTEXT"));
+        assert!(!is_served(&mut renewing));
+        assert!((1..=2000).contains(&log_in(&mut renewing, "PLAIN", "ann", "s3;cret").session_lifetime_ms));
+        assert_eq!(handshake(&mut old, "PLAIN", 0), 0);
+        assert_eq!(old.call_raw(&plain::message("ann", "s3;cret")).expect("accepted"), b"");
+        eventually("the session ends", || !is_served(&mut old));
+        server.logs(&["session has expired", "KIP-368"]);
+        assert_eq!(log_in(&mut renewing, "PLAIN", "ann", "s3;cret").error_code, 0);
+        assert!(is_served(&mut renewing));
+
+        let broker = describe_configs_request::DescribeConfigsResource::default()
+            .with_resource_type(4)
+            .with_resource_name(text("1"));
+        let request =
+            DescribeConfigsRequest::default().with_include_synonyms(true).with_resources(vec![broker]);
+        let described = format!("{:?}", Client::connect(&server).call(4, &request));
+        assert!(described.contains("plain.sasl.jaas.config") && !described.contains("s3;cret"));
+    }
 }
 
 #[test]
@@ -85,32 +90,36 @@ fn an_invalid_change_of_a_user_changes_nothing() {
     assert_eq!(admin.call(0, &DescribeUserScramCredentialsRequest::default()).results, []);
 }
 
-#[test]
-fn kcat_moves_records_over_tls_and_each_mistake_is_explained() {
-    if !have("kcat") {
-        return;
-    }
-    let server = Server::secured(&["--set", "super.users=User:bob;User:ann"]);
-    Secured::as_server(&server).call(&set_password("ann", "secret")).expect("a response");
-    let kcat = |rest: &str| {
-        let login = "-X ssl.ca.location=ca.pem -X sasl.username=ann -X sasl.password=secret -X security.protocol=SASL_SSL";
-        shell(
-            server.data_dir(),
-            &format!("timeout 60 kcat -b {} -t t {login} -X sasl.mechanism={rest}", server.bootstrap()),
-        )
-    };
-    shell(server.data_dir(), "seq 450000 | base64 -w 1000 > sent");
-    kcat("SCRAM-SHA-512 -P -l sent");
-    assert_eq!(kcat("PLAIN -C -e -q | cmp - sent"), "");
-    for (mistake, printed, logged) in [
-        ("sasl.password=wrong", "Invalid username or password", "the password is wrong"),
-        ("security.protocol=PLAINTEXT", "SASL Authentication failed", "speaks without TLS"),
-        ("security.protocol=SSL", "authorization failed", "has not logged in"),
-        ("ssl.ca.location=broker", "certificate verify failed", "ca.pem"),
-    ] {
-        eventually(printed, || {
-            kcat(&format!("SCRAM-SHA-256 -L -m 1 -d broker -X {mistake}")).contains(printed)
-        });
-        server.logs(&["refused a client", logged]);
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn kcat_moves_records_over_tls_and_each_mistake_is_explained() {
+        if !have("kcat") {
+            return;
+        }
+        let server = Server::secured(&["--set", "super.users=User:bob;User:ann"]);
+        Secured::as_server(&server).call(&set_password("ann", "secret")).expect("a response");
+        let kcat = |rest: &str| {
+            let login = "-X ssl.ca.location=ca.pem -X sasl.username=ann -X sasl.password=secret -X security.protocol=SASL_SSL";
+            shell(
+                server.data_dir(),
+                &format!("timeout 60 kcat -b {} -t t {login} -X sasl.mechanism={rest}", server.bootstrap()),
+            )
+        };
+        shell(server.data_dir(), "seq 450000 | base64 -w 1000 > sent");
+        kcat("SCRAM-SHA-512 -P -l sent");
+        assert_eq!(kcat("PLAIN -C -e -q | cmp - sent"), "");
+        for (mistake, printed, logged) in [
+            ("sasl.password=wrong", "Invalid username or password", "the password is wrong"),
+            ("security.protocol=PLAINTEXT", "SASL Authentication failed", "speaks without TLS"),
+            ("security.protocol=SSL", "authorization failed", "has not logged in"),
+            ("ssl.ca.location=broker", "certificate verify failed", "ca.pem"),
+        ] {
+            eventually(printed, || {
+                kcat(&format!("SCRAM-SHA-256 -L -m 1 -d broker -X {mistake}")).contains(printed)
+            });
+            server.logs(&["refused a client", logged]);
+        }
     }
 }

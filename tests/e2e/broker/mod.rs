@@ -1,6 +1,6 @@
 //! A broker: Kafka's requests, configs, addresses, restarts, its disk.
 
-mod advertised_addresses;
+mod advertised_addresses_as_root;
 mod api_versions;
 mod bad_batches;
 mod bad_input;
@@ -14,16 +14,16 @@ mod direct_reads;
 #[cfg(feature = "librdkafka-tests")]
 mod disk_faults;
 #[cfg(feature = "librdkafka-tests")]
-mod disk_full;
+mod disk_full_as_root;
 mod fetch_fairness;
 mod fetch_progress;
 #[cfg(feature = "librdkafka-tests")]
 mod flush_visibility;
 mod heartbeats;
-mod named_hosts;
+mod named_hosts_as_root;
 mod newer_formats;
 #[cfg(feature = "librdkafka-tests")]
-mod on_zookeeper;
+mod on_zookeeper_with_peers;
 #[cfg(feature = "librdkafka-tests")]
 mod open_files;
 mod overload;

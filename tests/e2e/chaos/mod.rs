@@ -11,13 +11,13 @@ mod drawn_configs;
 #[cfg(feature = "librdkafka-tests")]
 mod group_faults;
 #[cfg(feature = "librdkafka-tests")]
-mod journal_bypass;
+mod journal_bypass_as_root;
 #[cfg(feature = "librdkafka-tests")]
 mod kill_under_load;
 #[cfg(feature = "librdkafka-tests")]
-mod power_cut_cluster;
+mod power_cut_cluster_as_root;
 #[cfg(feature = "librdkafka-tests")]
-mod power_cut_single;
+mod power_cut_single_as_root;
 #[cfg(feature = "librdkafka-tests")]
 mod random_faults;
 #[cfg(feature = "librdkafka-tests")]

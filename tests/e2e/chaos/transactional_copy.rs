@@ -28,7 +28,7 @@ use super::random_faults::{PARTITIONS, TIMEOUT, World};
 use super::schedule::{Event, RECOPYING, planned_faults, planned_faults_of};
 use crate::support::librdkafka;
 use crate::support::random::seeded;
-use crate::transactions::java;
+use crate::transactions::java_with_peers as java;
 
 const INPUT: &str = "input";
 const OUTPUT: &str = "output";

@@ -189,55 +189,61 @@ fn locks_semaphores_elections_and_sequencers_work_on_our_coordinator() {
     runtime().block_on(everything(&format!("{}/some/where", coordinator.address())));
 }
 
-#[test]
-fn locks_semaphores_elections_and_sequencers_work_on_a_real_zookeeper() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    runtime().block_on(everything(&zookeeper.address()));
-}
+mod with_peers {
+    use super::*;
 
-#[test]
-fn kazoo_contends_for_the_same_locks() {
-    let Some(python) = python() else { return };
-    let coordinator = Coordinator::start();
-    let kazoo = |pairs: &[&str]| {
-        let output = Command::new(&python)
-            .arg(root().join("tests/interop/python/kazoo_contends.py"))
-            .arg(coordinator.address())
-            .args(pairs)
-            .output()
-            .expect("python runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).expect("text")
-    };
-    let all = ["WriteLock", "/shared/lock", "ReadLock", "/shared/lock", "Semaphore", "/shared/permits"];
-    let runtime = runtime();
-    runtime.block_on(async {
-        let service = service(&coordinator.address()).await;
-        let lock = service.lock("/shared/lock").expect("a lock");
-        let semaphore = service.semaphore("/shared/permits", 2).expect("one");
-        let held = lock.acquire(Mode::Exclusive, b"ours", DEADLINE).await.expect("free");
-        let permits = (
-            semaphore.acquire(b"", DEADLINE).await.expect("one"),
-            semaphore.acquire(b"", DEADLINE).await.expect("two"),
-        );
-        let printed = tokio::task::block_in_place(|| kazoo(&all));
-        assert_eq!(
-            printed,
-            "busy WriteLock /shared/lock\nbusy ReadLock /shared/lock\nbusy Semaphore /shared/permits\n"
-        );
-        held.release().await;
-        permits.0.release().await.expect("given back");
-        let reader = lock.acquire(Mode::Shared, b"ours", DEADLINE).await.expect("free");
-        let printed = tokio::task::block_in_place(|| kazoo(&all));
-        assert!(
-            printed.starts_with("busy WriteLock /shared/lock\ntaken ReadLock /shared/lock\n"),
-            "{printed}"
-        );
-        assert!(printed.contains("contenders ours kazoo\n"), "{printed}");
-        assert!(printed.ends_with("taken Semaphore /shared/permits\n"), "{printed}");
-        reader.release().await;
-        assert!(tokio::task::block_in_place(|| kazoo(&all)).starts_with("taken WriteLock /shared/lock\n"));
-    });
+    #[test]
+    fn locks_semaphores_elections_and_sequencers_work_on_a_real_zookeeper() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        runtime().block_on(everything(&zookeeper.address()));
+    }
+
+    #[test]
+    fn kazoo_contends_for_the_same_locks() {
+        let Some(python) = python() else { return };
+        let coordinator = Coordinator::start();
+        let kazoo = |pairs: &[&str]| {
+            let output = Command::new(&python)
+                .arg(root().join("tests/interop/python/kazoo_contends.py"))
+                .arg(coordinator.address())
+                .args(pairs)
+                .output()
+                .expect("python runs");
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            String::from_utf8(output.stdout).expect("text")
+        };
+        let all = ["WriteLock", "/shared/lock", "ReadLock", "/shared/lock", "Semaphore", "/shared/permits"];
+        let runtime = runtime();
+        runtime.block_on(async {
+            let service = service(&coordinator.address()).await;
+            let lock = service.lock("/shared/lock").expect("a lock");
+            let semaphore = service.semaphore("/shared/permits", 2).expect("one");
+            let held = lock.acquire(Mode::Exclusive, b"ours", DEADLINE).await.expect("free");
+            let permits = (
+                semaphore.acquire(b"", DEADLINE).await.expect("one"),
+                semaphore.acquire(b"", DEADLINE).await.expect("two"),
+            );
+            let printed = tokio::task::block_in_place(|| kazoo(&all));
+            assert_eq!(
+                printed,
+                "busy WriteLock /shared/lock\nbusy ReadLock /shared/lock\nbusy Semaphore /shared/permits\n"
+            );
+            held.release().await;
+            permits.0.release().await.expect("given back");
+            let reader = lock.acquire(Mode::Shared, b"ours", DEADLINE).await.expect("free");
+            let printed = tokio::task::block_in_place(|| kazoo(&all));
+            assert!(
+                printed.starts_with("busy WriteLock /shared/lock\ntaken ReadLock /shared/lock\n"),
+                "{printed}"
+            );
+            assert!(printed.contains("contenders ours kazoo\n"), "{printed}");
+            assert!(printed.ends_with("taken Semaphore /shared/permits\n"), "{printed}");
+            reader.release().await;
+            assert!(
+                tokio::task::block_in_place(|| kazoo(&all)).starts_with("taken WriteLock /shared/lock\n")
+            );
+        });
+    }
 }
 
 /// Waits until the lease of `service` is in this state.

@@ -7,4 +7,4 @@ mod locks;
 mod other_ensembles;
 #[cfg(feature = "librdkafka-tests")]
 mod real_input;
-mod third_party;
+mod third_party_with_peers;

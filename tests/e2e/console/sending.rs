@@ -85,14 +85,18 @@ fn the_console_sends_what_fits_a_schema_and_names_the_field_that_does_not() {
     api.expect_status(409, "topics/avro/records", confirmed);
 }
 
-#[test]
-fn confluents_deserializers_read_what_the_console_sends() {
-    let Some(python) = python() else { return };
-    let (_server, api) = start(&[]);
-    send_in_every_format(&api);
+mod with_peers {
+    use super::*;
 
-    let program = root().join("tests/interop/python/console_sent.py");
-    let output = Command::new(python).arg(program).args([&api.url, &api.bootstrap]).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "read 3 records");
+    #[test]
+    fn confluents_deserializers_read_what_the_console_sends() {
+        let Some(python) = python() else { return };
+        let (_server, api) = start(&[]);
+        send_in_every_format(&api);
+
+        let program = root().join("tests/interop/python/console_sent.py");
+        let output = Command::new(python).arg(program).args([&api.url, &api.bootstrap]).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "read 3 records");
+    }
 }

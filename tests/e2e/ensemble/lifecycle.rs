@@ -191,29 +191,33 @@ async fn operators_see_the_ensemble_and_change_it() {
     assert!(status == 200 && body.contains("\"server_state\":\"follower\""), "{body}");
 }
 
-#[test]
-fn kazoo_finds_its_recipes_in_an_ensemble_whose_leader_changes() {
-    let Some(interpreter) = python() else { return };
-    let ensemble = Ensemble::form(&[]);
-    let script = root().join("tests/interop/python/kazoo_recipes.py");
-    let mut kazoo = Command::new(interpreter)
-        .arg(script)
-        .arg(ensemble.addresses())
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("python runs");
-    let mut next = 0;
-    while kazoo.try_wait().expect("our own child").is_none() {
-        std::thread::sleep(Duration::from_secs(1));
-        next = next % 3 + 1;
-        let http = &ensemble.nodes[0].http;
-        // A server that already leads, or that lags, rejects the transfer; the next round tries again.
-        let _ = loggos(&["coordinator", "transfer", &next.to_string(), "--http", http]);
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn kazoo_finds_its_recipes_in_an_ensemble_whose_leader_changes() {
+        let Some(interpreter) = python() else { return };
+        let ensemble = Ensemble::form(&[]);
+        let script = root().join("tests/interop/python/kazoo_recipes.py");
+        let mut kazoo = Command::new(interpreter)
+            .arg(script)
+            .arg(ensemble.addresses())
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("python runs");
+        let mut next = 0;
+        while kazoo.try_wait().expect("our own child").is_none() {
+            std::thread::sleep(Duration::from_secs(1));
+            next = next % 3 + 1;
+            let http = &ensemble.nodes[0].http;
+            // A server that already leads, or that lags, rejects the transfer; the next round tries again.
+            let _ = loggos(&["coordinator", "transfer", &next.to_string(), "--http", http]);
+        }
+        let output = kazoo.wait_with_output().expect("it has ended");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(printed.trim_end().ends_with("ok"), "kazoo said: {printed}");
     }
-    let output = kazoo.wait_with_output().expect("it has ended");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(printed.trim_end().ends_with("ok"), "kazoo said: {printed}");
 }
 
 #[test]

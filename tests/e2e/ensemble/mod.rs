@@ -1,25 +1,25 @@
 //! Ensembles of coordinator processes.
 
-mod address_change;
+mod address_change_as_root;
 mod certificate_kinds;
 mod cluster_secret;
 mod election_time;
 #[cfg(feature = "librdkafka-tests")]
-mod full_disk;
+mod full_disk_as_root;
 mod high_latency;
 #[cfg(feature = "librdkafka-tests")]
 mod kafka_on_zookeeper;
 mod lifecycle;
 mod linearizability;
 mod locks;
-mod network_partitions;
-mod procedures;
+mod network_partitions_as_root;
+mod procedures_as_root;
 mod reconfig;
 mod recovery;
 mod registry_logins;
 mod rejected_clients;
 mod resources;
-mod secured_clients;
+mod secured_clients_with_peers;
 mod secured_upgrade;
 mod security_audit;
 mod spares;

@@ -29,18 +29,6 @@ fn kazoo(ensemble: &Ensemble, what: &str) {
     assert_eq!(printed.trim_end(), "kazoo: ok", "{errors}");
 }
 
-#[test]
-fn kazoo_changes_the_voters_one_by_one_and_all_at_once() {
-    let mut ensemble = Ensemble::form(&CHANGEABLE);
-    // It rejects the same changes as a ZooKeeper of three.
-    kazoo(&ensemble, "refusals");
-    let joined = ensemble.join(&CHANGEABLE);
-    eventually("it stands by", || ensemble.nodes[joined].mode() == "observer");
-    ensemble.wait_for_membership();
-    kazoo(&ensemble, "changes");
-    eventually("the one that was taken out says so", || ensemble.nodes[joined].mode() == "removed");
-}
-
 /// Runs a zkCli script, and returns its output without the log.
 fn command_line(address: &str, script: &str) -> Option<String> {
     let mut child = Java::fetched(zookeeper::PEER)?
@@ -58,49 +46,65 @@ fn command_line(address: &str, script: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-#[test]
-fn zkcli_removes_a_server_and_adds_it_again() {
-    let mut ensemble = Ensemble::form(&CHANGEABLE);
-    let joined = ensemble.join(&CHANGEABLE);
-    eventually("it stands by", || ensemble.nodes[joined].mode() == "observer");
-    ensemble.wait_for_membership();
-    let conf = ensemble.nodes[0].four_letter("conf");
-    assert!(conf.contains("reconfigEnabled=true"), "{conf}");
-    let line = |printed: &str| {
-        let found = printed.lines().find(|line| line.starts_with("server.4=")).map(str::to_owned);
-        found.expect("the config node names it")
-    };
-    let address = ensemble.nodes[0].client.clone();
-    let Some(printed) = command_line(&address, "config\n") else { return };
-    let observer = line(&printed);
-    let voter = observer.replace(":observer", ":participant");
-    let script = format!(
-        "reconfig -remove 4\naddauth digest super:test\nreconfig -add {voter}\nreconfig -add some=thing=else\n\
-         config\nreconfig -add {observer}\nreconfig -remove 4\nreconfig -remove 4 -v 1\nconfig\n"
-    );
-    let printed = command_line(&address, &script).expect("it is there");
-    let mut rest = printed.as_str();
-    for expected in [
-        // No rights to it at first.
-        "Insufficient permission",
-        "Committed new configuration:",
-        voter.as_str(),
-        "Arguments are not valid",
-        voter.as_str(),
-        "Committed new configuration:",
-        observer.as_str(),
-        "Committed new configuration:",
-        "server.3=",
-        "version No is not valid",
-        "server.3=",
-    ] {
-        let at = rest
-            .find(expected)
-            .unwrap_or_else(|| panic!("no {expected:?} in what follows:\n{rest}\nof\n{printed}"));
-        rest = &rest[at + expected.len()..];
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn kazoo_changes_the_voters_one_by_one_and_all_at_once() {
+        let mut ensemble = Ensemble::form(&CHANGEABLE);
+        // It rejects the same changes as a ZooKeeper of three.
+        kazoo(&ensemble, "refusals");
+        let joined = ensemble.join(&CHANGEABLE);
+        eventually("it stands by", || ensemble.nodes[joined].mode() == "observer");
+        ensemble.wait_for_membership();
+        kazoo(&ensemble, "changes");
+        eventually("the one that was taken out says so", || ensemble.nodes[joined].mode() == "removed");
     }
-    assert!(!rest.contains("server.4="), "{rest}");
-    eventually("it says that it was removed", || ensemble.nodes[joined].mode() == "removed");
+
+    #[test]
+    fn zkcli_removes_a_server_and_adds_it_again() {
+        let mut ensemble = Ensemble::form(&CHANGEABLE);
+        let joined = ensemble.join(&CHANGEABLE);
+        eventually("it stands by", || ensemble.nodes[joined].mode() == "observer");
+        ensemble.wait_for_membership();
+        let conf = ensemble.nodes[0].four_letter("conf");
+        assert!(conf.contains("reconfigEnabled=true"), "{conf}");
+        let line = |printed: &str| {
+            let found = printed.lines().find(|line| line.starts_with("server.4=")).map(str::to_owned);
+            found.expect("the config node names it")
+        };
+        let address = ensemble.nodes[0].client.clone();
+        let Some(printed) = command_line(&address, "config\n") else { return };
+        let observer = line(&printed);
+        let voter = observer.replace(":observer", ":participant");
+        let script = format!(
+            "reconfig -remove 4\naddauth digest super:test\nreconfig -add {voter}\nreconfig -add some=thing=else\n\
+             config\nreconfig -add {observer}\nreconfig -remove 4\nreconfig -remove 4 -v 1\nconfig\n"
+        );
+        let printed = command_line(&address, &script).expect("it is there");
+        let mut rest = printed.as_str();
+        for expected in [
+            // No rights to it at first.
+            "Insufficient permission",
+            "Committed new configuration:",
+            voter.as_str(),
+            "Arguments are not valid",
+            voter.as_str(),
+            "Committed new configuration:",
+            observer.as_str(),
+            "Committed new configuration:",
+            "server.3=",
+            "version No is not valid",
+            "server.3=",
+        ] {
+            let at = rest
+                .find(expected)
+                .unwrap_or_else(|| panic!("no {expected:?} in what follows:\n{rest}\nof\n{printed}"));
+            rest = &rest[at + expected.len()..];
+        }
+        assert!(!rest.contains("server.4="), "{rest}");
+        eventually("it says that it was removed", || ensemble.nodes[joined].mode() == "removed");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

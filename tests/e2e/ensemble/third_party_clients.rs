@@ -79,47 +79,52 @@ async fn pipelined_writes_and_syncs_all_get_responses() {
     }
 }
 
-#[test]
-fn go_zookeeper_keeps_its_session_and_its_lock_when_the_leader_is_killed() {
-    let Some(program) = fetched("go/interop") else { return };
-    let mut ensemble = Ensemble::form(&[]);
-    let mut client = ClientProgram::start(Command::new(program).args(["zk", &ensemble.addresses()]));
-    client.prints("held");
-    // go-zookeeper gives up a lock if it loses its connection before it has set its watch.
-    loggos_harness::eventually("the contender waits", || {
-        ensemble.nodes.iter().any(|node| node.four_letter("wchp").contains("/lock/"))
-    });
-    for _ in 0..2 {
-        let leader = ensemble.wait_for_leader();
-        ensemble.nodes[leader].kill();
-        ensemble.wait_for_leader();
-        ensemble.nodes[leader].start();
-    }
-    ensemble.wait_for_leader();
-    client.close_stdin();
-    client.prints("go: ok");
-}
+mod with_peers {
+    use super::*;
 
-#[test]
-fn kazoo_reads_without_a_majority_and_writes_when_there_is_one() {
-    let Some(interpreter) = python() else { return };
-    let mut ensemble = Ensemble::form(&["--read-only-mode"]);
-    let script = root().join("tests/interop/python/kazoo_read_only.py");
-    let mut client = ClientProgram::start(Command::new(interpreter).arg(script).arg(ensemble.addresses()));
-    client.prints("written");
-    // The remaining server must have everything that the client has seen.
-    ensemble.wait_for_agreement();
-    let leader = ensemble.wait_for_leader();
-    let (left, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    ensemble.nodes[leader].kill();
-    ensemble.nodes[other].kill();
-    client.write_line("lost");
-    client.prints("read");
-    assert_eq!(
-        (ensemble.nodes[left].mode().as_str(), ensemble.nodes[left].four_letter("isro").as_str()),
-        ("read-only", "ro")
-    );
-    ensemble.nodes[other].start();
-    client.write_line("back");
-    client.prints("kazoo: ok");
+    #[test]
+    fn go_zookeeper_keeps_its_session_and_its_lock_when_the_leader_is_killed() {
+        let Some(program) = fetched("go/interop") else { return };
+        let mut ensemble = Ensemble::form(&[]);
+        let mut client = ClientProgram::start(Command::new(program).args(["zk", &ensemble.addresses()]));
+        client.prints("held");
+        // go-zookeeper gives up a lock if it loses its connection before it has set its watch.
+        loggos_harness::eventually("the contender waits", || {
+            ensemble.nodes.iter().any(|node| node.four_letter("wchp").contains("/lock/"))
+        });
+        for _ in 0..2 {
+            let leader = ensemble.wait_for_leader();
+            ensemble.nodes[leader].kill();
+            ensemble.wait_for_leader();
+            ensemble.nodes[leader].start();
+        }
+        ensemble.wait_for_leader();
+        client.close_stdin();
+        client.prints("go: ok");
+    }
+
+    #[test]
+    fn kazoo_reads_without_a_majority_and_writes_when_there_is_one() {
+        let Some(interpreter) = python() else { return };
+        let mut ensemble = Ensemble::form(&["--read-only-mode"]);
+        let script = root().join("tests/interop/python/kazoo_read_only.py");
+        let mut client =
+            ClientProgram::start(Command::new(interpreter).arg(script).arg(ensemble.addresses()));
+        client.prints("written");
+        // The remaining server must have everything that the client has seen.
+        ensemble.wait_for_agreement();
+        let leader = ensemble.wait_for_leader();
+        let (left, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        ensemble.nodes[leader].kill();
+        ensemble.nodes[other].kill();
+        client.write_line("lost");
+        client.prints("read");
+        assert_eq!(
+            (ensemble.nodes[left].mode().as_str(), ensemble.nodes[left].four_letter("isro").as_str()),
+            ("read-only", "ro")
+        );
+        ensemble.nodes[other].start();
+        client.write_line("back");
+        client.prints("kazoo: ok");
+    }
 }

@@ -80,17 +80,6 @@ fn two_members_share_the_partitions_and_one_inherits_all() {
     share_and_inherit(&Server::start(&[]));
 }
 
-#[test]
-fn groups_work_on_a_real_zookeeper_as_on_our_own_coordinator() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    let ensemble = format!("{}/kafka", zookeeper.address());
-    let arguments = ["--coordinator", &ensemble, "--session-timeout-ms", "3000"];
-    share_and_inherit(&Server::start(&arguments));
-    let elsewhere = format!("{}/other", zookeeper.address());
-    let arguments = ["--coordinator", &elsewhere, "--session-timeout-ms", "3000"];
-    survive_a_kill(Server::start(&arguments));
-}
-
 fn share_and_inherit(server: &Server) {
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "shared", "--partitions", "6", "--bootstrap", &bootstrap]);
@@ -139,25 +128,40 @@ fn survive_a_kill(mut server: Server) {
     assert_eq!(sum, 400, "what was committed last");
 }
 
-#[test]
-fn kcat_joins_a_group_and_reads_everything_once() {
-    if !have("kcat") {
-        return;
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn groups_work_on_a_real_zookeeper_as_on_our_own_coordinator() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        let ensemble = format!("{}/kafka", zookeeper.address());
+        let arguments = ["--coordinator", &ensemble, "--session-timeout-ms", "3000"];
+        share_and_inherit(&Server::start(&arguments));
+        let elsewhere = format!("{}/other", zookeeper.address());
+        let arguments = ["--coordinator", &elsewhere, "--session-timeout-ms", "3000"];
+        survive_a_kill(Server::start(&arguments));
     }
-    let server = Server::start(&[]);
-    let bootstrap = server.bootstrap();
-    loggos_ok(&["topic", "create", "shared", "--partitions", "4", "--bootstrap", &bootstrap]);
-    produce(&bootstrap, 4, 0..200);
-    let join = |from: &str| {
-        let output = Command::new("kcat")
-            .args(["-b", &bootstrap, "-G", "kcats", "-q", "-e", "-X", "auto.offset.reset=earliest", from])
-            .stdin(Stdio::null())
-            .output()
-            .expect("kcat starts");
-        String::from_utf8(output.stdout).expect("text").lines().count()
-    };
-    assert_eq!(join("shared"), 200);
-    assert_eq!(join("shared"), 0, "they are committed");
+
+    #[test]
+    fn kcat_joins_a_group_and_reads_everything_once() {
+        if !have("kcat") {
+            return;
+        }
+        let server = Server::start(&[]);
+        let bootstrap = server.bootstrap();
+        loggos_ok(&["topic", "create", "shared", "--partitions", "4", "--bootstrap", &bootstrap]);
+        produce(&bootstrap, 4, 0..200);
+        let join = |from: &str| {
+            let output = Command::new("kcat")
+                .args(["-b", &bootstrap, "-G", "kcats", "-q", "-e", "-X", "auto.offset.reset=earliest", from])
+                .stdin(Stdio::null())
+                .output()
+                .expect("kcat starts");
+            String::from_utf8(output.stdout).expect("text").lines().count()
+        };
+        assert_eq!(join("shared"), 200);
+        assert_eq!(join("shared"), 0, "they are committed");
+    }
 }
 
 /// The group's committed offset of every partition.

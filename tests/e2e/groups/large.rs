@@ -59,11 +59,15 @@ fn large_subscriptions_assignments_and_ids_are_stored() {
     stores_large_groups(Server::start(&STEADY));
 }
 
-#[test]
-fn they_are_stored_on_a_real_zookeeper() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    let ensemble = format!("{}/kafka", zookeeper.address());
-    stores_large_groups(Server::start(&[&STEADY[..], &["--coordinator", &ensemble]].concat()));
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn they_are_stored_on_a_real_zookeeper() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        let ensemble = format!("{}/kafka", zookeeper.address());
+        stores_large_groups(Server::start(&[&STEADY[..], &["--coordinator", &ensemble]].concat()));
+    }
 }
 
 #[test]

@@ -203,15 +203,6 @@ fn members_share_a_topic_while_they_and_the_broker_are_killed() {
 }
 
 #[test]
-fn the_same_on_a_real_zookeeper() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    let coordinator = format!("{}/groups", zookeeper.address());
-    let mut server = Server::start(&["--coordinator", &coordinator]);
-    let cluster = Cluster { bootstrap: server.bootstrap(), coordinator };
-    members_come_and_go(&mut server, &cluster);
-}
-
-#[test]
 fn each_group_gets_everything_and_each_message_goes_to_one_member() {
     let server = Server::start(&[]);
     let (cluster, runtime) = (Cluster::of(&server), runtime());
@@ -323,12 +314,25 @@ fn kinds_keep_apart(cluster: &Cluster) {
     assert_eq!(cluster.owned_by(&runtime, "ours", 1).len(), PARTITIONS as usize);
 }
 
-#[test]
-fn the_same_kinds_keep_apart_on_a_real_zookeeper() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    let coordinator = format!("{}/kinds", zookeeper.address());
-    let server = Server::start(&["--coordinator", &coordinator]);
-    kinds_keep_apart(&Cluster { bootstrap: server.bootstrap(), coordinator });
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn the_same_on_a_real_zookeeper() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        let coordinator = format!("{}/groups", zookeeper.address());
+        let mut server = Server::start(&["--coordinator", &coordinator]);
+        let cluster = Cluster { bootstrap: server.bootstrap(), coordinator };
+        members_come_and_go(&mut server, &cluster);
+    }
+
+    #[test]
+    fn the_same_kinds_keep_apart_on_a_real_zookeeper() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        let coordinator = format!("{}/kinds", zookeeper.address());
+        let server = Server::start(&["--coordinator", &coordinator]);
+        kinds_keep_apart(&Cluster { bootstrap: server.bootstrap(), coordinator });
+    }
 }
 
 #[test]

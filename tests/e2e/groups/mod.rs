@@ -13,5 +13,5 @@ mod rust_consumer;
 mod streams_groups;
 mod takeover;
 #[cfg(feature = "librdkafka-tests")]
-mod third_party_clients;
+mod third_party_clients_with_peers;
 mod upgrade;

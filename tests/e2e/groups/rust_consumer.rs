@@ -62,16 +62,24 @@ fn position(received: &Received) -> (i32, i64) {
     (received.partition.partition.raw(), received.offset().raw())
 }
 
-#[test]
-fn members_share_partitions_seek_pause_and_leave_their_offsets_to_their_successors() {
-    share_seek_pause_and_leave(&Server::start(&STEADY));
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn members_share_partitions_seek_pause_and_leave_their_offsets_to_their_successors() {
+        share_seek_pause_and_leave(&Server::start(&STEADY));
+    }
 }
 
-#[test]
-fn kip_848_groups_work_on_a_real_zookeeper_as_well() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    let ensemble = format!("{}/kafka", zookeeper.address());
-    share_seek_pause_and_leave(&Server::start(&["--coordinator", &ensemble, STEADY[0], STEADY[1]]));
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn kip_848_groups_work_on_a_real_zookeeper_as_well() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        let ensemble = format!("{}/kafka", zookeeper.address());
+        share_seek_pause_and_leave(&Server::start(&["--coordinator", &ensemble, STEADY[0], STEADY[1]]));
+    }
 }
 
 fn share_seek_pause_and_leave(server: &Server) {
@@ -188,20 +196,25 @@ fn example(name: &str, arguments: &[&str]) -> Option<String> {
     Some(String::from_utf8(output.stdout).expect("text"))
 }
 
-#[test]
-fn the_examples_of_the_client_do_what_they_say() {
-    let server = Server::start(&[]);
-    let (bootstrap, coordinator) =
-        (server.bootstrap(), server.addresses().coordinator.expect("its own").to_string());
-    for _ in 0..2 {
-        if example("paper_producer", &[&bootstrap]).is_none() {
-            return;
+/// `make test` does not build the examples.
+mod example_system_tests {
+    use super::*;
+
+    #[test]
+    fn the_examples_of_the_client_do_what_they_say() {
+        let server = Server::start(&[]);
+        let (bootstrap, coordinator) =
+            (server.bootstrap(), server.addresses().coordinator.expect("its own").to_string());
+        for _ in 0..2 {
+            if example("paper_producer", &[&bootstrap]).is_none() {
+                return;
+            }
         }
+        let read = example("paper_consumer", &[&bootstrap, &coordinator, "2"]).expect("built");
+        assert_eq!(read, "test message str\ntest message str\n");
+        let replayed = example("rewind", &[&bootstrap, &coordinator, "2"]).expect("built");
+        assert_eq!(replayed.lines().filter(|line| line.starts_with("again: ")).count(), 2, "{replayed}");
+        let everyday = example("everyday", &[&bootstrap]).expect("built");
+        assert!(everyday.contains("two pairs of sandals"), "{everyday}");
     }
-    let read = example("paper_consumer", &[&bootstrap, &coordinator, "2"]).expect("built");
-    assert_eq!(read, "test message str\ntest message str\n");
-    let replayed = example("rewind", &[&bootstrap, &coordinator, "2"]).expect("built");
-    assert_eq!(replayed.lines().filter(|line| line.starts_with("again: ")).count(), 2, "{replayed}");
-    let everyday = example("everyday", &[&bootstrap]).expect("built");
-    assert!(everyday.contains("two pairs of sandals"), "{everyday}");
 }

@@ -41,13 +41,18 @@ fn a_flush_count_without_a_time_keeps_nobody_waiting() {
     }
 }
 
-#[test]
-fn librdkafka_learns_which_records_of_a_batch_are_invalid() {
-    let Some(python) = python() else { return };
-    let server = Server::start(&[]);
-    let script = root().join("tests/interop/python/record_errors.py");
-    let output = Command::new(python).arg(script).arg(server.bootstrap()).output().expect("python starts");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn librdkafka_learns_which_records_of_a_batch_are_invalid() {
+        let Some(python) = python() else { return };
+        let server = Server::start(&[]);
+        let script = root().join("tests/interop/python/record_errors.py");
+        let output =
+            Command::new(python).arg(script).arg(server.bootstrap()).output().expect("python starts");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
 }
 
 #[test]

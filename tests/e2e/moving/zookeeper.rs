@@ -164,9 +164,13 @@ fn move_in(compression: &str, stop: impl FnOnce(&mut Process)) {
     });
 }
 
-#[test]
-fn a_client_carries_on_after_zookeeper_is_killed() {
-    move_in("", Process::kill);
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn a_client_carries_on_after_zookeeper_is_killed() {
+        move_in("", Process::kill);
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Transactions as partitions see them: Produce, markers, `read_committed`, and the clients and tools that
 //! read them.
 
-mod clients;
+mod clients_with_peers;
 pub mod producer;
 mod readers;
 mod replicas;

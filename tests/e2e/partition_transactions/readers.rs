@@ -45,30 +45,35 @@ fn a_copy_by_json_revives_no_aborted_record_and_the_last_records_are_no_markers(
     dir.run(&format!("consume in --read-committed --last 2 -f <%s> {at}"), 0, &["<c><last>"]);
 }
 
-#[test]
-fn mirror_and_load_copy_committed_records_and_resume_after_a_marker() {
-    let (source, target, dir) = (server_with_history(), Server::start(&STEADY), Scratch::new());
-    let once = format!("mirror --once --from {} --to {}", source.bootstrap(), target.bootstrap());
-    let load = |expected: &[&str]| {
-        dir.ok(&format!("load in --to lake --format jsonl --bootstrap {}", source.bootstrap()));
-        let files = visible(&dir.path("lake"), "jsonl");
-        let loaded: String = files.iter().map(|file| std::fs::read_to_string(file).expect("text")).collect();
-        assert!(loaded.lines().count() == expected.len() && !loaded.contains("aborted"), "{loaded}");
-    };
-    let copy = |expected: &[&str]| {
-        dir.ok(&once);
-        assert_eq!(consume(&target, TOPIC), expected);
-        load(expected);
-    };
-    let held = dir.start(&once);
-    eventually("the mirror waits", || held.log().contains("open transaction"));
-    held.signal(rustix::process::Signal::TERM);
-    held.ends(1, &["stopped before the end"]);
-    load(&COMMITTED);
-    let mut producer = Producer::new(&source, "p");
-    await_stable_offset(&source, 16);
-    copy(&COMMITTED);
-    producer.send("more").end(true);
-    await_stable_offset(&source, 18);
-    copy(&[&COMMITTED[..], &["more"]].concat());
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn mirror_and_load_copy_committed_records_and_resume_after_a_marker() {
+        let (source, target, dir) = (server_with_history(), Server::start(&STEADY), Scratch::new());
+        let once = format!("mirror --once --from {} --to {}", source.bootstrap(), target.bootstrap());
+        let load = |expected: &[&str]| {
+            dir.ok(&format!("load in --to lake --format jsonl --bootstrap {}", source.bootstrap()));
+            let files = visible(&dir.path("lake"), "jsonl");
+            let loaded: String =
+                files.iter().map(|file| std::fs::read_to_string(file).expect("text")).collect();
+            assert!(loaded.lines().count() == expected.len() && !loaded.contains("aborted"), "{loaded}");
+        };
+        let copy = |expected: &[&str]| {
+            dir.ok(&once);
+            assert_eq!(consume(&target, TOPIC), expected);
+            load(expected);
+        };
+        let held = dir.start(&once);
+        eventually("the mirror waits", || held.log().contains("open transaction"));
+        held.signal(rustix::process::Signal::TERM);
+        held.ends(1, &["stopped before the end"]);
+        load(&COMMITTED);
+        let mut producer = Producer::new(&source, "p");
+        await_stable_offset(&source, 16);
+        copy(&COMMITTED);
+        producer.send("more").end(true);
+        await_stable_offset(&source, 18);
+        copy(&[&COMMITTED[..], &["more"]].concat());
+    }
 }

@@ -95,15 +95,19 @@ fn a_new_leader_resumes_exactly_the_unfinished_records() {
     });
 }
 
-#[test]
-fn a_broker_on_zookeeper_resumes_them_after_a_restart() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    let ensemble = format!("{}/queues", zookeeper.address);
-    let mut server = Server::start(&[&["--coordinator", &ensemble], &SESSION[..]].concat());
-    survives(&server.bootstrap(), |_| {
-        server.kill();
-        server.restart();
-    });
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn a_broker_on_zookeeper_resumes_them_after_a_restart() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        let ensemble = format!("{}/queues", zookeeper.address);
+        let mut server = Server::start(&[&["--coordinator", &ensemble], &SESSION[..]].concat());
+        survives(&server.bootstrap(), |_| {
+            server.kill();
+            server.restart();
+        });
+    }
 }
 
 #[test]

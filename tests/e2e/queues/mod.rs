@@ -12,7 +12,7 @@ mod group_configs;
 #[cfg(feature = "librdkafka-tests")]
 mod logs;
 pub mod membership;
-mod real_clients;
+mod real_clients_with_peers;
 mod retries;
 mod secured;
 mod sessions;

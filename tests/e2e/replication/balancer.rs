@@ -78,10 +78,14 @@ fn a_new_broker_gets_its_share_and_a_lost_one_is_replaced() {
     gain_and_lose_a_broker(&coordinator.address());
 }
 
-#[test]
-fn brokers_on_a_real_zookeeper_are_balanced_too() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    gain_and_lose_a_broker(&format!("{}/balanced", zookeeper.address()));
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn brokers_on_a_real_zookeeper_are_balanced_too() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        gain_and_lose_a_broker(&format!("{}/balanced", zookeeper.address()));
+    }
 }
 
 #[test]

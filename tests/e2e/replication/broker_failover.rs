@@ -71,25 +71,29 @@ fn a_broker_whose_disk_was_replaced_refills_itself() {
     check(&plan, &load.end());
 }
 
-#[test]
-fn on_a_real_zookeeper_leaders_are_replaced_as_well() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    let ensemble = format!("{}/three", zookeeper.address());
-    let mut cluster = Cluster { first: None, brokers: brokers(&ensemble, 3, &[]) };
-    cluster.create("elsewhere", PARTITIONS);
-    let plan = Plan::on(&cluster, "elsewhere", PARTITIONS);
-    let load = ProduceLoad::start(plan.clone());
-    load.wait_for(RECORDS_BETWEEN);
-    cluster.brokers[1].kill();
-    load.wait_for(RECORDS_BETWEEN);
-    cluster.brokers[1].restart();
-    eventually("in sync again", || cluster.in_sync("elsewhere") == Some(3));
-    cluster.brokers[2].pause();
-    load.wait_for(RECORDS_BETWEEN);
-    cluster.brokers[2].resume();
-    eventually("in sync again", || cluster.in_sync("elsewhere") == Some(3));
-    load.wait_for(RECORDS_BETWEEN);
-    check(&plan, &load.end());
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn on_a_real_zookeeper_leaders_are_replaced_as_well() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        let ensemble = format!("{}/three", zookeeper.address());
+        let mut cluster = Cluster { first: None, brokers: brokers(&ensemble, 3, &[]) };
+        cluster.create("elsewhere", PARTITIONS);
+        let plan = Plan::on(&cluster, "elsewhere", PARTITIONS);
+        let load = ProduceLoad::start(plan.clone());
+        load.wait_for(RECORDS_BETWEEN);
+        cluster.brokers[1].kill();
+        load.wait_for(RECORDS_BETWEEN);
+        cluster.brokers[1].restart();
+        eventually("in sync again", || cluster.in_sync("elsewhere") == Some(3));
+        cluster.brokers[2].pause();
+        load.wait_for(RECORDS_BETWEEN);
+        cluster.brokers[2].resume();
+        eventually("in sync again", || cluster.in_sync("elsewhere") == Some(3));
+        load.wait_for(RECORDS_BETWEEN);
+        check(&plan, &load.end());
+    }
 }
 
 #[test]

@@ -33,4 +33,4 @@ mod stale_fetch;
 mod topic_deletion;
 mod upgraded_configs;
 mod without_a_quorum;
-mod wrong_clocks;
+mod wrong_clocks_with_peers;

@@ -283,34 +283,41 @@ fn one_slow_disk_steps_aside_and_three_do_not() {
     check(&cluster.plan(), &load.end());
 }
 
-#[test]
-fn a_server_steps_aside_while_its_file_system_is_frozen_or_full_and_deletes_what_its_leader_deletes() {
-    let Some(image) = Image::new(200) else { return };
-    let cluster = Cluster::start(Some(image.path()));
-    let load = ProduceLoad::start(cluster.plan());
-    progresses(&load);
-    let frozen = Frozen::new(&image);
-    cluster.has_left(0, &load, "is hung");
-    drop(frozen);
-    cluster.is_back(0);
+mod as_root {
+    use super::*;
 
-    let mut leader = Client::connect(&cluster.servers[1]);
-    leader.create("old", &[2, 1, 3], &[("segment.bytes", "100")]);
-    (0..5).for_each(|_| written(&mut leader, "old", -1));
-    let oldest = cluster.servers[0].data_dir().join("broker/old-0/00000000000000000000.log");
-    assert!(oldest.exists());
-    image.fill();
-    cluster.has_left(0, &load, "is full");
-    let all = delete_records_request::DeleteRecordsPartition::default().with_offset(5);
-    let topic = delete_records_request::DeleteRecordsTopic::default()
-        .with_name(name("old"))
-        .with_partitions(vec![all]);
-    let request = DeleteRecordsRequest::default().with_timeout_ms(30_000).with_topics(vec![topic]);
-    assert_eq!(ErrorCode::new(leader.call(2, &request).topics[0].partitions[0].error_code), ErrorCode::NONE);
-    eventually("the full broker deletes them too", || !oldest.exists());
-    image.free();
-    cluster.is_back(0);
-    check(&cluster.plan(), &load.end());
+    #[test]
+    fn a_server_steps_aside_while_its_file_system_is_frozen_or_full_and_deletes_what_its_leader_deletes() {
+        let Some(image) = Image::new(200) else { return };
+        let cluster = Cluster::start(Some(image.path()));
+        let load = ProduceLoad::start(cluster.plan());
+        progresses(&load);
+        let frozen = Frozen::new(&image);
+        cluster.has_left(0, &load, "is hung");
+        drop(frozen);
+        cluster.is_back(0);
+
+        let mut leader = Client::connect(&cluster.servers[1]);
+        leader.create("old", &[2, 1, 3], &[("segment.bytes", "100")]);
+        (0..5).for_each(|_| written(&mut leader, "old", -1));
+        let oldest = cluster.servers[0].data_dir().join("broker/old-0/00000000000000000000.log");
+        assert!(oldest.exists());
+        image.fill();
+        cluster.has_left(0, &load, "is full");
+        let all = delete_records_request::DeleteRecordsPartition::default().with_offset(5);
+        let topic = delete_records_request::DeleteRecordsTopic::default()
+            .with_name(name("old"))
+            .with_partitions(vec![all]);
+        let request = DeleteRecordsRequest::default().with_timeout_ms(30_000).with_topics(vec![topic]);
+        assert_eq!(
+            ErrorCode::new(leader.call(2, &request).topics[0].partitions[0].error_code),
+            ErrorCode::NONE
+        );
+        eventually("the full broker deletes them too", || !oldest.exists());
+        image.free();
+        cluster.is_back(0);
+        check(&cluster.plan(), &load.end());
+    }
 }
 
 #[test]

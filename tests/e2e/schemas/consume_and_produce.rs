@@ -16,45 +16,54 @@ fn texts(output: &Output) -> (Option<i32>, String, String) {
     (output.status.code(), text(&output.stdout), text(&output.stderr))
 }
 
-#[test]
-fn json_lines_are_encoded_and_decoded_also_on_a_secured_cluster() {
-    let site = Site::secured(&["--set", "group.initial.rebalance.delay.ms=0"]);
-    site.http.register("orders-value", "AVRO", ORDER);
-    site.http.register("orders-key", "AVRO", r#""long""#);
-    let input = format!("\u{feff}7|{TEA}\r\n  \n8|{{\"item\":1,\"price\":1}}\n9|{NOTHING}\n");
-    let (code, _, said) = texts(&site.tool("produce orders --encode --key-subject orders-key -K |", input));
-    assert!(code == Some(1) && said.contains("1 of 3 records") && said.contains("stdin, line 3"), "{said}");
-    assert!(said.contains("$.item"), "{said}");
-    assert!(site.tool("produce orders -k plain", "text").status.success());
+mod system_tests {
+    use super::*;
 
-    let (code, shown, said) = texts(&site.tool("consume orders -e --decode -K |", ""));
-    assert_eq!((code, shown), (Some(0), format!("7|{TEA}\n9|{NOTHING}\nplain|text\n")));
-    assert!(said.lines().count() == 1 && said.contains("value at offset 2 of orders-0"), "{said}");
-    for flags in ["--last 3", "-e --from beginning --group g", "-e --from beginning --share s", r"-e -f %s\n"]
-    {
-        assert_eq!(
-            site.run(&format!("consume orders --decode {flags}")),
-            format!("{TEA}\n{NOTHING}\ntext\n"),
-            "{flags}"
+    #[test]
+    fn json_lines_are_encoded_and_decoded_also_on_a_secured_cluster() {
+        let site = Site::secured(&["--set", "group.initial.rebalance.delay.ms=0"]);
+        site.http.register("orders-value", "AVRO", ORDER);
+        site.http.register("orders-key", "AVRO", r#""long""#);
+        let input = format!("\u{feff}7|{TEA}\r\n  \n8|{{\"item\":1,\"price\":1}}\n9|{NOTHING}\n");
+        let (code, _, said) =
+            texts(&site.tool("produce orders --encode --key-subject orders-key -K |", input));
+        assert!(
+            code == Some(1) && said.contains("1 of 3 records") && said.contains("stdin, line 3"),
+            "{said}"
         );
+        assert!(said.contains("$.item"), "{said}");
+        assert!(site.tool("produce orders -k plain", "text").status.success());
+
+        let (code, shown, said) = texts(&site.tool("consume orders -e --decode -K |", ""));
+        assert_eq!((code, shown), (Some(0), format!("7|{TEA}\n9|{NOTHING}\nplain|text\n")));
+        assert!(said.lines().count() == 1 && said.contains("value at offset 2 of orders-0"), "{said}");
+        for flags in
+            ["--last 3", "-e --from beginning --group g", "-e --from beginning --share s", r"-e -f %s\n"]
+        {
+            assert_eq!(
+                site.run(&format!("consume orders --decode {flags}")),
+                format!("{TEA}\n{NOTHING}\ntext\n"),
+                "{flags}"
+            );
+        }
+        let lines = site.run("consume orders -e --decode --json");
+        let records: Value = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect();
+        assert_eq!(column(&records, "key"), json!([7, 9, "plain"]));
+        assert!(lines.contains(TEA) && records[2]["value_error"].is_string(), "{lines}");
+
+        // Decoded lines become the same bytes again, and never pass for plain text.
+        let decoded: String = lines.lines().take(2).map(|line| format!("{line}\n")).collect();
+        let copy = site.tool("produce copy --json --subject orders-value --key-subject orders-key", &decoded);
+        assert!(copy.status.success(), "{copy:?}");
+        let bytes = |topic| site.run(&format!(r"consume {topic} -e -n 2 -f %k{{hex}}=%s{{hex}}\n"));
+        assert_eq!(bytes("copy"), bytes("orders"));
+        assert_eq!(site.tool("produce copy --json --subject orders-value", &decoded).status.code(), Some(1));
+        assert_eq!(site.tool("produce copy --json", &decoded).status.code(), Some(1));
+        let (code, _, said) = texts(&site.tool("produce unknown --encode", TEA));
+        assert!(code == Some(1) && said.contains("unknown-value"), "{said}");
+
+        a_negative_message_index_is_an_error_for_that_record(&site);
     }
-    let lines = site.run("consume orders -e --decode --json");
-    let records: Value = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect();
-    assert_eq!(column(&records, "key"), json!([7, 9, "plain"]));
-    assert!(lines.contains(TEA) && records[2]["value_error"].is_string(), "{lines}");
-
-    // Decoded lines become the same bytes again, and never pass for plain text.
-    let decoded: String = lines.lines().take(2).map(|line| format!("{line}\n")).collect();
-    let copy = site.tool("produce copy --json --subject orders-value --key-subject orders-key", &decoded);
-    assert!(copy.status.success(), "{copy:?}");
-    let bytes = |topic| site.run(&format!(r"consume {topic} -e -n 2 -f %k{{hex}}=%s{{hex}}\n"));
-    assert_eq!(bytes("copy"), bytes("orders"));
-    assert_eq!(site.tool("produce copy --json --subject orders-value", &decoded).status.code(), Some(1));
-    assert_eq!(site.tool("produce copy --json", &decoded).status.code(), Some(1));
-    let (code, _, said) = texts(&site.tool("produce unknown --encode", TEA));
-    assert!(code == Some(1) && said.contains("unknown-value"), "{said}");
-
-    a_negative_message_index_is_an_error_for_that_record(&site);
 }
 
 fn a_negative_message_index_is_an_error_for_that_record(site: &Site) {

@@ -79,72 +79,83 @@ async fn send(site: &Site, topic: &str, messages: impl IntoIterator<Item = Messa
     futures::future::try_join_all(deliveries).await.expect("written");
 }
 
-#[tokio::test]
-async fn duckdb_reads_three_versions_and_three_formats_field_by_field() {
-    let (site, dir) = (Site::open(&[]), Scratch::new());
-    let load = |arguments: &str| format!("load {arguments} --decode --bootstrap {}", site.server.bootstrap());
-    let [first, second, third] = [("a", FIRST), ("b", SECOND), ("c", THIRD)]
-        .map(|(subject, fields)| Writer::order(&site, subject, fields));
-    let one =
-        first.message(r#"{"id":1,"note":"é","price":-12.5,"items":[{"sizes":[0.5,null]},{"sizes":[]}]}"#);
-    let two = r#"{"id":9007199254740993,"remark":"b","price":123456789012345678901234567890123456.78,
+mod with_peers {
+    use super::*;
+
+    #[tokio::test]
+    async fn duckdb_reads_three_versions_and_three_formats_field_by_field() {
+        let (site, dir) = (Site::open(&[]), Scratch::new());
+        let load =
+            |arguments: &str| format!("load {arguments} --decode --bootstrap {}", site.server.bootstrap());
+        let [first, second, third] = [("a", FIRST), ("b", SECOND), ("c", THIRD)]
+            .map(|(subject, fields)| Writer::order(&site, subject, fields));
+        let one =
+            first.message(r#"{"id":1,"note":"é","price":-12.5,"items":[{"sizes":[0.5,null]},{"sizes":[]}]}"#);
+        let two = r#"{"id":9007199254740993,"remark":"b","price":123456789012345678901234567890123456.78,
         "items":[{"sizes":[0.1],"tags":{"x":true,"y":false}},{"sizes":[],"tags":{}}],
         "at":"1969-12-31T23:59:59.999","day":"2026-01-31","time":"12:00:00.5"}"#;
-    let three = r#"{"id":3,"price":"free","state":"DONE","payer":"AP8=",
+        let three = r#"{"id":3,"price":"free","state":"DONE","payer":"AP8=",
         "parent":{"id":2,"price":"","state":"NEW","payer":7,"parent":null}}"#;
-    let guid = SchemaId::Guid(Guid::of(third.1.text(), [], &[])).framing(Format::Avro, &[]);
-    let orders = [
-        Message { key: Some("plain".into()), ..one },
-        Message::of(first.framed(&[2])),
-        Message { key: Some(vec![0xff].into()), ..second.message(two) },
-        first.message(r#"{"id":2,"note":null,"price":0,"items":[]}"#),
-        Message::of("text"),
-        Message::of(vec![0, 0, 0, 1, 0]),
-        Message { value: None, ..Message::of("") },
-        Message::of(third.payload(three)).with_header(VALUE_HEADER, guid),
-    ];
-    send(&site, "orders", orders).await;
-    dir.run(
-        &load("orders --to lake"),
-        0,
-        &["8 records in 3 files; 3 could not be decoded", "union_by_name", "value.price__2"],
-    );
-
-    let protobuf = Writer::new(&site, "p", Format::Protobuf, PROTOBUF);
-    let renamed = Writer::new(&site, "p", Format::Protobuf, &PROTOBUF.replace("count", "total"));
-    let json = Writer::new(&site, "j", Format::Json, JSON);
-    let click =
-        r#"{"count":18446744073709551615,"tags":["a"],"scores":{"1":0.5},"at":"2026-01-31T12:00:00.5Z"}"#;
-    send(&site, "clicks", [protobuf.message(click), renamed.message(r#"{"total":2}"#)]).await;
-    let documents = [r#"{"m":1,"n":"one"}"#, r#"{"n":1,"m":2.5,"any":[1.10],"other":true}"#];
-    let keyed = |text: &str| Message {
-        key: Some(json.framed(b"{\"n\":5}").into()),
-        ..Message::of(json.framed(text.as_bytes()))
-    };
-    send(&site, "documents", documents.map(keyed)).await;
-    dir.run(&load("clicks --to lake"), 0, &["2 records in 1 files"]);
-    dir.ok(&load(&format!("documents --to lake --schema-registry {}", site.http.url)));
-    if has_module("pyarrow, duckdb") {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop/python/load_typed.py");
-        let output = Command::new(python()).arg(script).current_dir(dir.path("")).output().expect("it runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    }
-
-    for (format, extension) in [("jsonl", "jsonl"), ("consume-json", "json")] {
-        dir.run(&load(&format!("orders --to {format} --format {format}")), 0, &["3 could not be decoded"]);
-        let text = fs::read_to_string(&visible(&dir.path(format), extension)[0]).expect("text");
-        let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-        assert!(text.contains(r#""price":123456789012345678901234567890123456.78,"#), "{text}");
-        assert!(
-            lines[0]["key"] == "plain"
-                && lines[0]["value"]["note"] == "é"
-                && lines[7]["value_schema_id"] == 3,
-            "{text}"
+        let guid = SchemaId::Guid(Guid::of(third.1.text(), [], &[])).framing(Format::Avro, &[]);
+        let orders = [
+            Message { key: Some("plain".into()), ..one },
+            Message::of(first.framed(&[2])),
+            Message { key: Some(vec![0xff].into()), ..second.message(two) },
+            first.message(r#"{"id":2,"note":null,"price":0,"items":[]}"#),
+            Message::of("text"),
+            Message::of(vec![0, 0, 0, 1, 0]),
+            Message { value: None, ..Message::of("") },
+            Message::of(third.payload(three)).with_header(VALUE_HEADER, guid),
+        ];
+        send(&site, "orders", orders).await;
+        dir.run(
+            &load("orders --to lake"),
+            0,
+            &["8 records in 3 files; 3 could not be decoded", "union_by_name", "value.price__2"],
         );
-        assert!(lines[4]["value"] == "text" && lines[4]["value_error"].is_string(), "{text}");
+
+        let protobuf = Writer::new(&site, "p", Format::Protobuf, PROTOBUF);
+        let renamed = Writer::new(&site, "p", Format::Protobuf, &PROTOBUF.replace("count", "total"));
+        let json = Writer::new(&site, "j", Format::Json, JSON);
+        let click =
+            r#"{"count":18446744073709551615,"tags":["a"],"scores":{"1":0.5},"at":"2026-01-31T12:00:00.5Z"}"#;
+        send(&site, "clicks", [protobuf.message(click), renamed.message(r#"{"total":2}"#)]).await;
+        let documents = [r#"{"m":1,"n":"one"}"#, r#"{"n":1,"m":2.5,"any":[1.10],"other":true}"#];
+        let keyed = |text: &str| Message {
+            key: Some(json.framed(b"{\"n\":5}").into()),
+            ..Message::of(json.framed(text.as_bytes()))
+        };
+        send(&site, "documents", documents.map(keyed)).await;
+        dir.run(&load("clicks --to lake"), 0, &["2 records in 1 files"]);
+        dir.ok(&load(&format!("documents --to lake --schema-registry {}", site.http.url)));
+        if has_module("pyarrow, duckdb") {
+            let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop/python/load_typed.py");
+            let output =
+                Command::new(python()).arg(script).current_dir(dir.path("")).output().expect("it runs");
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        }
+
+        for (format, extension) in [("jsonl", "jsonl"), ("consume-json", "json")] {
+            dir.run(
+                &load(&format!("orders --to {format} --format {format}")),
+                0,
+                &["3 could not be decoded"],
+            );
+            let text = fs::read_to_string(&visible(&dir.path(format), extension)[0]).expect("text");
+            let lines: Vec<Value> =
+                text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+            assert!(text.contains(r#""price":123456789012345678901234567890123456.78,"#), "{text}");
+            assert!(
+                lines[0]["key"] == "plain"
+                    && lines[0]["value"]["note"] == "é"
+                    && lines[7]["value_schema_id"] == 3,
+                "{text}"
+            );
+            assert!(lines[4]["value"] == "text" && lines[4]["value_error"].is_string(), "{text}");
+        }
+        dir.run(&load("orders --to raw --format raw"), 2, &["another --format"]);
+        dir.run(&load("orders --to lake").replace("--decode", ""), 1, &["was loaded with --decode"]);
     }
-    dir.run(&load("orders --to raw --format raw"), 2, &["another --format"]);
-    dir.run(&load("orders --to lake").replace("--decode", ""), 1, &["was loaded with --decode"]);
 }
 
 #[tokio::test]

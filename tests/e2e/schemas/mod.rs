@@ -1,7 +1,7 @@
 //! Schemas: the schema registry, decoding, and validation by the broker.
 
 mod api;
-mod clients;
+mod clients_with_peers;
 pub mod cluster;
 mod commands;
 mod consume_and_produce;

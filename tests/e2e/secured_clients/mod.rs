@@ -2,12 +2,12 @@
 //! ones.
 
 mod fixture;
-mod keystores;
+mod keystores_with_peers;
 mod own_clients;
 mod revocation;
 mod shipping;
 mod streams_and_connect;
-mod third_party;
+mod third_party_with_peers;
 mod token_endpoint;
 mod user_command;
 #[cfg(feature = "librdkafka-tests")]

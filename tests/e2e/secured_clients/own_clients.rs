@@ -107,68 +107,78 @@ fn replace_certificate(site: &Fixture, name: &str) {
     });
 }
 
-#[test]
-fn a_certificate_is_replaced_under_load_without_an_error() {
-    let Some(site) = with_own_certificate() else { return };
-    let (address, security) = (site.server.bootstrap(), site.security("own.conf"));
-    std::thread::scope(|scope| {
-        Runtime::new().expect("a runtime").block_on(async {
-            let producer = Producer::with_security(ProducerConfig::new(&address), security.clone());
-            let first = producer.cluster().any().await.expect("connected");
-            let replacing =
-                scope.spawn(|| ["renewed", "rsa", "app"].map(|name| replace_certificate(&site, name)));
-            while !replacing.is_finished() {
-                producer.send_one("orders", Message::of("load")).await.expect("written");
-                let opened =
-                    Connection::open_with_security(&address, "test", &security, Instant::now() + DEADLINE);
-                opened.await.expect("each new connection succeeds at once");
-            }
-            assert!(!first.is_broken());
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_replaced_under_load_without_an_error() {
+        let Some(site) = with_own_certificate() else { return };
+        let (address, security) = (site.server.bootstrap(), site.security("own.conf"));
+        std::thread::scope(|scope| {
+            Runtime::new().expect("a runtime").block_on(async {
+                let producer = Producer::with_security(ProducerConfig::new(&address), security.clone());
+                let first = producer.cluster().any().await.expect("connected");
+                let replacing =
+                    scope.spawn(|| ["renewed", "rsa", "app"].map(|name| replace_certificate(&site, name)));
+                while !replacing.is_finished() {
+                    producer.send_one("orders", Message::of("load")).await.expect("written");
+                    let opened = Connection::open_with_security(
+                        &address,
+                        "test",
+                        &security,
+                        Instant::now() + DEADLINE,
+                    );
+                    opened.await.expect("each new connection succeeds at once");
+                }
+                assert!(!first.is_broken());
+            });
         });
-    });
-}
-
-#[test]
-fn a_server_is_verified_as_java_and_openssl_do_it() {
-    let Some(site) = with_own_certificate() else { return };
-    let by_name = format!("topic list --bootstrap localhost:{}", site.server.addresses().kafka.port());
-    site.dir.write("unchecked.conf", site.read("own.conf") + "ssl.endpoint.identification.algorithm=\n");
-    site.dir.write("pinned.conf", site.read("own.conf") + "ssl.ca.location=self.crt\n");
-    site.dir.run("user create other", 0, &["--ca FILE"]);
-
-    replace_certificate(&site, "unnamed");
-    site.run_as("own.conf", &by_name, 0, "orders");
-    site.run_as("own.conf", "topic list", 1, "connect by a name in the server's certificate");
-    site.run_as("unchecked.conf", "topic list", 0, "orders");
-    site.run_as("pinned.conf", &by_name, 1, "ssl.truststore.location");
-
-    replace_certificate(&site, "self");
-    site.run_as("pinned.conf", &by_name, 0, "orders");
-    site.run_as("unchecked.conf", &by_name, 1, "ssl.truststore.location");
-
-    // A user's certificate does not pass as a server's, whatever the user is called.
-    site.dir.ok("user create localhost --certificate --for kcat");
-    site.dir.write("user.crt", site.read("localhost.crt.pem"));
-    site.dir.write("user.pem", site.read("localhost.key.pem") + &site.read("user.crt"));
-    replace_certificate(&site, "user");
-    site.run_as("app.conf", &by_name, 1, "invalid peer certificate");
-}
-
-#[test]
-fn openssl_finds_its_name_in_the_certificate() {
-    if !have("openssl") {
-        return;
     }
-    let site = Fixture::start(Scratch::new(), "");
-    for flags in [
-        "-noservername -verify_ip 127.0.0.1",
-        "-noservername -verify_hostname localhost -tls1_2",
-        "-servername kafka.example -verify_hostname kafka.example",
-    ] {
-        let (verified, output) =
-            s_client(&site, &format!("-CAfile loggos-data/ca.pem -verify_return_error -x509_strict {flags}"));
-        assert!(verified, "{flags}: {output}");
+
+    #[test]
+    fn a_server_is_verified_as_java_and_openssl_do_it() {
+        let Some(site) = with_own_certificate() else { return };
+        let by_name = format!("topic list --bootstrap localhost:{}", site.server.addresses().kafka.port());
+        site.dir.write("unchecked.conf", site.read("own.conf") + "ssl.endpoint.identification.algorithm=\n");
+        site.dir.write("pinned.conf", site.read("own.conf") + "ssl.ca.location=self.crt\n");
+        site.dir.run("user create other", 0, &["--ca FILE"]);
+
+        replace_certificate(&site, "unnamed");
+        site.run_as("own.conf", &by_name, 0, "orders");
+        site.run_as("own.conf", "topic list", 1, "connect by a name in the server's certificate");
+        site.run_as("unchecked.conf", "topic list", 0, "orders");
+        site.run_as("pinned.conf", &by_name, 1, "ssl.truststore.location");
+
+        replace_certificate(&site, "self");
+        site.run_as("pinned.conf", &by_name, 0, "orders");
+        site.run_as("unchecked.conf", &by_name, 1, "ssl.truststore.location");
+
+        // A user's certificate does not pass as a server's, whatever the user is called.
+        site.dir.ok("user create localhost --certificate --for kcat");
+        site.dir.write("user.crt", site.read("localhost.crt.pem"));
+        site.dir.write("user.pem", site.read("localhost.key.pem") + &site.read("user.crt"));
+        replace_certificate(&site, "user");
+        site.run_as("app.conf", &by_name, 1, "invalid peer certificate");
     }
-    assert!(!s_client(&site, "-tls1_1 -cipher DEFAULT@SECLEVEL=0").0);
-    site.server.logs(&["127.0.0.1", "TLS 1.2"]);
+
+    #[test]
+    fn openssl_finds_its_name_in_the_certificate() {
+        if !have("openssl") {
+            return;
+        }
+        let site = Fixture::start(Scratch::new(), "");
+        for flags in [
+            "-noservername -verify_ip 127.0.0.1",
+            "-noservername -verify_hostname localhost -tls1_2",
+            "-servername kafka.example -verify_hostname kafka.example",
+        ] {
+            let (verified, output) = s_client(
+                &site,
+                &format!("-CAfile loggos-data/ca.pem -verify_return_error -x509_strict {flags}"),
+            );
+            assert!(verified, "{flags}: {output}");
+        }
+        assert!(!s_client(&site, "-tls1_1 -cipher DEFAULT@SECLEVEL=0").0);
+        site.server.logs(&["127.0.0.1", "TLS 1.2"]);
+    }
 }

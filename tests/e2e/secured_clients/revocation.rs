@@ -250,105 +250,6 @@ fn add_authority(dir: &Scratch, user: &str) {
 }
 
 #[test]
-fn access_to_each_port_ends_with_the_credential() {
-    use Credential::*;
-    use Ending::*;
-    if !have("openssl") {
-        return;
-    }
-    let site = Site::start("");
-    let bystanders = [site.open(Password, "ann"), site.open(ForeignCertificate, "bob")];
-    let rows = [
-        (Password, Renewal),
-        (Password, Deletion),
-        (Password, DenyingAcl),
-        (Token(3), Expiry),
-        (Token(600), DenyingAcl),
-        (Certificate, Deletion),
-        (Certificate, DenyingAcl),
-        (ForeignCertificate, AuthorityRemoved),
-        (ForeignCertificate, DenyingAcl),
-        (RegistryPassword, RegistryDeletion),
-        (RegistryPassword, RegistryReplacement),
-        (RegistryCertificate, RegistryDeletion),
-        (RegistryCertificate, RegistryReplacement),
-        (Server, SecretReplaced),
-        (Certificate, SecretRotated),
-        (RegistryCertificate, SecretRotated),
-        (Server, SecretRotated),
-    ];
-    for (number, (credential, ending)) in rows.into_iter().enumerate() {
-        eprintln!("{credential:?}, {ending:?}");
-        let user = format!("user{number}");
-        let is_registry_user = matches!(credential, RegistryPassword | RegistryCertificate);
-        let open = (!is_registry_user).then(|| site.open(credential, &user));
-        let registry = site.open_registry(credential, &user);
-        site.end(ending, &user);
-        if let Some(Open { security, kafka, tail }) = open {
-            eventually("the open Kafka connection gets nothing", || !site.is_served(&kafka));
-            site.rest(&tail);
-            eventually("no new Kafka connection gets anything", || site.kafka(&security).is_none());
-            eventually("no new HTTP request gets anything", || site.http(&security, TAIL).is_err());
-        }
-        if let Some((security, session)) = registry {
-            eventually("the open session gets nothing", || !site.reads(&session));
-            eventually("no new session gets anything", || site.session(&security).is_none());
-        }
-        assert!(bystanders.iter().all(|open| site.is_served(&open.kafka)));
-    }
-    site.fixture.dir.produce("orders", "still open\n");
-    for Open { tail, .. } in &bystanders {
-        let mut received = Vec::new();
-        eventually("a bystander's tail has the record", || {
-            let read = site
-                .runtime
-                .block_on(async { timeout(DEADLINE, (&mut &*tail).read_buf(&mut received)).await });
-            assert!(matches!(read, Ok(Ok(1..))), "a bystander's tail has ended");
-            String::from_utf8_lossy(&received).contains("still open")
-        });
-    }
-}
-
-#[test]
-fn a_certificate_that_is_required_beside_a_password_must_stay_trusted() {
-    if !have("openssl") {
-        return;
-    }
-    let site = Site::start(
-        "--set listeners=SASL_SSL://127.0.0.1:0 --set listener.name.sasl_ssl.ssl.client.auth=required",
-    );
-    add_authority(&site.fixture.dir, "ann");
-    site.fixture.server.signal(Signal::HUP);
-    let security = site.tls(Some("ann")).with_sasl(Sasl::bearer(&site.issuer.token("ann", 600)));
-    eventually("the authority is trusted", || site.kafka(&security).is_some());
-    let connection = site.kafka(&security).expect("accepted");
-    site.end(Ending::AuthorityRemoved, "ann");
-    eventually("the connection ends", || !site.is_served(&connection));
-}
-
-#[test]
-fn an_export_is_broken_off_and_no_user_takes_all_slots() {
-    if !have("openssl") {
-        return;
-    }
-    let site = Site::start("");
-    // More than the sockets between server and client hold.
-    site.fixture.dir.produce("orders", format!("{}\n", "x".repeat(1 << 16)).repeat(400));
-    let export = "/api/topics/orders/records?format=jsonl";
-    for (user, ending) in [("ann", Ending::Renewal), ("bob", Ending::DenyingAcl)] {
-        let Open { security, kafka, .. } = site.open(Credential::Password, user);
-        let response = site.http(&security, export).expect("an export");
-        site.end(ending, user);
-        eventually("the ending has arrived", || !site.is_served(&kafka));
-        assert!(!site.rest(&response).ends_with(b"\r\n0\r\n\r\n"), "{ending:?}: the export was completed");
-    }
-    let greedy = site.open(Credential::Password, "eve");
-    let tails: Vec<_> = (0..8).map(|_| site.http(&greedy.security, TAIL)).collect();
-    assert!(matches!(tails[7], Err(Some(429))));
-    site.open(Credential::Password, "joe");
-}
-
-#[test]
 fn a_registry_user_takes_locks_until_it_is_deleted() {
     let site = Fixture::start(Scratch::new(), "");
     let (address, runtime) =
@@ -377,44 +278,152 @@ fn a_registry_user_takes_locks_until_it_is_deleted() {
     }
 }
 
-#[test]
-fn a_revocation_list_is_reloaded_and_ends_open_connections() {
-    if !have("openssl") {
-        return;
-    }
-    let lists = Scratch::new();
-    add_authority(&lists, "other");
-    let file = lists.path("lists.pem").display().to_string();
-    let publish = |dir: &Scratch, user: &str, revocation: &str| {
-        dir.write(
-            "ca.cnf",
-            "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\ndefault_crl_days=2\n",
-        );
-        let ca = format!("openssl ca -config ca.cnf -cert {user}.ca -keyfile key");
-        shell(
-            dir,
-            &format!("touch index; {ca} {revocation}; {ca} -gencrl -out {file}.new; mv {file}.new {file}"),
-        );
-    };
-    publish(&lists, "other", "-updatedb");
-    let site = Site::start(&format!("--set ssl.crl.location={file}"));
-    let (Fixture { dir, server }, security) = (&site.fixture, site.tls(Some("first")));
-    let bystander = site.open(Credential::Certificate, "ann");
-    assert!(site.kafka(&security).is_none(), "its authority has no list");
-    publish(dir, "first", "-updatedb");
-    server.signal(Signal::HUP);
-    eventually("the list is read", || site.kafka(&security).is_some());
-    let open = site.kafka(&security).expect("it is not revoked");
-    publish(dir, "first", "-revoke first.pem");
-    server.signal(Signal::HUP);
-    eventually("its connection ends", || !site.is_served(&open));
-    assert!(site.kafka(&security).is_none() && site.is_served(&bystander.kafka));
+mod with_peers {
+    use super::*;
 
-    // Brokers take the settings of their own listener to connect to each other.
-    let flags = format!(
-        "--set listeners=PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0 --set inter.broker.listener.name=SSL \
-         --set ssl.keystore.location={0}.pem --set ssl.truststore.location={0}.ca --set ssl.crl.location={file}",
-        dir.path("first").display()
-    );
-    assert_eq!(Server::start(&flags.split(' ').collect::<Vec<_>>()).stop(), Some(0));
+    #[test]
+    fn access_to_each_port_ends_with_the_credential() {
+        use Credential::*;
+        use Ending::*;
+        if !have("openssl") {
+            return;
+        }
+        let site = Site::start("");
+        let bystanders = [site.open(Password, "ann"), site.open(ForeignCertificate, "bob")];
+        let rows = [
+            (Password, Renewal),
+            (Password, Deletion),
+            (Password, DenyingAcl),
+            (Token(3), Expiry),
+            (Token(600), DenyingAcl),
+            (Certificate, Deletion),
+            (Certificate, DenyingAcl),
+            (ForeignCertificate, AuthorityRemoved),
+            (ForeignCertificate, DenyingAcl),
+            (RegistryPassword, RegistryDeletion),
+            (RegistryPassword, RegistryReplacement),
+            (RegistryCertificate, RegistryDeletion),
+            (RegistryCertificate, RegistryReplacement),
+            (Server, SecretReplaced),
+            (Certificate, SecretRotated),
+            (RegistryCertificate, SecretRotated),
+            (Server, SecretRotated),
+        ];
+        for (number, (credential, ending)) in rows.into_iter().enumerate() {
+            eprintln!("{credential:?}, {ending:?}");
+            let user = format!("user{number}");
+            let is_registry_user = matches!(credential, RegistryPassword | RegistryCertificate);
+            let open = (!is_registry_user).then(|| site.open(credential, &user));
+            let registry = site.open_registry(credential, &user);
+            site.end(ending, &user);
+            if let Some(Open { security, kafka, tail }) = open {
+                eventually("the open Kafka connection gets nothing", || !site.is_served(&kafka));
+                site.rest(&tail);
+                eventually("no new Kafka connection gets anything", || site.kafka(&security).is_none());
+                eventually("no new HTTP request gets anything", || site.http(&security, TAIL).is_err());
+            }
+            if let Some((security, session)) = registry {
+                eventually("the open session gets nothing", || !site.reads(&session));
+                eventually("no new session gets anything", || site.session(&security).is_none());
+            }
+            assert!(bystanders.iter().all(|open| site.is_served(&open.kafka)));
+        }
+        site.fixture.dir.produce("orders", "still open\n");
+        for Open { tail, .. } in &bystanders {
+            let mut received = Vec::new();
+            eventually("a bystander's tail has the record", || {
+                let read = site
+                    .runtime
+                    .block_on(async { timeout(DEADLINE, (&mut &*tail).read_buf(&mut received)).await });
+                assert!(matches!(read, Ok(Ok(1..))), "a bystander's tail has ended");
+                String::from_utf8_lossy(&received).contains("still open")
+            });
+        }
+    }
+
+    #[test]
+    fn a_certificate_that_is_required_beside_a_password_must_stay_trusted() {
+        if !have("openssl") {
+            return;
+        }
+        let site = Site::start(
+            "--set listeners=SASL_SSL://127.0.0.1:0 --set listener.name.sasl_ssl.ssl.client.auth=required",
+        );
+        add_authority(&site.fixture.dir, "ann");
+        site.fixture.server.signal(Signal::HUP);
+        let security = site.tls(Some("ann")).with_sasl(Sasl::bearer(&site.issuer.token("ann", 600)));
+        eventually("the authority is trusted", || site.kafka(&security).is_some());
+        let connection = site.kafka(&security).expect("accepted");
+        site.end(Ending::AuthorityRemoved, "ann");
+        eventually("the connection ends", || !site.is_served(&connection));
+    }
+
+    #[test]
+    fn an_export_is_broken_off_and_no_user_takes_all_slots() {
+        if !have("openssl") {
+            return;
+        }
+        let site = Site::start("");
+        // More than the sockets between server and client hold.
+        site.fixture.dir.produce("orders", format!("{}\n", "x".repeat(1 << 16)).repeat(400));
+        let export = "/api/topics/orders/records?format=jsonl";
+        for (user, ending) in [("ann", Ending::Renewal), ("bob", Ending::DenyingAcl)] {
+            let Open { security, kafka, .. } = site.open(Credential::Password, user);
+            let response = site.http(&security, export).expect("an export");
+            site.end(ending, user);
+            eventually("the ending has arrived", || !site.is_served(&kafka));
+            assert!(
+                !site.rest(&response).ends_with(b"\r\n0\r\n\r\n"),
+                "{ending:?}: the export was completed"
+            );
+        }
+        let greedy = site.open(Credential::Password, "eve");
+        let tails: Vec<_> = (0..8).map(|_| site.http(&greedy.security, TAIL)).collect();
+        assert!(matches!(tails[7], Err(Some(429))));
+        site.open(Credential::Password, "joe");
+    }
+
+    #[test]
+    fn a_revocation_list_is_reloaded_and_ends_open_connections() {
+        if !have("openssl") {
+            return;
+        }
+        let lists = Scratch::new();
+        add_authority(&lists, "other");
+        let file = lists.path("lists.pem").display().to_string();
+        let publish = |dir: &Scratch, user: &str, revocation: &str| {
+            dir.write(
+                "ca.cnf",
+                "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\ndefault_crl_days=2\n",
+            );
+            let ca = format!("openssl ca -config ca.cnf -cert {user}.ca -keyfile key");
+            shell(
+                dir,
+                &format!(
+                    "touch index; {ca} {revocation}; {ca} -gencrl -out {file}.new; mv {file}.new {file}"
+                ),
+            );
+        };
+        publish(&lists, "other", "-updatedb");
+        let site = Site::start(&format!("--set ssl.crl.location={file}"));
+        let (Fixture { dir, server }, security) = (&site.fixture, site.tls(Some("first")));
+        let bystander = site.open(Credential::Certificate, "ann");
+        assert!(site.kafka(&security).is_none(), "its authority has no list");
+        publish(dir, "first", "-updatedb");
+        server.signal(Signal::HUP);
+        eventually("the list is read", || site.kafka(&security).is_some());
+        let open = site.kafka(&security).expect("it is not revoked");
+        publish(dir, "first", "-revoke first.pem");
+        server.signal(Signal::HUP);
+        eventually("its connection ends", || !site.is_served(&open));
+        assert!(site.kafka(&security).is_none() && site.is_served(&bystander.kafka));
+
+        // Brokers take the settings of their own listener to connect to each other.
+        let flags = format!(
+            "--set listeners=PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0 --set inter.broker.listener.name=SSL \
+             --set ssl.keystore.location={0}.pem --set ssl.truststore.location={0}.ca --set ssl.crl.location={file}",
+            dir.path("first").display()
+        );
+        assert_eq!(Server::start(&flags.split(' ').collect::<Vec<_>>()).stop(), Some(0));
+    }
 }

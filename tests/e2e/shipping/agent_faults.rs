@@ -231,37 +231,41 @@ fn a_timestamp_that_brokers_reject_blocks_nothing() {
     assert_eq!(records(&bootstrap, "strict", 3).len(), 3);
 }
 
-#[test]
-fn shipping_goes_on_while_the_disk_is_full() {
-    let Some(image) = Image::new(16) else { return };
-    let server = Server::start(&STEADY);
-    let dir = configured(&server.bootstrap(), &format!("{UNIXGRAM}[[files]]\npaths = ['*.log']"));
-    symlink(image.path(), dir.path("state")).expect("a link");
-    // The agent's own log can't be written either.
-    let _agent = dir.start_with_stderr(AGENT, File::options().write(true).open("/dev/full").ok());
-    status(&dir);
-    image.fill();
-    let mut rest = File::create(image.path().join("rest")).expect("an inode");
-    let mut sent = 0;
-    eventually("the agent notices", || {
-        while rest.write_all(&[0; 512]).is_ok() {}
-        sent += 1;
-        send(&dir, &format!("message {sent}"));
-        status(&dir)["disk_full"] == 1
-    });
-    // The agent frees blocks of its own, in which one save of its positions may still fit.
-    let mut file = File::create(dir.path("a.log")).expect("a file");
-    eventually("the positions can't be saved", || {
-        while rest.write_all(&[0; 512]).is_ok() {}
-        file.write_all(b"a line\n").expect("writable");
-        sent += 1;
-        records(&server.bootstrap(), "logs", sent);
-        status(&dir)["faults"]["state-dir"].as_str().is_some_and(|reason| reason.contains("No space"))
-    });
-    image.free();
-    send(&dir, "the last");
-    await_no_fault(&dir);
-    assert_eq!(records(&server.bootstrap(), "logs", sent + 1).len(), sent + 1);
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn shipping_goes_on_while_the_disk_is_full() {
+        let Some(image) = Image::new(16) else { return };
+        let server = Server::start(&STEADY);
+        let dir = configured(&server.bootstrap(), &format!("{UNIXGRAM}[[files]]\npaths = ['*.log']"));
+        symlink(image.path(), dir.path("state")).expect("a link");
+        // The agent's own log can't be written either.
+        let _agent = dir.start_with_stderr(AGENT, File::options().write(true).open("/dev/full").ok());
+        status(&dir);
+        image.fill();
+        let mut rest = File::create(image.path().join("rest")).expect("an inode");
+        let mut sent = 0;
+        eventually("the agent notices", || {
+            while rest.write_all(&[0; 512]).is_ok() {}
+            sent += 1;
+            send(&dir, &format!("message {sent}"));
+            status(&dir)["disk_full"] == 1
+        });
+        // The agent frees blocks of its own, in which one save of its positions may still fit.
+        let mut file = File::create(dir.path("a.log")).expect("a file");
+        eventually("the positions can't be saved", || {
+            while rest.write_all(&[0; 512]).is_ok() {}
+            file.write_all(b"a line\n").expect("writable");
+            sent += 1;
+            records(&server.bootstrap(), "logs", sent);
+            status(&dir)["faults"]["state-dir"].as_str().is_some_and(|reason| reason.contains("No space"))
+        });
+        image.free();
+        send(&dir, "the last");
+        await_no_fault(&dir);
+        assert_eq!(records(&server.bootstrap(), "logs", sent + 1).len(), sent + 1);
+    }
 }
 
 #[test]

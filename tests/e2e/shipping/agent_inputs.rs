@@ -89,52 +89,6 @@ fn once_ships_files_and_stdin_and_goes_on_where_it_stopped() {
     assert_eq!(lines, ["from stdin", "one", "three", "two"]);
 }
 
-#[test]
-fn a_real_rsyslog_forwards_to_the_agent() {
-    if !have("/usr/sbin/rsyslogd") {
-        return;
-    }
-    let dir = TempDir::with_prefix("loggos-agent-").expect("a directory");
-    let server = Server::start(&[]);
-    let bootstrap = server.bootstrap();
-    let mut agent = Agent::start(dir.path(), &bootstrap, "[[syslog]]\nlisten = 'tcp:127.0.0.1:0'\n");
-    let listeners = agent.addresses().listeners;
-    let port = listeners[0].rsplit_once(':').expect("a port").1;
-    let input = dir.path().join("input.log");
-    let lines: String = (0..5_000).map(|n| format!("line {n:05} through rsyslog\n")).collect();
-    fs::write(&input, lines).expect("writable");
-    let config = format!(
-        "global(workDirectory=\"{0}\")\nmodule(load=\"imfile\")\n\
-         input(type=\"imfile\" file=\"{1}\" tag=\"app:\")\n\
-         action(type=\"omfwd\" target=\"127.0.0.1\" port=\"{port}\" protocol=\"tcp\" TCP_Framing=\"octet-counted\" \
-         template=\"RSYSLOG_SyslogProtocol23Format\")\n",
-        dir.path().display(),
-        input.display()
-    );
-    let file = dir.path().join("rsyslog.conf");
-    fs::write(&file, config).expect("writable");
-    let mut rsyslog = Command::new("/usr/sbin/rsyslogd")
-        .args(["-n", "-f"])
-        .arg(&file)
-        .arg("-i")
-        .arg(dir.path().join("rsyslog.pid"))
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("rsyslog starts");
-    let deadline = Instant::now() + DEADLINE;
-    while agent.status()["records_acknowledged"] < 5_000 && Instant::now() < deadline {
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    let _ = rsyslog.kill();
-    let _ = rsyslog.wait();
-    let shipped = shipped(&bootstrap);
-    for n in 0..5_000 {
-        let expected = format!("line {n:05} through rsyslog");
-        assert_eq!(shipped.iter().filter(|line| line.ends_with(&expected)).count(), 1, "{expected}");
-    }
-    agent.stop();
-}
-
 /// Appends numbered entries of one boot to a journal file, with systemd's own program.
 fn write_journal(file: &Path, boot: u8, numbers: std::ops::Range<u64>) {
     let entry = |n: u64| {
@@ -158,51 +112,101 @@ fn write_journal(file: &Path, boot: u8, numbers: std::ops::Range<u64>) {
 
 const JOURNAL_REMOTE: &str = "/lib/systemd/systemd-journal-remote";
 
-#[test]
-fn a_journal_is_followed_from_its_file_and_goes_on_after_a_kill() {
-    if !have(JOURNAL_REMOTE) || !have("journalctl") {
-        return;
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn a_real_rsyslog_forwards_to_the_agent() {
+        if !have("/usr/sbin/rsyslogd") {
+            return;
+        }
+        let dir = TempDir::with_prefix("loggos-agent-").expect("a directory");
+        let server = Server::start(&[]);
+        let bootstrap = server.bootstrap();
+        let mut agent = Agent::start(dir.path(), &bootstrap, "[[syslog]]\nlisten = 'tcp:127.0.0.1:0'\n");
+        let listeners = agent.addresses().listeners;
+        let port = listeners[0].rsplit_once(':').expect("a port").1;
+        let input = dir.path().join("input.log");
+        let lines: String = (0..5_000).map(|n| format!("line {n:05} through rsyslog\n")).collect();
+        fs::write(&input, lines).expect("writable");
+        let config = format!(
+            "global(workDirectory=\"{0}\")\nmodule(load=\"imfile\")\n\
+             input(type=\"imfile\" file=\"{1}\" tag=\"app:\")\n\
+             action(type=\"omfwd\" target=\"127.0.0.1\" port=\"{port}\" protocol=\"tcp\" TCP_Framing=\"octet-counted\" \
+             template=\"RSYSLOG_SyslogProtocol23Format\")\n",
+            dir.path().display(),
+            input.display()
+        );
+        let file = dir.path().join("rsyslog.conf");
+        fs::write(&file, config).expect("writable");
+        let mut rsyslog = Command::new("/usr/sbin/rsyslogd")
+            .args(["-n", "-f"])
+            .arg(&file)
+            .arg("-i")
+            .arg(dir.path().join("rsyslog.pid"))
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("rsyslog starts");
+        let deadline = Instant::now() + DEADLINE;
+        while agent.status()["records_acknowledged"] < 5_000 && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        let _ = rsyslog.kill();
+        let _ = rsyslog.wait();
+        let shipped = shipped(&bootstrap);
+        for n in 0..5_000 {
+            let expected = format!("line {n:05} through rsyslog");
+            assert_eq!(shipped.iter().filter(|line| line.ends_with(&expected)).count(), 1, "{expected}");
+        }
+        agent.stop();
     }
-    let dir = TempDir::with_prefix("loggos-agent-").expect("a directory");
-    let server = Server::start(&[]);
-    let bootstrap = server.bootstrap();
-    loggos_ok(&["topic", "create", "logs", "--partitions", "1", "--bootstrap", &bootstrap]);
-    let journal = dir.path().join("machine.journal");
-    write_journal(&journal, 1, 0..1_000);
-    let more = format!("[[journal]]\nfiles = ['{}']\n", journal.display());
-    let mut agent = Agent::start(dir.path(), &bootstrap, &more);
-    eventually("what was there arrives", || agent.status()["records_acknowledged"] == 1_000);
-    write_journal(&journal, 1, 1_000..1_200);
-    eventually("the boot's last entries arrive", || agent.status()["records_acknowledged"] == 1_200);
-    write_journal(&journal, 2, 1_200..1_500);
-    eventually("what comes arrives", || agent.status()["records_acknowledged"] == 1_500);
-    agent.kill();
-    // The machine logs its shutdown after the agent has ended, and boots again.
-    write_journal(&journal, 2, 1_500..1_700);
-    write_journal(&journal, 3, 1_700..2_000);
-    agent.launch();
-    let numbers = || -> Vec<u64> {
-        let number = |line: &String| {
-            let entry: serde_json::Value = serde_json::from_str(line).expect("JSON");
-            entry["MESSAGE"]
-                .as_str()
-                .expect("text")
-                .strip_prefix("entry ")
-                .expect("ours")
-                .parse()
-                .expect("a number")
+
+    #[test]
+    fn a_journal_is_followed_from_its_file_and_goes_on_after_a_kill() {
+        if !have(JOURNAL_REMOTE) || !have("journalctl") {
+            return;
+        }
+        let dir = TempDir::with_prefix("loggos-agent-").expect("a directory");
+        let server = Server::start(&[]);
+        let bootstrap = server.bootstrap();
+        loggos_ok(&["topic", "create", "logs", "--partitions", "1", "--bootstrap", &bootstrap]);
+        let journal = dir.path().join("machine.journal");
+        write_journal(&journal, 1, 0..1_000);
+        let more = format!("[[journal]]\nfiles = ['{}']\n", journal.display());
+        let mut agent = Agent::start(dir.path(), &bootstrap, &more);
+        eventually("what was there arrives", || agent.status()["records_acknowledged"] == 1_000);
+        write_journal(&journal, 1, 1_000..1_200);
+        eventually("the boot's last entries arrive", || agent.status()["records_acknowledged"] == 1_200);
+        write_journal(&journal, 2, 1_200..1_500);
+        eventually("what comes arrives", || agent.status()["records_acknowledged"] == 1_500);
+        agent.kill();
+        // The machine logs its shutdown after the agent has ended, and boots again.
+        write_journal(&journal, 2, 1_500..1_700);
+        write_journal(&journal, 3, 1_700..2_000);
+        agent.launch();
+        let numbers = || -> Vec<u64> {
+            let number = |line: &String| {
+                let entry: serde_json::Value = serde_json::from_str(line).expect("JSON");
+                entry["MESSAGE"]
+                    .as_str()
+                    .expect("text")
+                    .strip_prefix("entry ")
+                    .expect("ours")
+                    .parse()
+                    .expect("a number")
+            };
+            shipped(&bootstrap).iter().map(number).collect()
         };
-        shipped(&bootstrap).iter().map(number).collect()
-    };
-    eventually("it goes on", || numbers().last() == Some(&1_999));
-    agent.stop();
-    // Entries that weren't yet counted as delivered at the kill come twice.
-    let mut next = 0;
-    for number in numbers() {
-        assert!(number <= next, "{next} is missing");
-        next = next.max(number + 1);
+        eventually("it goes on", || numbers().last() == Some(&1_999));
+        agent.stop();
+        // Entries that weren't yet counted as delivered at the kill come twice.
+        let mut next = 0;
+        for number in numbers() {
+            assert!(number <= next, "{next} is missing");
+            next = next.max(number + 1);
+        }
+        assert_eq!(next, 2_000);
     }
-    assert_eq!(next, 2_000);
 }
 
 /// Appends a file's text to another one, in pieces that end anywhere.

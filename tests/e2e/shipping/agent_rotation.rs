@@ -225,57 +225,61 @@ fn in_each_mode(check: impl Fn(&str, bool) + Sync) {
     });
 }
 
-#[test]
-fn every_line_arrives_once_in_each_mode_of_logrotate() {
-    if !have("logrotate") {
-        return;
-    }
-    in_each_mode(|directives, reopens| {
-        let twice = rotation(directives, reopens, |_, agent, _| {
-            // If two copies are made between its polls, the agent cannot know which was truncated first.
-            for _ in 0..2 {
-                let read = agent.status()["records_read"];
-                eventually("the agent reads on", || agent.status()["records_read"] > read);
-            }
-        });
-        assert_eq!(twice, 0, "no line twice without a crash ({directives})");
-    });
-}
+mod with_peers {
+    use super::*;
 
-#[test]
-fn an_agent_that_is_killed_at_random_loses_no_line_in_any_mode_of_logrotate() {
-    if !have("logrotate") {
-        return;
-    }
-    in_each_mode(|directives, reopens| {
-        let mut random = seeded(directives);
-        let twice = rotation(directives, reopens, |_, agent, _| {
-            agent.kill();
-            std::thread::sleep(Duration::from_millis(random.random_range(0..150)));
-            agent.launch();
-            std::thread::sleep(Duration::from_millis(random.random_range(0..150)));
+    #[test]
+    fn every_line_arrives_once_in_each_mode_of_logrotate() {
+        if !have("logrotate") {
+            return;
+        }
+        in_each_mode(|directives, reopens| {
+            let twice = rotation(directives, reopens, |_, agent, _| {
+                // If two copies are made between its polls, the agent cannot know which was truncated first.
+                for _ in 0..2 {
+                    let read = agent.status()["records_read"];
+                    eventually("the agent reads on", || agent.status()["records_read"] > read);
+                }
+            });
+            assert_eq!(twice, 0, "no line twice without a crash ({directives})");
         });
-        eprintln!("{directives:?}: {twice} lines twice after kills of the agent");
-    });
-}
+    }
 
-#[test]
-fn a_killed_agent_and_absent_brokers_lose_no_line() {
-    if !have("logrotate") {
-        return;
-    }
-    for (directives, reopens) in [MODES[1], MODES[4]] {
-        rotation(directives, reopens, |round, agent, server| {
-            if round % 2 == 0 {
-                server.kill();
-                eventually("the agent notices", || agent.status()["brokers_away"] == 1);
-            }
-            agent.kill();
-            agent.launch();
-            if round % 2 == 0 {
-                server.restart();
-            }
+    #[test]
+    fn an_agent_that_is_killed_at_random_loses_no_line_in_any_mode_of_logrotate() {
+        if !have("logrotate") {
+            return;
+        }
+        in_each_mode(|directives, reopens| {
+            let mut random = seeded(directives);
+            let twice = rotation(directives, reopens, |_, agent, _| {
+                agent.kill();
+                std::thread::sleep(Duration::from_millis(random.random_range(0..150)));
+                agent.launch();
+                std::thread::sleep(Duration::from_millis(random.random_range(0..150)));
+            });
+            eprintln!("{directives:?}: {twice} lines twice after kills of the agent");
         });
+    }
+
+    #[test]
+    fn a_killed_agent_and_absent_brokers_lose_no_line() {
+        if !have("logrotate") {
+            return;
+        }
+        for (directives, reopens) in [MODES[1], MODES[4]] {
+            rotation(directives, reopens, |round, agent, server| {
+                if round % 2 == 0 {
+                    server.kill();
+                    eventually("the agent notices", || agent.status()["brokers_away"] == 1);
+                }
+                agent.kill();
+                agent.launch();
+                if round % 2 == 0 {
+                    server.restart();
+                }
+            });
+        }
     }
 }
 

@@ -248,38 +248,42 @@ fn a_follower_rolls_files_by_time_and_commits_when_it_is_stopped() {
     assert_eq!(bytes, requested);
 }
 
-#[test]
-fn parquet_is_read_back_by_pyarrow_and_duckdb() {
-    let server = Server::start(&[]);
-    let bootstrap = server.bootstrap();
-    create(&bootstrap, "columns");
-    let expected = fill(&bootstrap, "columns", 0..30_000);
-    let dir = TempDir::with_prefix("loggos-load-").expect("a directory");
-    let (to, root) = (dir.path().display().to_string(), dir.path().join("columns"));
-    let arguments = ["columns", "--to", &to, "--max-records", "3000", "--bootstrap", &bootstrap];
-    let mut runs = [spawn(&arguments)];
-    wait_for_progress(&mut runs, 1, || visible(&root, "parquet").len());
-    drop(runs);
-    load(&arguments);
-    assert!(visible(&root, "parquet").len() >= 10, "{:?}", visible(&root, "parquet"));
-    if !has_module("pyarrow") || !has_module("duckdb") {
-        return;
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn parquet_is_read_back_by_pyarrow_and_duckdb() {
+        let server = Server::start(&[]);
+        let bootstrap = server.bootstrap();
+        create(&bootstrap, "columns");
+        let expected = fill(&bootstrap, "columns", 0..30_000);
+        let dir = TempDir::with_prefix("loggos-load-").expect("a directory");
+        let (to, root) = (dir.path().display().to_string(), dir.path().join("columns"));
+        let arguments = ["columns", "--to", &to, "--max-records", "3000", "--bootstrap", &bootstrap];
+        let mut runs = [spawn(&arguments)];
+        wait_for_progress(&mut runs, 1, || visible(&root, "parquet").len());
+        drop(runs);
+        load(&arguments);
+        assert!(visible(&root, "parquet").len() >= 10, "{:?}", visible(&root, "parquet"));
+        if !has_module("pyarrow") || !has_module("duckdb") {
+            return;
+        }
+        let hex = |bytes: &Option<Vec<u8>>| {
+            bytes.as_ref().map(|bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        };
+        let all = expected.iter().map(|((partition, offset), one)| {
+            let headers = one.headers.iter().map(|(key, value)| json!([key, hex(value)]));
+            json!({"partition": partition, "offset": offset, "timestamp": one.timestamp, "key": hex(&one.key),
+                   "value": hex(&one.value), "headers": headers.collect::<Value>()})
+        });
+        let list = dir.path().join("expected.json");
+        fs::write(&list, all.collect::<Value>().to_string()).expect("writable");
+        let script = loggos_harness::root().join("tests/interop/python/load_read_back.py");
+        let output = Command::new(python()).arg(script).arg(&root).arg(&list).output().expect("it runs");
+        let printed =
+            String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && printed.trim_end().ends_with("ok"), "{printed}");
     }
-    let hex = |bytes: &Option<Vec<u8>>| {
-        bytes.as_ref().map(|bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
-    };
-    let all = expected.iter().map(|((partition, offset), one)| {
-        let headers = one.headers.iter().map(|(key, value)| json!([key, hex(value)]));
-        json!({"partition": partition, "offset": offset, "timestamp": one.timestamp, "key": hex(&one.key),
-               "value": hex(&one.value), "headers": headers.collect::<Value>()})
-    });
-    let list = dir.path().join("expected.json");
-    fs::write(&list, all.collect::<Value>().to_string()).expect("writable");
-    let script = loggos_harness::root().join("tests/interop/python/load_read_back.py");
-    let output = Command::new(python()).arg(script).arg(&root).arg(&list).output().expect("it runs");
-    let printed =
-        String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && printed.trim_end().ends_with("ok"), "{printed}");
 }
 
 #[test]

@@ -33,25 +33,31 @@ fn lines(dir: &Scratch, directory: &str) -> Vec<String> {
     lines
 }
 
-#[tokio::test]
-async fn text_headers_and_dates_can_be_queried_and_later_bytes_are_kept() {
-    let (server, dir) = (Server::start(&STEADY), Scratch::new());
-    let load = format!("load t --bootstrap {}", server.bootstrap());
-    let on = |day, message: Message| message.with_timestamp(Timestamp::new(day * DAY_MS));
-    let text = Message { key: Some("müller".into()), ..Message::of("Köln") };
-    let tombstone = Message { value: None, ..Message::of("") };
-    send(&server, [on(1, text.with_header("trace", "a").with_header("trace", "b")), on(2, tombstone)]).await;
-    dir.ok(&format!("{load} --to auto --partition-by day"));
-    dir.ok(&format!("{load} --to binary --column-type binary"));
-    send(&server, [on(1, Message::of(&b"K\xf6ln"[..]).with_header("n", &b"\xff"[..]))]).await;
-    dir.run(&format!("{load} --to auto --partition-by hour"), 1, &["another --partition-by"]);
-    dir.run(&format!("{load} --to auto --column-type binary"), 1, &["another --column-type"]);
-    dir.ok(&format!("{load} --to auto"));
-    dir.ok(&format!("{load} --to text --column-type text --partition-by hour"));
-    if has_module("pyarrow, duckdb") {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop/python/load_text.py");
-        let output = Command::new(python()).arg(script).current_dir(dir.path("")).output().expect("it runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+mod with_peers {
+    use super::*;
+
+    #[tokio::test]
+    async fn text_headers_and_dates_can_be_queried_and_later_bytes_are_kept() {
+        let (server, dir) = (Server::start(&STEADY), Scratch::new());
+        let load = format!("load t --bootstrap {}", server.bootstrap());
+        let on = |day, message: Message| message.with_timestamp(Timestamp::new(day * DAY_MS));
+        let text = Message { key: Some("müller".into()), ..Message::of("Köln") };
+        let tombstone = Message { value: None, ..Message::of("") };
+        send(&server, [on(1, text.with_header("trace", "a").with_header("trace", "b")), on(2, tombstone)])
+            .await;
+        dir.ok(&format!("{load} --to auto --partition-by day"));
+        dir.ok(&format!("{load} --to binary --column-type binary"));
+        send(&server, [on(1, Message::of(&b"K\xf6ln"[..]).with_header("n", &b"\xff"[..]))]).await;
+        dir.run(&format!("{load} --to auto --partition-by hour"), 1, &["another --partition-by"]);
+        dir.run(&format!("{load} --to auto --column-type binary"), 1, &["another --column-type"]);
+        dir.ok(&format!("{load} --to auto"));
+        dir.ok(&format!("{load} --to text --column-type text --partition-by hour"));
+        if has_module("pyarrow, duckdb") {
+            let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop/python/load_text.py");
+            let output =
+                Command::new(python()).arg(script).current_dir(dir.path("")).output().expect("it runs");
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        }
     }
 }
 

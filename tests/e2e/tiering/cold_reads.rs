@@ -354,39 +354,43 @@ fn a_reader_goes_on_when_its_leader_dies_and_the_parts_behind_it_go() {
 }
 
 #[cfg(feature = "cloud")]
-#[test]
-fn a_slow_store_is_read_once_and_an_outage_resets_no_consumer() {
-    use loggos_harness::{Minio, StoreFault, StoreProxy};
+mod with_peers {
+    use super::*;
 
-    let Some(minio) = Minio::start() else { return };
-    let proxy = StoreProxy::start(minio.address());
-    let tiered = Tiered::start(1, Some(&proxy.url("cold")), &[]);
-    let (topics, server) = (evicted_topics(&tiered, 2), &tiered.servers[0]);
-    tiered.create("local", "local.retention.ms=1h");
-    tiered.produce("local", 100);
+    #[test]
+    fn a_slow_store_is_read_once_and_an_outage_resets_no_consumer() {
+        use loggos_harness::{Minio, StoreFault, StoreProxy};
 
-    proxy.set_for("/parts/", StoreFault::Delay(Duration::from_millis(1200)));
-    let before = proxy.count("GET", "/parts/");
-    assert!(batches(&fetch(server, "t0", 0)).is_empty());
-    eventually("a later fetch is served", || {
-        let data = fetch(server, "t0", 0);
-        assert_eq!(data.error_code, 0);
-        !batches(&data).is_empty()
-    });
-    read_together(server, &topics[..1], 300, |_| {});
-    let cached = cache_files(server).len();
-    assert_eq!(proxy.count("GET", "/parts/") - before, cached);
+        let Some(minio) = Minio::start() else { return };
+        let proxy = StoreProxy::start(minio.address());
+        let tiered = Tiered::start(1, Some(&proxy.url("cold")), &[]);
+        let (topics, server) = (evicted_topics(&tiered, 2), &tiered.servers[0]);
+        tiered.create("local", "local.retention.ms=1h");
+        tiered.produce("local", 100);
 
-    proxy.set(StoreFault::Throttle);
-    let response = Client::connect(server).call(12, &fetch_request([("local", 0), ("t1", 0)]));
-    let [local, cold] = [0, 1].map(|at| &response.responses[at].partitions[0]);
-    assert_eq!((advance(local, 0), advance(cold, 0), cold.error_code), (100, 0, 0));
-    assert_eq!([EARLIEST, LATEST].map(|bound| list(server, "t1", bound).offset), [0, 300]);
-    let consumer = librdkafka(&tiered.bootstrap(), "t1", 0..1, &[]);
-    assert_eq!(list(server, "t1", 0).error_code, ErrorCode::KAFKA_STORAGE_ERROR.raw());
-    proxy.set(StoreFault::None);
-    poll_for(&consumer, 0..300);
-    assert_eq!(tiered.offset("t1", 0), 0);
+        proxy.set_for("/parts/", StoreFault::Delay(Duration::from_millis(1200)));
+        let before = proxy.count("GET", "/parts/");
+        assert!(batches(&fetch(server, "t0", 0)).is_empty());
+        eventually("a later fetch is served", || {
+            let data = fetch(server, "t0", 0);
+            assert_eq!(data.error_code, 0);
+            !batches(&data).is_empty()
+        });
+        read_together(server, &topics[..1], 300, |_| {});
+        let cached = cache_files(server).len();
+        assert_eq!(proxy.count("GET", "/parts/") - before, cached);
+
+        proxy.set(StoreFault::Throttle);
+        let response = Client::connect(server).call(12, &fetch_request([("local", 0), ("t1", 0)]));
+        let [local, cold] = [0, 1].map(|at| &response.responses[at].partitions[0]);
+        assert_eq!((advance(local, 0), advance(cold, 0), cold.error_code), (100, 0, 0));
+        assert_eq!([EARLIEST, LATEST].map(|bound| list(server, "t1", bound).offset), [0, 300]);
+        let consumer = librdkafka(&tiered.bootstrap(), "t1", 0..1, &[]);
+        assert_eq!(list(server, "t1", 0).error_code, ErrorCode::KAFKA_STORAGE_ERROR.raw());
+        proxy.set(StoreFault::None);
+        poll_for(&consumer, 0..300);
+        assert_eq!(tiered.offset("t1", 0), 0);
+    }
 }
 
 #[cfg(feature = "cloud")]

@@ -14,7 +14,7 @@ mod restore;
 mod retention;
 mod snapshots;
 #[cfg(feature = "cloud")]
-mod stores;
+mod stores_with_peers;
 mod transfers;
 mod under_load;
 mod uploads;

@@ -30,44 +30,50 @@ fn subscribe(client: &mut Client, configs: &[(&str, &str)]) -> ErrorCode {
     ErrorCode::new(response.responses[0].error_code)
 }
 
-#[test]
-fn promtool_accepts_the_metrics_and_the_alerts() {
-    let Some(promtool) = fetched("prometheus/usr/bin/promtool") else { return };
-    let run = |arguments: &[&str], input: Stdio| {
-        let output = Command::new(&promtool)
-            .args(arguments)
-            .current_dir(root())
-            .stdin(input)
-            .output()
-            .expect("it runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    };
-    run(&["test", "rules", "tests/packages/alerts_test.yml"], Stdio::null());
+mod with_peers {
+    use super::*;
 
-    let (server, scratch) = (Server::start(&["--set", "loggos.facts.interval.ms=200"]), Scratch::new());
-    let at = format!("--bootstrap {}", server.bootstrap());
-    scratch.ok(&format!("topic create orders {at}"));
-    scratch.produce(&format!("orders {at}"), "1\n2\n");
-    scratch.ok(&format!("consume orders --group billing --from beginning --max 1 {at}"));
-    eventually("the lag is exported", || scrape(&server).contains("loggos_group_lag_seconds{"));
-    let metrics = scrape(&server);
-    scratch.write("metrics", &metrics);
-    run(&["check", "metrics"], std::fs::File::open(scratch.path("metrics")).expect("a file").into());
+    #[test]
+    fn promtool_accepts_the_metrics_and_the_alerts() {
+        let Some(promtool) = fetched("prometheus/usr/bin/promtool") else { return };
+        let run = |arguments: &[&str], input: Stdio| {
+            let output = Command::new(&promtool)
+                .args(arguments)
+                .current_dir(root())
+                .stdin(input)
+                .output()
+                .expect("it runs");
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        };
+        run(&["test", "rules", "tests/packages/alerts_test.yml"], Stdio::null());
 
-    let listed = loggos_ok(&["metrics"]);
-    let used = loggos_ok(&["generate", "alerts"]) + &loggos_ok(&["generate", "grafana"]);
-    let used = used
-        .split(|sign: char| !sign.is_ascii_lowercase() && sign != '_')
-        .filter(|word| word.starts_with("loggos_"));
-    let exported = metrics
-        .lines()
-        .filter(|line| !line.ends_with("untyped"))
-        .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-    for name in used.map(|name| name.trim_end_matches("_bucket")).chain(exported) {
-        assert!(
-            listed.split_whitespace().any(|word| word == name || Some(word) == name.strip_suffix("_total")),
-            "`loggos metrics` lacks {name}"
-        );
+        let (server, scratch) = (Server::start(&["--set", "loggos.facts.interval.ms=200"]), Scratch::new());
+        let at = format!("--bootstrap {}", server.bootstrap());
+        scratch.ok(&format!("topic create orders {at}"));
+        scratch.produce(&format!("orders {at}"), "1\n2\n");
+        scratch.ok(&format!("consume orders --group billing --from beginning --max 1 {at}"));
+        eventually("the lag is exported", || scrape(&server).contains("loggos_group_lag_seconds{"));
+        let metrics = scrape(&server);
+        scratch.write("metrics", &metrics);
+        run(&["check", "metrics"], std::fs::File::open(scratch.path("metrics")).expect("a file").into());
+
+        let listed = loggos_ok(&["metrics"]);
+        let used = loggos_ok(&["generate", "alerts"]) + &loggos_ok(&["generate", "grafana"]);
+        let used = used
+            .split(|sign: char| !sign.is_ascii_lowercase() && sign != '_')
+            .filter(|word| word.starts_with("loggos_"));
+        let exported = metrics
+            .lines()
+            .filter(|line| !line.ends_with("untyped"))
+            .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+        for name in used.map(|name| name.trim_end_matches("_bucket")).chain(exported) {
+            assert!(
+                listed
+                    .split_whitespace()
+                    .any(|word| word == name || Some(word) == name.strip_suffix("_total")),
+                "`loggos metrics` lacks {name}"
+            );
+        }
     }
 }
 

@@ -81,53 +81,57 @@ fn a_log_in_a_file_has_no_colours_and_is_json_on_request() {
     }
 }
 
-#[test]
-fn a_server_that_waits_for_others_serves_health_accepts_no_clients_and_handles_signals() {
-    if !is_root() || !have("unshare") {
-        return;
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn a_server_that_waits_for_others_serves_health_accepts_no_clients_and_handles_signals() {
+        if !is_root() || !have("unshare") {
+            return;
+        }
+        let dir = TempDir::with_prefix("loggos-operations-").expect("a temporary directory");
+        let [kafka, http, peer, absent] = [free_port(), free_port(), free_port(), free_port()];
+        let at = |port: u16| format!("127.0.0.1:{port}");
+        // As in a container, it is process 1.
+        let mut child = Command::new("unshare")
+            .args(["--pid", "--fork", "--kill-child", "--"])
+            .arg(binary())
+            .args(["serve", "--data-dir", &dir.path().join("data").display().to_string()])
+            .args(["--listen", &at(kafka), "--http-listen", &at(http), "--peer-listen", &at(peer)])
+            .args(["--coordinator-listen", "127.0.0.1:0"])
+            .args(["--servers", &[at(peer), at(absent), at(free_port())].join(",")])
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("unshare starts");
+        let mut log = BufReader::new(child.stderr.take().expect("a pipe"));
+        let mut line = String::new();
+        while !line.contains("waiting") {
+            line.clear();
+            assert_ne!(log.read_line(&mut line).expect("a log"), 0, "it ended");
+        }
+        let address = at(http).parse().expect("an address");
+        assert_eq!(http_get(address, "/healthz").0, 200);
+        let (status, why) = http_get(address, "/readyz");
+        assert!(status == 503 && why.contains("--servers"), "{status} {why}");
+        assert!(
+            std::net::TcpStream::connect(at(kafka)).is_err(),
+            "no client is accepted before it can be served"
+        );
+        // unshare forwards no signals, so signal its child.
+        let children = format!("/proc/{0}/task/{0}/children", child.id());
+        let server = std::fs::read_to_string(children).expect("its children");
+        let server = server.trim().parse().ok().and_then(rustix::process::Pid::from_raw).expect("one child");
+        rustix::process::kill_process(server, rustix::process::Signal::TERM).expect("our own server");
+        let deadline = std::time::Instant::now() + DEADLINE;
+        while child.try_wait().expect("our own child").is_none() {
+            assert!(std::time::Instant::now() < deadline, "it doesn't heed SIGTERM");
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+        drop(log.read_to_string(&mut line));
+        assert!(!line.contains(" panicked at "), "{line}");
     }
-    let dir = TempDir::with_prefix("loggos-operations-").expect("a temporary directory");
-    let [kafka, http, peer, absent] = [free_port(), free_port(), free_port(), free_port()];
-    let at = |port: u16| format!("127.0.0.1:{port}");
-    // As in a container, it is process 1.
-    let mut child = Command::new("unshare")
-        .args(["--pid", "--fork", "--kill-child", "--"])
-        .arg(binary())
-        .args(["serve", "--data-dir", &dir.path().join("data").display().to_string()])
-        .args(["--listen", &at(kafka), "--http-listen", &at(http), "--peer-listen", &at(peer)])
-        .args(["--coordinator-listen", "127.0.0.1:0"])
-        .args(["--servers", &[at(peer), at(absent), at(free_port())].join(",")])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("unshare starts");
-    let mut log = BufReader::new(child.stderr.take().expect("a pipe"));
-    let mut line = String::new();
-    while !line.contains("waiting") {
-        line.clear();
-        assert_ne!(log.read_line(&mut line).expect("a log"), 0, "it ended");
-    }
-    let address = at(http).parse().expect("an address");
-    assert_eq!(http_get(address, "/healthz").0, 200);
-    let (status, why) = http_get(address, "/readyz");
-    assert!(status == 503 && why.contains("--servers"), "{status} {why}");
-    assert!(
-        std::net::TcpStream::connect(at(kafka)).is_err(),
-        "no client is accepted before it can be served"
-    );
-    // unshare forwards no signals, so signal its child.
-    let children = format!("/proc/{0}/task/{0}/children", child.id());
-    let server = std::fs::read_to_string(children).expect("its children");
-    let server = server.trim().parse().ok().and_then(rustix::process::Pid::from_raw).expect("one child");
-    rustix::process::kill_process(server, rustix::process::Signal::TERM).expect("our own server");
-    let deadline = std::time::Instant::now() + DEADLINE;
-    while child.try_wait().expect("our own child").is_none() {
-        assert!(std::time::Instant::now() < deadline, "it doesn't heed SIGTERM");
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
-    drop(log.read_to_string(&mut line));
-    assert!(!line.contains(" panicked at "), "{line}");
 }
 
 #[test]

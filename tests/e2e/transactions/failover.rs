@@ -69,12 +69,16 @@ fn transactions_survive_their_coordinator() {
     lose_the_coordinator(&survivor, victim);
 }
 
-#[test]
-fn transactions_survive_their_coordinator_on_zookeeper() {
-    let Some(zookeeper) = ZooKeeper::start() else { return };
-    let mut brokers = brokers(&zookeeper.address(), 2, &SESSION);
-    let victim = brokers.remove(1);
-    lose_the_coordinator(&brokers[0], victim);
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn transactions_survive_their_coordinator_on_zookeeper() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        let mut brokers = brokers(&zookeeper.address(), 2, &SESSION);
+        let victim = brokers.remove(1);
+        lose_the_coordinator(&brokers[0], victim);
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 mod error_codes;
 mod failover;
-pub mod java;
+pub mod java_with_peers;
 mod offsets;
 pub mod raw;
 mod rust_client;

@@ -120,7 +120,7 @@ pub fn search(entries: &[Entry]) -> Verdict {
 }
 
 #[cfg(test)]
-mod tests {
+mod system_tests {
     use super::*;
 
     fn set(value: &str, observed: Observed, from: u64, to: u64) -> Entry {

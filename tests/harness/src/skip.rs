@@ -25,19 +25,18 @@ pub fn report_skip(reason: fmt::Arguments<'_>) {
     eprintln!("skipped: {reason}");
 }
 
-/// Fails unless the running target is one of `targets`.
-fn require_target(targets: &[&str], need: &dyn fmt::Display) {
+/// Fails unless the running target is one of `targets`. `marker` is the module name that selects the test.
+fn require_target(targets: &[&str], marker: &str, need: &dyn fmt::Display) {
     let Ok(running) = std::env::var("LOGGOS_TEST_TARGET") else { return };
     assert!(
         targets.contains(&running.as_str()),
-        "this test needs {need}, so tests/targets must assign it to {}",
-        targets[0]
+        "this test needs {need}, so it must be in a module whose name ends with `{marker}`"
     );
 }
 
 /// Declares that the test needs something that `tests/setup` provides.
 pub(crate) fn needs_peer(name: &dyn fmt::Display) {
-    require_target(&["test-peers", "test-root"], name);
+    require_target(&["test-peers", "test-root"], "with_peers", name);
 }
 
 /// Whether a program, given by name or path, is installed. If not, the test is skipped.
@@ -52,7 +51,7 @@ pub fn have(program: &str) -> bool {
 
 /// Whether this process may mount images and create network namespaces. If not, the test is skipped.
 pub fn is_root() -> bool {
-    require_target(&["test-root"], &"root");
+    require_target(&["test-root"], "as_root", &"root");
     let is_root = rustix::process::geteuid().is_root();
     if !is_root {
         skip!("needs root, for disk images or network namespaces");

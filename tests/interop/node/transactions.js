@@ -1,4 +1,4 @@
-// The three transactions of tests/e2e/partition_transactions/clients.rs, with kafkajs.
+// The three transactions of tests/e2e/partition_transactions/clients_with_peers.rs, with kafkajs.
 //   node transactions.js BOOTSTRAP
 const assert = require("assert");
 const { Kafka, logLevel } = require("kafkajs");

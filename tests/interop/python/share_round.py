@@ -1,4 +1,4 @@
-"""confluent-kafka's ShareConsumer in the round of tests/e2e/queues/real_clients.rs.
+"""confluent-kafka's ShareConsumer in the round of tests/e2e/queues/real_clients_with_peers.rs.
 
 share_round.py BOOTSTRAP QUEUE DELIVERIES [KEY=VALUE...]
 """

@@ -10,7 +10,7 @@ import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
 /**
- * KafkaShareConsumer in the round of tests/e2e/queues/real_clients.rs. It also renews the lock of record 3 twice.
+ * KafkaShareConsumer in the round of tests/e2e/queues/real_clients_with_peers.rs. It also renews the lock of record 3 twice.
  *
  * <p>ShareRound BOOTSTRAP QUEUE DELIVERIES [KEY=VALUE...]
  */

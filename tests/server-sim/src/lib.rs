@@ -17,33 +17,41 @@
 #![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
 
 mod faults;
-mod kernel;
 mod oracle;
 mod plan;
-#[cfg(debug_assertions)]
-mod planted;
 mod scenario;
 mod servers;
 mod workload;
 mod world;
 
-use loggos_seeds::Seeds;
+use system_tests::kernel;
 
-use world::World;
+/// Holds every module that has tests, so that `make test-system` selects them by name.
+#[path = "."]
+mod system_tests {
+    pub(crate) mod kernel;
+    #[cfg(debug_assertions)]
+    mod planted;
 
-#[test]
-fn real_servers_keep_their_promises() {
-    let seeds = Seeds::first(4);
-    seeds.run(seeds.all(), |seed| scenario::run(&World::new(seed, seeds.is_replay())));
-}
+    use loggos_seeds::Seeds;
 
-#[test]
-fn real_servers_make_the_same_calls_twice() {
-    let seeds = Seeds::first(1);
-    seeds.run(seeds.all(), |seed| {
-        assert_eq!(
-            scenario::run(&World::new(seed, seeds.is_replay())),
-            scenario::run(&World::new(seed, seeds.is_replay()))
-        );
-    });
+    use crate::scenario;
+    use crate::world::World;
+
+    #[test]
+    fn real_servers_keep_their_promises() {
+        let seeds = Seeds::first(4);
+        seeds.run(seeds.all(), |seed| scenario::run(&World::new(seed, seeds.is_replay())));
+    }
+
+    #[test]
+    fn real_servers_make_the_same_calls_twice() {
+        let seeds = Seeds::first(1);
+        seeds.run(seeds.all(), |seed| {
+            assert_eq!(
+                scenario::run(&World::new(seed, seeds.is_replay())),
+                scenario::run(&World::new(seed, seeds.is_replay()))
+            );
+        });
+    }
 }

@@ -73,8 +73,8 @@ const THREADS: Binary = Test("loggos-log", "thread_sim");
 
 #[rustfmt::skip]
 pub const SOAK: &[Entry] = &[
-    simulation("servers", 300, SERVERS, "real_servers_keep_their_promises"),
-    simulation("servers-twice", 10, SERVERS, "real_servers_make_the_same_calls_twice"),
+    simulation("servers", 300, SERVERS, "system_tests::real_servers_keep_their_promises"),
+    simulation("servers-twice", 10, SERVERS, "system_tests::real_servers_make_the_same_calls_twice"),
     simulation("cluster", 60, CLUSTER, "drawn_configs_and_faults_lose_nothing_with_many_seeds"),
     simulation("cluster-twice", 4, CLUSTER, "a_seed_gives_the_same_trace_twice"),
     simulation("queues", 12, CLUSTER, "queue::every_record_of_a_queue_is_accounted_for"),
@@ -153,7 +153,7 @@ pub const CHAOS: &[Entry] = &[
     round("groups", 4, 120, "groups_of_every_kind_lose_nothing", &[("LOGGOS_GROUP_CHAOS_SECONDS", "40")]),
     round("kills", 1, 120, "chaos::kill_under_load::", &[]),
     round("power-cuts", 2, 180, "chaos::power_cut_", &[]),
-    round("journal-bypass", 1, 90, "chaos::journal_bypass::", &[]),
+    round("journal-bypass", 1, 90, "chaos::journal_bypass_as_root::", &[]),
     round("full-disks", 2, 90, "a_deletion_frees_full_disks", &[]),
     round("hung-disks", 1, 60, "chaos_of_a_write_that_hangs", &[]),
     round("cold-backlogs", 1, 90, "chaos_of_cold_backlogs", &[]),
@@ -167,7 +167,7 @@ pub const CHAOS: &[Entry] = &[
 ];
 
 #[cfg(test)]
-mod tests {
+mod system_tests {
     use super::*;
 
     /// Otherwise a renamed test would silently lose its seeds.

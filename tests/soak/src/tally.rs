@@ -96,7 +96,7 @@ impl fmt::Display for Tally {
 }
 
 #[cfg(test)]
-mod tests {
+mod system_tests {
     use super::*;
     use crate::catalog::{CHAOS, SOAK};
     use crate::turn::Failure;

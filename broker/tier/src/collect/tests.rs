@@ -286,15 +286,19 @@ fn the_model_catches_planted_bugs() {
     );
 }
 
-#[test]
-fn without_faults_it_needs_no_scan() {
-    for seed in 0..12 {
-        let mut cluster = Cluster::new(seed);
-        for _ in 0..60 {
-            cluster.step(false);
-            cluster.snapshot(2);
-            assert!(cluster.collect(false).obstacle.is_none(), "seed {seed}");
-            assert_eq!(cluster.objects(), cluster.needed(), "seed {seed}");
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn without_faults_it_needs_no_scan() {
+        for seed in 0..12 {
+            let mut cluster = Cluster::new(seed);
+            for _ in 0..60 {
+                cluster.step(false);
+                cluster.snapshot(2);
+                assert!(cluster.collect(false).obstacle.is_none(), "seed {seed}");
+                assert_eq!(cluster.objects(), cluster.needed(), "seed {seed}");
+            }
         }
     }
 }

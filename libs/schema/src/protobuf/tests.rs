@@ -413,12 +413,16 @@ fn mutated_texts_descriptors_and_records_never_panic() {
     assert!(accepted > 30, "{accepted}");
 }
 
-#[test]
-fn the_limits_of_protobuf_and_json_schema_hold_within_256_mib_and_a_cpu_minute() {
-    let script = r#"ulimit -d 262144 && ulimit -t 60 && exec "$0" --ignored --test-threads 1 ::capped_"#;
-    let output =
-        Command::new("sh").args(["-c", script]).arg(std::env::current_exe().unwrap()).output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 4 passed"), "{output:?}");
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn the_limits_of_protobuf_and_json_schema_hold_within_256_mib_and_a_cpu_minute() {
+        let script = r#"ulimit -d 262144 && ulimit -t 60 && exec "$0" --ignored --test-threads 1 ::capped_"#;
+        let output =
+            Command::new("sh").args(["-c", script]).arg(std::env::current_exe().unwrap()).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 4 passed"), "{output:?}");
+    }
 }
 
 #[test]

@@ -16,32 +16,41 @@ fn reasons(reader: &str, writer: &str) -> Vec<String> {
     found.iter().map(ToString::to_string).collect()
 }
 
-#[test]
-fn generated_schemas_and_their_data_survive_a_round_trip() {
-    let (seeds, mut equal) = (loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(1_500), 0);
-    for seed in 0..seeds {
-        let [text, _] = generated::pair(seed);
-        let Ok(schema) = Schema::parse(Format::Avro, &text, &[], Strictness::Strict) else { continue };
-        let normal = avro(&schema.normalized());
-        // Java prints an alias without a namespace so that it is read with one.
-        if !text.contains("\".Ä") {
-            assert_eq!(avro(schema.text()).text(), schema.text(), "{seed}");
-            assert!(
-                normal.identity().normal == schema.identity().normal && normal.text() == schema.normalized(),
-                "{seed}"
-            );
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn generated_schemas_and_their_data_survive_a_round_trip() {
+        let (seeds, mut equal) = (loggos_seeds::number("LOGGOS_SCHEMA_SEEDS").unwrap_or(1_500), 0);
+        for seed in 0..seeds {
+            let [text, _] = generated::pair(seed);
+            let Ok(schema) = Schema::parse(Format::Avro, &text, &[], Strictness::Strict) else { continue };
+            let normal = avro(&schema.normalized());
+            // Java prints an alias without a namespace so that it is read with one.
+            if !text.contains("\".Ä") {
+                assert_eq!(avro(schema.text()).text(), schema.text(), "{seed}");
+                assert!(
+                    normal.identity().normal == schema.identity().normal
+                        && normal.text() == schema.normalized(),
+                    "{seed}"
+                );
+            }
+            for data in (0..15).filter_map(|nth| generated::data(&text, 15 * seed + nth)) {
+                let value = schema.decode(&payload(&data)).unwrap();
+                assert_eq!(normal.decode(&payload(&data)).unwrap().to_string(), value.to_string(), "{seed}");
+                let encoded = schema.encode(&[], &value.to_string(), JsonEncoding::Plain);
+                let encoded = encoded.unwrap_or_else(|error| panic!("{error}: {value} {text}"));
+                assert_eq!(
+                    schema.decode(&payload(&encoded)).unwrap().to_string(),
+                    value.to_string(),
+                    "{seed}"
+                );
+                equal += 1;
+            }
         }
-        for data in (0..15).filter_map(|nth| generated::data(&text, 15 * seed + nth)) {
-            let value = schema.decode(&payload(&data)).unwrap();
-            assert_eq!(normal.decode(&payload(&data)).unwrap().to_string(), value.to_string(), "{seed}");
-            let encoded = schema.encode(&[], &value.to_string(), JsonEncoding::Plain);
-            let encoded = encoded.unwrap_or_else(|error| panic!("{error}: {value} {text}"));
-            assert_eq!(schema.decode(&payload(&encoded)).unwrap().to_string(), value.to_string(), "{seed}");
-            equal += 1;
-        }
+        println!("{equal} equal records");
+        assert!(equal > 10 * seeds);
     }
-    println!("{equal} equal records");
-    assert!(equal > 10 * seeds);
 }
 
 #[test]

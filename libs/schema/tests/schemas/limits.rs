@@ -20,12 +20,17 @@ fn array(items: &str) -> String {
     format!(r#"{{"type":"array","items":{items}}}"#)
 }
 
-#[test]
-fn avro_limits_hold_within_256_mib_and_a_cpu_minute() {
-    let script = r#"ulimit -d 262144 && ulimit -t 60 && exec "$0" --ignored --test-threads 1 limits::capped"#;
-    let output =
-        Command::new("sh").args(["-c", script]).arg(std::env::current_exe().unwrap()).output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 3 passed"), "{output:?}");
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn avro_limits_hold_within_256_mib_and_a_cpu_minute() {
+        let script =
+            r#"ulimit -d 262144 && ulimit -t 60 && exec "$0" --ignored --test-threads 1 limits::capped"#;
+        let output =
+            Command::new("sh").args(["-c", script]).arg(std::env::current_exe().unwrap()).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 3 passed"), "{output:?}");
+    }
 }
 
 #[test]

@@ -95,12 +95,19 @@ mod tests {
         Ok((contents.keys.len(), contents.certificates.len()))
     }
 
-    #[test]
-    fn bouncy_castles_stores_open_with_their_password_only() {
-        assert_eq!(count(STORE, Some("store-pw")), Ok((1, 1)));
-        assert_eq!(count(OPEN_STORE, None), Ok((1, 1)));
-        assert_eq!(count(STORE, Some("other")), Err(Problem::WrongStorePassword("ssl.keystore.password")));
-        assert_eq!(count(STORE, None), Err(Problem::MissingStorePassword("ssl.keystore.password")));
+    mod system_tests {
+        use super::*;
+
+        #[test]
+        fn bouncy_castles_stores_open_with_their_password_only() {
+            assert_eq!(count(STORE, Some("store-pw")), Ok((1, 1)));
+            assert_eq!(count(OPEN_STORE, None), Ok((1, 1)));
+            assert_eq!(
+                count(STORE, Some("other")),
+                Err(Problem::WrongStorePassword("ssl.keystore.password"))
+            );
+            assert_eq!(count(STORE, None), Err(Problem::MissingStorePassword("ssl.keystore.password")));
+        }
     }
 
     #[test]

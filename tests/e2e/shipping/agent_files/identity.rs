@@ -92,18 +92,22 @@ fn several_rotations_are_read_in_order_while_the_clock_runs_backwards() {
     site.once().add("a.log", 0..=4).add("b", 0..=4).add("c.log", 0..=4).gets("d.log", 0..=4);
 }
 
-#[test]
-fn rotated_files_are_read_in_each_compression() {
-    let mut site = Site::new("a.log*");
-    site.sh("echo 0 >a.log").once().add("a.log", [0]);
-    for (n, program) in
-        ["gzip", "xz", "bzip2", "zstd"].into_iter().filter(|program| have(program)).enumerate()
-    {
-        let name = format!("a.log.{}", 4 - n);
-        site.sh(&format!("echo {program} >>a.log; mv a.log {name}; {program} -q {name}; rm -f {name}"))
-            .add("a.log", [program]);
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn rotated_files_are_read_in_each_compression() {
+        let mut site = Site::new("a.log*");
+        site.sh("echo 0 >a.log").once().add("a.log", [0]);
+        for (n, program) in
+            ["gzip", "xz", "bzip2", "zstd"].into_iter().filter(|program| have(program)).enumerate()
+        {
+            let name = format!("a.log.{}", 4 - n);
+            site.sh(&format!("echo {program} >>a.log; mv a.log {name}; {program} -q {name}; rm -f {name}"))
+                .add("a.log", [program]);
+        }
+        site.sh("echo last >a.log").once().once().gets("a.log", ["last"]);
     }
-    site.sh("echo last >a.log").once().once().gets("a.log", ["last"]);
 }
 
 #[test]

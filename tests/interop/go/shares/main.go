@@ -1,4 +1,4 @@
-// franz-go in the round of tests/e2e/queues/real_clients.rs, in strict mode. It also renews the lock of record 3.
+// franz-go in the round of tests/e2e/queues/real_clients_with_peers.rs, in strict mode. It also renews the lock of record 3.
 //
 //	shares BOOTSTRAP QUEUE DELIVERIES
 package main

@@ -1,4 +1,4 @@
-// The three transactions of tests/e2e/partition_transactions/clients.rs.
+// The three transactions of tests/e2e/partition_transactions/clients_with_peers.rs.
 //
 //	transactions franz|sarama BOOTSTRAP
 package main

@@ -203,48 +203,52 @@ mod tests {
         assert_eq!(more, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
     }
 
-    proptest! {
-        #[test]
-        fn every_commit_completes_once_and_the_last_offset_wins(
-            steps in prop::collection::vec((0..3u8, 0..4i32, 1..700i32, any::<bool>()), 1..60)
-        ) {
-            let mut commits = Commits::default();
-            let (mut next, mut open) = (0u64, BTreeSet::new());
-            let mut last: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
-            let mut stored: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
-            let play = |commits: &mut Commits<()>, open: &mut BTreeSet<Ticket>, stored: &mut BTreeMap<_, _>, fails| {
-                let round = commits.take_round();
-                assert!(round.len() <= ROUND_PARTS);
-                let mut seen = BTreeSet::new();
-                for part in &round {
-                    assert!(seen.insert((part.group.clone(), part.partition.clone())), "one offset for each partition");
-                    let offset = part.value.as_ref().expect("a commit").offset.raw();
-                    stored.insert((part.group.clone(), part.partition.clone()), offset);
-                    let outcome = if fails { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(()) };
-                    for ticket in commits.complete(&part.tickets, outcome) {
-                        assert!(open.remove(&ticket), "{ticket:?} completes twice");
+    mod system_tests {
+        use super::*;
+
+        proptest! {
+            #[test]
+            fn every_commit_completes_once_and_the_last_offset_wins(
+                steps in prop::collection::vec((0..3u8, 0..4i32, 1..700i32, any::<bool>()), 1..60)
+            ) {
+                let mut commits = Commits::default();
+                let (mut next, mut open) = (0u64, BTreeSet::new());
+                let mut last: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
+                let mut stored: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
+                let play = |commits: &mut Commits<()>, open: &mut BTreeSet<Ticket>, stored: &mut BTreeMap<_, _>, fails| {
+                    let round = commits.take_round();
+                    assert!(round.len() <= ROUND_PARTS);
+                    let mut seen = BTreeSet::new();
+                    for part in &round {
+                        assert!(seen.insert((part.group.clone(), part.partition.clone())), "one offset for each partition");
+                        let offset = part.value.as_ref().expect("a commit").offset.raw();
+                        stored.insert((part.group.clone(), part.partition.clone()), offset);
+                        let outcome = if fails { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(()) };
+                        for ticket in commits.complete(&part.tickets, outcome) {
+                            assert!(open.remove(&ticket), "{ticket:?} completes twice");
+                        }
                     }
+                    round.len()
+                };
+                for (kind, group, count, fails) in steps {
+                    if kind == 0 {
+                        play(&mut commits, &mut open, &mut stored, fails);
+                        continue;
+                    }
+                    next += 1;
+                    let group = GroupId::new(format!("g{group}"));
+                    let offset = i64::try_from(next).expect("small");
+                    let changes: Vec<_> = (0..count).map(|n| (partition(n), at(offset))).collect();
+                    for (partition, _) in &changes {
+                        last.insert((group.clone(), partition.clone()), offset);
+                    }
+                    commits.submit(Ticket(next), &group, &(), changes.into_iter()).expect("queued");
+                    open.insert(Ticket(next));
                 }
-                round.len()
-            };
-            for (kind, group, count, fails) in steps {
-                if kind == 0 {
-                    play(&mut commits, &mut open, &mut stored, fails);
-                    continue;
-                }
-                next += 1;
-                let group = GroupId::new(format!("g{group}"));
-                let offset = i64::try_from(next).expect("small");
-                let changes: Vec<_> = (0..count).map(|n| (partition(n), at(offset))).collect();
-                for (partition, _) in &changes {
-                    last.insert((group.clone(), partition.clone()), offset);
-                }
-                commits.submit(Ticket(next), &group, &(), changes.into_iter()).expect("queued");
-                open.insert(Ticket(next));
+                while play(&mut commits, &mut open, &mut stored, false) > 0 {}
+                prop_assert!(open.is_empty(), "{open:?} never completed");
+                prop_assert_eq!(stored, last);
             }
-            while play(&mut commits, &mut open, &mut stored, false) > 0 {}
-            prop_assert!(open.is_empty(), "{open:?} never completed");
-            prop_assert_eq!(stored, last);
         }
     }
 }

@@ -306,59 +306,63 @@ fn change(kind: usize, kafka: &Kafka, (dir, log): &(LogDir, Arc<Log>)) -> Result
     append().and_then(|_| append()).and_then(|_| dir.checkpoint())
 }
 
-#[test]
-fn no_change_and_no_recovery_touches_the_originals() {
-    for kind in 0..9 {
-        let kafka = Kafka::new(6, false);
-        assert_eq!(run(&kafka.disk).unwrap().copied_bytes, 0);
-        if kind == 7 {
-            kafka.disk.rot(&path(Offset::ZERO, ".log"), 3000);
-        }
-        let originals = contents(&kafka.disk, KAFKA);
-        let mut step = 0u64;
-        loop {
-            step += 1;
-            let disk = kafka.disk.copy();
-            let opened = open(&disk);
-            let full = step.is_multiple_of(3).then_some(5);
-            let crash_at = Some(disk.steps() + step);
-            disk.set_faults(Faults {
-                crash_at,
-                full_write_in: full,
-                full_sync_in: full,
-                ..Faults::default()
-            });
-            let is_done = change(kind, &kafka, &opened).is_ok();
-            // It rewrites what a full disk has lost.
-            let _ = opened.0.checkpoint();
-            let has_crashed = disk.has_crashed();
-            let end = opened.1.log_end();
-            let disk = if step.is_multiple_of(2) {
-                disk.after_kill()
-            } else {
-                disk.after_crash(step, Faults::default())
-            };
-            let is_last = !has_crashed && full.is_none();
-            if kind == 8 {
-                let options =
-                    LogDirOptions { inline: true, journal_bytes: 1 << 18, ..LogDirOptions::default() };
-                let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DATA), options, || NOW).unwrap();
-                assert!(!is_last || dir.logs().is_empty());
-            } else {
-                let (_dir, log) = open(&disk);
-                assert!(!is_done || log.log_end() == end, "kind {kind}, step {step}");
-                assert!(
-                    (kind == 7 && !is_done) || (read(&log).is_ok() && !log.integrity.needs_repair()),
-                    "kind {kind}, step {step}"
-                );
-                assert!(
-                    !is_last || (is_done && (kind == 0 || !records(&log).starts_with(&kafka.batches))),
-                    "kind {kind}"
-                );
+mod system_tests {
+    use super::*;
+
+    #[test]
+    fn no_change_and_no_recovery_touches_the_originals() {
+        for kind in 0..9 {
+            let kafka = Kafka::new(6, false);
+            assert_eq!(run(&kafka.disk).unwrap().copied_bytes, 0);
+            if kind == 7 {
+                kafka.disk.rot(&path(Offset::ZERO, ".log"), 3000);
             }
-            assert!(contents(&disk, KAFKA) == originals, "kind {kind}, step {step}");
-            if is_last {
-                break;
+            let originals = contents(&kafka.disk, KAFKA);
+            let mut step = 0u64;
+            loop {
+                step += 1;
+                let disk = kafka.disk.copy();
+                let opened = open(&disk);
+                let full = step.is_multiple_of(3).then_some(5);
+                let crash_at = Some(disk.steps() + step);
+                disk.set_faults(Faults {
+                    crash_at,
+                    full_write_in: full,
+                    full_sync_in: full,
+                    ..Faults::default()
+                });
+                let is_done = change(kind, &kafka, &opened).is_ok();
+                // It rewrites what a full disk has lost.
+                let _ = opened.0.checkpoint();
+                let has_crashed = disk.has_crashed();
+                let end = opened.1.log_end();
+                let disk = if step.is_multiple_of(2) {
+                    disk.after_kill()
+                } else {
+                    disk.after_crash(step, Faults::default())
+                };
+                let is_last = !has_crashed && full.is_none();
+                if kind == 8 {
+                    let options =
+                        LogDirOptions { inline: true, journal_bytes: 1 << 18, ..LogDirOptions::default() };
+                    let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DATA), options, || NOW).unwrap();
+                    assert!(!is_last || dir.logs().is_empty());
+                } else {
+                    let (_dir, log) = open(&disk);
+                    assert!(!is_done || log.log_end() == end, "kind {kind}, step {step}");
+                    assert!(
+                        (kind == 7 && !is_done) || (read(&log).is_ok() && !log.integrity.needs_repair()),
+                        "kind {kind}, step {step}"
+                    );
+                    assert!(
+                        !is_last || (is_done && (kind == 0 || !records(&log).starts_with(&kafka.batches))),
+                        "kind {kind}"
+                    );
+                }
+                assert!(contents(&disk, KAFKA) == originals, "kind {kind}, step {step}");
+                if is_last {
+                    break;
+                }
             }
         }
     }

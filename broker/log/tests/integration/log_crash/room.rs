@@ -140,31 +140,35 @@ fn a_start_needs_no_space_for_the_journals_batches_that_were_deleted() {
     assert_eq!(contents(&find(&open_small(&disk), 0).expect("there")), [98, 99]);
 }
 
-/// With the real threads, and appends that ignore the backpressure, as followers do.
-#[test]
-fn changes_finish_while_appends_keep_the_journal_full() {
-    let (finish, finished) = mpsc::channel();
-    std::thread::spawn(move || {
-        let options = LogDirOptions {
-            inline: false,
-            journal_bytes: 3 << 20,
-            bypass_bytes: Some(usize::MAX),
-            ..LogDirOptions::default()
-        };
-        let disk = SimDisk::new(0, Faults::default());
-        let dir = LogDir::open(Arc::new(disk), Path::new(DIR), options, || NOW).expect("opens");
-        let log = try_create(&dir, 0).expect("created");
-        let flood = || (0..1200).for_each(|_| append(&log).expect("appended"));
+mod system_tests {
+    use super::*;
 
-        flood();
-        let created = try_create(&dir, 1).expect("created");
-        flood();
-        log.retention().delete_records_before(log.log_end()).expect("deleted");
-        flood();
-        log.truncate_to(log.log_start()).expect("truncated");
-        flood();
-        dir.delete(&[created]).expect("deleted");
-        finish.send(()).expect("the test waits");
-    });
-    finished.recv_timeout(Duration::from_secs(120)).expect("no deadlock");
+    /// With the real threads, and appends that ignore the backpressure, as followers do.
+    #[test]
+    fn changes_finish_while_appends_keep_the_journal_full() {
+        let (finish, finished) = mpsc::channel();
+        std::thread::spawn(move || {
+            let options = LogDirOptions {
+                inline: false,
+                journal_bytes: 3 << 20,
+                bypass_bytes: Some(usize::MAX),
+                ..LogDirOptions::default()
+            };
+            let disk = SimDisk::new(0, Faults::default());
+            let dir = LogDir::open(Arc::new(disk), Path::new(DIR), options, || NOW).expect("opens");
+            let log = try_create(&dir, 0).expect("created");
+            let flood = || (0..1200).for_each(|_| append(&log).expect("appended"));
+
+            flood();
+            let created = try_create(&dir, 1).expect("created");
+            flood();
+            log.retention().delete_records_before(log.log_end()).expect("deleted");
+            flood();
+            log.truncate_to(log.log_start()).expect("truncated");
+            flood();
+            dir.delete(&[created]).expect("deleted");
+            finish.send(()).expect("the test waits");
+        });
+        finished.recv_timeout(Duration::from_secs(120)).expect("no deadlock");
+    }
 }

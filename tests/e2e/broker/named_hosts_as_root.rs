@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use loggos_harness::{DEADLINE, Process, eventually, have, wrapped};
 use tempfile::TempDir;
 
-use super::advertised_addresses::advertised;
+use super::advertised_addresses_as_root::advertised;
 use crate::support::network::Network;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -120,8 +120,9 @@ fn tokens_follow_the_issuer_through_an_outage_and_a_rotation() {
     assert!(is_served(&mut log_in(&first).expect("an unknown key is fetched")));
     assert!(log_in(&issuer.token("shop", 600)).is_none());
     server.logs(&["has the audience \"shop\"", "kafka"]);
-    let status =
-        |token: &str| super::http::status(&server, "https", &format!("/metrics --oauth2-bearer {token}"));
+    let status = |token: &str| {
+        super::http_with_peers::status(&server, "https", &format!("/metrics --oauth2-bearer {token}"))
+    };
     assert_eq!([status(&first), status("x.y.z")], ["200", "401"]);
 
     let forged = format!("{}.{}", first.rsplit_once('.').expect("a JWT").0, BASE64.encode([1; 256]));
@@ -179,7 +180,9 @@ fn the_issuers_truststore_is_reloaded_and_admits_no_client_certificate() {
     run("openssl x509 -in issuer.pem > next; mv next trust.pem");
     eventually("a token without an audience logs in", || logs_in(tls("").with_sasl(Sasl::bearer(&token))));
     let request = format!("/metrics --oauth2-bearer {token}");
-    eventually("it does so on the HTTP port", || super::http::status(&server, "https", &request) == "200");
+    eventually("it does so on the HTTP port", || {
+        super::http_with_peers::status(&server, "https", &request) == "200"
+    });
     assert!(!logs_in(tls("").with_sasl(Sasl::bearer(&issuer.token("shop", 600)))));
     assert!(!logs_in(tls(&format!("{directory}/laptop.pem"))));
 }
