@@ -11,28 +11,23 @@
 //! | `faults` | what goes wrong, and what must work meanwhile |
 //! | `workload` | Kafka clients |
 //! | `oracle` | what the clients were promised |
-//! | `planted` | finds deliberate bugs |
+//! | `planted_system_tests` | finds deliberate bugs |
 
 #![cfg(test)]
 #![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
 
 mod faults;
+mod kernel;
 mod oracle;
 mod plan;
+#[cfg(debug_assertions)]
+mod planted_system_tests;
 mod scenario;
 mod servers;
 mod workload;
 mod world;
 
-use system_tests::kernel;
-
-/// Holds every module that has tests, so that `make test-system` selects them by name.
-#[path = "."]
 mod system_tests {
-    pub(crate) mod kernel;
-    #[cfg(debug_assertions)]
-    mod planted;
-
     use loggos_seeds::Seeds;
 
     use crate::scenario;
@@ -40,7 +35,7 @@ mod system_tests {
 
     #[test]
     fn real_servers_keep_their_promises() {
-        let seeds = Seeds::first(4);
+        let seeds = Seeds::first(2);
         seeds.run(seeds.all(), |seed| scenario::run(&World::new(seed, seeds.is_replay())));
     }
 

@@ -158,7 +158,7 @@ impl Inode {
 }
 
 #[test]
-fn a_power_cut_keeps_what_was_synced_and_may_tear_the_rest() {
+fn a_power_cut_keeps_what_was_synced_and_may_tear_the_rest_with_many_seeds() {
     let mut tails = BTreeSet::new();
     for seed in 0..100 {
         let mut inode = Inode::default();
