@@ -19,6 +19,8 @@ use crate::producers::{FileId, InlineProducer};
 pub(super) const FILE: &str = "checkpoint";
 pub(super) const TEMPORARY_FILE: &str = "checkpoint.new";
 const VERSION: u32 = 1;
+/// The last line: eight hexadecimal digits and a line feed.
+const CRC_LINE_BYTES: usize = 9;
 /// The file is written in pieces of about this size, so that it needs little memory.
 const PIECE_BYTES: usize = 1 << 20;
 
@@ -28,6 +30,7 @@ pub(super) struct Checkpoint {
     /// Where replay begins.
     #[serde(with = "hex_lsn")]
     pub lsn: Lsn,
+    /// Must stay the last field: `write` streams the records in before the closing brackets.
     pub logs: Vec<LogRecord>,
 }
 
@@ -149,6 +152,7 @@ impl Checkpoint {
             if at > 0 {
                 text.push(b',');
             }
+            // Replay begins at `lsn`, so an earlier `since` excludes no entry and is left out.
             if log.since <= lsn && !is_unset(&log.since) {
                 serde_json::to_writer(&mut text, &LogRecord { since: Lsn::default(), ..log.clone() })?;
             } else {
@@ -187,7 +191,8 @@ impl Checkpoint {
         file.read_exact_at(&mut bytes, 0)?;
 
         let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "the checkpoint is corrupt");
-        let (text, crc) = bytes.split_at_checked(bytes.len().saturating_sub(9)).ok_or_else(corrupt)?;
+        let (text, crc) =
+            bytes.split_at_checked(bytes.len().saturating_sub(CRC_LINE_BYTES)).ok_or_else(corrupt)?;
         if format!("{:08x}\n", crc32fast::hash(text)).as_bytes() != crc {
             return Err(corrupt());
         }

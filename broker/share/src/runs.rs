@@ -33,6 +33,7 @@ impl Run {
         self.offsets.start.max(range.start)..self.offsets.end.min(range.end)
     }
 
+    /// Whether the run waits to be dead-lettered, and has not changed after the write `sequence`.
     pub const fn is_archiving_since(&self, sequence: u64) -> bool {
         matches!(self.state, RecordState::Archiving(_)) && self.sequence <= sequence
     }
@@ -68,7 +69,9 @@ pub(crate) struct Runs {
     by_start: BTreeMap<Offset, Run>,
     /// Each run's queue, its rank there, and its start.
     index: BTreeSet<(Queue, i64, Offset)>,
+    /// The sequence of the last durable write.
     durable: u64,
+    /// The number of records in this state, like `acquired` and `archiving`.
     pub available: i64,
     pub acquired: i64,
     pub archiving: i64,
@@ -144,6 +147,7 @@ impl Runs {
 
     /// Moves the runs that waited for the write `sequence` to their next queues.
     pub fn written(&mut self, sequence: u64) {
+        // A run's key depends on `durable`, so the runs leave the index before that changes.
         let mut runs = Vec::new();
         while let Some(offsets) = self.due(Queue::Write, sequence as i64) {
             runs.push(self.remove(offsets.start));

@@ -40,6 +40,7 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
             .with_max_version(api.versions.max)
     });
     let mut response = ApiVersionsResponse::default().with_api_keys(keys.collect());
+    // Repeating the tag says that a topic with given offsets accepts a source's batches unchanged.
     if request.unknown_tagged_fields.contains_key(&VERBATIM_TAG) {
         response.unknown_tagged_fields.insert(VERBATIM_TAG, Default::default());
     }
@@ -66,6 +67,7 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
             .with_max_version_level(*level)
     });
 
+    // Clients take the features with the highest epoch, so each gate that opens raises the epoch by one.
     response
         .with_supported_features(supported.collect())
         .with_finalized_features(finalized.collect())

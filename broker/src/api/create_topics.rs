@@ -83,10 +83,13 @@ pub(super) async fn handle(context: &RequestContext, request: CreateTopicsReques
     let mut results = Vec::with_capacity(request.topics.len());
     let mut created = Vec::new();
     let mut mentions: BTreeMap<&str, usize> = BTreeMap::new();
-    request.topics.iter().for_each(|topic| *mentions.entry(topic.name.as_str()).or_default() += 1);
+    for topic in &request.topics {
+        *mentions.entry(topic.name.as_str()).or_default() += 1;
+    }
 
     let deadline = Instant::now() + admin_timeout(request.timeout_ms).max(FORK_TIMEOUT_MIN);
     for topic in &request.topics {
+        // A repeated name gets one result, at its first mention.
         let Some(mentioned) = mentions.remove(topic.name.as_str()) else { continue };
         let result = if mentioned > 1 {
             Err(AdminError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
@@ -138,7 +141,9 @@ async fn create(
     let mut missing = Vec::new();
     for config in &topic.configs {
         match &config.value {
-            Some(value) => drop(configs.insert(config.name.to_string(), value.to_string())),
+            Some(value) => {
+                configs.insert(config.name.to_string(), value.to_string());
+            }
             None => missing.push(config.name.as_str()),
         }
     }
@@ -149,11 +154,13 @@ async fn create(
 
     let mut spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
     let Context { me, tier_reporter: reporter, admin, metadata, dialer, trust, .. } = &*context.broker;
+    // A fork can bring back records from before its source's log start, so Read is not enough for those.
     let may_undelete = sources(topic).all(|source| {
         [Delete, Alter].into_iter().any(|operation| context.access.allows(operation, Resource::topic(source)))
     });
     let forker = Forker { me: *me, reporter, admin, metadata, dialer, trust, deadline, may_undelete };
 
+    // A fork's spec gains its source's configs here, which must be told from those of the request.
     let requested = spec.configs.clone();
     let source = forker.source_of(&mut spec).await?;
     let mut checked = admin.check_topic(&spec).await?;

@@ -184,6 +184,7 @@ impl ReplicaFetcher {
         for part in parts.iter().filter(|part| part.partition.follower.is_throttled(self.me)) {
             self.table.copied(records_len(part));
         }
+        // Producers wait only for records beyond the high watermark, so a catch-up doesn't count as load.
         let awaited = parts.iter().filter(|part| part.data.high_watermark <= part.next.offset.raw());
         loggos_scheduler::note_append(awaited.map(records_len).sum());
 
@@ -262,6 +263,8 @@ pub fn take(parts: Vec<Part>) -> Vec<(Arc<Partition>, Outcome)> {
     outcomes
 }
 
+/// Appends a part's records, or truncates its log where the leader's differs. A late response can do
+/// neither: `reconcile` acts only in the part's leader epoch, and if the log still ends at `position`.
 fn take_one(part: &Part) -> Result<Outcome, FetchError> {
     let Part { partition, epoch, data, .. } = part;
     let start = Offset::new(data.log_start_offset);
@@ -275,9 +278,11 @@ fn take_one(part: &Part) -> Result<Outcome, FetchError> {
         _ => Verdict::Serve,
     };
 
-    // Only a log that still ends at the stream's start is truncated, so none of it is unflushed.
+    // The leader has compared only the stream's start with its log, and a stream starts at a flushed log end.
+    // So only a log that still ends there is truncated, and none of it is unflushed.
     let position = if verdict == Verdict::Serve { part.next } else { part.start };
-    if !partition.follower.reconcile(position, verdict, start, *epoch)? {
+    let may_append = partition.follower.reconcile(position, verdict, start, *epoch)?;
+    if !may_append {
         return Ok(Outcome::Restart);
     }
 

@@ -161,6 +161,7 @@ impl Retention {
     }
 
     /// The end of the local segments that have expired and are not held. `adapt` adjusts each retention.
+    /// Nothing beyond the high watermark expires.
     fn expired_segments(
         &self,
         now: Timestamp,
@@ -182,6 +183,10 @@ impl Retention {
 
     /// The first offset to keep, if retention alone would keep `kept_bytes` from `due` on. `expire` gives the
     /// log start under another retention.
+    ///
+    /// A share group *holds* the records from its first unfinished offset on, but only those that a retention
+    /// longer by `max_ms` and larger by `max_bytes` would keep. The result is never after `due`, so a hold
+    /// can only delay a deletion.
     fn held_start<E>(
         &self,
         due: Offset,
@@ -190,7 +195,7 @@ impl Retention {
     ) -> Result<Offset, E> {
         let holds = self.holds.lock().before(due);
         let mut start = due;
-        // A tiered partition frees its disk by eviction.
+        // A filling disk lifts a hold, unless the partition is tiered and frees its disk by eviction.
         let is_lifted = |hold: &Hold| hold.is_disk_filling && !self.remote.is_tiered();
         for hold in holds.iter().filter(|hold| !is_lifted(hold)) {
             let mut bound = TopicConfig::clone(&self.replica.config());

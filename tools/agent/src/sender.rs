@@ -101,6 +101,7 @@ impl Sender {
         mut inputs: Inputs,
         mut stop: watch::Receiver<bool>,
     ) -> Result<(), AgentError> {
+        // From now on, the next start can tell a crash from a clean shutdown.
         let saved = self.positions.save(false);
         self.tolerate_full_disk(saved).map_err(AgentError::Positions)?;
 
@@ -182,6 +183,7 @@ impl Sender {
 
     /// Hands the producer what may be sent now. Returns whether there may be more.
     async fn send_some(&mut self) -> io::Result<bool> {
+        // An empty batch retries the records that wait for space in the spool.
         self.spooler.take(ItemBatch::new())?;
         if Instant::now() < self.not_before {
             return Ok(false);
@@ -294,7 +296,8 @@ impl Sender {
         Ok(())
     }
 
-    /// Makes the positions of delivered and spooled records durable.
+    /// Makes the positions of delivered and spooled records durable. `clean` marks a shutdown after which
+    /// the positions count all that was shipped.
     fn commit(&mut self, clean: bool) -> io::Result<()> {
         self.next_commit = Instant::now() + Duration::from_millis(self.config.commit_ms);
 
@@ -346,10 +349,13 @@ impl Sender {
         }
         drop(inputs);
 
+        // Records that found no space in the spool survive only if they are sent now.
         if self.spooler.unsaved() > 0 {
             while self.send_some().await.map_err(AgentError::Spool)? {}
         }
 
+        // The spool's position moves only with whole batches. So the batch that was begun is finished, or
+        // the next run would send its first records again.
         self.rate_limit = None;
         loop {
             self.advance_positions();

@@ -88,6 +88,7 @@ impl Authenticator {
         }));
 
         match accepting.await {
+            // The internal config has only stood in for the handshake: this listener has no TLS for clients.
             (_, false) if public.is_none() => Err(self.no_tls()),
             (Ok(stream), is_internal) => Ok((stream, is_internal)),
             (Err(error), _) => Err(handshake_failure(&error)),
@@ -109,7 +110,10 @@ impl Authenticator {
         )
     }
 
-    /// The principal of a chain that the handshake has verified.
+    /// The principal of a chain that the handshake has verified; `None` if it names nobody here.
+    ///
+    /// Internal TLS admits only servers. Elsewhere, a certificate of the cluster's own authority counts only
+    /// as a server's or an unrevoked user's, and only other certificates reach the mapping rules.
     async fn check_certificate(
         &self,
         chain: Vec<CertificateDer<'static>>,
@@ -141,6 +145,7 @@ impl Authenticator {
         Ok(Some(Grant::by_certificate(principal, chain)))
     }
 
+    /// The holder of a chain; `None` unless it is valid now and from the cluster's own authority.
     fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
         self.shared.security.identify(chain)
     }

@@ -117,6 +117,7 @@ impl Users {
         };
 
         // A decoy is hashed in place of a missing credential, so that an unknown user doesn't fail faster.
+        // No password matches a decoy.
         let candidates = known.map(|(hash, known)| (hash, known.unwrap_or_else(|| self.decoy(user, hash))));
         let matching = loggos_scheduler::spawn_blocking(move || {
             let _turn = turn;
@@ -132,6 +133,8 @@ impl Users {
         Ok(Grant::by_credential(user, hash, credential))
     }
 
+    /// Admits the password that last matched, as long as the user still has that credential. The comparison
+    /// need not take constant time, because no client can compute a hash under `PROCESS_KEY`.
     fn cached_grant(&self, user: &str, keyed_hash: &[u8]) -> Option<Grant> {
         let known = self.verified.lock().get(user).filter(|known| known.keyed_hash == keyed_hash)?.clone();
         let current = self.credential(user, known.hash).filter(|current| *current == known.credential)?;

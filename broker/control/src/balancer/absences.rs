@@ -54,6 +54,7 @@ impl Absences {
         let since = |id| self.absent_since.get(&id).copied().unwrap_or(now);
         self.absent_since = counted.map(|id| (id, since(id))).collect();
 
+        // As in the planner, an absent broker that is empty or retiring doesn't count against the majority.
         let is_missed = |id: &BrokerId| {
             view.replica_counts.contains_key(id) && view.broker_states.of(*id) != BrokerState::Retiring
         };
@@ -82,6 +83,7 @@ impl Absences {
         let absent_for = now.saturating_duration_since(*self.absent_since.get(&broker)?);
         let timeout_left = timeout.saturating_sub(absent_for);
 
+        // Without a majority a broker may count as lost, but the planner moves nothing (`Cause::HalfAbsent`).
         let Some(majority_since) = self.majority_since else { return Some(timeout_left) };
         let grace_left = grace.min(timeout).saturating_sub(now.saturating_duration_since(majority_since));
         Some(timeout_left.max(grace_left))

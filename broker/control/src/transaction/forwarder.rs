@@ -77,6 +77,9 @@ async fn forward(peers: Arc<Peers>, broker: BrokerId, mut queue: mpsc::Receiver<
         batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(BATCH - batch.len()));
         batch.retain(|(_, reply)| !reply.is_closed());
 
+        // Results are matched by position: `request` keeps the batch's order, and a broker responds to every
+        // participant in the request's order. After a failed call there are no results. Draining then drops
+        // the replies, which `send` reports as COORDINATOR_NOT_AVAILABLE.
         let response = peers.call(broker, &request(&batch), VERSION).await.unwrap_or_default();
         let topics = response.results_by_transaction.iter().flat_map(|result| &result.topic_results);
         for ((_, reply), result) in batch.drain(..).zip(topics.flat_map(|topic| &topic.results_by_partition))

@@ -101,6 +101,7 @@ impl Backup {
             Err(_) => known.clone(),
         };
 
+        // In a store that may be the wrong one, a missing object must not count as lost.
         match &outcome {
             Err(BackupError::Refused(
                 Refusal::OtherCluster(_) | Refusal::MissingSnapshot(_) | Refusal::NotEmpty,
@@ -126,7 +127,8 @@ impl Backup {
                     BackupError::Refused(refusal) => format!("{:?}", std::mem::discriminant(refusal)),
                     _ => String::new(),
                 };
-                if checked.failure.replace(kind.clone()) != Some(kind) {
+                let logged_kind = checked.failure.replace(kind.clone());
+                if logged_kind != Some(kind) {
                     tracing::error!("tiered storage uploads, evicts and collects nothing: {reason}");
                 }
             }
@@ -137,6 +139,9 @@ impl Backup {
         outcome
     }
 
+    /// Returns the catalog and its version if the store's highest snapshot is the catalog's newest or pending
+    /// one. A claim alone proves nothing, because another cluster may have taken its number. So each claim is
+    /// followed by another comparison.
     async fn compare_with_store(&self, may_reset: bool) -> Result<(Catalog, Option<i32>), BackupError> {
         let registry = &self.tier.registry;
         for _ in 0..ATTEMPTS {
@@ -172,6 +177,7 @@ impl Backup {
                     self.claim_again(before, catalog, version).await?;
                 }
                 Verdict::Refused(refusal) => {
+                    // A snapshot that was taken after the catalog was read looks like a clone's.
                     if catalog::read(registry).await?.1 == version {
                         return Err(refusal.into());
                     }
@@ -181,6 +187,8 @@ impl Backup {
         Err(RegistryError::Conflict.into())
     }
 
+    /// The header after which to claim a store that lacks the newest snapshot. `None` if that could give up
+    /// tiered records, and no operator has requested a reset.
     async fn header_after_loss(
         &self,
         catalog: &Catalog,
@@ -206,6 +214,7 @@ impl Backup {
         }
 
         let heads = walk::all_heads(registry.session()).await?;
+        // Those parts are another cluster's, and the new owner's collection would delete them.
         if heads.is_empty() && self.on_store(ownership::has_parts).await? {
             return Err(Refusal::NotEmpty.into());
         }
@@ -222,6 +231,7 @@ impl Backup {
         catalog: Catalog,
         version: Option<i32>,
     ) -> Result<(), BackupError> {
+        // Any count of missing objects makes the leaders check their parts.
         let missing = Some((clock::now(), 1));
         let is_recorded = self.change_status(|status| {
             status.collection.missing = missing;
@@ -240,6 +250,7 @@ impl Backup {
         mut catalog: Catalog,
         version: Option<i32>,
     ) -> Result<(), BackupError> {
+        // The token is stored before the upload, so that any later controller knows the claim as its own.
         let token = *catalog.pending.get_or_insert_with(rand::random);
         let view = self.metadata.view();
         catalog::write(&self.tier.registry, &catalog, version).await?;

@@ -156,7 +156,9 @@ impl Dialer {
         Ok(session)
     }
 
-    /// Makes one attempt to establish a session. A broker declares its timeout if the server supports that.
+    /// Makes one attempt to establish a session. A broker negotiates a long timeout, and declares the shorter
+    /// `timeout` in a node (docs/decisions/0027). If the server doesn't support that, the broker opens a
+    /// second session with a fixed timeout, as any other client does.
     async fn establish(
         &self,
         cluster: &str,
@@ -164,6 +166,8 @@ impl Dialer {
         is_near: bool,
     ) -> Result<Established, RegistryError> {
         if self.is_broker && self.servers.security.external.is_none() {
+            // 2/5 and 7/5 are the library's own shares of a session timeout, after which it gives up a
+            // connection and the session. Here they apply to the declared timeout.
             let mut connector = zk::Client::connector().with_session_timeout(in_ms(timeout, negotiated_ms));
             if !is_near {
                 // A silent server must be left before the declared timeout ends, not the negotiated one.
@@ -317,6 +321,8 @@ async fn next_failure(shared: &Weak<Shared>) -> Option<(Failure, zk::StateWatche
         if state.is_terminated() {
             break Failure::Ended;
         }
+        // Only a disconnected session with a declared timeout is replaced before it has ended. For the
+        // others, the wait is limited so that this task notices when the last handle is gone.
         if !declares || state != zk::SessionState::Disconnected {
             let _ = tokio::time::timeout(CALL_DEADLINE, states.changed()).await;
             shared.upgrade()?;

@@ -100,10 +100,12 @@ impl Validator {
 
         STEPS_LEFT.set(STEPS + STEPS_PER_BYTE * bytes);
         let problem = match validator.validate(&instance) {
+            // Without steps, subschemas were skipped, so the library's result means nothing.
             _ if STEPS_LEFT.get() == 0 => {
                 "checking the data against its schema takes too many steps".to_owned()
             }
             Ok(()) => return Ok(()),
+            // Only the `"else": false` that `document` writes for a choice fails at such a path.
             Err(error) if error.schema_path().as_str().ends_with("/else") => {
                 format!(
                     "${}: value fits no branch of anyOf, or not exactly one of oneOf",
@@ -116,6 +118,7 @@ impl Validator {
     }
 }
 
+/// A value as the library's JSON; `None` if it nests deeper than `levels`.
 fn instance(value: &Value<'_>, levels: usize) -> Option<Json> {
     let inner = |value| instance(value, levels.checked_sub(1)?);
     match value {
@@ -125,11 +128,13 @@ fn instance(value: &Value<'_>, levels: usize) -> Option<Json> {
     }
 }
 
+/// A node as a subschema of draft 2020-12. It refers to its children by their positions in `$defs`.
 fn document(node: &Node) -> Json {
     if node.types == 0 {
         return false.into();
     }
 
+    // Following a link costs a step, and does nothing when none is left.
     let link = |at: &usize| json!({ "if": { "step": true }, "then": { "$ref": format!("#/$defs/{at}") } });
     let mut keywords = Map::new();
     let mut all = Vec::new();
@@ -142,6 +147,7 @@ fn document(node: &Node) -> Json {
             Keyword::Named(children) => children.iter().map(|(name, child)| (name, link(child))).collect(),
         };
         match (*name, content) {
+            // Only a schema that didn't compile has one. A resolved reference is a part of `allOf`.
             ("$ref", _) => {}
             ("allOf", Json::Array(parts)) => all.extend(parts),
             // As a condition, a choice doesn't collect the errors of all branches, with copies of the data.
@@ -150,6 +156,8 @@ fn document(node: &Node) -> Json {
         }
     }
 
+    // Before 2020-12, the items that `contains` matches don't count as evaluated. A double negation keeps the
+    // result, and hides those items from `unevaluatedItems`.
     if keywords.remove(OLD_CONTAINS).is_some() {
         let names = ["contains", "minContains", "maxContains"].into_iter();
         let contains: Map<_, _> = names.filter_map(|name| keywords.remove_entry(name)).collect();

@@ -103,6 +103,7 @@ impl Schema {
             let paths: Vec<_> = indexed.map(|(path, _)| format!("{path:?}")).collect();
             hash(paths.iter().chain([&self.normalized]).map(String::as_str))
         });
+        // Texts that differ only in options which the normal form lacks must not count as one schema.
         let canonical = if self.lacks_options { hash(tokens::tokens(&self.text)) } else { normal };
         Identity { canonical, normal, compiled, resolved: None }
     }
@@ -119,6 +120,7 @@ impl Schema {
         Some(self.types.messages[self.message(indexes).ok()?].name.clone())
     }
 
+    /// The message's name, unless it is the only outermost one of the schema.
     pub fn message_name(&self, indexes: &[u32]) -> Option<String> {
         if indexes.len() > 1 || self.types.roots.len() > 1 { self.record_name(indexes) } else { None }
     }
@@ -130,6 +132,9 @@ impl Schema {
         all.find(|(_, message)| message.name == name || message.local_name == name).map(|(path, _)| path)
     }
 
+    /// The position in the table of the message with these indexes. Some serializers count the messages of
+    /// the text, and others those of protoc's descriptor, where each map is a message too. A record doesn't
+    /// say which, so the text wins, and `decode` reports an ambiguity.
     fn message(&self, indexes: &[u32]) -> Result<usize, DecodeError> {
         let find = |counting| self.types.find(indexes, counting);
         find(Counting::Text).or_else(|| find(Counting::Compiled)).ok_or(DecodeError::InvalidMessageIndexes)
@@ -149,6 +154,7 @@ impl Schema {
     pub fn encode(&self, indexes: &[u32], json: &str) -> Result<Vec<u8>, EncodeError> {
         let at = self.message(indexes)?;
         let bytes = encode::encode(&self.types, at, &Value::from_json(json)?)?;
+        // No bytes are returned that this schema can't read back whole.
         decode::decode(&self.types, at, &bytes)?.complete()?;
         Ok(bytes)
     }

@@ -1,4 +1,8 @@
 //! Separates the controller's listener from those of clients, and fits these to `--listen` and `--advertise`.
+//!
+//! *Own* configs are those of `--set`. They take precedence over Kafka's settings, which `Translator::config`
+//! then only reports. `listed` and `advertised` are Kafka's two settings, and `announced` is the latter as
+//! parsed. `LISTENER` is PLAINTEXT, which names both the default listener and its protocol.
 
 use std::collections::BTreeMap;
 
@@ -115,7 +119,7 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
         translator.config(&found.origin, LISTENERS, joined(&found.clients));
     }
     if let Some(value) = own(LISTENERS) {
-        // The broker reports its mistakes.
+        // The remaining steps go by the listeners that will really open. The broker reports their mistakes.
         found.clients = value.split(',').filter_map(|item| listener(item, &protocols)).collect();
     }
 
@@ -131,6 +135,7 @@ pub(super) fn translate(translator: &mut Translator<'_>, has_file: bool, has_bro
         translate_map(translator, map, &found);
     }
 
+    // The listener for brokers is kept only if it still exists, and neither a flag nor `--set` chooses one.
     let has_own = INTER_BROKER.iter().any(|key| own(key).is_some());
     for (key, setting) in inter_broker {
         if found.has(&setting.value) && !is_reduced && !has_own {
@@ -226,6 +231,7 @@ fn old_keys(translator: &mut Translator<'_>, listed: &mut Option<Setting>, adver
         (text(&advertised_host).or(text(&host)), text(&advertised_port).unwrap_or(own_port)),
     ];
 
+    // The first old key of each pair fills its list with the whole address, unless that list is given.
     let keys =
         [(LISTENERS, listed, [host, port]), (ADVERTISED, advertised, [advertised_host, advertised_port])];
     for ((key, list, old), (host, port)) in keys.into_iter().zip(addresses) {

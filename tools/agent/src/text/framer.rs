@@ -126,14 +126,17 @@ impl Framer {
         let end = position + bytes.len() as u64;
         let offset_of = |rest: &Bytes| end.saturating_sub(rest.len() as u64);
         let mut rest = Bytes::from([&self.pending, bytes].concat());
+        // Code units begin at multiples of their width in the file. The rest of a unit is skipped.
         let misaligned = offset_of(&rest).next_multiple_of(width as u64) - offset_of(&rest);
         rest.advance(rest.len().min(misaligned as usize));
 
+        // A CR ends a line only until the file's first LF is seen.
         self.has_lf = self.has_lf || encoding.find(b'\n', &rest).is_some();
         while let Some(at) = encoding.find(if self.has_lf { b'\n' } else { b'\r' }, &rest) {
             let offset = offset_of(&rest);
             let line = rest.split_to(at);
             rest.advance(width);
+            // A read has ended between the CR and the LF of the first CRLF, and the CR has ended that line.
             let completes_crlf = self.after_cr && self.has_lf && at == 0;
             self.after_cr = !self.has_lf;
             if !completes_crlf {
@@ -155,8 +158,12 @@ impl Framer {
         let offset = position.saturating_sub(self.pending.len() as u64);
         let rest = self.pending.split_off(self.complete_length(&self.pending));
         let line = std::mem::replace(&mut self.pending, rest);
-        self.after_cr &= line.is_empty();
-        Some(self.fragment(line.into(), offset, false)).filter(|fragment| !fragment.text.is_empty())
+        if !line.is_empty() {
+            self.after_cr = false;
+        }
+
+        let fragment = self.fragment(line.into(), offset, false);
+        if fragment.text.is_empty() { None } else { Some(fragment) }
     }
 
     /// The length of `bytes` without an end that depends on what follows: half a unit, a high surrogate, or a
@@ -168,6 +175,7 @@ impl Framer {
     }
 
     fn fragment(&self, mut bytes: Bytes, offset: u64, ends_line: bool) -> Fragment {
+        // Leading zeros are no text, but a hole or space that the writer has preallocated.
         let zeros = self.encoding.units(&bytes).take_while(|unit| *unit == 0).count() * self.encoding.width();
         bytes.advance(zeros);
 

@@ -42,6 +42,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(60);
 
 /// What a visit leaves to do.
 enum Next {
+    /// Visit again after this time. With `None`, the next use of the group schedules a visit.
     Wait(Option<Duration>),
     /// Load the group if necessary, and handle its deadline.
     Tick,
@@ -112,15 +113,20 @@ impl Groups {
             return Next::Wait(deadline.into_iter().chain(group.report_at).min().map(|at| at - now));
         }
 
+        // The group is empty and has no write in flight, so the registry has all that a later load needs.
         let is_kept = group.nodes.exist() && self.slots.lock().len() <= FEW_GROUPS;
-        let ends = [Some(group.in_use_until), is_kept.then(|| group.in_use_until + KEEP_LOADED)];
-        Next::Wait(match ends.into_iter().flatten().find(|end| *end > now) {
-            Some(end) => Some(end - now),
-            None => self.release(id, &mut guard),
-        })
+        let in_use_until = group.in_use_until;
+        if in_use_until > now {
+            return Next::Wait(Some(in_use_until - now));
+        }
+        if is_kept && in_use_until + KEEP_LOADED > now {
+            return Next::Wait(Some(in_use_until + KEEP_LOADED - now));
+        }
+        Next::Wait(self.release(id, &mut guard))
     }
 
-    /// Returns when to try again.
+    /// Loads the group and handles its deadline. Returns when to try again after a failure. A success needs
+    /// no timer here, because `lock_group` has scheduled the next visit.
     async fn tick(&self, id: &GroupId) -> Option<Duration> {
         match self.lock_group(id).await {
             Ok(group) if lacks_shares(&group) => {
@@ -147,7 +153,9 @@ impl Groups {
     fn release_failed(&self, id: &GroupId) -> Option<Duration> {
         let locked = self.slots.lock().get(id)?.try_lock();
         let Ok(mut guard) = locked else { return Some(VISIT_DELAY) };
-        guard.take_if(|group| group.committed.is_invalid());
+        if guard.as_ref().is_some_and(|group| group.committed.is_invalid()) {
+            *guard = None;
+        }
         if guard.is_none() { self.release(id, &mut guard) } else { Some(VISIT_DELAY) }
     }
 
@@ -155,6 +163,7 @@ impl Groups {
     /// to try again if a request still uses it.
     fn release(&self, id: &GroupId, group: &mut SlotGuard<Group>) -> Option<Duration> {
         let summary = group.as_ref().and_then(summarize);
+        // Requests get their slots from the table, so none can get this one between the check and removal.
         let mut slots = self.slots.lock();
         if group.is_contended() || group.as_ref().is_some_and(Group::is_busy) {
             return Some(VISIT_DELAY);

@@ -57,7 +57,9 @@ impl Groups {
         let missing = match &beat.names {
             Some(names) if beat.epoch != LEAVING => {
                 let new = names - &group.machine.subscribed_topics().unwrap_or_default();
-                nodes.missing(&new, &config.topics, false, &at_zero())
+                // These topics exist before the subscription, so the group has not awaited them.
+                let is_awaited = false;
+                nodes.missing(&new, &config.topics, is_awaited, &at_zero())
             }
             _ => NewNodes::new(),
         };
@@ -253,14 +255,17 @@ impl Groups {
         }
         nodes.purge(&self.store, &group.nodes, &topics).await.map_err(|error| failed(group, &error))?;
 
-        // A subscription is stored after its nodes, so a partition without one is younger.
-        let mut missing = nodes.missing(&state_of(group).subscribed_topics(), &topics, true, &at_zero());
+        // A subscription is stored after its nodes, so a partition without one is younger. It starts at zero,
+        // so that the group misses none of its records.
+        let is_awaited = true;
+        let mut missing =
+            nodes.missing(&state_of(group).subscribed_topics(), &topics, is_awaited, &at_zero());
         missing.append(&mut nodes.gained(&topics, &at_zero()));
         let capacity = self.reserve_shares(&missing);
         let was_blocked = std::mem::replace(&mut nodes.is_blocked, capacity.is_err());
         match capacity {
             Ok(()) => {
-                let created = nodes.create(&self.store, &group.nodes, missing, &topics, true).await;
+                let created = nodes.create(&self.store, &group.nodes, missing, &topics, is_awaited).await;
                 created.map_err(|error| failed(group, &error))?;
                 let updated = nodes.update_deleted(&self.store, &group.nodes, None).await;
                 updated.map_err(|error| failed(group, &error))?;
@@ -341,6 +346,7 @@ impl Groups {
         self.persist(group, change).await.map_err(|error| failed(group, &error))
     }
 
+    /// Checks that the `missing` nodes fit into this broker's limit. They count only once they are created.
     fn reserve_shares(&self, missing: &NewNodes) -> Result<(), Rejection> {
         if missing.is_empty() || self.share_partition_count() + missing.len() <= self.offset_usage().1 {
             return Ok(());
@@ -365,6 +371,7 @@ impl Groups {
             }
 
             match self.store.write_fenced(claimed, &ops).await {
+                // Part 0 is the group's fence. A later part has lost a race with the partition's leader.
                 Err(RegistryError::Refused { part: 1.., .. }) => {}
                 done => return done,
             }

@@ -188,6 +188,7 @@ impl ColdReads {
         Ok(read)
     }
 
+    /// Completes a pending `read` with a diverging epoch, or with the first records from its offset on.
     fn complete(
         &self,
         partition: &Arc<Partition>,
@@ -204,6 +205,7 @@ impl ColdReads {
             }
         }
 
+        // If a start has moved since the local read, the repeated read finds the records or the error.
         let evicted = Evicted::of(partition).filter(|evicted| request.offset >= evicted.head.start);
         let evicted = evicted.ok_or(Unready::Pending)?;
         let mut from = request.offset;
@@ -228,6 +230,7 @@ impl ColdReads {
             from = part.end.min(evicted.upto);
         }
 
+        // No record is near. The empty batches at the requested offset still let the consumer advance.
         self.slice(&evicted, self.part_with(&evicted, request.offset)?, request, read)
     }
 
@@ -265,10 +268,23 @@ impl ColdReads {
     fn read_ahead(&self, evicted: &Evicted<'_>, part: Part, is_half_read: bool) {
         let behind = self.with_cache(|cache| {
             let mut start = part.end;
-            let adjoins = |known: &Part| known.end == std::mem::replace(&mut start, known.start);
-            evicted.known_parts(cache, part.start).take_while(adjoins).skip(1).take(2).count()
+            let mut adjoining: usize = 0;
+            for known in evicted.known_parts(cache, part.start).take(3) {
+                if known.end != start {
+                    break;
+                }
+                start = known.start;
+                adjoining += 1;
+            }
+            // The first of them is `part` itself.
+            adjoining.saturating_sub(1)
         });
-        let count = [2 * usize::from(is_half_read), AHEAD_PARTS_MAX / 2, AHEAD_PARTS_MAX][behind];
+        let count = match behind {
+            0 if is_half_read => 2,
+            0 => 0,
+            1 => AHEAD_PARTS_MAX / 2,
+            _ => AHEAD_PARTS_MAX,
+        };
 
         let mut next = part.end;
         let mut listed = Arc::<Page>::default();
@@ -326,17 +342,19 @@ impl ColdReads {
     ) -> Result<T, Unready> {
         let value = self.want(evicted, Item::Part(part), 0)?;
         let cached = value.part().expect("a part's value is a part");
-        match (!cached.is_bad()).then(|| read(cached)) {
-            Some(Ok(found)) => Ok(found),
-            Some(Err(error)) if !cached.is_bad() => Err(code_of(&error).into()),
-            _ => {
-                let is_bad = |value: &Value| value.part().is_some_and(|cached| cached.is_bad());
-                self.with_cache(|cache| {
-                    cache.discard(&evicted.key(Item::Part(part)), is_bad, clock::moment())
-                });
-                Err(Unready::Pending)
+        if !cached.is_bad() {
+            match read(cached) {
+                Ok(found) => return Ok(found),
+                Err(error) if !cached.is_bad() => return Err(code_of(&error).into()),
+                // This read has found the file to be bad.
+                Err(_) => {}
             }
         }
+
+        // Another reader may have got a good copy meanwhile, which stays.
+        let is_bad = |value: &Value| value.part().is_some_and(|cached| cached.is_bad());
+        self.with_cache(|cache| cache.discard(&evicted.key(Item::Part(part)), is_bad, clock::moment()));
+        Err(Unready::Pending)
     }
 
     /// Reads from a part and releases it, for a reader that needs the part only once.
@@ -355,6 +373,8 @@ impl ColdReads {
         self.with_cache(|cache| cache.release(&evicted.key(Item::Part(part))));
     }
 
+    /// The cached value of `item`; otherwise its download is requested. `distance` is the number of parts
+    /// that the reader reads first.
     fn want(&self, evicted: &Evicted<'_>, item: Item, distance: usize) -> Result<Value, Unready> {
         let bytes = if let Item::Part(part) = item { part.bytes.max(1) } else { 0 };
         let key = evicted.key(item);
