@@ -434,7 +434,7 @@ async fn each_right_is_necessary_and_together_they_suffice() {
 
     // Issuing a certificate blocks this thread, so hundreds of logins at once would time each other out.
     let one_login = tokio::sync::Mutex::new(());
-    join_all(users.into_iter().map(async |(user, key, version, lacking)| {
+    let check = async |(user, key, version, lacking): (String, ApiKey, i16, Option<usize>)| {
         let turn = one_login.lock().await;
         let connection = fixture.login(&user).await;
         drop(turn);
@@ -445,6 +445,11 @@ async fn each_right_is_necessary_and_together_they_suffice() {
             response != CLOSED && is_denial(&response) == lacking.is_some(),
             "{key:?} {version} without need {lacking:?}: {response}"
         );
-    }))
-    .await;
+    };
+
+    // Once a heartbeat has subscribed the share group, describing it needs the right to its topic too.
+    let (heartbeats, others): (Vec<_>, Vec<_>) =
+        users.into_iter().partition(|(_, key, ..)| *key == ApiKey::ShareGroupHeartbeat);
+    join_all(others.into_iter().map(&check)).await;
+    join_all(heartbeats.into_iter().map(&check)).await;
 }
