@@ -141,10 +141,7 @@ impl History {
 
         // If the true predecessor is lost too, this root may be a failed upload's. It then lists that
         // upload's earlier parts in place of the committed ones, which would pass for garbage.
-        let has_rival = |own: PartName| {
-            own.lineage() == part.lineage() && numbered(own.stamp.sequence).iter().any(|other| *other != own)
-        };
-        if root.entries.iter().any(|entry| has_rival(entry.location.part)) {
+        if listed.range(..only.stamp.sequence).any(|(_, rivals)| rivals.len() > 1) {
             return Ok(None);
         }
 
