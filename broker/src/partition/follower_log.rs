@@ -45,7 +45,11 @@ impl FollowerLog {
 
         // A full disk may have taken some of the batches.
         let end = self.log.log_end();
-        self.replica.progress.change(|replication| replication.appended(end, clock::moment()));
+        let exposes_appended = self.log.exposes_appended(&self.replica.config.read());
+        self.replica.progress.change(|replication| {
+            replication.expose_appended(exposes_appended);
+            replication.appended(end, clock::moment());
+        });
         copied
     }
 
@@ -240,5 +244,40 @@ impl FollowerLog {
         let directory = moved?;
         tracing::warn!(%topic, %partition, %first, %next, directory = %directory.display(), "truncated a corrupt log; fetching these offsets again from the leader");
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_disk_sim::{Faults, SimDisk};
+    use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+    use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
+
+    use super::*;
+    use crate::config::{BrokerConfig, TopicConfig};
+    use crate::log::{LogDir, LogDirOptions};
+    use crate::partition::Partition;
+
+    #[test]
+    fn a_new_follower_of_a_lazy_topic_exposes_unflushed_records_after_its_first_checkpoint() {
+        let disk = Arc::new(SimDisk::new(0, Faults::default()));
+        let options = LogDirOptions { inline: true, journal_bytes: 8 << 20, ..LogDirOptions::default() };
+        let dir = LogDir::open(disk, "/data".as_ref(), options, clock::now).unwrap();
+        let configs = [("loggos.expose", "appended"), ("flush.messages", "10000")]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let config = Arc::new(TopicConfig::new(&configs.into(), &BrokerConfig::default()));
+        let logs = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
+        let log = dir.create(&logs, &config).unwrap().remove(0);
+        let partition = Partition::new(BrokerId::new(1), log, config, Arc::default());
+        dir.checkpoint().unwrap();
+
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(&RecordView { key: None, value: None, headers: &[], timestamp: clock::now() });
+        let epoch = partition.follower.replica.role().leader_epoch;
+        partition.follower.copy(&[builder.build()], epoch, clock::now()).unwrap();
+        partition.follower.follow_high_watermark(Offset::new(1), epoch).unwrap();
+
+        assert_eq!(partition.log().flushed_end(), Offset::ZERO);
+        assert_eq!(partition.high_watermark(), Offset::new(1));
     }
 }
