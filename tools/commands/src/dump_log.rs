@@ -12,7 +12,7 @@ use crate::Failure;
 /// Options of `loggos dump-log`.
 #[derive(Args)]
 pub struct Options {
-    /// Segment files, for instance loggos-data/orders-0/00000000000000000000.log
+    /// Segment files, for instance loggos-data/broker/orders-0/00000000000000000000.log
     #[arg(required = true)]
     files: Vec<PathBuf>,
 
