@@ -95,7 +95,7 @@ impl TopicPlan {
 
         Self {
             name: format!("topic-{number}"),
-            partitions: rng.random_range(1..=2),
+            partitions: rng.random_range(1..=3),
             replicas,
             min_in_sync: replicas.min(2),
             flush,

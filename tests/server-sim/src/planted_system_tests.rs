@@ -33,7 +33,7 @@ fn find(bug: &'static str, can_show: impl Fn(&Plan) -> bool, symptoms: &[&str]) 
 
 #[test]
 fn a_batch_that_is_never_served_is_found() {
-    find("WithholdsLargeBatches", |plan| plan.servers == 1, &["gets no records", "to serve its records"]);
+    find("WithholdsLargeBatches", |plan| plan.servers == 1, &["gets no records"]);
 }
 
 #[test]

@@ -24,17 +24,16 @@ pub async fn await_recovery(world: &World) {
 
 /// Requires that every replica serves every committed record.
 pub async fn read_everything(world: &World) {
-    for (topic, id) in partitions(world) {
-        let read_replicas = async || {
-            for (_, replica) in admin::healthy_replicas(world).await?.iter().filter(|(of, _)| *of == id) {
-                consumer::read_back(world, &topic, id, *replica).await?;
-            }
-            Some(())
-        };
-        world
-            .require("every replica to serve its records", LIVENESS_TIMEOUT, world.retry(read_replicas))
-            .await;
-    }
+    let read_replicas = async || {
+        let replicas = admin::healthy_replicas(world).await?;
+        for broker in 0..world.plan.servers {
+            let mut own = partitions(world);
+            own.retain(|(_, id)| replicas.contains(&(*id, broker)));
+            consumer::read_back(world, &own, broker).await?;
+        }
+        Some(())
+    };
+    world.require("every replica to serve its records", LIVENESS_TIMEOUT, world.retry(read_replicas)).await;
 }
 
 pub async fn drain_queues(world: &World) {

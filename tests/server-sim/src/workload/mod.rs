@@ -4,6 +4,7 @@ pub mod admin;
 pub mod checks;
 mod connection;
 pub mod consumer;
+mod cursor;
 pub mod offsets;
 pub mod producer;
 pub mod queue;
