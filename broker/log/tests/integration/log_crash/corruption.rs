@@ -190,6 +190,8 @@ fn repair(dir: &LogDir, log: &Log) -> Result<(), LogError> {
         log.truncate_to(first.header.base_offset)?;
     }
     log.repairer().repair(dir, NOW, &mut |_| Vec::new())?;
+    // A repair that divides a segment reports it, for the survey with which the broker's next round begins.
+    log.repairer().survey()?;
     log.append_as_follower(&healthy(), NOW)
 }
 
