@@ -161,6 +161,7 @@ impl Dialer {
     /// Whether a token is that of a live broker.
     #[boxed]
     pub async fn is_registered(&self, token: &Password) -> bool {
+        // The comparison need not take constant time: it can reveal only a digest of a random token.
         let digest = Some(digest(token));
         let has_it =
             |view: &View| view.brokers.values().any(|broker| broker.endpoints.token_digest == digest);

@@ -25,6 +25,7 @@ impl<K: Ord + Clone> Timers<K> {
         let at = Instant::now() + delay;
         let mut deadlines = self.deadlines.lock();
         if deadlines.first().is_none_or(|first| at < first) {
+            // The waiter reads the deadlines under this lock, so it sees the one that is set below.
             self.has_earlier.notify_one();
         }
         if deadlines.get(key).is_none_or(|before| at < before) {

@@ -71,6 +71,7 @@ impl Acknowledgements {
                     _ => return Err(AcknowledgeError::UnknownType(*code)),
                 };
 
+                // `at` is above 0 only if each offset has a type of its own.
                 let start = Offset::new(first + at);
                 match ranges.last_mut() {
                     Some((previous, previous_kind)) if previous.end == start && *previous_kind == kind => {

@@ -141,6 +141,7 @@ impl SharePartition {
             return None;
         }
 
+        // This queue is ordered by end offset, so this is the first run that reaches beyond `from`.
         let retry = self.runs.queue(Queue::Fetch, from.raw().saturating_add(1)).next();
         let new = (self.end >= from && !self.is_waiting_full()).then_some(self.end);
         retry.map(|run| run.offsets.start.max(from)).or(new)
@@ -163,6 +164,8 @@ impl SharePartition {
         let mut next = self.next_offset(batch.offsets.start);
         while let Some(start) = next.filter(|start| *start < batch.offsets.end) {
             let free = self.policy.max_locks - self.runs.acquired;
+            // To end at a batch's boundary, a fetch that isn't strict may hold up to twice the limit of
+            // locks.
             let mut most =
                 if portion.is_strict { free.min(portion.left) } else { free + self.policy.max_locks };
             let retry = self.runs.overlapping(start..start.next()).next();
@@ -203,6 +206,8 @@ impl SharePartition {
     }
 
     /// Locks a part of one run, or the next new offsets. Returns their delivery count.
+    ///
+    /// This needs no write: locks aren't stored, and a new leader delivers these records again.
     fn deliver(&mut self, offsets: Offsets, epoch: LeaderEpoch, member: &MemberId, now: Now) -> u16 {
         let (count, since) = if let Some(run) = self.runs.take(offsets.clone(), |_| true).pop() {
             assert_eq!(run.offsets, offsets, "finished records are not delivered again");
@@ -309,6 +314,7 @@ impl SharePartition {
         if next < offsets.end { Err(AcknowledgeError::NotHeld(next)) } else { Ok(()) }
     }
 
+    /// The caller has taken `run` out of `runs`. Unless it is put back, its records are finished.
     fn apply(&mut self, run: Run, kind: AcknowledgeType, member: &MemberId, now: Now) {
         assert_eq!(run.holder(), Some(member), "only its holder acknowledges a record");
         let records = len(&run.offsets) as u64;

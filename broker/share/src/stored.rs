@@ -172,6 +172,7 @@ impl Stored {
 
     pub(crate) fn encode_over(&self, overlay: Option<&Overlay>) -> Vec<u8> {
         let mut out = Output::default();
+        // Epochs are stored plus one, so that `NONE` is 0.
         let epoch = |epoch: LeaderEpoch| (i64::from(epoch.raw()) + 1) as u64;
         for number in
             [FORMAT, epoch(self.leader_epoch), self.sequence, self.end.raw() as u64, epoch(self.end_epoch)]
@@ -179,6 +180,7 @@ impl Stored {
             out.number(number);
         }
 
+        // A leader's writes count from 1, so 0 can stand for no base.
         out.number(overlay.map_or(0, |overlay| overlay.base_sequence));
         if let Some(overlay) = overlay {
             out.list(&overlay.replaced, Output::offsets);

@@ -94,6 +94,8 @@ impl Writer {
     pub const fn new(sequence: u64, node: NodeStat) -> Self {
         let durable = sequence;
         let taken = sequence;
+        // The claim is due even without changes. A stored base isn't reused, because what has changed since
+        // it was written is unknown here.
         Self { durable, taken, is_dirty: true, is_claimed: false, node, base: None }
     }
 
@@ -114,6 +116,7 @@ impl Writer {
     pub fn change(&mut self, Offsets { mut start, end }: Offsets) -> u64 {
         self.is_dirty = true;
 
+        // Offsets from the base's end on need no note, because `take` always writes their runs.
         if let Some(base) = self.base.as_mut().filter(|base| start < end.min(base.end)) {
             let mut end = end.min(base.end);
             // Merge the changed ranges that overlap or touch this one.

@@ -28,6 +28,7 @@ impl Registry {
                 )
             });
             let level = lists.buffered(READS).try_concat().await?;
+            // The nodes of ACLs have no children, so they are not listed.
             parents = level.iter().filter(|path| access::pattern_at(path).is_none()).cloned().collect();
             all.extend(level);
         }

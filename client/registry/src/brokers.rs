@@ -76,6 +76,7 @@ impl Registry {
         self.session().create_if_absent(path::CONTROLLER_EPOCH, b"0").await?;
         // An upgraded or imported cluster has an id already, and so never gets this node.
         self.session().create_if_absent(path::BALANCED_BY_DEFAULT, b"").await?;
+        // The id comes last, so that a broker which finds it can rely on all roots.
         let record = ClusterIdRecord::new(fresh.to_owned());
         self.session().create_if_absent(path::CLUSTER_ID, &record.to_bytes()).await?;
 
@@ -106,6 +107,7 @@ impl Registry {
     /// Generates an unused broker id.
     #[boxed]
     pub async fn next_broker_id(&self) -> Result<BrokerId, RegistryError> {
+        // Each write raises the node's version, so no two callers get the same one.
         let version = self.session().set(path::SEQID, b"", None).await?;
         Ok(BrokerId::new(RESERVED_IDS + version))
     }
@@ -137,6 +139,7 @@ impl Registry {
 
     /// Operations that fail if a broker is registered under `id`, or the incarnation count is not `lives`.
     pub fn check_vacant(id: BrokerId, lives: i32) -> [Op; 3] {
+        // No operation checks that a node is absent, but creating and deleting it in one `multi` does.
         let path = path::broker(id);
         [
             Op::Create { path: path.clone(), data: Vec::new(), ephemeral: true },
@@ -175,6 +178,7 @@ impl Registry {
         let path = path::broker(id);
         let named = LifeRecord::new(life.to_owned()).with_features_of(record);
         let data = if life.is_empty() { Vec::new() } else { named.to_bytes() };
+        // The result of the first `Set` has the registration's creation zxid, which is the broker epoch.
         let ops = [
             Op::Create { path: path.clone(), data: Vec::new(), ephemeral: true },
             Op::Set { path, data: record.to_bytes(), version: Some(0) },

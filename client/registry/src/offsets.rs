@@ -84,6 +84,7 @@ impl Registry {
     }
 
     /// Creates the missing offset nodes.
+    /// That needs no fence, because an empty node counts as no offset.
     async fn create_offset_nodes(
         &self,
         member: &Membership,

@@ -17,6 +17,7 @@ impl Registry {
     /// A connection or session error.
     #[boxed]
     pub async fn policy(&self) -> Result<Option<Vec<u8>>, RegistryError> {
+        // A server reads a virtual node of Loggos' coordinator: the policy in force on the responding server.
         let node = match self.session.security().server {
             Some(_) => self.session.get_outside_chroot(POLICY_IN_FORCE).await?,
             None => self.session.get(POLICY).await?,

@@ -204,6 +204,7 @@ impl Registry {
         for (partition, replicas) in &topic.replicas {
             ops.extend(partition_ops(&topic.name, *partition, replicas, (epoch, fence)));
         }
+        // Readers take a topic's node without data for no topic, so they never see a partial one.
         ops.push(Op::Set { path: path::topic(&topic.name), data: record, version: Some(0) });
 
         self.in_steps(&[&[fence.check()], checks].concat(), &ops).await.map_err(flatten_exists)
@@ -248,6 +249,7 @@ impl Registry {
             ops.extend(partition_ops(name, *partition, replicas, (LeaderEpoch::new(0), fence)));
         }
         let data = record.to_bytes();
+        // The new partitions become visible with this last write, after their states exist.
         ops.push(Op::Set { path: path::topic(name), data, version: Some(node.version) });
         self.in_steps(&guards, &ops).await
     }

@@ -47,6 +47,7 @@ pub struct Authentication {
 }
 
 impl Authentication {
+    /// `settings` come from `Settings::read_all`, so the last ones are always the HTTP port's.
     pub fn new(settings: Vec<Settings>, trust: Trust, security: Arc<Security>, registry: Registry) -> Self {
         let shared = Arc::new(Shared {
             users: users::Users::new(security.store.clone(), registry, trust.clone()),
@@ -87,6 +88,8 @@ impl Authentication {
         let issuers = join_all(issuers.collect::<Vec<_>>());
 
         let revocations = async {
+            // Only certificates of the cluster's authority are revoked here, and none is recognized before
+            // this server has the cluster's secret.
             let mut changes = self.shared.trust.changes();
             while self.shared.trust.credentials().is_none() && changes.changed().await.is_ok() {}
             self.shared.revocations.follow(&registry, &cluster_id).await;

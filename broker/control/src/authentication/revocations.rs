@@ -54,6 +54,7 @@ impl Revocations {
         registry.session().sync().await?;
         registry.check_cluster(cluster_id).await?;
 
+        // The watch comes before the reads, so that no revocation falls between them.
         let mut watch = registry.session().watch_tree(ROOT).await?;
         let mut paths: Vec<_> =
             registry.session().children(ROOT).await?.iter().map(|name| format!("{ROOT}/{name}")).collect();

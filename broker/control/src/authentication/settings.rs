@@ -108,6 +108,8 @@ impl Settings {
                 |error: SettingsError| AuthenticationConfigError::Listener(spec.name.clone(), error.into());
             let settings = Self::read(spec, configs, audience_is_optional).map_err(of_listener)?;
 
+            // The cluster's secret brings a certificate, and a listener without a fixed protocol can serve
+            // without TLS.
             let lacks_certificates = settings.tls.as_ref().is_some_and(|tls| tls.config(None).is_none());
             if lacks_certificates && spec.protocol.is_some() && !expects_secret {
                 return Err(of_listener(SettingsError::NoCertificates));

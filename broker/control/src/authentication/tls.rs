@@ -263,6 +263,7 @@ fn builder(config: &ListenerConfig) -> Result<ConfigBuilder<ServerConfig, WantsV
     let lists = |names: &[String], name: &str| {
         names.is_empty() || names.iter().any(|listed| listed.eq_ignore_ascii_case(name))
     };
+    // rustls begins the names of TLS 1.3 suites with `TLS13_`, and Kafka's configs with `TLS_`.
     let name = |suite: &rustls::SupportedCipherSuite| {
         suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
     };

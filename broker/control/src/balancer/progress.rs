@@ -75,6 +75,7 @@ const fn blocks_repair(obstacle: &Obstacle) -> bool {
 fn time_left(course: Course, missing_bytes: u64, now: Instant) -> Option<Duration> {
     let gained_bytes = course.first_missing_bytes.checked_sub(missing_bytes)?;
     let elapsed = now.saturating_duration_since(course.first_seen).as_secs_f64();
+    // Without a gain the quotient is infinite or NaN, which gives `None`.
     Duration::try_from_secs_f64(elapsed * missing_bytes as f64 / gained_bytes as f64).ok()
 }
 

@@ -87,6 +87,7 @@ impl Balancer {
         if view.brokers.contains_key(&broker) || view.replica_counts.contains_key(&broker) {
             return Ok(());
         }
+        // A stopped broker without replicas still has the persistent node that counts its incarnations.
         if self.registry.session().get_latest(&path::lives(broker)).await?.is_some() {
             return Ok(());
         }

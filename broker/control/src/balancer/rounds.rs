@@ -159,6 +159,7 @@ impl Balancer {
         }
 
         if states != survey.view.broker_states {
+            // This fails if the states have changed since the survey, so it undoes no newer request.
             self.write_states(&states).await?;
         }
         Ok(())

@@ -228,6 +228,7 @@ impl Controller {
                 chunk.into_iter().map(|one| (one.state, one.checks)).unzip();
             match self.registry.set_states_apart(&states, &checks, &[fence.check()]).await {
                 // A state that a leader changed meanwhile is reconsidered with the next view.
+                // A chunk's states are written in one `multi`, so its last written one stands for all.
                 Ok(fates) => Ok(states.into_iter().zip(fates).rfind(|(_, fate)| *fate == Fate::Written)),
                 Err(RegistryError::Refused { .. }) => Err(Interrupted::Deposed),
                 Err(error) => Err(error.into()),
@@ -265,6 +266,7 @@ impl Controller {
                 tracing::info!(topic = %topic.name, partitions = changed.len(), "reassignments are complete");
                 Ok(true)
             }
+            // Part 0 is the check of the controller's epoch.
             Err(RegistryError::Refused { part: 0, .. }) => Err(Interrupted::Deposed),
             // The topic changed concurrently, and the next view has the result.
             Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => Ok(true),

@@ -94,6 +94,7 @@ impl Admin {
         validate_only: bool,
     ) -> Result<Option<Configs>, AdminError> {
         for _ in 0..ATTEMPTS {
+            // The write requires this version, so the checks hold for exactly the configs that it replaces.
             let (before, version) = self.registry.configs_at(path).await?;
             let mut after = change(before.clone())?;
             if let Some(topic) = topic {

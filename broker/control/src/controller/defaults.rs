@@ -30,6 +30,7 @@ impl Admin {
             given => given,
         };
 
+        // With a requested or configured factor, the topic doesn't grow, and the size has no effect.
         let mut size = ClusterSize::default();
         let mut configs = spec.configs.clone();
         let mut grows = false;
@@ -64,6 +65,7 @@ impl Admin {
         let mut after = layers::with_overrides(stored, overrides);
 
         let is_replicated = self.metadata.view().topics.get(topic).is_some_and(|topic| {
+            // During a reassignment, only the replicas that stay count.
             topic.partitions.values().all(|one| one.replicas.len() >= REPLICAS + one.removing.len())
         });
         if stored.contains_key(MIN_INSYNC_REPLICAS) && is_replicated && !self.has_min_in_sync() {

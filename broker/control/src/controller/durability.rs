@@ -37,6 +37,8 @@ impl ClusterSize {
     /// Whether a topic with `factor` replicas, which grows if it has too few, is to require two in sync from
     /// the start. A cluster that stays at two brokers could then not restart one.
     pub fn requires_two_in_sync(self, factor: usize, grows: bool) -> bool {
+        // `ever` also counts brokers that are gone for good, and a coordination server may have no broker, so
+        // neither is enough alone.
         let has_third = self.in_use >= REPLICAS || self.ever.min(self.coordinators) >= REPLICAS;
         factor >= REPLICAS || (grows && factor >= MIN_IN_SYNC && has_third)
     }

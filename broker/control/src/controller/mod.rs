@@ -323,6 +323,8 @@ impl Admin {
                 Some((id, _)) if id == topic.id => Ok(()),
                 Some(_) => Err(RegistryError::Exists),
                 None => {
+                    // The topic's node has no record, which a creation writes last. So no broker serves this
+                    // topic, and the deletion fails if that creation has finished meanwhile.
                     self.registry.delete_unfinished(&topic.name, &fence).await?;
                     self.registry.create_topic_with_notes(topic, notes, epoch, checks, &fence).await
                 }

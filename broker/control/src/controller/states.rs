@@ -16,6 +16,8 @@ pub struct Due {
     pub checks: Vec<Op>,
 }
 
+/// The write of an election; `None` if the partition has no state's node. It requires the version that
+/// `topic` shows, so it fails if the ISR has changed since the election read it.
 pub fn new_state(
     view: &View,
     topic: &TopicView,
@@ -26,6 +28,7 @@ pub fn new_state(
     let partition = topic.partitions.get(&id)?;
     let Elected { leader, leader_epoch, isr, elr } = elected;
 
+    // With enough replicas in sync, records are committed again, which the eligible ones would lack.
     let is_enough = isr.len() >= view.min_in_sync(topic).min(partition.replication_factor());
     // An older leader would advance the high watermark past the eligible replicas.
     let elr = if is_enough || view.lacks(leader, features::ELR) { Elr::NONE } else { elr };
@@ -130,6 +133,7 @@ fn elect(
 
     // The partition stays offline, but the replicas that are no longer eligible must be written.
     let PartitionView { leader, leader_epoch, isr, elr, .. } = trusted;
+    // A state from `new_state` awaits no data directory, so writing it would forget those that are awaited.
     if elr == partition.elr || !partition.awaited.is_empty() {
         return None;
     }

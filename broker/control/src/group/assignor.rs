@@ -199,6 +199,8 @@ fn homogeneous(count: usize, assignment: &mut BTreeMap<MemberId, PartitionSet>, 
         }
     }
 
+    // The shares add up to `total`, and nobody is above their share now, so `free` has exactly what is
+    // missing.
     for (id, share) in &shares {
         let owned = assignment.get_mut(id).expect("every member has an entry");
         while owned.len() < *share {
@@ -220,6 +222,7 @@ fn heterogeneous(
     };
 
     let mut order: Vec<TopicIdPartition> = free.into_iter().collect();
+    // Partitions with the fewest subscribers go first, so that those with a choice can even out the load.
     order.sort_by_key(|topic_partition| (subscribers(topic_partition.0).count(), *topic_partition));
     for topic_partition in order {
         if let Some(id) = least_loaded(topic_partition.0, assignment) {

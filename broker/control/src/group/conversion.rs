@@ -129,6 +129,8 @@ impl ConsumerState {
         if !is_same_protocol || sync.protocol.0.as_ref().is_some_and(|kind| kind != CONSUMER) {
             return Reply::NotSynced(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
+        // A revoking member must get its reduced assignment: it reaches the new epoch only after it has
+        // released the rest.
         if epoch > member.epoch && member.progress != Progress::Revoking {
             return Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS);
         }
@@ -230,7 +232,9 @@ impl ConsumerState {
             return None;
         }
 
+        // The members that have just left are among these, and their nodes must be deleted.
         state.dirty.extend(self.members.dirty.iter().cloned());
+        // No member of the new state has a waiting request, so there are no actions to perform.
         state.begin_rebalance(now, &mut Vec::new());
         Some(state)
     }
@@ -304,6 +308,7 @@ pub(super) fn check_upgrade(state: &ClassicState, migration: Migration) -> Resul
 
 /// Whether a member's assignment has more than the partitions, which are all that a consumer group keeps.
 fn has_user_data(member: &Member) -> bool {
+    // `write_assignment` writes no user data, so any further bytes are that.
     consumer_protocol::assignment(&member.assignment).is_some_and(|partitions| {
         consumer_protocol::write_assignment(&partitions).len() < member.assignment.len()
     })

@@ -18,6 +18,8 @@ pub trait Expiring {
 pub struct Roster<M> {
     members: BTreeMap<MemberId, M>,
     /// Members with changes that aren't in the registry yet.
+    ///
+    /// `insert` and `get_mut` leave this to the caller, as some changes (a renewed session) need no write.
     pub(crate) dirty: BTreeSet<MemberId>,
     /// Whether the group's own record has such changes.
     pub(crate) is_head_dirty: bool,

@@ -54,6 +54,7 @@ impl Metadata {
         cluster_id: String,
         start: &Configs,
     ) -> Result<Self, RegistryError> {
+        // The watches come before the reads, so that no change falls between them.
         let (changes, watches) = watch_all(&registry).await?;
         let given = View { cluster_id, static_min_in_sync: min_in_sync_of(start), ..View::default() };
         let view = read_all(&registry, &given).await?;

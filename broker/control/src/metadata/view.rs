@@ -320,6 +320,8 @@ impl View {
             self.topics.get_next(prefix).is_some_and(|(next, _)| next.as_str().starts_with(prefix.as_str()))
         };
 
+        // Only the spellings that begin some topic's name are extended, so their number doesn't double with
+        // each word.
         let mut words = name.split(['.', '_']);
         let mut prefixes = vec![TopicName::new(words.next()?)];
         for word in words {

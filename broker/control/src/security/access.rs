@@ -147,6 +147,7 @@ impl Access {
     /// The resource that decides about creating or deleting a topic: the cluster if it is granted there, else
     /// the topic.
     pub fn cluster_or_topic<'a>(&self, operation: Operation, topic: &'a str) -> Resource<'a> {
+        // `audit::protects` guards only the topic's resource, which a right on the cluster must not bypass.
         if topic != audit::TOPIC && self.is_granted(operation, Resource::CLUSTER) {
             Resource::CLUSTER
         } else {

@@ -1,4 +1,7 @@
 //! Which certificates of the cluster's authority are Kafka users', and the record of those in use.
+//!
+//! The authority also certifies registry users, who may have a Kafka user's name. An *unmarked* certificate
+//! is from a version that didn't state the kind of its user.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,6 +44,7 @@ impl Security {
         let current =
             state.registry_users.get(name).and_then(|data| self.registry_user(name, data)?.unmarked_since());
         let former = state.former_registry_users.get(name);
+        // An unreadable node may have named any time, so no unmarked certificate of this name counts.
         let former = former.map(|data| String::from_utf8_lossy(data).parse().unwrap_or(i64::MAX));
         current.max(former).map_or(i64::MIN, |since| since.saturating_add(ISSUANCE_SECONDS))
     }

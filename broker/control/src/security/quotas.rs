@@ -84,6 +84,8 @@ impl Quotas {
             return Throttle::default();
         }
 
+        // Read before the quotas, so that a change in between leaves the cache outdated, and not wrongly
+        // current.
         let version = self.store.version();
         let user = principal.name();
         let mut cached = cached.lock();
@@ -162,6 +164,7 @@ impl Quotas {
                 if meter.last_throttled_ms <= since {
                     meter.throttled = Duration::ZERO;
                 }
+                // A full bucket that no connection holds equals a new one, so evicting it forgives no debt.
                 Arc::strong_count(shared) > 1 || !meter.throttled.is_zero() || !meter.bucket.is_full(now)
             });
         }

@@ -44,6 +44,7 @@ pub fn is_for_groups(request: &WriteTxnMarkersRequest) -> bool {
 
 impl Transactions {
     /// Sends markers, and returns for each whether it needs no retry.
+    /// The flags are in the order of `deliveries`, and a marker without a flag is retried.
     pub(super) async fn deliver(
         &self,
         to: Destination,

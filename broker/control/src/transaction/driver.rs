@@ -222,6 +222,7 @@ async fn write(shared: Arc<Transactions>, writes: Vec<TransactionWrite>) -> Even
     TRANSACTION_WRITE_ROUNDS_TOTAL.increment(1);
     TRANSACTION_WRITES_TOTAL.increment(writes.len() as u64);
 
+    // After any failure the machine reads the nodes again, so `Unknown` is safe for every error.
     let result = match shared.registry.write_transactions(&writes).await.as_ref().map_err(RegistryError::root)
     {
         Ok(()) => WriteResult::Durable,

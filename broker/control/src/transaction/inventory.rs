@@ -58,6 +58,7 @@ impl OpenTransaction {
     /// How the partition should end this transaction, given its producer's readable `records`; `None` if it
     /// must stay open.
     fn verdict(&self, records: &[TransactionRecord], is_any_unreadable: bool) -> Option<Outcome> {
+        // The record keeps a participant until it has its marker, so the coordinator will still send one.
         if records.iter().any(|record| record.participants.contains(&self.participant)) {
             return None;
         }
@@ -80,6 +81,7 @@ impl OpenTransaction {
         // older than it.
         let earliest = self.last_marker.unwrap_or(0).checked_add(1)?;
         let decided = record.number - i32::from(record.state == TransactionState::Ongoing);
+        // All decisions from `commits_since` on were commits, so it doesn't matter which of them this was.
         let is_committed =
             (record.commits_since?..=decided).contains(&earliest) && self.written <= record.updated;
         is_committed.then_some(Outcome::Commit)
@@ -268,6 +270,8 @@ impl Transactions {
             }
         }
 
+        // A later connection's server may lag behind the sync, and a missed id would make its transaction an
+        // orphan.
         if self.registry.session().connection() == connection {
             Ok(unreadable)
         } else {

@@ -161,6 +161,8 @@ impl Transactions {
             return Ok(false);
         }
 
+        // `resolve` needs records that were read after the offsets. It aborts the offsets of a transaction
+        // that the record doesn't have, and an older record could lack one that is ongoing.
         let (keys, ids): (Vec<_>, Vec<_>) = pending.into_iter().unzip();
         let records = self.registry.transactions(&ids).await.map_err(|error| unavailable(&error))?;
         let endings = keys.into_iter().zip(records).filter_map(|(key, read)| {

@@ -43,6 +43,7 @@ impl GroupStore {
         let rest = child_ops(nodes, change)?;
         let topology = nodes.topology.take_op(&group);
         let bytes: usize = change.head.len() + rest.iter().chain(&topology).map(Op::bytes).sum::<usize>();
+        // The five leave room for the operations on the group's node, its offsets' parent and its topology.
         let fits = rest.len() + 5 <= OPS_MAX && bytes <= BYTES_MAX;
 
         let mut ops = match nodes.fence.version() {
@@ -62,6 +63,7 @@ impl GroupStore {
             self.session().multi(&ops).await?;
             nodes.fence.set(version);
         } else {
+            // A new group's node comes first: it is the parent of the others, and their fence.
             if nodes.fence.version().is_none() {
                 self.session().multi(&ops).await?;
                 nodes.fence.set(version);
@@ -107,6 +109,8 @@ impl GroupStore {
         }
         self.write_fenced(nodes, &deletions).await?;
 
+        // The topology goes with the group's node. It is known only once `load_topology` has read it, or
+        // `keep_group` has written it.
         nodes.stage_topology(None);
         let mut last = Vec::from_iter(nodes.topology.take_op(&group));
         last.push(Op::Delete { path: path::group(&group), version: Some(version) });
@@ -151,6 +155,8 @@ impl GroupStore {
                 paths.extend(children);
             }
 
+            // Reversed, children come before their parents. Part 0 is the fence; any other part fails if the
+            // subtree has changed since it was listed.
             let deletions: Vec<Op> = paths.into_iter().rev().map(delete_op).collect();
             match self.write_fenced(nodes, &deletions).await {
                 Err(RegistryError::Refused { part: 1.., .. }) => self.session().sync().await?,

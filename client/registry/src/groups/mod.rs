@@ -179,6 +179,7 @@ impl GroupStore {
         let path = path::group(group);
         for _ in 0..CLAIMS {
             let Some(node) = self.session().get(&path).await? else {
+                // This read may be stale. The first write then fails, because it creates the node.
                 return Ok(Claim::New(nodes(group, ABSENT)));
             };
             if node.data.is_empty() {

@@ -44,6 +44,8 @@ impl GroupStore {
     /// The failure names the part that caused it.
     #[boxed]
     pub async fn commit_round(&self, parts: &[CommitPart]) -> Result<(), RoundFailure> {
+        // All parts of a group must have the same version. While that holds, only the caller writes the
+        // group's offsets, so their own versions need no check.
         let fences: BTreeMap<&GroupId, i32> = parts.iter().map(|part| (&part.group, part.version)).collect();
         let mut ops: Vec<Op> = fences
             .iter()
@@ -87,6 +89,7 @@ impl GroupStore {
     /// `NotEmpty`.
     #[boxed]
     pub async fn drop_offsets_topic(&self, group: &GroupId, topic: &TopicName) -> Result<(), RegistryError> {
+        // This needs no fence: a node that has an offset below it can't be deleted.
         self.session().delete(&path::topic_offsets(group, topic)).await
     }
 }

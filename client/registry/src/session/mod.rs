@@ -298,6 +298,7 @@ impl Session {
     }
 
     fn create_bytes(&self, path: &str, data: &[u8]) -> usize {
+        // An ACL entry has 4 bytes each for its permissions and two lengths, and the list 4 for its count.
         let acl: usize = self.acls(path).iter().map(|acl| 12 + acl.scheme().len() + acl.id().len()).sum();
         op_bytes(path, Some(data)) + 4 + acl
     }

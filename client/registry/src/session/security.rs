@@ -173,6 +173,7 @@ fn stores(properties: &Properties) -> Result<zk::TlsCerts, FileError> {
             rustls::pki_types::PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY-----",
             _ => "PRIVATE KEY-----",
         };
+        // PEM differs only in its label, so the encoder of certificates serves for the key.
         let key = certificate_to_pem(pair.key.secret_der()).replace("CERTIFICATE-----", label);
         builder = builder.with_identity(zk::TlsIdentity::from_pem(&chain, &key)?);
     }

@@ -200,6 +200,8 @@ impl ConsumerState {
             return Ok(());
         }
 
+        // A member that missed our last response still has its previous epoch. That is harmless if it owns
+        // nothing beyond its current assignment.
         let owns_subset = beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
         let is_lost_response = beat.epoch == member.previous_epoch && owns_subset;
         if beat.epoch == member.epoch || (beat.epoch < member.epoch && is_lost_response) {

@@ -156,6 +156,8 @@ impl ConsumerMember {
         self.assigned.retain(|topic_partition| target.contains(topic_partition));
         self.revoking.clear();
 
+        // A member keeps its epoch and gains nothing until it reports that it has released these partitions.
+        // Meanwhile `holds` keeps them from the other members.
         if !revoke.is_empty() && owned.is_none_or(|owned| !owned.is_disjoint(&revoke)) {
             self.revoking = revoke;
             self.owned_since.retain(|topic_partition, _| {

@@ -218,6 +218,7 @@ impl Committed {
     /// Records a durable commit or deletion. Returns whether it deleted the topic's last offset.
     pub fn written(&self, partition: &TopicNamePartition, value: Option<OffsetRecord>) -> bool {
         let mut cache = self.cache.lock();
+        // An accepted value that differs is a later change, which is still to be written.
         if let Entry::Occupied(accepted) = cache.accepted.entry(partition.clone())
             && *accepted.get() == value
         {

@@ -70,6 +70,7 @@ impl Committer {
         let changes =
             changes.into_iter().inspect(|(partition, value)| committed.accept(partition, value.as_ref()));
         commits.submit(ticket, group, &InFlightGuard::new(committed), changes)?;
+        // Under the queue's lock, so that no round completes the ticket before it has a responder.
         self.responders.lock().insert(ticket, sender);
         drop(commits);
 
@@ -197,6 +198,8 @@ impl Committer {
         self.respond(&written, Ok(()));
     }
 
+    /// Also has each part's group reloaded: its cache has accepted a change that the registry may or may not
+    /// have.
     fn fail(&self, parts: Vec<InFlight>, code: ErrorCode) {
         for part in parts {
             part.committed.invalidate();

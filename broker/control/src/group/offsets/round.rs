@@ -68,6 +68,7 @@ impl<S: Clone> Commits<S> {
         changes: impl ExactSizeIterator<Item = (TopicNamePartition, Option<OffsetRecord>)>,
     ) -> Result<(), ErrorCode> {
         assert!(changes.len() > 0, "the caller completes an empty commit");
+        // An empty queue takes a commit of any size, which could otherwise never succeed.
         if self.waiting.len() + changes.len() > WAITING_PARTS.max(changes.len()) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }

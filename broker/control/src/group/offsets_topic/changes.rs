@@ -126,6 +126,8 @@ impl Changes {
     /// append fails, start again.
     #[boxed]
     pub async fn next_records(&mut self) -> Result<Option<Vec<Change>>, RegistryError> {
+        // Offsets sort before groups. `found` is for the first stale keys in their order, and they are
+        // removed only after the reads, so a failed read loses none.
         let offsets = self.stale.iter().take(OFFSET_READS).map_while(|key| match key {
             Key::Offset(group, topic, partition) => Some(path::offset(group, topic, *partition)),
             Key::Group(_) => None,
@@ -167,6 +169,7 @@ impl Changes {
     fn note(&mut self, path: Option<String>) {
         match path {
             Some(path) => self.stale.extend(key_of(&path)),
+            // A polling watch returns `None` after each pause, which is no loss.
             None => self.is_lost = !self.watch.is_polling(),
         }
     }

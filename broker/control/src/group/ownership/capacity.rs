@@ -21,6 +21,8 @@ loggos_metrics::declare! {
 /// How long a request evicts while its group's heartbeats wait. Its retry goes on from there.
 const EVICTION_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// The time by which a group is ordered for eviction. A mirror works without its `COPIED_PREFIX` groups, so
+/// they take only spare room: they are evicted first, even while in use, and evict no other group.
 fn rank(id: &GroupId, last_used: Timestamp) -> Timestamp {
     if id.as_str().starts_with(COPIED_PREFIX) { Timestamp::new(0) } else { last_used }
 }
@@ -97,6 +99,7 @@ impl Groups {
                 if !inventory.is_complete || Instant::now() > deadline {
                     return Err(retry);
                 }
+                // A group that was skipped as locked or busy may be evictable at a retry.
                 let code = if skipped.len() > 1 { retry } else { ErrorCode::INVALID_COMMIT_OFFSET_SIZE };
                 inventory.victim(needed, &skipped).ok_or(code)?
             };

@@ -52,6 +52,7 @@ impl Groups {
 
         let group = match self.lock_group(id).await {
             Ok(group) => group,
+            // This code stands for a member-run group, which no broker claims.
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
                 let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
                 return Ok(GroupSnapshot {

@@ -1,4 +1,7 @@
 //! OffsetCommit, OffsetFetch, OffsetDelete and DeleteGroups, and the expiry of offsets.
+//!
+//! `lock_group` fails with `INCONSISTENT_GROUP_PROTOCOL` for a member-run group. No broker claims such a
+//! group, so its requests go straight to the registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -80,6 +80,8 @@ impl Groups {
             group = self.lock_group(id).await?;
         }
 
+        // A marker or a reload since the verification may have ended the transaction, so the client must
+        // retry. From here to `submit`, the group's lock keeps markers out.
         if !group.guards.is_valid(&guard) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
@@ -120,6 +122,7 @@ impl Groups {
         let committed = Arc::clone(&group.committed);
         let partitions = committed.pending_of(key);
         if partitions.is_empty() {
+            // No write fences this response, and a newer coordinator may have pending offsets.
             drop(group);
             return self.verify_claim(id, &committed).await;
         }

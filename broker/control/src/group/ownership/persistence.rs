@@ -42,6 +42,7 @@ impl Groups {
     pub(crate) async fn persist(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
         let is_empty = group.machine.is_empty();
         change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
+        // A rebalancing group has no assignments yet. Its owners are written together with them.
         let owners = if change.head.rebalancing { BTreeMap::new() } else { new_owners(group, &change) };
         let members =
             change.members.into_iter().map(|(id, record)| (id, record.map(|record| record.to_bytes())));
@@ -59,6 +60,8 @@ impl Groups {
         let committed = Arc::clone(&group.committed);
         let unconfirmed = Unconfirmed(Some(&committed));
         let is_supported = self.allow_large_members(&mut group.nodes, &change_of_nodes).await?;
+        // The write raises the version that offset commits require. With this lock the committer waits for
+        // the new version, and doesn't take it for another broker's claim.
         let _changing = committed.changing.lock().await;
         match self.store.keep_group(&mut group.nodes, &change_of_nodes).await {
             // A retry succeeds after the upgrade, so the member must not get a fatal error.

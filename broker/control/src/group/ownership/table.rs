@@ -312,6 +312,7 @@ impl Groups {
 
     /// Fences the previous coordinator and loads the group.
     async fn claim(&self, id: &GroupId, session: u64, connection: u64) -> Result<Group, ErrorCode> {
+        // Resuming only reads, and the server of another connection may lack our own last writes.
         let claim = match self.with_summary(id, |summary| (summary.version, summary.connection)) {
             Some((version, known)) if known == connection => self.store.resume_group(id, version).await,
             _ => self.store.claim_group(id).await,

@@ -119,6 +119,7 @@ fn balance(held: &mut [PartitionSet], total: usize) {
         }
 
         let count = (most - high).min(low - least).max(1);
+        // `from` has more partitions than `to`, so it has one that `to` lacks, and the loop advances.
         let moved: Vec<TopicIdPartition> = held[from].difference(&held[to]).take(count).copied().collect();
         for partition in moved {
             held[from].remove(&partition);

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::group::assignor::{TopicIdPartition, Topics};
 
 /// The first values of the nodes to create.
+///
+/// An empty value leaves the start offset to the first fetch, which applies `share.auto.offset.reset`.
 pub(super) type NewNodes = BTreeMap<TopicIdPartition, Vec<u8>>;
 
 /// The value of the parent of one topic's share partitions.
@@ -159,6 +161,7 @@ impl ShareNodes {
     pub(super) fn gained(&self, topics: &Topics, at_zero: &[u8]) -> NewNodes {
         let mut gained =
             self.missing(&self.counts().map(|(name, _)| name.clone()).collect(), topics, true, at_zero);
+        // The empty values are for partitions that the topic had before the group began to use it.
         gained.retain(|_, value| !value.is_empty());
         gained
     }
@@ -250,6 +253,8 @@ impl ShareNodes {
             let node = store.session().get(&path::topic(&name)).await?;
             let current = node.and_then(|node| TopicRecord::from_bytes(&node.data).ok());
             if current.is_none_or(|record| record.id().unwrap_or_default() != id) {
+                // The name is stored first, so that the group follows a recreated topic even after a crash
+                // here.
                 self.update_deleted(store, claimed, Some(name.clone())).await?;
                 self.delete(store, claimed, id).await?;
                 tracing::info!(group = %self.group, topic = %name, "the share partitions of a deleted topic are removed");

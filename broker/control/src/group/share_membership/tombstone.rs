@@ -41,6 +41,7 @@ impl Tombstone {
         topics: &Topics,
     ) -> Option<Self> {
         assert!(states.values().all(|state| state.runs.is_empty()), "a group with open records stays");
+        // A deleted topic has a start too: offset 0, should it be created again.
         let has_start = !states.is_empty() || names.iter().any(|name| topics.id(name).is_none());
         if !has_start {
             return None;
@@ -69,6 +70,7 @@ impl Tombstone {
                     Some(&Some((end, end_epoch))) => {
                         Stored { end_epoch, ..Stored::starting_at(end) }.encode()
                     }
+                    // An empty node leaves the start to `share.auto.offset.reset`.
                     Some(None) => Vec::new(),
                     None => Stored::starting_at(Offset::ZERO).encode(),
                 };

@@ -65,6 +65,8 @@ impl StreamsState {
 
     pub(super) fn assignment(&self, tasks: &Tasks) -> Assignment {
         let mut assignment = Assignment::default();
+        // Tasks are sorted by subtopology. Their indexes are valid, because `restore` drops any others, and
+        // only an empty group changes its topology.
         for (task, role) in tasks {
             let id = &self.topology.subtopologies[task.subtopology].subtopology_id;
             let lists = match role {
@@ -115,6 +117,8 @@ impl StreamsState {
         let mut found: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
         for (task, _) in tasks.iter().filter(|(_, role)| **role == wanted) {
             for topic in inputs(&self.topology.subtopologies[task.subtopology]) {
+                // A subtopology has a task for each partition of its largest input, and this one may be
+                // smaller.
                 if self.partitions(topic) > Some(task.partition) {
                     found.entry(topic).or_default().insert(task.partition);
                 }

@@ -250,6 +250,8 @@ impl StreamsState {
 
     fn check_epoch(&self, id: &MemberId, epoch: i32, owned: Option<&Tasks>) -> Result<(), Rejection> {
         let stored = &self.members.get(id).ok_or_else(|| unknown(id))?.stored;
+        // A member that missed our last response still has its previous epoch. That is harmless if we still
+        // count all its tasks as held.
         let is_lost_response = epoch == stored.previous_epoch
             && owned.is_some_and(|owned| owned.keys().all(|task| stored.held.contains_key(task)));
         if epoch == stored.epoch || is_lost_response {

@@ -106,6 +106,7 @@ fn copartition<'a>(
         }
     }
 
+    // `Topology::from_stored` has checked that these indexes are in range, and that every input gets a count.
     for group in &subtopology.copartition_groups {
         let sources =
             group.source_topics.iter().map(|at| (subtopology.source_topics[*at as usize].as_str(), true));

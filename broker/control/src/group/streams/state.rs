@@ -220,6 +220,7 @@ impl StreamsState {
         self.release(id, released);
 
         let member = &self.members[id];
+        // A member gets neither the new epoch nor new tasks until it has released the revoked ones.
         if member.revoke_deadline.is_some() {
             return;
         }

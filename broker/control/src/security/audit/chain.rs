@@ -128,6 +128,7 @@ impl Verifier {
         };
 
         chain.last = sequence;
+        // The stated hash, so that an altered entry doesn't also fail the link of its intact successor.
         chain.hash = stated.to_owned();
         chain.recent.insert(sequence, own);
         if chain.recent.len() > 2 * BATCH_ENTRIES {

@@ -151,6 +151,7 @@ impl Audit {
     pub fn record(&self, event: Event) {
         if self.records(event.event) {
             let mut repeats = self.repeats.lock();
+            // A waiting notice, such as the switch to mode `required`, happened before this event.
             self.record_notices(&mut repeats);
             self.record_locked(&mut repeats, event);
         }
@@ -197,6 +198,7 @@ impl Audit {
 
         let [before, after] = modes;
         if before != after {
+            // The repeats happened in the old mode, so their entries come before the switch.
             self.append_repeats(repeats);
             let change = Transition::new("security mode", Some(before.to_string()), Some(after.to_string()));
             self.record_change(Event::observed(format!("change the security mode to {after}"), change));

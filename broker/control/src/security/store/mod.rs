@@ -163,6 +163,8 @@ impl Store {
     }
 
     async fn request_sync(&self, requested: &Notify) -> bool {
+        // The watcher reads `tickets` before it syncs, so only a sync that begins after this serves the
+        // ticket.
         let ticket = self.shared.tickets.fetch_add(1, Ordering::SeqCst) + 1;
         requested.notify_one();
         let mut served = self.shared.served.subscribe();

@@ -90,6 +90,7 @@ impl SecurityState {
         let is_address =
             |name: &str| name.parse().is_ok_and(|ip: IpAddr| ip.to_canonical() == address.to_canonical());
         // Backwards, so that the default comes last.
+        // `Ip` sorts after all other entities, and its default before all addresses.
         let mut addresses = self.quotas.range(ClientEntity::Ip(EntityName::Default)..).rev();
         let (_, quotas) = addresses
             .find(|(entity, _)| matches!(entity, ClientEntity::Ip(ip) if ip.name().is_none_or(is_address)))?;

@@ -75,6 +75,7 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
         let ticket = changed.is_none().then(|| shared.tickets.load(Ordering::SeqCst));
         if ticket.is_some() {
             if watches.is_polling {
+                // No events come, so only `reload` can serve the tickets.
                 tokio::time::sleep(REFRESH_INTERVAL).await;
                 return None;
             }
@@ -85,6 +86,7 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
 
         let mut paths = BTreeSet::from_iter(changed);
         for events in &mut watches.events {
+            // Unconstrained, or Tokio's budget could hide an event that has arrived.
             while let Some(event) = tokio::task::unconstrained(events.next()).now_or_never() {
                 paths.insert(event??);
             }
@@ -104,6 +106,7 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
 async fn reload(shared: &Shared, registry: &Registry) -> Watches {
     let mut is_logged = false;
     loop {
+        // Read before `load` syncs, so that it serves no later request.
         let ticket = shared.tickets.load(Ordering::SeqCst);
         // An ensemble that has lost its tree must not look like one without ACLs.
         let loaded = async {

@@ -152,10 +152,12 @@ impl Entry {
         match result {
             WriteResult::Durable => {
                 self.report(&record, timed_out, out);
+                // The write required the cached version, or created the node.
                 let version = self.stored.as_ref().map_or(0, |stored| stored.version.wrapping_add(1));
                 self.adopt(now, Some(StoredTransaction { record: *record, version }), out);
                 self.send_replies(out);
             }
+            // The waiters stay, and `evaluate` replaces their responses after the read.
             WriteResult::Conflict => self.must_read = true,
             WriteResult::Unknown => self.back_off(now.instant, out),
         }
@@ -290,6 +292,8 @@ impl Entry {
         let Some(StoredTransaction { record, .. }) = &mut self.stored else { return };
         let Prepare(marker) = record.state else { return };
         let Some(unmarked) = record.participants.iter().next() else {
+            // This may be lost: a coordinator that still reads `Prepare` repeats the markers, which is
+            // harmless.
             record.state = Complete(marker.outcome);
             self.complete_at = Some(now + COMPLETE_AFTER);
             self.stuck_at = None;

@@ -38,6 +38,7 @@ impl MarkerQueues {
 
     /// Takes the result of a request, and returns the markers that it delivered.
     pub(super) fn on_delivered(&mut self, destination: Destination, acknowledged: &[bool]) -> Vec<Delivery> {
+        // The queue is removed, so that `poll` never finds an idle one without markers.
         let Queue { waiting, mut in_flight } = self.queues.remove(&destination).unwrap_or_default();
         assert!(!in_flight.is_empty(), "a result without markers in flight to {destination:?}");
 

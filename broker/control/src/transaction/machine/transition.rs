@@ -132,9 +132,11 @@ impl Transition<'_> {
         }
 
         if record.state != Ongoing && !new.is_empty() {
+            // Markers carry the number as their coordinator epoch, so it wraps to 0 and is never negative.
             record.number = record.number.wrapping_add(1) & i32::MAX;
             record.state = Ongoing;
             record.started = self.now;
+            // The producer has used its current epoch, so a request with the previous one is no retry.
             record.previous = None;
         }
         Ok(())
