@@ -553,6 +553,8 @@ fn log_options(configs: &BrokerConfig, descriptors: Descriptors) -> LogDirOption
 async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, BrokerError> {
     let began = Instant::now();
     let open = move || {
+        // A directory without its logs must not pass for the one that was in sync. Opening it ends its blank
+        // state, so the incarnations go first.
         if LogDir::is_blank(&FsDisk, &path) {
             IdentityFiles::new(&path).clear_incarnations()?;
         }

@@ -72,6 +72,7 @@ pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Re
             .await?
             .is_some_and(|record| Policy::claimed_mode(&record) == Some(Mode::Required))
     {
+        // Without the secret the record can't be verified, but believing it only refuses a start.
         return Err(BrokerError::SecretMissing);
     }
     Ok(registry)
@@ -104,6 +105,7 @@ async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
     let Some(record) = registry.policy().await? else { return Ok(()) };
     let Some(own) = own else { return Ok(()) };
 
+    // Only a holder of the secret can seal a record, so access to the registry can't forge a policy.
     let policy =
         Policy::open_as(&record, &own.secret, trust.exchange_key()).ok_or(BrokerError::SecretMismatch)?;
     let trust = trust.clone();

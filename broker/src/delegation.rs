@@ -33,6 +33,7 @@ pub(crate) fn sender(
     }
     let Some((_, user)) = client_id.and_then(|id| id.split_once(SEPARATOR)) else { return (identity, peer) };
 
+    // A user that can't be parsed must not get the server's rights.
     let (principal, host) = parse(user).unwrap_or((Principal::Unauthenticated, peer.ip()));
     (Arc::new(Identity { principal, mechanism: "console", ..Identity::clone(&identity) }), (host, 0).into())
 }

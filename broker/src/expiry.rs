@@ -11,6 +11,7 @@ pub(crate) async fn expire_records(table: Arc<Table>, registry: Registry) {
     loop {
         tokio::time::sleep(table.configs().log_retention_check_interval).await;
         let partitions = table.all();
+        // Only these partitions expire: one that is added meanwhile doesn't know its holds yet.
         share_delivery::holds::refresh(&registry, &table, &partitions).await;
         let table = Arc::clone(&table);
         let _ = tasks::spawn_blocking(move || table.expire(partitions)).await;

@@ -62,6 +62,7 @@ impl States {
     /// Turns the counts of `before` into those of `view`, for broker `me`. `min_isr` gives a topic's
     /// `min.insync.replicas`, as it did for `before`.
     fn update(&mut self, before: &View, view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) {
+        // The counts of unchanged topics hold only while the same brokers are live.
         let empty = View::default();
         let before = if before.brokers.keys().eq(view.brokers.keys()) {
             before
@@ -191,6 +192,7 @@ pub async fn run(
     let mut configs = table.configs();
     loop {
         let view = Arc::clone(&views.borrow_and_update());
+        // Topics must be subtracted with the `min.insync.replicas` that they were added with.
         if !Arc::ptr_eq(&configs, &table.configs()) {
             states = States::default();
             counted = Arc::default();

@@ -109,6 +109,7 @@ impl BrokerOptions {
             let value = loggos_budget::fitted(default, divisor);
             (value < default).then(|| (key.to_owned(), value.to_string()))
         });
+        // Later entries win, so the operator's configs override these defaults.
         implied.chain(fitted).chain(self.configs.clone()).collect()
     }
 

@@ -40,6 +40,8 @@ pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
             continue;
         }
 
+        // Age alone ends nothing: the registry's transaction records decide, with one outcome for each of
+        // `open`. `end_orphan` refuses if the producer has written or got a marker since.
         let open: Vec<_> = overdue.iter().map(Overdue::as_open_transaction).collect();
         match transactions.find_orphans(&open).await {
             Ok(outcomes) => {

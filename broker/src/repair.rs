@@ -75,6 +75,7 @@ impl Repairer {
                 .filter(|log| log.failure().is_none() && !log.is_closed());
             let mut partitions: Vec<_> =
                 logs.filter_map(|log| self.table.get_by_id(log.id().topic_id, log.id().partition)).collect();
+            // Leaving comes first, because a repair truncates no replica that could still be elected.
             self.leave_isr(&partitions).await;
 
             let mut connections = Connections::new();
@@ -82,6 +83,7 @@ impl Repairer {
                 self.repair(partition, &mut connections).await;
             }
             if !partitions.is_empty() {
+                // The fetchers skip a corrupt replica, and no view tells them that it is repaired.
                 self.table.notify(&partitions);
             }
 

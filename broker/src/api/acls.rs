@@ -53,6 +53,7 @@ pub(super) async fn describe(context: &RequestContext, request: DescribeAclsRequ
 
     context.security.store.catch_up().await;
     let selected = select(context, &filter);
+    // The selection is sorted, so the ACLs of one pattern are adjacent.
     let patterns = selected.as_deref().unwrap_or_default().chunk_by(|a, b| a.pattern == b.pattern);
     let resources = patterns.map(described).collect();
     DescribeAclsResponse::from_result(selected).with_resources(resources)

@@ -70,6 +70,7 @@ pub(super) async fn handle(
     let added =
         participants(topics, |topic, id| Participant::Partition(TopicName::new(topic), PartitionId::new(id)));
     let codes = if topics.iter().any(|topic| topic.name.as_str() == offsets_topic::TOPIC) {
+        // No producer may write to this topic. It adds a group by AddOffsetsToTxn instead.
         vec![ErrorCode::TOPIC_AUTHORIZATION_FAILED; added.len()]
     } else if let Some(codes) = check_exist(context, &added) {
         codes
@@ -128,6 +129,7 @@ fn check_exist(context: &Context, participants: &[Participant]) -> Option<Vec<Er
     (!participants.iter().all(exists)).then(|| participants.iter().map(code).collect())
 }
 
+/// `codes` has one code for each partition of `topics`, in their order.
 fn results(topics: &[AddPartitionsToTxnTopic], codes: Vec<ErrorCode>) -> Vec<AddPartitionsToTxnTopicResult> {
     let mut codes = codes.into_iter();
     let results = topics.iter().map(|topic| {

@@ -61,6 +61,7 @@ fn result_for(
 
 /// The incremental change that sets the same configs. Both requests are authorized and validated as that.
 fn as_sets(resource: &AlterConfigsResource) -> incremental::AlterConfigsResource {
+    // The default operation, 0, is SET.
     let sets = resource.configs.iter().map(|config| {
         incremental::AlterableConfig::default()
             .with_name(config.name.clone())

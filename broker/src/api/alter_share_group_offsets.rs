@@ -72,6 +72,7 @@ pub(super) async fn handle(
                 )),
                 Some(_) if start < -1 => Err(invalid_request("The start offset must be at least -1.")),
                 Some(known) => {
+                    // -1 leaves the start to `share.auto.offset.reset`.
                     starts.insert((known.id, id), (start >= 0).then(|| Offset::new(start)));
                     Ok(())
                 }

@@ -95,6 +95,7 @@ pub(super) fn alter(
 
     for ((logger, change), level) in changes.iter().zip(levels) {
         tracing::info!(logger, ?change, "changing a log level");
+        // The audit target gets its current level as its own, so that it doesn't follow the root's.
         set(AUDIT, get(&[AUDIT]).remove(AUDIT));
         set(target_of(logger), level);
     }

@@ -79,6 +79,8 @@ impl Connection {
 
     /// Awaits `work` until `deadline`. The timer of an earlier request stays set if it is due sooner, because
     /// setting one takes a lock that all threads share.
+    ///
+    /// One timer is enough, because a connection awaits its Produce responses one at a time.
     pub(super) fn until<T>(
         &self,
         deadline: Instant,
@@ -110,6 +112,7 @@ impl Connection {
         session
     }
 
+    /// Notes that the client is gone, and ends its share sessions by dropping their guards.
     pub fn hang_up(&self) {
         self.presence.close();
         self.share_sessions.lock().clear();

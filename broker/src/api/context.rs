@@ -122,6 +122,7 @@ impl Context {
         };
         let has_history = OptionFuture::from(topic.as_ref().map(|topic| self.tier.has_history(topic))).await;
 
+        // This has no effects, so it can also predict the new configs for the snapshot that precedes them.
         let change = |mut before: Configs| match entity {
             Entity::Broker(_) => change(before),
             Entity::Group(_) => {

@@ -49,6 +49,7 @@ pub(super) async fn handle(
     for (at, topic) in request.topics.iter().enumerate() {
         let name = names::topic(&topic.name);
         let is_same = |other: &CreatePartitionsTopic| other.name == topic.name;
+        // A repeated name gets one result, at its first mention.
         if request.topics[..at].iter().any(is_same) {
             continue;
         }

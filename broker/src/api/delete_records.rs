@@ -62,6 +62,7 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsReque
     let timeout = admin_timeout(request.timeout_ms);
     let deadline = Instant::now() + timeout;
     if request.topics.iter().any(|topic| needs_snapshot(context, topic)) {
+        // The deletion goes ahead without a snapshot too, and needs the rest of the time.
         let _ = tokio::time::timeout(timeout / 2, context.tier.snapshot_before(Purpose::Deletion)).await;
     }
 
@@ -103,6 +104,7 @@ fn needs_snapshot(context: &Context, topic: &DeleteRecordsTopic) -> bool {
         let offset = partition.retention.deletion_point(Offset::new(requested.offset));
         offset.is_ok_and(|offset| offset > partition.log_start())
     };
+    // Kafka Streams purges its repartition topics all the time.
     !name.as_str().ends_with(REPARTITION) && topic.partitions.iter().any(deletes_tiered)
 }
 
@@ -130,6 +132,7 @@ async fn replicated(deleted: Deleted, deadline: Instant) -> Result<Offset, Error
     loop {
         let low = partition.leader.low_watermark()?;
         if low >= start {
+            // The low watermark is of the local logs, and the tier may still have earlier records.
             return Ok(low.min(partition.log_start()));
         }
         if Instant::now() >= deadline {

@@ -55,6 +55,7 @@ pub(super) async fn handle(
     let known = request.topics.iter().map(|topic| view.topics.get(&names::topic(&topic.topic_name)));
     let ids: Vec<TopicId> = known.map(|known| known.map_or(TopicId::NONE, |known| known.id)).collect();
     let response = DeleteShareGroupOffsetsResponse::default();
+    // The group refuses while it has members. Otherwise it says for each of `ids` whether it had state.
     let deleted =
         match context.groups.delete_share_offsets(&GroupId::new(request.group_id.as_str()), &ids).await {
             Ok(deleted) => deleted,

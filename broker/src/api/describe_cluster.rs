@@ -21,6 +21,8 @@ use crate::tier_tasks::SnapshotRequestError;
 /// The endpoint type of brokers. That of controllers (2) is not supported.
 const BROKERS: i8 = 1;
 
+/// Only uploads and snapshots need a permission. The handler leaves out the facts and schemas that the client
+/// may not describe.
 pub(super) fn guard(
     request: &DescribeClusterRequest,
     check: &mut Check<'_>,

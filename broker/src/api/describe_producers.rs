@@ -45,6 +45,7 @@ pub(super) fn handle(
                     if name.as_str() == offsets_topic::TOPIC
                         && offsets_topic::placeholder(&context.metadata.view()).is_some() =>
                 {
+                    // Metadata lists this topic before it is created, and until then it has no producers.
                     response
                 }
                 Err(absent) => response.with_error_code(absent.code.raw()),

@@ -53,6 +53,7 @@ pub(super) fn guard(
     Verdict::amend(move |response: &mut DescribeShareGroupOffsetsResponse, access| {
         // The handler returns the groups in the request's order.
         for (group, denied) in response.groups.iter_mut().zip(denied_topics) {
+            // A request without topics gets all of the group's, which were not checked above.
             group.topics.retain(|topic| access.allows(Describe, Resource::topic(&topic.topic_name)));
             group.topics.extend(denied);
         }

@@ -47,7 +47,9 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     })
 }
 
+/// Who the request claims to be from. `Fetch::session` refuses a client that poses as a broker.
 fn origin_of(header: &RequestHeader, body: &FetchRequest) -> FetchOrigin {
+    // Version 15 has moved the replica id, and added the broker epoch (KIP-903).
     let (id, epoch) = if header.version >= 15 {
         (body.replica_state.replica_id.0, body.replica_state.replica_epoch)
     } else {

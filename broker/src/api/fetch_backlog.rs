@@ -130,6 +130,7 @@ impl Backlog {
 
     /// Waits for the running read-aheads.
     pub(super) async fn read_aheads_done(&self) {
+        // Each read-ahead holds one permit until it ends.
         drop(self.read_aheads.acquire_many(READ_AHEADS).await);
     }
 }

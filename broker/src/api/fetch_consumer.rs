@@ -36,6 +36,7 @@ async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
     connection.client.fetches(arrived.into_std(), read_committed, session.due_positions());
     if reads_offsets_topic(context, &session) {
         context.offsets_topic.note_reader().await;
+        // The first reader has only now created the topic.
         for requested in session.absent() {
             look_up(context, &mut session, requested);
         }

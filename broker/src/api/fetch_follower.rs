@@ -24,16 +24,19 @@ async fn handle(fetch: &Fetch, follower: BrokerId, pipelined: Option<u64>) -> Re
     let pipeline = &fetch.context.connection.fetch_pipeline;
     // Pipelined requests wait one after the other, or an idle follower would get all their responses.
     let began = if pipelined.is_some() { Instant::now() } else { fetch.arrived };
+    // This refuses a client that poses as `follower`, so it precedes the note for the fencing.
     let mut session = fetch.session().await?;
 
     let mut limits = if pipelined.is_some() {
         let max_bytes = pipeline.allowance(fetch.max_bytes());
         Limits { enough_bytes: max_bytes, ..fetch.limits(max_bytes) }
     } else {
+        // A pipelined request was noted on its arrival.
         context.table.fencing().follower_fetched(follower, clock::moment());
         fetch.limits(fetch.max_bytes())
     };
     limits.max_slices = limits.max_slices.min(FOLLOWER_SLICES_MAX);
+    // Only in a cluster with racks are consumers sent to followers.
     limits.sends_high_watermark = context.has_rack();
     session.recheck(follower, began.into_std());
 
@@ -45,6 +48,7 @@ async fn handle(fetch: &Fetch, follower: BrokerId, pipelined: Option<u64>) -> Re
     verify_slices(context, &session, &limits, &context.connection.backlog, &mut results).await?;
     stale_clients::fail_one_partition(context, &mut session, &mut results);
     if pipelined.is_some() {
+        // The next response continues where this one ends, which must be between two batches.
         keep_whole_batches(&session, &mut results);
     }
 

@@ -133,6 +133,7 @@ impl Pacer {
         let peak = bytes / seconds;
         let average = bytes / (seconds + pause.as_secs_f64());
         let rate = (peak * average).sqrt().max(peak / 2.0);
+        // The rate with unlimited responses, if each of them were followed by such a pause.
         let whole = requested_bytes / (requested_bytes / peak + pause.as_secs_f64());
 
         let current =

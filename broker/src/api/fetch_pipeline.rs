@@ -50,6 +50,7 @@ pub(super) struct FetchPipeline {
 pub(super) fn arrive(context: &RequestContext, body: &FetchRequest, origin: FetchOrigin) -> Option<u64> {
     let FetchOrigin::Follower(follower, _) = origin else { return None };
     let header = Header::of(body)?;
+    // Reports advance the high watermark, and come before the check of the sender in `Fetch::session`.
     if context.connection.identity().principal != Principal::Server {
         return None;
     }

@@ -81,6 +81,7 @@ impl Fetch {
             read_committed: self.body.isolation_level == READ_COMMITTED,
             rack: Some(self.body.rack_id.as_str()).filter(|rack| !rack.is_empty()),
             sends_high_watermark: false,
+            // Epoch 0 creates a session and -1 has none. All later requests are incremental.
             is_full: self.body.session_epoch <= 0,
             avoids_empty_pairs: false,
             is_over_quota: false,

@@ -84,6 +84,7 @@ fn linger(lingering: &Arc<Lingering>, session: Arc<SessionLock>) {
         runtime.spawn(async move {
             tokio::time::sleep(LINGER).await;
             if let Some(lingering) = lingering.upgrade() {
+                // Each entry has one timer, and all last equally long, so the oldest entry is due.
                 lingering.lock().pop_front();
             }
         });

@@ -22,6 +22,7 @@ pub(super) fn guard(
     };
     match &request.transactional_id {
         Some(id) => check.whole(Write, Resource::transactional_id(id), denied),
+        // As in Kafka, whoever may write to some topic needs no IdempotentWrite (KIP-679).
         None if check.access.is_granted_any_topic(Write) => Verdict::Pass,
         None => check.whole(IdempotentWrite, Resource::CLUSTER, denied),
     }

@@ -16,6 +16,7 @@ pub(super) async fn handle(
 ) -> ListConfigResourcesResponse {
     let response = ListConfigResourcesResponse::default();
     let types: &[i8] = match request.resource_types.as_slice() {
+        // Version 0 is the former ListClientMetricsResources.
         _ if context.version() == 0 => &[CLIENT_METRICS],
         [] => &TYPES,
         some => some,

@@ -88,6 +88,7 @@ fn list(
     read_committed: bool,
     accepts_follower: bool,
 ) -> Result<Option<TimedOffset>, Unready> {
+    // Each special timestamp exists only from a certain version on.
     if matches!(
         (requested.timestamp, version),
         (MAX_TIMESTAMP, ..7) | (EARLIEST_LOCAL, ..8) | (LATEST_TIERED, ..9) | (EARLIEST_PENDING_UPLOAD, ..11)

@@ -58,6 +58,7 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetDeleteReques
         Err(code) => return OffsetDeleteResponse::default().with_error_code(code.raw()),
     };
 
+    // The group has checked the subscriptions, and returns one outcome for each of `requested`, in order.
     let mut outcomes = outcomes.into_iter();
     let topics = request.topics.into_iter().map(|topic| {
         let known = view.topics.get(&names::topic(&topic.name));

@@ -28,6 +28,7 @@ const BATCHED: i16 = 8;
 
 type Requested = Vec<(TopicName, Vec<i32>)>;
 
+/// A request without topics gets all of the group's, so the response is filtered too.
 pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
     if check.version >= BATCHED {
         return guard_batched(request, check);

@@ -63,6 +63,7 @@ fn end_of(
     partition: &Arc<Partition>,
     requested: &OffsetForLeaderPartition,
 ) -> Result<Option<(LeaderEpoch, Offset)>, Unready> {
+    // This comes first, so that a follower also reports a wrong epoch as such.
     partition.replica.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
     let current = partition.leader.check_latest(LeaderEpoch::new(requested.current_leader_epoch))?;
 

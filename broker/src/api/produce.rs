@@ -106,6 +106,7 @@ fn read(
         Some(_) => id.map(|id| Transaction::of(id, &batches, context.version())).transpose(),
         None => Err(ErrorCode::INVALID_REQUIRED_ACKS),
     };
+    // With invalid acks every batch fails. `All` only ensures that the errors get a response.
     Ok((Terms { acks: acks.unwrap_or(Acks::All), timeout, transaction }, batches))
 }
 

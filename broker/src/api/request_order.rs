@@ -62,6 +62,7 @@ impl RequestOrder {
         if let Some(outcome) = commit.as_mut().now_or_never() {
             return Progress::Complete(outcome);
         }
+        // The newest turn is this commit's. If that has ended, no later commit waits for another poll.
         if self.newest.lock().as_ref().is_some_and(|ended| !ended.is_empty()) {
             return Progress::Pending(commit);
         }

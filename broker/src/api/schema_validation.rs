@@ -69,6 +69,7 @@ pub(super) fn is_slow(config: &TopicConfig, batch: &Batch) -> bool {
 /// succeeds, whatever has become of its schemas.
 pub(super) fn reject(partition: &Partition, batch: Batch, violation: Option<Rejection>) -> Checked {
     if matches!(partition.log().producers().check(&batch.header), Ok(Verdict::Duplicate(_))) {
+        // The log recognizes the duplicate too, and returns its offsets without appending it.
         return Ok(batch);
     }
 

@@ -120,6 +120,7 @@ async fn reopen(
             let ranges = ranges?;
             claim.redrive(&ranges, arrived).await
         };
+        // A partition that is named twice keeps its first error, and its later ranges are not reopened.
         if results.get(&key).is_none_or(Result::is_ok) {
             results.insert(key, reopened.await);
         }

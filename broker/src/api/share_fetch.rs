@@ -51,6 +51,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
             // Clients would repeat the request at once, and another session may end meanwhile.
             sleep_until(deadline).await;
             if context.connection.presence.is_open() {
+                // The refused attempt has changed nothing, so no acknowledgement applies twice.
                 applied = apply(&context, &request);
             }
         }
@@ -135,6 +136,7 @@ async fn fetch(
     // The client may lose its rights while it waits.
     while !session.has_ended() && context.access.allows(Read, Resource::group(session.group.as_str())) {
         session.watch.take_moved();
+        // This drops only errors: a round that acquires records is the last.
         fetched.clear();
         let mut is_pending = false;
         let mut has_new_error = false;

@@ -28,6 +28,9 @@ pub fn must_reconnect(context: &Context, connection: &Connection, request: &Requ
 }
 
 /// Fails one partition of a consumer's response with an error that it retries.
+///
+/// Records that the error replaces are fetched again, since the consumer's offset stays. A follower never
+/// gets the error, because only Kafka's clients are subscribed to silences.
 pub(super) fn fail_one_partition(
     context: &RequestContext,
     session: &mut Session,

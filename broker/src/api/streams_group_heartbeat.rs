@@ -123,6 +123,7 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
     let access = &context.access;
     let creation = async {
         let resource = access.cluster_or_topic(Create, name.as_str());
+        // A dry run of the ACLs reports the denial, but allows the creation.
         if !access.is_granted(Create, resource) {
             access.report(API, &access.ruling(Create, resource));
         }
@@ -131,6 +132,7 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
             return Err(AdminError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, message));
         }
 
+        // The default factor is 0 in a topology, and -1 in a placement.
         let factor = if topic.replication_factor == 0 { -1 } else { topic.replication_factor };
         let spec = TopicSpec {
             name: name.clone(),

@@ -66,6 +66,7 @@ pub(super) async fn admit(
 ) {
     let quota = quota_of(header);
     let mut wait = throttle.remaining(QuotaType::Request);
+    // A fetch waits in `fetch_allowance` instead, and `check_mutation_quota` rejects what can be rejected.
     if quota != QuotaType::Fetch && !can_be_rejected(header) {
         wait = wait.max(throttle.remaining(quota));
     }

@@ -31,6 +31,7 @@ pub(super) fn guard(
         let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
         Some(TxnOffsetCommitResponseTopic::denied(&topic.name, indexes, &denial))
     });
+    // This covers a denied group or transactional id, which has removed every topic.
     if request.topics.is_empty() {
         return Verdict::Deny(TxnOffsetCommitResponse::default().with_topics(denied));
     }

@@ -25,6 +25,7 @@ async fn check_departed(context: &RequestContext, id: BrokerId) -> Result<(), Ad
     if session.get_latest(&path::broker(id)).await?.is_some() {
         return Err(invalid_request(format!("Broker {id} still has a session. Stop it first.")));
     }
+    // This node outlives the broker's sessions, so only an id that was never used lacks it.
     if session.get(&path::lives(id)).await?.is_none() {
         let message = format!("Broker ID {id} is not currently registered");
         return Err(AdminError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, message));

@@ -38,6 +38,7 @@ pub(super) fn guard(
     request: &WriteTxnMarkersRequest,
     check: &mut Check<'_>,
 ) -> Verdict<WriteTxnMarkersResponse> {
+    // Either suffices: coordinators have ClusterAction, and Alter lets a tool end a hanging transaction.
     let operation =
         if check.access.is_granted(ClusterAction, Resource::CLUSTER) { ClusterAction } else { Alter };
     check.whole(operation, Resource::CLUSTER, |denial| {
@@ -104,6 +105,7 @@ fn begin(
         committed: entry.transaction_result,
         coordinator_epoch: entry.coordinator_epoch,
     };
+    // Coordinators always set the transaction version, and tools leave it at 0.
     let source = match entry.transaction_version {
         ..=0 => MarkerSource::Administrator,
         1 => MarkerSource::CoordinatorV1,

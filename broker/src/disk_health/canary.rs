@@ -19,6 +19,7 @@ const CHECKS_MAX: u32 = 40;
 /// Runs on the coordination thread, and blocks it on purpose. It logs nothing, as that may block too.
 pub(crate) async fn run(table: Arc<Table>, network: Handle) {
     loop {
+        // The channel disconnects as soon as a network thread has run the task.
         let (run, has_run) = mpsc::channel::<()>();
         network.spawn(async { drop(run) });
 
@@ -30,6 +31,7 @@ pub(crate) async fn run(table: Arc<Table>, network: Handle) {
                 break;
             }
 
+            // Each wait identifies an operation in flight, so an equal one has lasted since the last check.
             let waits = table.dir().disk_status().waits;
             let mut pairs = before.replace(waits).into_iter().flatten().zip(waits);
             stalled = if pairs.any(|(before, now)| now.is_some() && now == before) { stalled + 1 } else { 0 };

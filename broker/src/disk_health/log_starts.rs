@@ -68,6 +68,8 @@ async fn log_starts(peers: &Peers, leader: BrokerId, followed: &Followed) -> Vec
     starts
 }
 
+/// Each start is from the leader of the replica's own epoch, which no longer serves the records before it. A
+/// fetch would have deleted them too.
 fn delete_before(starts: Vec<(Arc<Partition>, Offset)>) {
     for (partition, start) in starts {
         let log = partition.log();

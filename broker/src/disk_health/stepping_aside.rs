@@ -77,6 +77,7 @@ impl SteppingAside {
             return true;
         }
 
+        // A stale view does no harm: a state is written only if it hasn't changed since.
         match self.admin.write_elections(&view, due).await {
             Ok(written) if written.is_empty() => {}
             Ok(written) => {

@@ -11,6 +11,8 @@ use crate::tasks;
 
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// Strays are normally kept, in case the registry has lost their topics. These can go, because the registry
+/// lists their topic ids as deleted by a user, and a new topic of the same name has another id.
 pub(crate) async fn free_deleted_strays(table: Arc<Table>, admin: Admin) {
     let mut health = table.disk_health();
     while health.wait_for(|health| health.state == DiskState::Full).await.is_ok() {

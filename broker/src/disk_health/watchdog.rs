@@ -117,6 +117,7 @@ impl Sampler {
                 let (_, samples) = canary.get_or_insert_with(|| (self.runtime.spawn(async {}), 0));
                 *samples = samples.saturating_add(u32::from(seen.fault.is_some()));
                 if *samples == BLOCKED_SAMPLES {
+                    // Otherwise each further sample without a fault would disconnect again.
                     *samples += 1;
                     (self.shared.disconnect)();
                 }

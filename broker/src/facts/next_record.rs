@@ -32,6 +32,7 @@ impl NextRecords {
         let log = partition.log();
         let end = partition.high_watermark();
         let from = from.max(log.log_start());
+        // Only a committed record that neither compaction nor a repair can remove is remembered.
         let is_lasting =
             from < end && !log.config().cleanup_policy.compact && !log.integrity().needs_repair();
         let epoch = if is_lasting { log.epoch_of(from) } else { None };

@@ -59,6 +59,7 @@ pub async fn run(table: Arc<Table>) {
         return;
     }
 
+    // Before the first view, the table would take every recovered log for unassigned.
     let _ = table.applied().wait_for(|version| *version > 0).await;
     while let Err(error) = recover_all(&table).await {
         let logs = table.dir().deferred_count();

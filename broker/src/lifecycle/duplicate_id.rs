@@ -105,6 +105,7 @@ pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -
             await_vacancy(registry, trust, me, &number).await?;
         }
 
+        // The wait restarts whenever the other broker was back. `lives` shows that between two checks too.
         if number.holder.is_some() || seen != Some(number.lives) {
             seen = Some(number.lives);
             since = Instant::now();

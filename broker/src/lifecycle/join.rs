@@ -134,6 +134,7 @@ async fn try_join(
     }
     let balance_default = DefaultMode::read(registry, &options.configs).await?;
 
+    // A lone server keeps the registry beside its logs, so a copy of its directory has the whole cluster.
     let is_alone =
         options.local_coordinator.as_ref().is_some_and(|local| local.address == options.coordinator)
             && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
@@ -212,6 +213,7 @@ async fn try_join(
         }
         _ => read_metadata().await?,
     };
+    // The registration has left the ISRs. A crash before this only makes the next start do that again.
     start.dir.clear_suspicion()?;
     Ok(Joined { registration, epoch, session, metadata, balance_default })
 }

@@ -122,6 +122,7 @@ impl Registration {
         };
 
         let Some(epoch) = registered else { return Ok(None) };
+        // If the session was replaced meanwhile, it is unknown which one holds the registration.
         if registry.session().id() != session {
             return Ok(None);
         }
@@ -172,6 +173,7 @@ impl LeaseRenewer {
             }
 
             match keep_alive.probe(session).await {
+                // The lease counts from the probe's sending, so a late response can't prolong it.
                 Ok(Some((sent, timeout))) => self.table.lease().confirm(sent, timeout),
                 // A response for another session does not renew this registration.
                 Ok(None) => continue,

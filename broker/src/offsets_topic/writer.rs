@@ -82,6 +82,7 @@ impl OffsetsTopic {
 
         let mut read_at = Instant::now();
         while read_at.elapsed() < IDLE_TIMEOUT && partition.log().log_start() == log_start {
+            // Read before the changes are collected, so that these requests see all commits before them.
             let requested = self.requested.load(Ordering::Acquire);
             let is_awaited = requested > *self.completed.borrow();
             partition.leader.check_committed(epoch).map_err(WriteError::Partition)?;

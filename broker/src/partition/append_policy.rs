@@ -208,6 +208,7 @@ impl AppendPolicy {
             .with_offsets_given(self.is_copy)
             .with_timestamps(Timestamp::new(*times.start()), Timestamp::new(*times.end()));
 
+        // Validation rejects several batches in one partition of a request, so `pop` drops none.
         Ok(match batch::validate(bytes.clone(), &limits).map(|mut batches| batches.pop()) {
             Ok(Some(batch)) if self.reads_records(&times) => {
                 self.invalid_records(&batch, times, limit)?.map_or(Ok(batch), Err)

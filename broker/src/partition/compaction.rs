@@ -65,6 +65,7 @@ impl Cleaner {
 
         CleaningBounds {
             stable: stable.min(tiered_end),
+            // Tombstones and markers stay while a replica or the tier may still need them.
             fully_replicated: fully_replicated && may_remove && confirmed.is_some(),
             now: confirmed.unwrap_or_else(clock::now),
         }

@@ -21,6 +21,7 @@ pub(super) fn open_or_create(
     let (mut logs, absent) = find_logs(dir, missing);
     let mut failed = Vec::new();
     for chunk in absent.chunks(CREATED_AT_ONCE) {
+        // `Partition::new` gives each log its topic's config before the first append.
         match dir.create(chunk, &TopicConfig::default()) {
             Ok(made) => logs.extend(made),
             // The failure is logged already, and the other partitions need their roles.

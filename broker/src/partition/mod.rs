@@ -228,6 +228,7 @@ impl Partition {
     /// Closes a replica that has left this broker, and wakes its waiting producers and fetches.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
+        // With the highest version, no late view can give the replica a role again.
         self.set_role(Role { leader: BrokerId::NONE, version: i32::MAX, ..self.replica.role() });
         self.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }

@@ -58,6 +58,7 @@ impl Partition {
         let role = self.replica.role();
         let mut has_changed = self.remote.evict_holes()?;
 
+        // Only a follower that can't be elected may drop records in order to fetch them again.
         let follows = ![me, BrokerId::NONE].contains(&role.leader) && !self.follower.is_candidate();
         if role.leader == me && self.log.integrity().is_suspect() {
             let topic = self.topic();
@@ -85,6 +86,7 @@ impl Partition {
                 let supplied = fetch(source, missing.start);
                 let batches = batch::validate(supplied.records.clone(), &Limits::replicated());
                 let is_complete = supplied.is_complete() && batches.is_ok();
+                // A replica that is behind may have diverged, so only batches that this log had count.
                 let batches =
                     self.log.repairer().matching_prefix(missing.clone(), batches.unwrap_or_default());
                 if !batches.is_empty() {

@@ -49,6 +49,7 @@ impl FetchWatch {
     /// Waits until a partition has advanced.
     pub async fn moved(&self) {
         if self.moved.lock().order.is_empty() {
+            // An advance after the check isn't missed, because `notify_one` stores a permit.
             self.notify.notified().await;
         }
     }

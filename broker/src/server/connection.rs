@@ -131,6 +131,8 @@ impl Port {
     }
 
     /// Waits for a reason to close the connection, whatever its requests are doing.
+    ///
+    /// `admission` is the certificate that a listener requires besides the login. Either can be withdrawn.
     async fn supervise(
         &self,
         mut grants: watch::Receiver<Option<Grant>>,

@@ -332,6 +332,8 @@ impl<'a> Gate<'a> {
             .collect()
     }
 
+    /// Whether the client may log in as a broker by its token. The client id is only a hint: the proof is the
+    /// token, whose digest is in that broker's registration.
     fn may_try_token(&self) -> bool {
         self.client.listener.settings.is_inter_broker
             && self.mode() != Mode::Required

@@ -112,6 +112,7 @@ impl Login {
                 let (server, outcome) = *pending;
                 let signature =
                     server.verify(message).map_err(|error| Failure::from(error).of(server.user()));
+                // A decoy's outcome is an error whatever the proof, which is verified only to take as long.
                 self.succeed(outcome?, signature?)
             }
             (Stage::CheckingPassword, Event::Checked(outcome)) => self.succeed(outcome?, Vec::new()),
@@ -146,6 +147,8 @@ impl Login {
     }
 
     /// Whether requests other than SASL's may follow. `now` is called only for a session that expires.
+    ///
+    /// A client that has begun no login passes here. The gate decides which identity it has.
     pub fn permits(&self, now: impl FnOnce() -> Instant) -> Result<(), Failure> {
         match (&self.grant, self.mechanism) {
             (None, Some(_)) => Err(out_of_order()),

@@ -213,6 +213,7 @@ impl Reader<'_, '_> {
         let bytes = PREFIX_LEN + frame.len();
         drop(frame);
         if bytes > SMALL_BYTES {
+            // The header outlives the body, and its client id would keep the whole frame in memory.
             request.header.client_id = request.header.client_id.as_ref().map(api::detached);
         }
 

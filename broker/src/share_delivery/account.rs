@@ -73,6 +73,7 @@ pub(super) struct Memory {
 impl Memory {
     /// Notes the new size of one of a group's states.
     pub fn resize(&self, account: &Account, before: usize, after: usize) {
+        // A decrease wraps around, and so do the additions.
         let change = after.wrapping_sub(before);
         self.bytes.fetch_add(change, Relaxed);
         let own = account.memory.fetch_add(change, Relaxed);
@@ -180,6 +181,7 @@ impl Shares {
 
             let view = self.table.view();
             self.accounts.lock().retain(|group, account| {
+                // `groups` is sorted. An account that isn't in it is newer than the registry's response.
                 let exists = existing.contains(group) || groups.binary_search(group).is_err();
                 account.totals.lock().retain(|topic, _| exists && view.topics.contains_key(topic));
                 account.expired.lock().retain(|_, (_, at)| exists && at.elapsed() < EXPIRED_TIME);

@@ -232,6 +232,7 @@ fn walk(
         let offsets = header.base_offset..header.next_offset();
         let leader_epoch = header.leader_epoch;
         let is_deliverable = window.is_deliverable(&header);
+        // No member will acknowledge gaps, markers or aborted records, so they are finished here.
         let skipped = position..if is_deliverable { offsets.start } else { offsets.end };
         let batch = LogBatch { offsets: offsets.clone(), leader_epoch };
         let mut taken = Vec::new();

@@ -298,6 +298,7 @@ impl Claim {
         ranges: &Acknowledgements,
         arrived: Instant,
     ) -> Result<(), Failure> {
+        // The first write claims the node.
         self.wait_until_durable(1, arrived).await?;
         let log_start = self.log_start().ok_or(LOST)?;
         if let Some(first) = ranges.ranges().next().filter(|first| first.start < log_start) {
@@ -306,6 +307,7 @@ impl Claim {
         }
 
         if let Some(first) = ranges.ranges().next() {
+            // This comes first, because retention may be using a start that it read before the redrive.
             self.partition.retention.extend_holds(first.start);
         }
         let sequence = self.change(|state| state.redrive(ranges, now()))??;
@@ -339,6 +341,7 @@ impl Claim {
             inner.awaited = inner.awaited.max(sequence);
             sequence
         });
+        // An empty change queues the write that `recheck` has made due.
         let _ = self.change(|_| ());
         // Nothing becomes durable in a claim that has ended.
         Attachment { claim: self, sequence: rechecked.unwrap_or(u64::MAX) }
@@ -353,6 +356,7 @@ impl Claim {
         inner.awaited = state.durable() + 1;
         inner.loaded = Some((state, path));
         drop(inner);
+        // An empty change queues the first write.
         let _ = self.change(|_| ());
     }
 

@@ -104,6 +104,7 @@ impl DeadLetters {
         }
 
         let Some(name) = letter::target(&claim.account.config(table), &claim.partition) else {
+            // The group no longer has a dead-letter topic for these records, so they count as dropped.
             let _ = claim.change(|state| {
                 while let letters = state.letters(usize::MAX)
                     && !letters.records.is_empty()
@@ -161,6 +162,7 @@ impl Writer {
                     end_turn(&claim, error.as_ref());
                 }
                 Ok(None) => return,
+                // Claims that were queued just before the close are still served.
                 Err(_) => claims.close(),
             }
         }
@@ -199,6 +201,7 @@ impl Writer {
         });
         match &result {
             Ok(()) => letters.confirm(claim),
+            // The target may have the batch, so it stays pending and is repeated with its sequence.
             Err(error) if error.is_outage() => {}
             Err(_) => _ = claim.change(SharePartition::abort_letters),
         }

@@ -54,6 +54,7 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
                 // The group has no state in this partition.
                 Some(None) => continue,
                 Some(Some(Ok(None))) if matches!(config.share_auto_offset_reset, OffsetReset::Latest) => {
+                    // The group has yet to start, and will skip the existing records.
                     continue;
                 }
                 Some(Some(Ok(Some(stored)))) => stored.start(),

@@ -67,6 +67,7 @@ pub(super) async fn run(
                     if lines.take(Instant::now()) {
                         tracing::warn!(path = nodes.path, %error, "can't deliver to a share group; if this lasts, reset its offsets");
                     }
+                    // A write between the reads of the two nodes also gives `OtherBase`, so that is retried.
                     claim.end(if error == StoredError::OtherBase {
                         LOST
                     } else {

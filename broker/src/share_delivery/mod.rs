@@ -238,6 +238,7 @@ impl Shares {
     /// Gives a claim its group's configs, if they or the shortage of memory may have changed.
     fn configure(&self, claim: &Arc<Claim>) {
         let limit = self.table.configs().loggos_share_state_max_bytes;
+        // One number for both: the lowest bit is the shortage of memory.
         let version =
             2 * self.table.view().version + u64::from(self.queues.memory.check(&claim.account, limit));
         if claim.configured_at.swap(version, Ordering::Relaxed) != version {
@@ -307,6 +308,7 @@ impl Shares {
     fn retain_claim(&self, key: &ClaimKey) -> Option<Arc<Claim>> {
         let mut claims = self.claims.lock();
         let claim = claims.get(key)?;
+        // Sessions and queues hold references. Under the lock, nobody can take a new one from the map.
         let is_unused = Arc::strong_count(claim) == 1 && claim.is_idle() && !claim.has_ended();
         if !is_unused && !claim.has_ended() && claim.is_current() {
             return Some(Arc::clone(claim));

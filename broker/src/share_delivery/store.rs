@@ -125,6 +125,7 @@ impl Pending {
     fn ops(&self) -> impl Iterator<Item = Op> {
         let Self { claim, write, path } = self;
         let node = Op::Set { path: path.clone(), data: write.node.clone(), version: Some(write.version) };
+        // The base needs no version, because it changes only in one `multi` with its node.
         let base = match &write.base {
             BaseChange::None => None,
             BaseChange::Create(data) => Some(Op::create(path::share_base(path), data.clone())),
@@ -134,6 +135,8 @@ impl Pending {
             BaseChange::Delete => Some(Op::Delete { path: path::share_base(path), version: None }),
         };
 
+        // Only the first write checks the leadership. It raises the node's version, which fences the writes
+        // of every earlier leader.
         let leadership = write.is_claim.then(|| {
             let partition = &claim.partition;
             let role = claim.partition.replica.role();

@@ -89,6 +89,7 @@ async fn expire_if_abandoned(
     group: &GroupId,
     oldest: Timestamp,
 ) -> Option<()> {
+    // A redrive's group also stays if the group that it belongs to has configs.
     let owner = group.as_str().strip_suffix(redrive::GROUP_SUFFIX).map(GroupId::new);
     if owner
         .iter()
@@ -114,6 +115,7 @@ async fn expire_if_abandoned(
         finished.insert(key, stored);
     }
 
+    // This checks again, under the group's lock, that it has been empty since `oldest`.
     let has_expired = services.groups.expire_share_group(group, oldest, paths, finished).await.ok()?;
     if !has_expired {
         return None;

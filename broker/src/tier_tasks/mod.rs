@@ -202,6 +202,9 @@ impl Tier {
 
     /// Moves a head as the leader of `epoch`. `change` gets the latest head, and may refuse it.
     ///
+    /// The commit checks the versions of the head and of the partition's state, so a deposed leader moves
+    /// nothing. After an error, reading the head shows whether the commit has happened.
+    ///
     /// # Errors
     /// `Overtaken`, and the registry's. After those, the head may have moved.
     pub async fn change_head(

@@ -36,6 +36,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
                 tasks::spawn_blocking(move || usage(table.dir().path())).await.unwrap_or(UNKNOWN_DISK);
             let is_short = used * 100.0 >= tier.table.configs().loggos_tier_eviction_disk_percent.into();
             if is_short {
+                // Followers now evict too, but only as far as the head that they know.
                 let followed = partitions.iter().filter(|partition| !partition.leads()).cloned().collect();
                 let _ = tokio::time::timeout(EVICTION_INTERVAL, settling::read(&tier, followed)).await;
             }
@@ -122,6 +123,7 @@ impl Tier {
         let leader = Arc::clone(partition);
         let history = Arc::clone(&self.history);
         let Some(expired) = blocking(move || rule(&leader, head, &history)).await? else { return Ok(()) };
+        // Only the head moves here. Local segments follow its start, and garbage collection deletes parts.
         self.change_head(partition, epoch, |current| current.expired_like(&head, expired)).await
     }
 

@@ -197,6 +197,7 @@ impl Appender {
             replication.expose_appended(exposes_appended);
             replication.appended(appended.end, clock::moment());
             if acks == Acks::Leader {
+                // This keeps the leader from handing over to a replica that lacks these records.
                 replication.acknowledges_alone(appended.end);
             }
         });
@@ -204,6 +205,7 @@ impl Appender {
         self.replica.progress.waiters.appended();
         let response = match acks {
             Acks::None => None,
+            // The topic's config has chosen to count appended records as flushed.
             Acks::Leader if exposes_appended => None,
             Acks::Leader => self.replica.wait(Goal::Flushed, appended.end),
             Acks::All => self.replica.wait(Goal::Committed, appended.end),

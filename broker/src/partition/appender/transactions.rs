@@ -119,6 +119,7 @@ impl Appender {
     }
 
     /// Appends the batch unless it needs a verification that `verified` does not provide.
+    /// The caller holds the lock of the parked batches.
     fn attempt(&self, request: &TransactionalBatch, verified: Option<Guard>) -> Attempt {
         let header = &request.batch.header;
         let now = clock::moment();
@@ -135,6 +136,7 @@ impl Appender {
             return Attempt::Verify(Guard::new(epoch, self.log.log_end(), now));
         }
 
+        // The log takes any first sequence of a producer that it doesn't know, but this one must begin at 0.
         let skips = request.restarts_sequence
             && !state.is_some_and(ProducerState::has_sequence)
             && header.base_sequence != Sequence::new(0);

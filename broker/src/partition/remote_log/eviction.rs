@@ -42,6 +42,7 @@ impl RemoteLog {
             return Ok(());
         }
 
+        // Nothing lies before offset 0, so this only rolls.
         self.log.retention().evict(
             Offset::ZERO,
             LocalRetention { ms: None, bytes: Some(disk_bytes / 2) },

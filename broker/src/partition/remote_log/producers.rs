@@ -22,6 +22,7 @@ impl RemoteLog {
         let copy = match location {
             Some(location) => match history.bytes(&location) {
                 Ok(copy) => Some(copy),
+                // Waiting for a lost copy would block all uploads, since each begins with this call.
                 Err(error) if history.is_lost(&location, &error)? => None,
                 Err(error) => return Err(error),
             },
@@ -43,6 +44,7 @@ impl RemoteLog {
                 .is_some_and(|head| self.is_own(&head) && batch.max_timestamp <= head.newest)
     }
 
+    /// The head, if the producer state lacks earlier batches and the tier reaches to where that state begins.
     fn head_with_lacking_producers(&self) -> Option<Head> {
         let from = self.log.producer_store().producers_from()?;
         self.head().filter(|head| head.end >= from)

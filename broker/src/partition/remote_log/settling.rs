@@ -92,6 +92,7 @@ impl Settler {
         for marker in markers {
             self.log.append_marker(&marker, MarkerSource::Administrator, self.epoch, now)?;
         }
+        // Retention and DeleteRecords move the head first, so these records are deleted already.
         self.log.retention().delete_records_before(self.head.start)?;
         self.follow_log();
         self.serve();

@@ -196,6 +196,7 @@ impl Upload {
             let head = base.starting_at(remote.log_start());
             (head, history.root_to_continue(&head)?)
         };
+        // A root that lists the previous root as its last page may stand in for a lost one.
         remote.state.lock().losses.is_suspected |=
             root.entries.last().is_some_and(|last| Some(last.location) == head.root);
 
@@ -216,6 +217,7 @@ impl Upload {
             last_cleaned: cleaner.last_pass().1,
         };
 
+        // A rewrite must reach the end of the head that it replaces, and read a log that no pass is changing.
         let must_wait = is_rewrite && (upto < base.end || cleaner.last_pass().0);
         Ok((head.end >= local_start && !must_wait).then_some(upload))
     }

@@ -259,6 +259,7 @@ impl Table {
                     elr: new.state.elr.clone(),
                     replicas: replication.role().replicas.clone(),
                     replication_factor: replication.role().replication_factor,
+                    // `new.version` was the write's condition, and the write has raised it by one.
                     version: new.version.saturating_add(1),
                 })
             });

@@ -132,6 +132,7 @@ impl Backup {
             let Some(id) = TopicId::parse(&name).filter(|id| !topics.contains(id)) else { continue };
             let all = (id, PartitionId::new(0))..=(id, PartitionId::new(i32::MAX));
             let last: Vec<_> = heads.range(all).map(|(key, head)| (*key, *head)).collect();
+            // Only a leader uploads under the topic's own id, so such a part proves that the topic existed.
             let has_uploaded =
                 last.iter().any(|(_, head)| head.root.is_some_and(|root| root.part.topic_id == id));
             let created = session.created_at(&heads::topic_path(id)).await?;

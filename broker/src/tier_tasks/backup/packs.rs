@@ -33,6 +33,7 @@ impl Backup {
                 |error: BackupError| Report { obstacle: Some(error.to_string()), ..Report::default() };
             let report = self.pack(round).await.unwrap_or_else(|error| failed(error).encode());
             let path = catalog::report_path(self.me);
+            // The round's id keeps the controller from taking an earlier report for this round's.
             let data = [&round.id.to_be_bytes()[..], &report[..]].concat();
             if let Err(error) = catalog::overwrite(&self.tier.registry, &path, &data).await {
                 tracing::debug!(%error, "can't report the tails for a snapshot");

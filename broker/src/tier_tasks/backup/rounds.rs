@@ -230,6 +230,7 @@ impl Backup {
         self.on_store(move |store| {
             let name = stored.pack.to_string();
             let bytes = stored.read(store)?;
+            // This pack holds only the report, so no snapshot refers to it.
             store.delete(std::slice::from_ref(&name))?;
             Report::decode(&bytes).ok_or(TierError::Corrupt(name))
         })
@@ -245,6 +246,7 @@ impl Backup {
         version: Option<i32>,
         fence: i32,
     ) -> Result<(Snapshot, Catalog), BackupError> {
+        // The token is stored before the upload, so that any later controller knows the snapshot as its own.
         draft.snapshot.header.token = *catalog.pending.get_or_insert_with(rand::random);
         let ops = [
             Op::Check { path: ROUND.to_owned(), version: fence },

@@ -160,6 +160,7 @@ impl Forker<'_> {
         };
         let copied = copy.await;
 
+        // The fork's heads protect the new parts now. After a failure they are garbage.
         let _ = session.delete(&heads::topic_path(parts_id)).await;
         copied
     }

@@ -265,6 +265,8 @@ impl Forker<'_> {
         let parent = heads::topic_path(topic.id);
         let created = match copied {
             Ok(shares) => {
+                // The fork begins in an epoch after all of its source's, so that the epochs in its log never
+                // fall.
                 let last =
                     shares.iter().map(|share| share.head.last_epoch).fold(source.leader_epoch, Ord::max);
                 // Garbage collection removes the heads of a fork that it takes for abandoned.

@@ -65,6 +65,7 @@ impl ColdReads {
             Item::Part(part) if part.end <= head.start => Err(DownloadError::Outdated),
             Item::Part(part) => match self.download_part(&key, part, in_memory) {
                 Err(DownloadError::Tier(error))
+                    // A loss that the leader still lists has not been accepted, so it stays an error.
                     if self.history.is_skipped(&head, &part.location, part.end, &error)
                         && partition.remote.losses().iter().all(|loss| loss.offsets.end != part.end) =>
                 {

@@ -58,6 +58,7 @@ impl ColdReads {
     ) -> Result<Option<LeaderEpoch>, Unready> {
         match (partition.log.epoch_of(offset), Evicted::of(partition)) {
             (None, Some(evicted)) if offset < evicted.upto => match evicted.head.last_epoch {
+                // Epochs never fall, so all tiered records are of epoch 0 if the last one is.
                 first if first.raw() == 0 => Ok(Some(first)),
                 _ => Ok(self.epochs(&evicted)?.of(offset)),
             },

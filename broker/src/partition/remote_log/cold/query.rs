@@ -23,6 +23,8 @@ pub(super) enum Query {
 }
 
 impl Query {
+    /// The walk visits entries in the order of their offsets. One of level 0 is a part, and any other is a
+    /// page, which `Continue(true)` descends into.
     pub(super) fn run<E>(
         self,
         head: &Head,
