@@ -38,6 +38,7 @@ impl Log {
         disk.create_dir_all(&target).map_err(failed)?;
 
         while self.log_end() > offset {
+            // No swap may replace the segment between the lookup of the position and the copy.
             self.compaction.cancel_cleaning(&mut self.writer.lock())?;
             let last = self.segments.read().iter().rfind(|segment| segment.len() > 0).cloned();
             let Some(last) = last else { break };

@@ -173,6 +173,7 @@ impl Checkpoint {
         let crc = format!("{:08x}\n", crc.finalize());
         file.write_all_at(&[IoSlice::new(&text), IoSlice::new(crc.as_bytes())], position)?;
 
+        // The caller releases the journal before `lsn` next, so both content and name must be durable.
         file.sync_data()?;
         disk.rename(&temporary, &dir.join(FILE))?;
         disk.sync_dir(dir)

@@ -61,6 +61,8 @@ impl<'a> Checksums<'a> {
 
     /// At least `len` bytes, unless the range ends first. What the disk can't read is zeros, which then fail
     /// their checksum.
+    ///
+    /// `position` never decreases from call to call, so only the buffer's end needs a check.
     fn bytes_from(&mut self, position: u64, len: usize) -> io::Result<&[u8]> {
         if self.buffered.end < self.left.end.min(position + len as u64) {
             let len = self.buffer.len().min((self.left.end - position) as usize);

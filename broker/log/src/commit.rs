@@ -154,6 +154,9 @@ impl Commit {
 
     /// Whether a log with this backlog, created or last truncated at `reset_at`, is to sync its segments
     /// instead of journalling. Requests a checkpoint if only that is missing.
+    ///
+    /// A replay of that creation or truncation discards the later batches, and the journal could not restore
+    /// those that have bypassed it. So the replay fence must have passed `reset_at`.
     pub(super) fn may_bypass(&self, backlog: usize, reset_at: Lsn) -> bool {
         if !self.break_even.is_reached_by(backlog) {
             return false;
@@ -327,6 +330,7 @@ impl Commit {
 
     /// Finishes the queued work and stops the threads.
     pub(super) fn close(&self) {
+        // The syncs end first, because each of them still appends to the journal.
         self.syncs.close();
         self.journal.close();
     }

@@ -97,6 +97,7 @@ impl Written {
         }
 
         debug_assert_eq!(position, self.position + self.batch.len() as u64, "the fragments cover the batch");
+        // Fragments restore only bytes. The reference makes a replay count the batch, so it comes last.
         entries.push(self.into_reference(id));
     }
 

@@ -80,6 +80,8 @@ impl Epochs {
     pub(super) fn identifies(&self, header: &BatchHeader, hole_end: Offset) -> bool {
         let epoch = Some(header.leader_epoch);
         let is_exact = header.base_offset >= self.exact_from;
+        // Where the start of an epoch may be hidden, the same epoch after the hole shows that none began in
+        // it.
         self.of(header.base_offset) == epoch && (is_exact || self.of(hole_end) == epoch)
     }
 

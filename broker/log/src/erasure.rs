@@ -49,6 +49,8 @@ impl Cleaner<'_> {
         }
 
         let truncated_at = match log.compaction.allow_swap_before(end) {
+            // No checkpoint has the segment as sealed yet, and the next one records only the logs that
+            // changed.
             Err(LogError::Closed) => {
                 log.writer.lock().changes += 1;
                 log.commit.want_checkpoint();

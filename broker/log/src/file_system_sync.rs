@@ -39,11 +39,15 @@ impl FileSystemSync {
     }
 
     /// The number of the first sync that covers all that is written by now.
+    ///
+    /// One that is running may have missed the latest writes, so it does not count.
     pub(super) fn next(&self) -> u64 {
         self.begun.load(Ordering::SeqCst) + 1
     }
 
     /// Runs the sync of this number, unless it is complete. False if the writes before it may be lost.
+    ///
+    /// `number` comes from `next`, so any sync that begins here reaches it. Number 0 is always complete.
     pub(super) fn complete(&self, number: u64) -> bool {
         let is_complete = || self.completed.load(Ordering::SeqCst) >= number;
         if is_complete() {

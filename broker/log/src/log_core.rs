@@ -85,6 +85,8 @@ impl Core {
 
     /// Where a change joins the journal's queue if it must follow this log's entries. The caller holds the
     /// writer's lock, so that none is added meanwhile.
+    ///
+    /// Without a backlog all those entries are durable, so the change may overtake the queue.
     pub(super) fn order_after_entries(&self) -> Order {
         if self.journal_backlog.load(Ordering::Relaxed) == 0 { Order::First } else { Order::Last }
     }
@@ -122,6 +124,9 @@ impl Core {
     }
 
     /// Notes that everything before `end` is flushed, and tells the listener if that is news.
+    ///
+    /// This acknowledges records. Callers have them durable by the journal or a checkpoint, or have
+    /// journalled their deletion. Reports may come out of order, so the highest counts.
     pub(super) fn advance(&self, end: Offset) {
         debug_assert!(end <= self.end(), "only appended records are flushed");
         let flushed_before = self.flushed.fetch_max(end.raw(), Ordering::AcqRel);

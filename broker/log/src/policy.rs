@@ -67,6 +67,7 @@ pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &TopicC
         None => batch.now.raw().saturating_sub(active.begun.raw()),
     };
     let relative = batch.last_offset.raw() - active.base.raw();
+    // An index entry holds a position and a relative offset in 32 bits each.
     active.len + batch.len > config.segment_bytes.min(u64::from(u32::MAX))
         || age >= config.segment_ms
         || relative > i64::from(u32::MAX)
@@ -86,6 +87,8 @@ pub(super) struct BatchFacts {
 
 /// How many of the oldest segments have expired. The active one, the last, counts only if it has bytes; an
 /// empty one then replaces it.
+///
+/// The active one's end is unknown here: `Retention::expired_before` compares it with `upto`.
 pub(super) fn expired(
     segments: &[SegmentFacts],
     upto: Offset,

@@ -94,6 +94,7 @@ impl Rank {
 
         // A replica that catches up has just seen long-gone producers, which must evict no live ones.
         let idle_ms = if replica.is_in_sync { idle_ms } else { idle_ms.saturating_add(RETRY_MS) };
+        // A last batch that begins after sequence 0 shows that the producer has written more than once.
         let is_active = idle_ms < RETRY_MS && batch.is_some_and(|batch| batch.first.raw() > 0);
         Some(Self { is_active, idle_ms, last_offset: Reverse(last_offset), log: log as u32 })
     }
@@ -127,6 +128,7 @@ pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: 
     for (index, (log, _)) in logs.iter().enumerate() {
         let mut writer = log.writer.lock();
         let evicted = log.producers.lock().remove_where(|state| {
+            // Ranked again, because the producer may have written since the cutoffs were found.
             let excess = rank(state, index).filter(is_excess);
             debug_assert!(state.transaction.is_none(), "a producer with an open transaction stays");
             census.has_evicted_recent |= excess.is_some_and(|rank| rank.idle_ms < RETRY_MS);

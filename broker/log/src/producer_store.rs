@@ -272,6 +272,9 @@ impl ProducerStore {
     }
 
     /// After a checkpoint: removes the files that it does not need. A later one retries what fails.
+    ///
+    /// Checkpoints run one at a time, and only they write these files, so `files` is what the durable one
+    /// names.
     pub(super) fn release_files(&self) {
         let mut files = self.files.lock();
         files.durable_aborted_start = files.aborted_start;

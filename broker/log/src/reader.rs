@@ -307,6 +307,8 @@ impl Log {
 
     /// The bytes from the batch with the record at `from` on; `None` if there are none within the limit.
     ///
+    /// The caller must have the slice checked before it sends the bytes (`is_checked`, or else `check`).
+    ///
     /// # Errors
     /// `OutOfRange` before the log start and after the log end; `Missing` in a hole; `Corrupt`; the disk's.
     pub fn read(

@@ -156,11 +156,14 @@ impl Repairer<'_> {
         supply: &mut Supply<'_>,
     ) -> Result<(), LogError> {
         let log = self.log;
+        // A cleaning pass holds `rewriting`, and ends early once it is cancelled.
         log.compaction.cancel_cleaning(&mut log.writer.lock())?;
         let _rewriting = log.compaction.rewriting.lock();
         if log.segments.base_after(segment).is_none() {
             log.close_active(Offset::new(i64::MAX))?;
         }
+        // A replay writes at the old positions, so only a segment that a checkpoint has as sealed is
+        // replaced.
         dir.checkpoint()?;
         let mut end = log.segments.base_after(segment).ok_or(LogError::Closed)?;
         let truncated_at = log.compaction.allow_swap_before(end)?;

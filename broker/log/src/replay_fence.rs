@@ -28,6 +28,9 @@ pub(super) fn find(entries: &[DirEntry]) -> Option<Lsn> {
 }
 
 /// Moves the fence, durably.
+///
+/// The segments must durably hold the effect of all entries before `position`: callers take it from a durable
+/// checkpoint. The fence is renamed, so a directory never has two.
 pub(super) fn write(disk: &dyn Disk, dir: &Path, position: Lsn) -> io::Result<()> {
     let path = dir.join(name(position));
     match read(disk, dir)? {

@@ -126,6 +126,7 @@ impl Commit {
         let deadline = Instant::now() + TIMEOUT;
 
         loop {
+            // Read before the attempt, so that a release during it ends the wait at once.
             let released = self.journal().released();
             match change(&Room { commit: self, claim }) {
                 Err(LogError::Journal(JournalError::NoRoom)) => {}

@@ -96,6 +96,7 @@ impl Repairer<'_> {
         let path = slice.path();
         let failed = |error| LogError::io("rewrite a corrupt batch in", path, error);
 
+        // These locks keep truncations and swaps out between the read of the cached bytes and their write.
         let writer = self.log.writer.lock();
         let files = self.log.segments.lock_files()?;
         self.log.core.check()?;

@@ -163,6 +163,7 @@ impl Segments {
 
         let segment = self.core.files.blocking(|| self.create(base))?;
         let mut segments = self.list.write();
+        // An empty segment has no record to lose. A truncation or restart has left it under another offset.
         if let Some(empty) = segments.pop_if(|last| last.len() == 0 && last.base != base) {
             let _ = empty.remove();
         }
@@ -235,6 +236,8 @@ impl Segments {
         assert_eq!(swap.new.base, swap.offsets.start, "a replacement keeps the base offset");
         debug_assert!(pending.is_none(), "one swap is completed before the next");
         debug_assert_eq!(swap.new.synced_len(), swap.new.len(), "a replacement is durable before its swap");
+        // Retention removes segments from the front, so if the first is still listed, all are. The caller has
+        // ruled out a truncation.
         if !self.contains(&swap.old[0]) {
             return Err(LogError::Closed);
         }

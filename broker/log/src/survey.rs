@@ -56,6 +56,8 @@ impl Repairer<'_> {
         drop(files);
         drop(writer);
 
+        // The scan runs without the locks. Appends only add after `len`, and its result is dropped below if
+        // the segment was truncated or replaced.
         segment.allow_gaps_before(log.log_start());
         let holes = segment.find_holes(len, end, |header| epochs.admits(header));
         if segment.lost_from().is_some() {
@@ -73,6 +75,7 @@ impl Repairer<'_> {
             log_holes(&log.core.id, &segment, &holes);
             log.integrity.lock().with_holes.insert(segment.base);
             *segment.holes.lock() = holes;
+            // A lookup that the tail answers would not notice the holes.
             log.segments.tail.lock().clear();
             writer.changes += 1;
             log.commit.want_checkpoint();

@@ -139,6 +139,7 @@ impl SyncPool {
 
         let (wake, woken) = oneshot::channel();
         self.state.lock().capacity_waiters.push(wake);
+        // The backlog may have shrunk before the waiter was listed, and then nobody would wake it.
         if !self.has_capacity() {
             let _ = woken.await;
         }

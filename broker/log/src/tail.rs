@@ -9,6 +9,9 @@ use loggos_protocol::ids::Offset;
 const TAIL_BATCHES: usize = 128;
 
 /// The positions of the last batches.
+///
+/// They have no gaps and reach to the log end: the writer pushes a batch before it publishes the new end, and
+/// a truncation clears them.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     batches: VecDeque<BatchLocation>,

@@ -88,6 +88,9 @@ impl Segments {
 }
 
 /// The first record of a batch at or after `time` and `start`.
+///
+/// The batch comes from `find_time`, so it reaches both. With log append time, all its records have the
+/// header's time, and none needs to be read.
 pub(super) fn record_at(
     segment: &Segment,
     located: &BatchPosition,

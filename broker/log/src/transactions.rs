@@ -63,6 +63,8 @@ impl Log {
                 (producers.aborted_index().start, producers.aborted_index().is_empty())
             };
             let slice = self.read_records(from, upto, limit)?;
+            // Every transaction before `upto` had its marker before this call, so no later entry concerns the
+            // slice.
             if is_empty {
                 return Ok((slice, Vec::new()));
             }

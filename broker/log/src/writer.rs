@@ -126,6 +126,7 @@ impl Writer {
         log.segments.tail.lock().push(header, segment.base, position);
         let written = Written { segment: segment.base, position, batch: batch.clone(), time };
         self.unflushed.hold(log, written, config);
+        // Last, because readers take no writer's lock, and expect to find every batch before the log end.
         log.core.appended(header.next_offset());
         Ok(())
     }
@@ -150,6 +151,9 @@ impl Writer {
             incarnation: id.incarnation,
             start: log.log_start(),
             end: log.log_end(),
+            // Truncations and moves of the start are journalled and applied under the writer's lock, and a
+            // batch is appended before it is journalled. So this record includes all of the log's durable
+            // entries.
             since: log.commit.journal().durable_end(),
             active: active.map_or(log.log_end(), |active| active.base),
             active_len: active.map_or(0, |active| active.len),

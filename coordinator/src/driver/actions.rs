@@ -106,6 +106,7 @@ impl Driver {
 
         match value {
             Value::LeaderStart { ballot, time } => {
+                // Read before `lead` replaces the tree's epoch, which is the previous leader's ballot.
                 self.sessions.set_former_leader(Ballot::from_raw(replica.tree.epoch()).owner());
                 replica.tree.lead(ballot.raw(), time.raw());
             }
@@ -142,6 +143,7 @@ impl Driver {
             }
         };
 
+        // First, while the tree still has the session that the entry may expire.
         self.lock_delays.before_apply(&self.replica.tree, &entry.command, || self.replica.uptime());
         let applied = self.replica.tree.apply(&entry);
         self.sessions.on_applied(&self.replica, &entry.command, &applied);

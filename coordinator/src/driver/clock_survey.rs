@@ -83,6 +83,7 @@ impl ClockSurvey {
             return None;
         }
 
+        // A version that doesn't know the entry would skip it as malformed, and its tree would differ.
         let all_can_apply_it = peers.all(|member| self.responders.contains(&member.id));
         all_can_apply_it.then(|| Command::Rewind.encode())
     }

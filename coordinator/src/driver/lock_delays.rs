@@ -31,6 +31,7 @@ impl LockDelays {
 
     /// Starts the delay of a session that `command` is about to expire.
     pub fn before_apply(&mut self, tree: &Tree, command: &Command, now: impl FnOnce() -> Duration) {
+        // The tree ignores an expiry of another epoch.
         if let Command::Expire { session, epoch } = *command
             && epoch == tree.epoch()
             && let Some((delay, paths)) = tree.lock_delay(session)

@@ -322,6 +322,7 @@ impl Driver {
         let mut actions = Actions::new();
         let mut now = clocks();
         let time_ms = self.clock_survey.timestamp_ms(now);
+        // Lock-delays end by the monotonic clock, but the tree judges a removal by its entry's time.
         now.wall = Timestamp::new(time_ms.max(self.lock_delays.earliest_ms().unwrap_or(time_ms)));
 
         self.replica.engine.step(now, event, &mut actions);
@@ -440,6 +441,7 @@ impl Driver {
             self.clock_survey.tick(replica, now);
         }
 
+        // Followers sweep too, to forget the delays whose nodes are gone.
         let mut entries = self.lock_delays.sweep(&replica.tree, replica.uptime());
         entries.extend(self.clock_survey.rewind(replica, now));
         entries.extend(self.sessions.sweep(replica, self.clock_survey.time_ms(now)));

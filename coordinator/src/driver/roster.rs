@@ -56,6 +56,8 @@ pub(super) struct Roster {
 impl Roster {
     pub fn introduce(&mut self, server: ServerId, introduction: Introduction) {
         let entry = self.entries.entry(server).or_default();
+        // `boot` identifies a process. The original still runs, so a copy seen meanwhile must not shut it
+        // out.
         if entry.introduction.boot == introduction.boot {
             entry.old_copy = None;
             entry.introduction = introduction;

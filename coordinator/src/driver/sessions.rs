@@ -217,6 +217,7 @@ impl Sessions {
             self.last_expiring = Some(session);
             metrics::EXPIRED.increment(1);
             tracing::info!(session = format_args!("{:#x}", session.raw()), "a session expires");
+            // The proposal may be lost, so the session stays tracked until its end is applied.
             if let Some(timeout) = replica.session_timeout(session) {
                 self.expiry.track_until(session, timeout, timeout.min(EXPIRE_AGAIN), now);
             }
@@ -226,6 +227,8 @@ impl Sessions {
     }
 
     /// Entries that remove unused containers and TTL nodes. Without an agreed time, none goes for its age.
+    ///
+    /// The tree checks each node again when it applies the entry, so one that is used meanwhile stays.
     pub fn sweep(&mut self, replica: &Replica, time_ms: Option<i64>) -> Vec<Bytes> {
         if !replica.leads_majority()
             || replica.uptime().saturating_sub(self.swept) < replica.options.unused_check

@@ -327,6 +327,8 @@ Completion::Chunk(envelope)
 
     /// Digests the tree if the servers compare their states at the slot just applied.
     pub fn digest_if_due(&mut self, replica: &Replica) {
+        // Equal trees choose equal slots. As a power of two, the factor leaves unequal trees common slots
+        // too.
         let rarer = (replica.tree.node_count() / DIGEST_NODES + 1).next_power_of_two() as u64;
         if replica.applied.raw().is_multiple_of(replica.options.digest_slots.saturating_mul(rarer)) {
             self.to_digest = Some((replica.applied, replica.tree.clone()));

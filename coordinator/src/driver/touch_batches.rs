@@ -36,6 +36,8 @@ impl TouchBatches {
     }
 
     /// The leader has registered the batches up to `batch`.
+    ///
+    /// A session that was touched again since then has a higher number, and stays.
     pub fn registered(&mut self, batch: u64) {
         self.unregistered.retain(|_, first| *first > batch);
     }

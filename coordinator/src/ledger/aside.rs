@@ -37,6 +37,8 @@ pub(crate) fn resume(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError
 fn move_files(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
     let aside = dir.join(DIR);
     let moving = aside.join(MOVING);
+    // `moving` is durable before the first file leaves, and is renamed only after the last has durably left.
+    // So no start takes a part of the files for a whole ledger.
     disk.create_dir_all(&moving)?;
     disk.sync_dir(&aside)?;
     disk.sync_dir(dir)?;

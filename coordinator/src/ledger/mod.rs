@@ -230,6 +230,8 @@ impl Ledger {
         let state = LedgerState {
             promised,
             records: found.records,
+            // The lost snapshot may have been a peer's, which replaced votes for values that were not chosen.
+            // Under the hint, those votes would pass for chosen.
             chosen_upto: if newer_lost { Slot::ZERO } else { found.chosen_upto },
             snapshot,
             uncertain_above,

@@ -30,6 +30,8 @@ pub(crate) fn read_seed(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, Le
 }
 
 /// Removes the seed of a directory that has become a member's. Blocks on the disk.
+///
+/// The caller has made it the ledger's first snapshot, and has stored the identity.
 pub(crate) fn remove_seed(disk: &dyn Disk, dir: &Path) -> Result<(), LedgerError> {
     let path = seed_path(dir);
     disk.remove_file(&path)

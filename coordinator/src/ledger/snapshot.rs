@@ -80,6 +80,7 @@ impl SnapshotStore {
 
         let mut newest = None;
         let mut expected = store.covered.slot();
+        // Newest first: the listing is sorted by name, and the slots in the names are padded with zeros.
         for entry in names.iter().rev().filter(|entry| entry.name.starts_with(PREFIX)) {
             let path = dir.join(&entry.name);
             let hex = entry.name.strip_prefix(PREFIX).unwrap_or_default();

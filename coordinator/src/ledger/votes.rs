@@ -171,6 +171,9 @@ impl Votes {
     }
 
     /// Deletes the part of the journal that concerns only slots up to `upto`. Blocks on the disk.
+    ///
+    /// `Ledger` passes only slots that a snapshot covers or, on a witness, that every full voter knows as
+    /// chosen.
     pub fn release(&self, upto: Slot) -> Result<(), LedgerError> {
         let mut lsn = None;
         {
@@ -209,6 +212,8 @@ impl Votes {
     }
 
     /// Deletes everything before a position. Blocks on the disk.
+    ///
+    /// The caller has a durable snapshot or later records for all that is still needed of it.
     pub fn release_before(&self, lsn: Lsn) -> Result<(), LedgerError> {
         self.release_points.lock().retain(|point| point.end > lsn);
         self.store_release(lsn)

@@ -183,6 +183,7 @@ impl Proposer {
         }
 
         let slot = self.next;
+        // Beyond `alpha` slots, the membership is not known yet.
         if slot.since(view.learner.chosen_upto()) > view.options.window.min(view.options.alpha) {
             return None;
         }
@@ -195,6 +196,8 @@ impl Proposer {
         let value = match self.promises.find(slot, &voters) {
             Finding::Unknown => return None,
             Finding::Bound(value) => value,
+            // `LeaderStart` must follow every value that may be chosen, since reads are served once it is
+            // applied.
             Finding::Free if slot <= self.promises.highest_reported() => Value::Noop,
             Finding::Free => self.own_value(slot, now, view)?,
         };

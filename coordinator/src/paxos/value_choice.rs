@@ -178,6 +178,8 @@ impl Promises {
     }
 
     /// Drops the reports below `slot`.
+    ///
+    /// Those slots are chosen, and the proposer never proposes in them again.
     pub fn prune_below(&mut self, slot: Slot) {
         for complete in self.complete.values_mut() {
             complete.reports = complete.reports.split_off(&slot);

@@ -131,6 +131,7 @@ impl WriteBehind {
         let Some(range) = taken.range() else { return Ok(()) };
         write(&taken, range)?;
 
+        // The written parts are still the first ones: a truncation waits for `writing`, and appends only add.
         let mut queue = self.queue.lock();
         queue.parts = queue.parts.split_off(taken.parts.len());
         Ok(())
@@ -189,6 +190,7 @@ impl DiskFile for WriteBehind {
         let _writing = self.writing.lock();
         let mut queue = self.queue.lock();
         queue.truncate(len);
+        // Bytes that stay queued are not in the file yet, so it must end where they begin.
         let in_file = queue.range().map_or(len, |queued| queued.start);
         drop(queue);
         self.file.set_len(in_file)

@@ -127,6 +127,8 @@ impl Compaction {
     pub(super) fn checkpointed(&self, recorded: &Recorded) {
         let mut state = self.state.lock();
         let record = &recorded.record;
+        // A state that was captured before the last truncation may call a segment sealed that is active
+        // again.
         if recorded.changes >= state.truncated_at {
             debug_assert!(recorded.changes >= state.checkpointed.changes, "checkpoints complete in order");
             debug_assert!(record.since >= state.checkpointed.journal, "the replay fence never moves back");
@@ -344,6 +346,7 @@ impl Cleaner<'_> {
         let mut writer = self.log.writer.lock();
         if self.log.compaction.check_cleanable(truncated_at).is_ok() {
             self.log.producers.lock().remove_aborted_before(progress.first_dirty);
+            // The pass has these two from its beginning, and a follower's fetches may have raised them since.
             let Progress { cleaned_before, removed_before, .. } = self.log.compaction.progress();
             self.log.compaction.restore(Progress { cleaned_before, removed_before, ..progress });
             writer.changes += 1;

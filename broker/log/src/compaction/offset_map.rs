@@ -115,6 +115,9 @@ pub(super) struct LatestOffsets {
 
 impl LatestOffsets {
     /// Whether a later record has the key of the committed record at `offset`.
+    ///
+    /// Within the range, the record's batch must have been added and decoded, or all its records would seem
+    /// superseded. `Filter` keeps an undecodable batch whatever this returns.
     pub(super) fn is_superseded(&self, key: &[u8], offset: Offset) -> bool {
         if self.range.contains(&offset) {
             return !self.has_latest_in(offset, offset);

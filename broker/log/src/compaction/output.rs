@@ -79,6 +79,8 @@ impl Output {
         if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
     }
 
+    /// Adds a batch to the current run of removed ones. Callers pass all batches in order, to this or to
+    /// `keep`, so a run covers no batch that stays.
     pub(crate) fn remove(&mut self, header: &BatchHeader) {
         // A run ends with its leader epoch, because followers learn the epochs from the batches.
         if let Some(run) = &mut self.removed

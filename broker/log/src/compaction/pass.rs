@@ -52,6 +52,7 @@ impl Pass<'_, '_> {
         let (map, upto) = self.map_keys(before.first_dirty..planned, &invisible)?;
         let mut filter = Filter::new(map.finish(), invisible, log.producers.last_batches(), self.expiry());
 
+        // Journal entries name positions in the old files, so the replay fence precedes the first swap.
         log.compaction.allow_swap_before(upto)?;
         let sources = self.sources(&(Offset::ZERO..upto));
         let mut rest = &sources[..];

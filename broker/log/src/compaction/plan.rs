@@ -38,6 +38,9 @@ impl Progress {
     }
 
     /// What is appended from `end` on is dirty again. A log that starts there has nothing cleaned left.
+    ///
+    /// Otherwise `cleaned_before` stays, even beyond `end`: `is_truncated_into_cleaned` tells from it that
+    /// records may have been removed for later ones that are now gone.
     pub(crate) fn truncate(&mut self, end: Offset, start: Offset) {
         self.first_dirty = self.first_dirty.min(end);
         self.removed_before = self.removed_before.min(end);
@@ -150,6 +153,7 @@ pub(super) fn may_merge(
     let span = merged.first_timestamp.map_or(0, |first| age(first, newest(next)));
     let delays_retention = config.cleanup_policy.delete
         && config.retention_ms.is_some_and(|retention| span > retention.min(config.segment_ms));
+    // An index entry holds an offset relative to the segment's base in 32 bits.
     (merged.len == 0 || merged.len + next.len <= config.segment_bytes)
         && end.raw() - merged.base.raw() <= i64::from(u32::MAX)
         && !delays_retention

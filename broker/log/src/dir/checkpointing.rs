@@ -135,6 +135,8 @@ impl Inner {
             }
         }
 
+        // The fence follows the checkpoint, because a start takes a checkpoint before the fence for outdated.
+        // Logs rely on the fence to bypass the journal, so they learn of it only once it is durable.
         replay_fence::write(self.disk.as_ref(), &self.path.join(JOURNAL), lsn).map_err(failed)?;
         self.commit.checkpointed(lsn);
         Ok(())

@@ -116,6 +116,8 @@ impl LogDir {
             }
         }
 
+        // A recovered log counts as flushed to its end, so what recovery has kept or changed must be durable
+        // before the log is served.
         if !unrecorded.is_empty()
             && let Err(error) = inner.checkpoint()
         {

@@ -37,6 +37,7 @@ impl Inner {
             .map_err(|error| LogError::io("start the maintenance thread of", &inner.path, error))
     }
 
+    /// This thread must never wait for room in the journal, because its own checkpoints make that room.
     fn maintain(&self) {
         let mut schedule =
             Schedule { last: Instant::now(), rest: Duration::ZERO, is_requested: false, has_failed: false };

@@ -167,6 +167,7 @@ impl LogDir {
         let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
         let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
         let journal = replay_journal(&disk, path, reserve, options, from, &mut recovery)?;
+        // The fence names a position that was durable, so a journal that ends before it has lost entries.
         if journal.durable_end() < fence {
             recovery.lose_entries()?;
         }

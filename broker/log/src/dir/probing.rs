@@ -112,6 +112,7 @@ impl LogDir {
         });
 
         match probed {
+            // A probe that did not look for space must not clear a lack that a write has noted meanwhile.
             Ok(()) if needs_space => inner.commit.note_space(),
             Ok(()) => {}
             Err(error) => inner.commit.note(&LogError::io("write a probe in", &inner.path, error)),

@@ -21,6 +21,9 @@ impl Remover {
     }
 
     /// Waits for the disk only if it `is_inline`, or no thread can be started.
+    ///
+    /// The journal has these deletions already. The paths end in `.deleted`, which no replica's does, so a
+    /// new topic of the same name is out of reach.
     pub(super) fn remove(self: &Arc<Self>, paths: Vec<PathBuf>, is_inline: bool) {
         match &mut *self.queue.lock() {
             Some(queue) => {

@@ -64,6 +64,8 @@ impl LogDir {
         inner.commit.check_space()?;
 
         let mut incarnation = inner.structure.lock();
+        // A start knows only the incarnations of the logs that still exist. The clock keeps new ones above
+        // those of deleted logs, whose entries the journal may still hold.
         *incarnation = (*incarnation).max((inner.clock)().raw().unsigned_abs());
         let mut made = Vec::with_capacity(requested.len());
         let mut entries = Vec::with_capacity(requested.len());

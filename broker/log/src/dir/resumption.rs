@@ -39,6 +39,7 @@ impl Inner {
             self.commit.journal_batches(&log.core, batches);
         }
 
+        // A recovered log counts its tail as flushed already, so the start must wait for these writes.
         if !tails.is_empty() {
             self.commit.drain_journal()?;
         }

@@ -43,6 +43,7 @@ impl LogDir {
         let requested = std::mem::take(&mut *self.inner.commit.to_repair.lock());
         let logs = requested.iter().filter_map(|replica| self.inner.logs.read().get(replica).cloned());
         let logs: Vec<_> = logs.filter(|log| log.integrity.needs_repair()).collect();
+        // A log stays listed until a later call finds it sound.
         for log in &logs {
             log.integrity.request_repair();
         }

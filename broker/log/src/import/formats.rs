@@ -130,6 +130,8 @@ pub(super) fn producers(mut bytes: &[u8], end: Offset, now: Timestamp) -> Result
     states.collect::<Option<_>>().ok_or(Malformed::Corrupt)
 }
 
+/// Decodes an entry of exactly `PRODUCER_LEN` bytes, so that no read runs out. Kafka stores -1 for a missing
+/// batch, marker or transaction. `None` if the entry can't be from before `end`.
 fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId, ProducerState)> {
     let id = ProducerId::new(entry.get_i64());
     let epoch = ProducerEpoch::new(entry.get_i16());
@@ -144,6 +146,7 @@ fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId
     }
 
     let batch = (last_offset >= 0 && last.raw() >= 0).then(|| BatchMetadata {
+        // Sequences wrap around to 0.
         first: Sequence::new((last.raw() - delta) & i32::MAX),
         last,
         base_offset: Offset::new(last_offset - i64::from(delta)),

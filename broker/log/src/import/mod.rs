@@ -140,6 +140,8 @@ fn write(
 }
 
 /// Syncs a replica's directory. That includes the links, because Kafka may have left them in the page cache.
+///
+/// Indexes are left out: they are checked before use, and rebuilt from their segments.
 fn sync(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     for entry in disk.list(dir)?.iter().filter(|entry| !entry.name.ends_with(INDEX_SUFFIX) && entry.len > 0) {
         disk.open(&dir.join(&entry.name), source::read_only())?.sync_data()?;

@@ -107,6 +107,7 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError>
             _ => continue,
         };
 
+        // Kafka doesn't tier compacted topics.
         if let Some(start) = starts.get(&key)
             && !cleaned.contains_key(&key)
         {

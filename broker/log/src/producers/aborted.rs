@@ -63,6 +63,8 @@ impl AbortedIndex {
         self.files[first..].iter().filter(|file| file.span.start < range.end).map(|file| file.id)
     }
 
+    /// Drops the entries with a marker from `end` on. Files stay: they hold only replicated markers, and a
+    /// truncation of one of those has the whole producer state rebuilt.
     pub(super) fn truncate(&mut self, end: Offset) {
         self.recent.truncate(self.count_before(end));
         self.start = self.start.min(end);

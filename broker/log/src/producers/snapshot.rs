@@ -37,6 +37,7 @@ impl Producers {
 
     /// The inline form, if it can hold the state.
     pub(crate) fn to_inline(&self) -> Option<Vec<(ProducerId, InlineProducer)>> {
+        // Every marker is in `unreplicated` or has raised `undoable_from`, so this covers aborted ones too.
         let has_transactions =
             !self.unstable.is_empty() || !self.unreplicated.is_empty() || self.undoable_from > Offset::ZERO;
         if has_transactions || self.needs_rebuild || self.states.len() > INLINE_MAX {
@@ -53,6 +54,8 @@ impl Producers {
     }
 
     /// A snapshot, unless the last one still holds.
+    ///
+    /// The state counts as saved from here on, so the caller must keep the bytes until they are durable.
     pub(crate) fn take_snapshot(&mut self) -> Option<Vec<u8>> {
         if self.is_saved {
             return None;

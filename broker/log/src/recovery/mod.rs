@@ -172,6 +172,8 @@ impl Recovery {
             }
         }
 
+        // The file doesn't say what an earlier start found, and that start may have replaced lost journal
+        // files.
         if was_suspect {
             recovery.lose_entries()?;
         } else if is_corrupt {

@@ -142,6 +142,7 @@ pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut Recovering, now: Timestamp)
             log.is_incomplete = true;
             return;
         }
+        // The positions in these entries no longer fit the segments. A log start names only an offset.
         if log.has_diverged && !matches!(change, Change::LogStart(_)) {
             continue;
         }
@@ -156,6 +157,7 @@ pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut Recovering, now: Timestamp)
             Change::Fragment { segment, position, bytes } => log.fragment(files, (segment, position), &bytes),
             Change::Truncate { end, segment, position } => log.truncate(end, (segment, position), now),
             Change::LogStart(offset) => log.start_at(offset, now),
+            // `Recovery::redo` handles these itself, and never queues them.
             Change::Create(_) | Change::Delete => Ok(()),
         };
         if let Err(error) = done {

@@ -143,6 +143,7 @@ impl Recovering {
         self.is_adopted = true;
         self.scan(None, now)?;
         self.integrity.is_start_unknown = true;
+        // Only after the scan, which would otherwise skip gaps that the journal may still fill.
         self.integrity.suspect_from(UNLIMITED);
         Ok(())
     }

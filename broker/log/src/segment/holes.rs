@@ -183,6 +183,8 @@ impl<'a> Scanner<'a> {
             // The checksum leaves the base offset out, so the following batch has to confirm it.
             let is_confirmed = match self.header_at(end)? {
                 Some(following) => following.base_offset == next,
+                // Nothing follows. A batch right at `position` has an unexpected offset, which may itself be
+                // the corruption, so it must end where the segment's offsets do.
                 None if end == self.len => at > position || next == offsets.end,
                 None => Some(at) == following_at,
             };

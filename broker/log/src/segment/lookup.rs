@@ -168,6 +168,7 @@ impl Segment {
 
     /// The greatest time of the records in `start..upto`, or `NONE`.
     pub(crate) fn greatest_time(&self, start: Offset, upto: Offset, interval: u64) -> io::Result<Timestamp> {
+        // An entry's time covers all batches before it, so it helps only if none of those is deleted.
         let (from, mut greatest) = if start <= self.base {
             let from = self.hint(interval, self.is_upto(upto))?;
             (from, Timestamp::new(from.max_before))

@@ -206,6 +206,8 @@ impl Segment {
     }
 
     /// Whether its file, which must have been read, may go on after `len` because it was imported.
+    ///
+    /// Either it is still shared with Kafka, or its index has a seal for exactly this length.
     pub(super) fn may_end_at(&self, len: u64) -> bool {
         let mut index = Index::trust_sealed(self.index_path.clone());
         len < self.len() && (self.file.is_shared() || index.last_where(self.disk(), len, |_| false).is_ok())
@@ -431,6 +433,7 @@ impl Segment {
     pub(super) fn sync(&self) -> io::Result<bool> {
         self.file.sync()?;
 
+        // Read before the sync, which may miss a later change.
         let name_changes = self.name_changes.load(Ordering::Acquire);
         let is_named = self.is_named();
         if !is_named {

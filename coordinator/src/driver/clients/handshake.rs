@@ -127,6 +127,8 @@ impl Clients {
             if client.login.keeps_session_alive(replica) {
                 self.outputs.push_back(Output::Touch(session));
             }
+            // The tree moves the session only from this fence, so a late copy of the entry can't take it back
+            // from a newer connection.
             let before = replica.tree.attachment(session).unwrap_or_default().fence;
             Command::Attach { session, before, fence }
         } else if handshake.synced {

@@ -100,6 +100,8 @@ impl Login {
     }
 
     /// Checks a request against the mode and the user's subtrees.
+    ///
+    /// TLS is not checked here: in mode `required`, the server refuses a connection without it.
     pub fn authorize(
         &mut self,
         replica: &Replica,
@@ -178,6 +180,9 @@ impl Login {
     }
 
     /// Why the connection must end, if it must.
+    ///
+    /// A login holds a copy of its user's record, so any change of that node ends it. A client that was
+    /// served before mode `required` may have watches that it is not permitted, and has to set them anew.
     pub fn revocation(&self, replica: &Replica) -> Option<Reason> {
         let is_changed =
             |user: &User| replica.tree.stat(&user.path).is_none_or(|stat| stat.mzxid != user.modified);

@@ -44,6 +44,8 @@ impl Addressing {
             return Admission::Rejected;
         }
 
+        // A reply must name this incarnation: ids such as those of reads begin anew at each start, so an old
+        // reply could match a new request. A first request can't know the incarnation yet.
         let is_request = !envelope.message.is_reply();
         let is_for_any_incarnation = is_request && envelope.to_incarnation == Incarnation::UNKNOWN;
         if envelope.to_incarnation != me.incarnation && !is_for_any_incarnation {

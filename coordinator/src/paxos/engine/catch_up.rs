@@ -135,6 +135,8 @@ impl Engine {
     }
 
     /// Learns a chosen value from another server's log. A leader that proposed another value steps down.
+    ///
+    /// Otherwise its commit index would make followers take their votes for that other value as chosen.
     fn learn_elsewhere(&mut self, step: &mut Step<'_>, slot: Slot, value: Value) -> Outcome {
         let is_new = slot > self.learner.chosen_upto() && self.learner.value(slot).is_none();
         // A vote for this value is record enough, unless a later vote in the slot may have been lost here:

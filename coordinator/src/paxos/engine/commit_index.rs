@@ -97,6 +97,8 @@ impl Engine {
         let round = leading.leader_lease.begin_round(step.at());
         leading.leader_lease.acknowledge(self.identity.server, round, step.at());
         let ballot = leading.proposer.ballot();
+        // The leader has just counted itself towards the lease, so it must refuse candidates as any grantor
+        // does.
         if !leading.leader_lease.is_given_up() {
             self.grant.extend(ballot, step.at(), &self.options);
         }

@@ -223,6 +223,8 @@ impl Engine {
         self.touches_registered(step, (ballot, heartbeat.touches, heartbeat.last_proposed));
         self.on_verdict(heartbeat.verdict)?;
         self.on_commit_index(step, ballot, heartbeat.chosen_upto)?;
+        // Only a heartbeat that names this incarnation was certainly sent after the votes were lost. An older
+        // one may report too low a `last_proposed`.
         if addressed {
             self.end_uncertainty(ballot, heartbeat.last_proposed);
         }

@@ -175,6 +175,7 @@ impl Engine {
     /// The leader at a ballot has registered a batch, and had proposed up to a slot by then.
     pub(super) fn touches_registered(&mut self, step: &mut Step<'_>, registration: (Ballot, u64, Slot)) {
         let (ballot, batch, _) = registration;
+        // One that waits is not replaced: under load, each later one would move its slot out of reach.
         let waits = self.touches.registered.is_some_and(|(by, _, _)| by == ballot);
         if batch > self.touches.reported && !waits {
             self.touches.registered = Some(registration);

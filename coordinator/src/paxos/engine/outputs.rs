@@ -68,6 +68,7 @@ impl Engine {
     /// Applies the slots that have joined the chosen prefix, and advances all that waits for them.
     pub(super) fn deliver(&mut self, step: &mut Step<'_>) -> Outcome {
         let before = self.learner.chosen_upto();
+        // A pending membership may come into force here, which changes the peers too.
         let mut membership_changed = self.configs.pending(before);
         while let Some((slot, value)) = self.learner.advance() {
             assert!(slot > before, "I8: no slot is applied twice");

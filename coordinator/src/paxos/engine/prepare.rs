@@ -77,6 +77,8 @@ impl Engine {
         }
 
         self.see(ballot);
+        // Only `TransferNow` makes a candidate name a ballot, and its leader has given up the lease before
+        // that.
         if !released.is_none() {
             self.grant.release(released);
         }

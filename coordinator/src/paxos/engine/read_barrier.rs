@@ -132,6 +132,8 @@ impl Engine {
     }
 
     /// Requests the read index for all waiting reads. One request is in flight at a time.
+    ///
+    /// A read never joins that request: its index may date from before the read began.
     fn request_read_index(&mut self, step: &mut Step<'_>) {
         let reads = &mut self.reads;
         if reads.in_flight.is_some() || reads.waiting.is_empty() {
@@ -178,6 +180,7 @@ impl Engine {
     /// Rejects all reads, because the leader has changed.
     pub(super) fn reject_reads(&mut self, step: &mut Step<'_>) {
         let reads = std::mem::take(&mut self.reads);
+        // Ids keep rising, so that a late response matches no new request.
         self.reads.last = reads.last;
         let in_flight = reads.in_flight.map(|request| request.reads).unwrap_or_default();
         let indexed = reads.indexed.into_values().flatten();

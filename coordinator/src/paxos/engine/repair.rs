@@ -57,6 +57,8 @@ impl Engine {
     pub(super) fn repair_snapshot_done(&mut self, step: &mut Step<'_>, stored: Option<Slot>) {
         let Some(repair) = &mut self.repair else { return };
         repair.has_snapshot |= stored.is_some_and(|slot| slot >= repair.covered);
+        // A snapshot that was in progress may cover too little. After a failure, the next ordinary one
+        // counts.
         if stored.is_some() {
             self.request_repair_snapshot(step);
         }

@@ -43,6 +43,8 @@ pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutati
     if let Some(above) = recovered.uncertain_above {
         acceptor.recover_uncertain(above);
     }
+    // A witness has no snapshot, and may have deleted its votes up to the hint. With its floor there, it
+    // rejects a prepare for those slots instead of reporting no vote.
     if recovered.configs.latest().1.role(server).is_some_and(|role| !role.holds_state()) {
         learner.skip_to(hint);
     }

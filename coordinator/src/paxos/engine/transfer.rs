@@ -96,6 +96,7 @@ impl Engine {
 
         let mut due = since.after(self.options.disk_stall);
         if let Some(slot) = self.outbox.oldest_vote() {
+            // The slot is not chosen without this vote, so the other disks are no faster.
             if slot > self.learner.chosen_upto() {
                 return;
             }

@@ -49,6 +49,7 @@ impl Disk for FsDisk {
             options.custom_flags(platform::durable_direct_flags()?);
         }
 
+        // An `unshared` file is truncated only after this check: its other name would lose the bytes too.
         let file = options.open(path)?;
         if mode.unshared {
             let metadata = file.metadata()?;

@@ -34,6 +34,8 @@ impl Journal {
 
     /// Waits until more than `released` is released, or for `timeout`. Meanwhile the journal
     /// [waits for space](Journal::waits_for_space).
+    ///
+    /// `released` is what the caller read before its change was refused, so no release since then is missed.
     pub fn wait_for_release(&self, released: Lsn, timeout: Duration) {
         let mut queue = self.shared.queue.lock();
         queue.space_waiters += 1;

@@ -44,6 +44,8 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, max_len: u64) -> io::Result<Con
 
 /// Writes a range of a file over itself, and syncs it. A sync alone would skip the pages of an earlier one
 /// that has failed, which Linux counts as clean.
+///
+/// The range is a group that the replay has just read intact, and the writer has not started yet.
 pub(super) fn rewrite(disk: &dyn Disk, path: &Path, position: u64, len: usize) -> io::Result<()> {
     let file = disk.open(path, OpenMode::default())?;
     let mut bytes = vec![0; len];

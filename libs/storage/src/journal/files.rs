@@ -111,6 +111,7 @@ impl Files {
             disk.remove_file(&dir.join(PREPARED)).map_err(failed("tidy up"))?;
         }
 
+        // The listing is sorted by name, and the numbers in the names are padded with zeros.
         let live: Vec<u64> = entries.iter().filter_map(|entry| number_of(&entry.name)).collect();
         let Layout { id, file_bytes } = Layout::open(disk.as_ref(), dir, &entries, options)?;
         let options = JournalOptions { file_bytes, ..options };
@@ -200,6 +201,8 @@ impl Files {
         let number = position / self.options.file_bytes;
         let is_boundary = position.is_multiple_of(self.options.file_bytes);
 
+        // A replay takes a short file for a truncated one if the record covers it, so the files are extended
+        // before the record is written.
         let kept = || self.live.iter().copied().filter(|live| *live <= number);
         let extend = |number| self.extend(self.disk.open(&self.path(number), OpenMode::default())?.as_ref());
         let mut recorded = kept().try_for_each(extend);

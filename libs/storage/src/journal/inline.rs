@@ -72,6 +72,7 @@ impl Inline {
         let mut queue = shared.queue.lock();
         while queue.can_begin(DEPTH) {
             let is_last = queue.in_flight() + 1 == DEPTH;
+            // A capacity of 0 takes a single append with entries, so that a short queue makes several groups.
             let group = queue.begin(if is_last { self.writer.group_capacity() } else { 0 });
             match self.writer.place(&group, queue.released).transpose() {
                 Some(Ok(placed)) => {
@@ -97,6 +98,8 @@ impl Inline {
     }
 }
 
+/// Repeats an attempt while it finds no space (`None`). `Closed` then stands for that lack of space, and
+/// `Journal::enqueue` does not count it as a failure of the journal.
 fn retry<T>(mut attempt: impl FnMut() -> Result<Option<T>, JournalError>) -> Result<T, JournalError> {
     (0..=TRIES).find_map(|_| attempt().transpose()).unwrap_or(Err(JournalError::Closed))
 }

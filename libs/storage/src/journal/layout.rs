@@ -217,5 +217,6 @@ fn random_id() -> u32 {
     use std::hash::{BuildHasher, Hasher};
     // The standard library's hasher is keyed from the system's randomness: enough to distinguish two
     // journals.
+    // It is never 0, so a sector of zeros belongs to no journal.
     std::hash::RandomState::new().build_hasher().finish() as u32 | 1
 }

@@ -24,5 +24,6 @@ pub(super) fn write(disk: &dyn Disk, dir: &Path, number: Option<u64>) -> io::Res
         (None, Some(new)) => drop(disk.open(&path(new), OpenMode { create: true, ..OpenMode::default() })?),
         _ => {}
     }
+    // Also if nothing has changed: an earlier attempt may have ended before this sync.
     disk.sync_dir(dir)
 }

@@ -19,6 +19,7 @@ pub(super) fn after(highest: u64, in_flight: usize) -> u64 {
 /// not, one of those was durable.
 pub(super) fn may_overtake(number: u64, last: u64) -> bool {
     let in_flight = number % IN_FLIGHT_MAX as u64;
+    // Groups are acknowledged in order, so the last one acknowledged was `in_flight + 1` before this one.
     number >= FIRST_COUNTED && in_flight > 0 && sequence(number) - in_flight - 1 <= sequence(last)
 }
 

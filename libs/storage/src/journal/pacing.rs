@@ -50,6 +50,7 @@ impl Pacing {
             self.unqueued = median;
         }
 
+        // Writes that take a quarter longer are taken to be queued by the disk.
         if median > self.unqueued * 5 / 4 {
             self.depth /= 2;
             self.backoff = BACKOFF;

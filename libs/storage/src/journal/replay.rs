@@ -256,6 +256,8 @@ impl<'a> Scan<'a> {
         matches!(found, Found::Group { .. }).then_some((previous, found))
     }
 
+    /// Notes the numbers in a page that begins no intact group. New groups must get higher ones, or the
+    /// sectors that a torn write has left could pass for theirs.
     fn note_highest(&mut self, rest: &[u8]) {
         for sector in rest.chunks_exact(SECTOR).take(DIRECT_ALIGNMENT / SECTOR) {
             if let Some(number) = block::sector_number(sector, self.journal_id) {

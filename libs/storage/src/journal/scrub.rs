@@ -115,6 +115,8 @@ impl Journal {
         let reached = scan.end();
         let read = content.bytes.len() as u64;
 
+        // Only here is it known which group must be the last. One that is missing at the end of an earlier
+        // file shows in the next file, whose first group names its predecessor.
         if end.position <= start + reader.options.file_bytes {
             if reached.group != end.group {
                 corruption.get_or_insert((path, reached.position.saturating_sub(start)));
