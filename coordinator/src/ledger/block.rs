@@ -63,6 +63,12 @@ impl Block {
         match newest {
             Some((number, payload)) => {
                 block.number = number;
+                // A write was interrupted between the copies, so the first may be in the page cache alone.
+                // Its value counts from now on. Writing the same bytes over it can't tear it.
+                let lacks_second = length <= copy_len as u64;
+                if lacks_second || block.read(1)?.is_some_and(|(second, _)| second < number) {
+                    block.write_copies(&payload)?;
+                }
                 Ok((block, Some(payload)))
             }
             // The first write was interrupted, so no value was ever acknowledged. A truncated file looks the
@@ -84,6 +90,10 @@ impl Block {
     /// Replaces the value durably.
     pub fn write(&mut self, payload: &[u8]) -> Result<(), LedgerError> {
         self.number += 1;
+        self.write_copies(payload)
+    }
+
+    fn write_copies(&self, payload: &[u8]) -> Result<(), LedgerError> {
         let mut bytes = Vec::with_capacity(self.copy_len);
         bytes.put_slice(MAGIC);
         bytes.put_u64(self.number);
@@ -252,5 +262,22 @@ mod tests {
         assert_eq!(open(&disk).expect("one copy").1.as_deref(), Some(&b"payload"[..]));
         disk.rot(Path::new("/block"), LEN + 25);
         assert!(matches!(open(&disk), Err(LedgerError::Corrupt { .. })));
+    }
+
+    #[test]
+    fn a_value_that_is_read_after_a_kill_survives_a_power_cut() {
+        for seed in 0..40 {
+            let disk = SimDisk::new(seed, Faults::default());
+            let (mut block, _) = open(&disk).expect("new");
+            disk.sync_dir(Path::new("/")).expect("a healthy disk");
+            block.write(b"old").expect("a healthy disk");
+            disk.set_faults(Faults { crash_at: Some(disk.steps() + 1 + seed % 4), ..Faults::default() });
+            block.write(b"new").expect_err("it is interrupted");
+
+            let restarted = disk.after_kill();
+            let (_, read) = open(&restarted).expect("a whole copy");
+            let (_, found) = open(&restarted.after_crash(seed, Faults::default())).expect("a whole copy");
+            assert_eq!(found, read, "seed {seed}");
+        }
     }
 }
