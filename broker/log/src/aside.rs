@@ -244,4 +244,18 @@ mod tests {
             assert_eq!(logs.len() + strays.len(), 1, "step {step}");
         }
     }
+
+    #[test]
+    fn late_retention_of_a_deleted_log_spares_its_successor() {
+        let disk = SimDisk::new(0, Faults::default());
+        let (dir, deleted) = filled(&disk).expect("a healthy disk");
+        dir.delete(&[Arc::clone(&deleted)]).expect("deleted");
+        let requested = [(TopicId::from_bytes([2; 16]), TopicName::new("t"), PartitionId::new(0))];
+        let successor = dir.create(&requested, &TopicConfig::default()).expect("created").remove(0);
+        successor.append_as_leader(records(), LeaderEpoch::new(0), NOW).expect("appended");
+
+        let files = disk.files();
+        let _ = deleted.segments.drop_before(deleted.log_end());
+        assert_eq!(disk.files(), files);
+    }
 }

@@ -179,6 +179,11 @@ impl Segments {
     /// segment goes only if its successor begins at or before `offset`, so the active one always stays.
     pub(super) fn drop_before(&self, offset: Offset) -> Result<(), LogError> {
         let _files = self.lock_files()?;
+        // A deletion closes the log and then takes this lock. Afterwards the paths may be a new topic's.
+        if self.core.is_closed() {
+            return Ok(());
+        }
+
         let gone: Vec<Arc<Segment>> = {
             let mut segments = self.list.write();
             let count = segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
