@@ -157,7 +157,12 @@ impl Groups {
             let old = offsets
                 .iter()
                 .filter(|(partition, record)| partition.0 == topic && !is_current(view, partition, record))
-                .filter(|(_, record)| is_of_deleted_topic(record, stored.as_ref()));
+                // A commit for the new topic may be accepted, and not written yet.
+                .filter(|(partition, _)| {
+                    committed
+                        .latest(partition)
+                        .is_some_and(|latest| is_of_deleted_topic(&latest, stored.as_ref()))
+                });
             obsolete.extend(old.map(|(partition, _)| partition.clone()));
         }
 
