@@ -59,11 +59,13 @@ impl<'a> Faults<'a> {
 
             world.note(format_args!("server-{host} is the next victim"));
             world.reach(format_args!("fault: {fault:?}"));
+            world.oracle().quiet_since = None;
             self.inject(fault, host).await;
             world.note(format_args!("fault: {fault:?} is over"));
 
             if !world.plan.is_storm {
                 checks::await_recovery(world).await;
+                world.oracle().quiet_since = Some(world.now());
             }
             if world.one_in(3) {
                 self.take_snapshots();

@@ -5,6 +5,7 @@ mod history;
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -37,6 +38,8 @@ pub struct Oracle {
     pub histories: BTreeMap<PartitionId, History>,
     /// Whether a fault has changed bytes behind a server's back.
     pub expects_corruption: bool,
+    /// When the cluster recovered from its last fault, unless the next has begun.
+    pub quiet_since: Option<Duration>,
     flushed_on: BTreeMap<RecordId, BTreeSet<Host>>,
     /// The first line of a panic, whose message follows.
     panic: Option<String>,

@@ -77,6 +77,7 @@ pub async fn delete_topic(world: &World, topic: &TopicPlan) -> Option<()> {
 }
 
 async fn delete_records(world: &World, topic: &TopicPlan, partition: PartitionId) -> Option<()> {
+    let quiet_since = world.oracle().quiet_since;
     let (mut leader, _) = routing::leader(world, partition).await?;
     let offset = {
         let mut oracle = world.oracle();
@@ -90,7 +91,11 @@ async fn delete_records(world: &World, topic: &TopicPlan, partition: PartitionId
     let request = DeleteRecordsRequest::default().with_topics(vec![deleted]).with_timeout_ms(TIMEOUT_MS);
     if leader.call(2, &request).await?.topics[0].partitions[0].error_code == 0 {
         world.reach("topic: records deleted");
-        world.oracle().binding(partition)?.confirmed_start = offset;
+
+        // As in Kafka, only the in-sync replicas have deleted. Without a fault, those are all.
+        if quiet_since.is_some() && quiet_since == world.oracle().quiet_since {
+            world.oracle().binding(partition)?.confirmed_start = offset;
+        }
     }
     Some(())
 }

@@ -10,7 +10,7 @@ use super::cursor::{CONSUMER, Cursor, EARLIEST, LATEST};
 use super::{producer, routing};
 use crate::kernel::agenda::Host;
 use crate::oracle::PartitionId;
-use crate::plan::TopicPlan;
+use crate::plan::{Cleanup, TopicPlan};
 use crate::world::World;
 
 /// The replica id of Kafka's debugging tools, which a follower serves too.
@@ -66,8 +66,9 @@ pub async fn read_back(world: &World, partitions: &[(TopicPlan, PartitionId)], b
         let Some(end) = world.oracle().binding(*partition).map(|history| history.end()) else { continue };
         let (mut cursor, leader) = seek(world, topic, *partition, EARLIEST).await?;
 
-        // Only a leader reads from the tier.
-        if !topic.is_tiered || leader.broker == broker {
+        // Only a leader reads from the tier, and retention by size gives each replica a start of its own.
+        let needs_leader = topic.is_tiered || topic.cleanup == Cleanup::BySize;
+        if !needs_leader || leader.broker == broker {
             cursor.leader_epoch = None;
             cursors.push(cursor);
             ends.push(end);
