@@ -141,7 +141,13 @@ impl History {
 
         // If the true predecessor is lost too, this root may be a failed upload's. It then lists that
         // upload's earlier parts in place of the committed ones, which would pass for garbage.
-        if listed.range(..only.stamp.sequence).any(|(_, rivals)| rivals.len() > 1) {
+        let has_rival = |own: PartName| {
+            own.lineage() == part.lineage() && numbered(own.stamp.sequence).iter().any(|other| *other != own)
+        };
+        let lists_rival = root.entries.iter().any(|entry| has_rival(entry.location.part));
+        // Its pages may hide further parts. Giving up costs only space, until the lost page expires.
+        let may_hide_rival = listed.range(..only.stamp.sequence).any(|(_, rivals)| rivals.len() > 1);
+        if lists_rival || may_hide_rival {
             return Ok(None);
         }
 
