@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::disk::{Disk, OpenMode, is_full, read_lossy};
+use crate::reserve::Reserve;
 
 const SUFFIX: &str = ".journal";
 /// A plain file is this much longer than a prepared one, which distinguishes them.
@@ -46,17 +47,29 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, max_len: u64) -> io::Result<Con
 /// that has failed, which Linux counts as clean.
 ///
 /// The range is a group that the replay has just read intact, and the writer has not started yet.
-pub(super) fn rewrite(disk: &dyn Disk, path: &Path, position: u64, len: usize) -> io::Result<()> {
+pub(super) fn rewrite(
+    disk: &dyn Disk,
+    path: &Path,
+    position: u64,
+    len: usize,
+    reserve: Option<&Reserve>,
+) -> io::Result<()> {
     let file = disk.open(path, OpenMode::default())?;
     let mut bytes = vec![0; len];
     read_lossy(file.as_ref(), &mut bytes, position)?;
 
-    match file.write_all_at(&[IoSlice::new(&bytes)], position) {
-        // A copy-on-write file system needs space for an overwrite, and a start must work without any.
-        Err(error) if is_full(&error) => {}
-        written => written?,
+    let write = || {
+        match file.write_all_at(&[IoSlice::new(&bytes)], position) {
+            // A copy-on-write file system needs space for an overwrite, and a start must work without any.
+            Err(error) if is_full(&error) => {}
+            written => written?,
+        }
+        file.sync_data()
+    };
+    match reserve {
+        Some(reserve) => reserve.spend_on(write),
+        None => write(),
     }
-    file.sync_data()
 }
 
 /// The numbers of the existing files, ascending.

@@ -166,11 +166,15 @@ impl Files {
     }
 
     /// Makes the bytes at these positions durable. They lie in one file.
-    pub(super) fn flush_again(&self, positions: Range<u64>) -> Result<(), JournalError> {
+    pub(super) fn flush_again(
+        &self,
+        positions: Range<u64>,
+        reserve: Option<&Reserve>,
+    ) -> Result<(), JournalError> {
         let number = positions.start / self.options.file_bytes;
         let at = positions.start % self.options.file_bytes;
         let len = (positions.end - positions.start) as usize;
-        rewrite(self.disk.as_ref(), &self.path(number), at, len)
+        rewrite(self.disk.as_ref(), &self.path(number), at, len, reserve)
             .map_err(|source| self.failed("sync", number, source))
     }
 

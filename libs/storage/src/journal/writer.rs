@@ -98,7 +98,7 @@ impl Writer {
         // its process was killed or its sync failed. No earlier one can be, because buffered groups are
         // written one at a time.
         if let Some(start) = end.last_start {
-            files.flush_again(start..end.last.position())?;
+            files.flush_again(start..end.last.position(), disk_reserve.as_ref())?;
         }
 
         let current = files.resume_at(end.last.position())?.map(Arc::new);
