@@ -39,6 +39,7 @@ impl<'a> Faults<'a> {
         if self.world.plan.is_storm {
             join(self.series(), self.series()).await;
         } else {
+            self.world.oracle().quiet_since = Some(self.world.now());
             self.series().await;
         }
     }
