@@ -20,7 +20,11 @@ impl World {
     pub fn create_or_delete_topic(&mut self) {
         let delay = self.rng.random_range(20..1_500);
         self.after(delay, Event::TransientTopic);
-        if !self.faults.has_quorum {
+
+        // An inline journal would complete the change even on a hung disk, and so hide the hang from its
+        // watchdog. The server simulation has this case, with real waits.
+        let has_hung_disk = self.faults.disk_faults.values().any(|fault| *fault == DiskFault::Hung);
+        if !self.faults.has_quorum || has_hung_disk {
             return;
         }
 
