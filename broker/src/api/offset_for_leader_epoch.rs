@@ -5,6 +5,7 @@ use std::sync::Arc;
 use loggos_protocol::acl::Operation::{ClusterAction, Describe};
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
 use loggos_protocol::kafka::messages::offset_for_leader_epoch_response::OffsetForLeaderTopicResult;
 use loggos_protocol::kafka::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
@@ -66,6 +67,12 @@ fn end_of(
     // This comes first, so that a follower also reports a wrong epoch as such.
     partition.replica.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
     let current = partition.leader.check_latest(LeaderEpoch::new(requested.current_leader_epoch))?;
+
+    // A log from a restored snapshot may be too short. The consumer would take that for a truncation, and
+    // reset a position that the next leader can serve.
+    if partition.leader.awaits_comparison() {
+        return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
+    }
 
     let epoch = LeaderEpoch::new(requested.leader_epoch);
     if epoch == current {

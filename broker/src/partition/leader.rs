@@ -101,7 +101,7 @@ impl Leader {
             || fencing.is_followed_by(self.replica.replication().in_sync_followers(), clock::moment())
     }
 
-    pub(super) fn awaits_comparison(&self) -> bool {
+    pub(crate) fn awaits_comparison(&self) -> bool {
         self.replica.replication().awaits_comparison()
     }
 

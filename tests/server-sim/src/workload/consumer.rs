@@ -119,6 +119,7 @@ async fn seek<'a>(
 ) -> Option<(Cursor<'a>, Connection<'a>)> {
     let (mut leader, epoch) = routing::leader(world, partition).await?;
     let mut cursor = Cursor::new(world, topic, partition, epoch);
+    cursor.check_epoch_end(&mut leader).await?;
     cursor.position = cursor.list_offset(&mut leader, time).await?;
     Some((cursor, leader))
 }

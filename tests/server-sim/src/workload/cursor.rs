@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use loggos_protocol::batch::{self, Marker, Record};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::ListOffsetsRequest;
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use loggos_protocol::kafka::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use loggos_protocol::kafka::messages::{ListOffsetsRequest, OffsetForLeaderEpochRequest};
 
 use super::connection::Connection;
 use super::text;
@@ -93,6 +96,30 @@ impl<'a> Cursor<'a> {
             }
         }
         Some(offset)
+    }
+
+    /// Asks where the leader's epoch ends, as a consumer does to detect a truncation.
+    pub async fn check_epoch_end(&self, leader: &mut Connection<'_>) -> Option<()> {
+        let committed = self.world.oracle().binding(self.partition).map_or(0, |history| history.end());
+        let partition = OffsetForLeaderPartition::default()
+            .with_partition(self.partition.1)
+            .with_current_leader_epoch(self.leader_epoch?)
+            .with_leader_epoch(self.leader_epoch?);
+        let topic = OffsetForLeaderTopic::default()
+            .with_topic(text(&self.topic.name))
+            .with_partitions(vec![partition]);
+        let request =
+            OffsetForLeaderEpochRequest::default().with_replica_id(CONSUMER.into()).with_topics(vec![topic]);
+
+        let response = leader.call(4, &request).await?;
+        let result = &response.topics[0].partitions[0];
+        if result.error_code == 0
+            && let Some(history) = self.world.oracle().binding(self.partition)
+        {
+            let end = result.end_offset;
+            assert!(end >= committed, "{history}: the epoch's end has gone back from {committed} to {end}");
+        }
+        Some(())
     }
 
     /// Checks the partition's part of a response, and moves past its records; `None` after an error.
