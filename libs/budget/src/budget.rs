@@ -15,6 +15,7 @@ loggos_metrics::declare! {
         "Requests that had to wait for queued.max.request.bytes";
 }
 
+/// The default on a small machine. A larger one has a window.
 const DEFAULT_BYTES: usize = 32 << 20;
 /// A lane may always use one part in so many of the limit.
 const GUARANTEED_PART: usize = 8;
@@ -125,7 +126,10 @@ impl Budget {
 
     /// The one budget of this process, which outlives a restart of either server.
     pub fn of_process() -> &'static Self {
-        static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(crate::fitted(DEFAULT_BYTES, 8)));
+        static BUDGET: LazyLock<Budget> = LazyLock::new(|| {
+            let bytes = DEFAULT_BYTES.max(loggos_storage::sizing::largest_window_bytes());
+            Budget::new(crate::fitted(bytes, 8))
+        });
         &BUDGET
     }
 

@@ -18,6 +18,9 @@ in_both_halves! { machine:
     /// The one of these that other machines most likely reach. No packet is sent.
     pub fn default_address() -> Option<IpAddr>;
 
+    /// The size of the machine's memory; `None` if it is unknown.
+    pub fn memory_bytes() -> Option<u64>;
+
     /// The kernel's counters; `None` unless [`IS_LINUX`](crate::IS_LINUX).
     pub fn statistics() -> Option<Statistics>;
 }

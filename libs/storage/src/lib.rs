@@ -7,6 +7,8 @@
 //! | [`write_behind`] | a file whose appends wait in memory, and are then written by direct I/O |
 //! | [`staging`] | aligned memory for those writes |
 //! | [`buffer`] | reused memory for large requests and journal writes |
+//! | [`pool`] | keeps both kinds of memory for a few seconds |
+//! | [`sizing`] | how many bytes in flight the machine can afford |
 //! | [`contention`] | the journals' share of the disk, and background reads in small steps |
 //! | [`probe`] | measures a disk's sync latency and bandwidth |
 //! | [`reserve`] | space that is kept for the writes that end a full disk |
@@ -19,8 +21,10 @@ pub mod buffer;
 pub mod contention;
 pub mod disk;
 pub mod journal;
+pub mod pool;
 pub mod probe;
 pub mod reserve;
+pub mod sizing;
 pub mod space;
 pub mod staging;
 pub mod write_behind;

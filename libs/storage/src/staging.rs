@@ -3,18 +3,18 @@
 
 use std::io;
 
-use loggos_sync::Mutex;
 use memmap2::MmapMut;
 
 use crate::disk::DIRECT_ALIGNMENT;
+use crate::pool::STAGING;
 
 const HUGE_PAGE: usize = 2 << 20;
 /// Smaller writes come from the heap, so that a broker without large ones holds no huge page.
 const SMALL_BYTES: usize = 64 << 10;
-/// The most unused buffers that are kept.
-const FREE_MAX: usize = 8;
-
-static FREE: Mutex<Vec<MmapMut>> = Mutex::new(Vec::new());
+/// Twice the size, so that an aligned huge page lies within. The rest is never touched.
+const MAPPING_BYTES: usize = 2 * HUGE_PAGE;
+/// The most unused mappings that are kept.
+const FREE_MAX: usize = 32;
 
 /// Lends `write` a buffer of `len` bytes, or of 2 MiB if that is less. Its content is arbitrary.
 ///
@@ -25,20 +25,14 @@ pub fn with<T>(len: usize, write: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io
         return write(aligned(&mut vec![0; len + DIRECT_ALIGNMENT], DIRECT_ALIGNMENT, len));
     }
 
-    let reused = FREE.lock().pop();
-    let mut memory = reused.map_or_else(map, Ok)?;
+    let mut memory = STAGING.take(MAPPING_BYTES).map_or_else(map, Ok)?;
     let written = write(aligned(&mut memory, HUGE_PAGE, len.min(HUGE_PAGE)));
-
-    let mut free = FREE.lock();
-    if free.len() < FREE_MAX {
-        free.push(memory);
-    }
+    STAGING.put(memory, FREE_MAX * MAPPING_BYTES);
     written
 }
 
-/// Twice the size, so that an aligned huge page lies within. The rest is never touched.
 fn map() -> io::Result<MmapMut> {
-    let mut memory = MmapMut::map_anon(2 * HUGE_PAGE)?;
+    let mut memory = MmapMut::map_anon(MAPPING_BYTES)?;
     loggos_platform::file::prefer_huge_pages(&mut memory);
     Ok(memory)
 }

@@ -33,6 +33,13 @@ pub fn default_address() -> Option<IpAddr> {
     routed.or_else(|| global(&read("/proc/net/if_inet6")).map(IpAddr::from))
 }
 
+pub fn memory_bytes() -> Option<u64> {
+    let meminfo = read("/proc/meminfo");
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kibibytes: u64 = total.split_whitespace().next()?.parse().ok()?;
+    kibibytes.checked_mul(1024)
+}
+
 pub fn statistics() -> Option<Statistics> {
     Some(Statistics {
         stat: read("/proc/stat"),

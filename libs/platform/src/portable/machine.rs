@@ -32,6 +32,10 @@ pub fn default_address() -> Option<IpAddr> {
     addresses().first().copied()
 }
 
+pub const fn memory_bytes() -> Option<u64> {
+    None
+}
+
 pub const fn statistics() -> Option<Statistics> {
     None
 }

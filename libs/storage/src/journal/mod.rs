@@ -10,7 +10,7 @@
 //! | `number` | group numbers, which say what was in flight |
 //! | `queue` | waiting appends and groups in flight; acknowledgements in order |
 //! | `change` | appends that never wait for room |
-//! | `pacing` | how many writes the disk takes at once |
+//! | `pacing`, `throttle` | how many writes the disk takes at once; slowing them as a ring fills |
 //! | `writer` | the position of each group, and its write |
 //! | `threads`, `inline` | who writes: a thread for each group in flight, or the caller in a simulation |
 //! | `replay` | from a position to the end |
@@ -33,6 +33,7 @@ mod queue;
 mod replay;
 mod scrub;
 mod threads;
+mod throttle;
 mod writer;
 
 use std::fmt;
@@ -222,7 +223,6 @@ pub struct Journal {
     direct: bool,
     limit: usize,
     file_bytes: u64,
-    ring_files: Option<u64>,
     lacked_space: Arc<AtomicBool>,
 }
 
@@ -285,7 +285,12 @@ impl Journal {
         reserve: Option<Reserve>,
     ) -> Result<Self, JournalError> {
         let (_, dir, options) = files.location();
-        let shared = Arc::new(Shared { pending_bytes_max: options.pending_bytes_max, ..Shared::default() });
+        let capacity_bytes = files.ring_files().map_or(u64::MAX, |count| count * options.file_bytes);
+        let shared = Arc::new(Shared {
+            pending_bytes_max: options.pending_bytes_max,
+            capacity_bytes,
+            ..Shared::default()
+        });
         {
             let mut queue = shared.queue.lock();
             queue.durable_end = end.last;
@@ -301,7 +306,6 @@ impl Journal {
             direct: files.direct(),
             limit: block::entries_capacity(files.file_bytes()),
             file_bytes: options.file_bytes,
-            ring_files: files.ring_files(),
             lacked_space: Arc::clone(&files.lacked_space),
         };
 
@@ -325,7 +329,12 @@ impl Journal {
 
     /// The size of a ring in whole files; `u64::MAX` for a chain.
     pub fn capacity_bytes(&self) -> u64 {
-        self.ring_files.map_or(u64::MAX, |files| files * self.file_bytes)
+        self.shared.capacity_bytes
+    }
+
+    /// The share of a ring that is not released.
+    pub fn used(&self) -> f64 {
+        self.shared.used(&self.shared.queue.lock())
     }
 
     /// Whether the disk has had no space for a new file since the last call. Released files are reused

@@ -40,6 +40,8 @@ pub(super) struct Shared {
     /// Wakes the threads that wait for space.
     pub space: Condvar,
     pub pending_bytes_max: usize,
+    /// The size of a ring; `u64::MAX` for a chain.
+    pub capacity_bytes: u64,
     pub over_capacity: AtomicBool,
     pub observer: OnceLock<Observer>,
 }
@@ -59,6 +61,8 @@ pub(super) struct Queue {
     is_acknowledging: bool,
     pub pacing: Pacing,
     pub last_begun: Option<Instant>,
+    /// No group begins before this, because the ring is filling.
+    pub throttled_until: Option<Instant>,
     /// Whether a thread waits for the next interval, and needs no wake-up.
     pub has_timer: bool,
     /// Everything before it may be overwritten.
@@ -249,6 +253,11 @@ impl Queue {
 }
 
 impl Shared {
+    pub(super) fn used(&self, queue: &Queue) -> f64 {
+        let bytes = queue.durable_end.position.saturating_sub(queue.released.position);
+        bytes as f64 / self.capacity_bytes as f64
+    }
+
     /// Notes a group's result, and runs the callbacks that are due unless another thread is doing that.
     ///
     /// A replay ends at the first torn group, so a group's own write does not make it safe. It is

@@ -7,7 +7,7 @@ use loggos_sync::{Instant, Mutex, MutexGuard, unlocked};
 
 use super::queue::{Group, Queue, Shared};
 use super::writer::Writer;
-use super::{JournalError, Lsn};
+use super::{JournalError, Lsn, throttle};
 use crate::contention;
 
 pub(super) const NAME: &str = "journal";
@@ -47,6 +47,10 @@ impl Threads<'_> {
             let depth = queue.pacing.depth();
             queue.last_begun = Some(began);
 
+            let bytes = group.appends.iter().map(|append| append.bytes).sum();
+            let delay = throttle::delay(bytes, self.shared.used(&queue));
+            queue.throttled_until = if delay.is_zero() { None } else { Some(began + delay) };
+
             let result = unlocked(&mut queue, || {
                 self.grow_to(depth, scope);
                 self.write(&group, released)
@@ -55,6 +59,7 @@ impl Threads<'_> {
                 Some(result) => result,
                 None if let Some(error) = queue.end() => Err(error),
                 None => {
+                    queue.throttled_until = None;
                     if queue.starve(group) {
                         self.wait_for_space(&mut queue, released);
                     }
@@ -86,6 +91,7 @@ impl Threads<'_> {
             // The interval spaces out writes that overlap. With none in flight, a group begins at once.
             let last_begun = if queue.in_flight() > 0 { queue.last_begun } else { None };
             let due = last_begun.map(|last| last + queue.pacing.interval());
+            let due = due.max(queue.throttled_until);
             match due.filter(|due| *due > Instant::now()) {
                 None => return Some(queue.begin(self.group_capacity)),
                 Some(_) if queue.has_timer => self.shared.work.wait(queue),
