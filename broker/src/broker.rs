@@ -542,6 +542,7 @@ fn log_options(configs: &BrokerConfig, descriptors: Descriptors) -> LogDirOption
             Journal::None => JournalMode::None,
         },
         bypass_bytes: None,
+        is_bandwidth_scarce: false,
         journal_bytes: configs.loggos_journal_bytes,
         checkpoint_interval: configs.loggos_checkpoint_interval,
         open_files: descriptors.segments(0),

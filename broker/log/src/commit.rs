@@ -5,29 +5,31 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::{self, Journal, Lsn};
 use loggos_storage::reserve::Reserve;
-use loggos_sync::{Instant, Mutex};
+use loggos_sync::Mutex;
 
 use crate::activity::Activity;
 use crate::break_even::BreakEven;
 use crate::entry::{Replica, Written};
 use crate::journal_erasure::JournalErasure;
-use crate::sync_pool::{self, SyncPool};
+use crate::sync_pool::SyncPool;
+use crate::throughput::Throughput;
 use crate::{Core, Log, LogDirOptions, LogError, ProducerGrowth};
 
 loggos_metrics::declare! {
     FLUSHED_BYTES_TOTAL: Counter(Bytes) = "loggos_flushed_bytes_total",
         "Bytes flushed through the journal, and by syncs that bypass it";
+    JOURNAL_ENTRIES: Histogram(Count) = "loggos_journal_entries",
+        "Entries in one write of the commit journal";
+    JOURNAL_WRITE_SECONDS: Histogram(Seconds) = "loggos_journal_write_seconds",
+        "The duration of one flushed write of the commit journal";
 }
 
 /// Batches go to the journal in pieces of about this size, well below its smallest file.
 const PIECE_BYTES: usize = 256 << 10;
-/// What a connection may have in flight on a disk without latency.
-const CONNECTION_BYTES_MIN: usize = 8 << 20;
 
 /// Whether appends go through the journal (`loggos.journal`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,6 +50,7 @@ pub(super) struct Commit {
     pub reserve: Reserve,
     syncs: Arc<SyncPool>,
     pub break_even: BreakEven,
+    pub throughput: Arc<Throughput>,
     pub producer_growth: Arc<ProducerGrowth>,
     pub erasure: JournalErasure,
     /// The replay fence: no replay applies an entry before it to the segments.
@@ -73,11 +76,11 @@ pub(super) struct Commit {
 pub struct Backpressure(pub(super) Arc<Commit>);
 
 impl Backpressure {
-    /// The most bytes of requests that a connection may have in flight. A disk with a longer latency needs
-    /// more.
+    /// The most bytes of requests that a connection may have in flight. A disk with more bandwidth or a longer
+    /// latency needs more.
     #[inline]
     pub fn connection_bytes_max(&self) -> usize {
-        CONNECTION_BYTES_MIN + 2 * self.0.break_even.bandwidth_delay_product()
+        self.0.throughput.window_bytes() + 2 * self.0.break_even.bandwidth_delay_product()
     }
 
     /// Whether an append needn't wait. On a full disk it is refused at once.
@@ -105,7 +108,8 @@ impl Commit {
         fence: Lsn,
         options: &LogDirOptions,
     ) -> Result<Self, LogError> {
-        let syncs = SyncPool::start(if options.inline { 0 } else { sync_pool::THREADS })
+        let throughput = observe(&journal, options);
+        let syncs = SyncPool::start(Arc::clone(&throughput), options.inline)
             .map_err(|error| LogError::io("start a thread for", Path::new("syncs"), error))?;
         let fixed = match options.journal {
             JournalMode::None => Some(0),
@@ -119,6 +123,7 @@ impl Commit {
             reserve,
             syncs,
             break_even: BreakEven::new(fixed),
+            throughput,
             producer_growth: Arc::default(),
             erasure: JournalErasure::default(),
             fence: Mutex::new(fence),
@@ -148,20 +153,16 @@ impl Commit {
         &self.journal
     }
 
-    pub(super) fn syncs(&self) -> &SyncPool {
+    pub(super) fn syncs(&self) -> &Arc<SyncPool> {
         &self.syncs
     }
 
-    /// Whether a log with this backlog, created or last truncated at `reset_at`, is to sync its segments
-    /// instead of journalling. Requests a checkpoint if only that is missing.
+    /// Whether a log that was created or last truncated at `reset_at` may sync its segments instead of
+    /// journalling. Requests a checkpoint if only that is missing.
     ///
     /// A replay of that creation or truncation discards the later batches, and the journal could not restore
     /// those that have bypassed it. So the replay fence must have passed `reset_at`.
-    pub(super) fn may_bypass(&self, backlog: usize, reset_at: Lsn) -> bool {
-        if !self.break_even.is_reached_by(backlog) {
-            return false;
-        }
-
+    pub(super) fn may_bypass(&self, reset_at: Lsn) -> bool {
         let is_checkpointed = self.is_checkpointed(reset_at);
         if !is_checkpointed {
             self.want_checkpoint();
@@ -189,6 +190,7 @@ impl Commit {
     pub(super) fn journal_batches(&self, core: &Arc<Core>, batches: Vec<Written>) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.journalled_total.increment(bytes as u64);
+        self.throughput.counts.journalled.add(bytes as u64);
 
         let mut entries = Vec::with_capacity(batches.len());
         for written in batches {
@@ -202,6 +204,7 @@ impl Commit {
     pub(super) fn journal_references(&self, core: &Arc<Core>, batches: Vec<Written>) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.bypassed_total.increment(bytes as u64);
+        self.throughput.counts.bypassed.add(bytes as u64);
         self.bypassed.fetch_add(bytes, Ordering::Relaxed);
 
         let entries: Vec<_> = batches.into_iter().map(|written| written.into_reference(&core.id)).collect();
@@ -271,25 +274,13 @@ impl Commit {
         self.activity.note();
     }
 
-    /// Performs the requested writebacks for about `time`, so that a checkpoint finds little to do. `None` if
-    /// there were none, or else whether some are left.
-    pub(super) fn write_back(&self, time: Duration) -> Option<bool> {
-        let began = Instant::now();
-        let count = self.dirty.lock().len();
-        if count == 0 {
-            return None;
-        }
+    pub(super) fn waiting_writebacks(&self) -> usize {
+        self.dirty.lock().len()
+    }
 
-        for _ in 0..count {
-            if began.elapsed() >= time {
-                break;
-            }
-            let next = self.dirty.lock().pop_front().and_then(|log| log.upgrade());
-            if let Some(log) = next {
-                log.write_back();
-            }
-        }
-        Some(!self.dirty.lock().is_empty())
+    /// The log that has waited longest for a writeback.
+    pub(super) fn next_writeback(&self) -> Option<Arc<Log>> {
+        std::iter::from_fn(|| self.dirty.lock().pop_front()).find_map(|log| log.upgrade())
     }
 
     /// Notes what the error of a write says about the disk. After a failure nothing is written any more.
@@ -340,6 +331,28 @@ impl Drop for Commit {
     fn drop(&mut self) {
         self.close();
     }
+}
+
+/// Feeds the journal's writes to the metrics, and to the measurement that it returns.
+fn observe(journal: &Journal, options: &LogDirOptions) -> Arc<Throughput> {
+    let is_measured = options.bypass_bytes.is_none() && !options.inline;
+    let throughput = Arc::new(if is_measured {
+        Throughput::new(true)
+    } else {
+        Throughput::assumed(options.is_bandwidth_scarce)
+    });
+
+    let sizes = JOURNAL_ENTRIES.handle();
+    let times = JOURNAL_WRITE_SECONDS.handle();
+    let measurement = Arc::clone(&throughput);
+    journal.observe(Box::new(move |entries, took| {
+        sizes.record(entries as f64);
+        times.record(took);
+        if is_measured {
+            measurement.note_journal_write(took);
+        }
+    }));
+    throughput
 }
 
 /// The offset after these batches, and their bytes.

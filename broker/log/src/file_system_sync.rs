@@ -38,6 +38,10 @@ impl FileSystemSync {
         self.has_failed.load(Ordering::SeqCst)
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_locked()
+    }
+
     /// The number of the first sync that covers all that is written by now.
     ///
     /// One that is running may have missed the latest writes, so it does not count.

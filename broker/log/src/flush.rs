@@ -1,9 +1,9 @@
-//! How appended batches become durable (docs/decisions/0006 and 0026). There are three routes:
+//! How appended batches become durable (docs/decisions/0006, 0026 and 0077). There are three routes:
 //!
 //! | route | for | the journal gets |
 //! |---|---|---|
 //! | journal | small appends | the batches |
-//! | bypass | a backlog above the disk's break-even size | references, after a sync of the segments |
+//! | bypass | a large backlog, or a modest one if bandwidth is scarce | references, after a sync of the segments |
 //! | checkpoint | topics that never flush | nothing |
 //!
 //! A log takes one route at a time, and holds later batches back meanwhile. So its journal entries have no
@@ -28,6 +28,10 @@ const HELD_BYTES_MAX: usize = 4 << 20;
 const WRITEBACK_BYTES: usize = loggos_storage::contention::STEP_BYTES;
 /// After a fetch, so many appended bytes go through the page cache, where the next fetches find them.
 const CACHED_AFTER_FETCH: usize = 256 << 20;
+/// While bandwidth is scarce, a log with this backlog is worth a sync: three of Java's default batches.
+const BACKLOGGED_FROM: usize = 44 << 10;
+/// Each response empties a backlog, and the next requests refill it. So it counts for this many more bytes.
+const BACKLOGGED_FOR: usize = 256 << 10;
 /// Before a direct write, space is reserved for this many times its size, up to a bound.
 const RESERVED_WRITES: usize = 4;
 const RESERVED_BYTES_MAX: usize = 16 << 20;
@@ -46,6 +50,8 @@ pub(super) struct Unflushed {
     is_watched: bool,
     /// Bytes journalled since the last writeback.
     dirty_bytes: usize,
+    /// For how many more bytes the log counts as backlogged.
+    backlog_credit: usize,
     sync: SegmentSync,
     /// The end of the batches that only a checkpoint can flush.
     gap: Option<Offset>,
@@ -112,6 +118,7 @@ impl Unflushed {
         let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
         let is_read = log.cache_credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
         self.is_direct = !is_read
+&& log.commit.throughput.is_fast()
             && config.flushes_each_append()
             && (self.sync != SegmentSync::Idle || self.may_bypass(log, bytes))
             // `config` was read before the writer's lock, and so perhaps before `cancel_direct_write`.
@@ -125,9 +132,16 @@ impl Unflushed {
         }
     }
 
+    /// The bytes that wait for a flush, here or in the journal's queue.
+    fn backlog(&self, log: &Log) -> usize {
+        log.core.journal_backlog.load(Ordering::Relaxed) + self.bytes
+    }
+
     fn may_bypass(&self, log: &Log, more_bytes: usize) -> bool {
-        let backlog = log.core.journal_backlog.load(Ordering::Relaxed) + self.bytes + more_bytes;
-        self.gap.is_none() && log.commit.may_bypass(backlog, self.reset_at)
+        let commit = &log.commit;
+        let is_large = commit.break_even.is_reached_by(self.backlog(log) + more_bytes);
+        let saves_bandwidth = self.backlog_credit > 0 && commit.throughput.is_bandwidth_scarce();
+        (is_large || saves_bandwidth) && self.gap.is_none() && commit.may_bypass(self.reset_at)
     }
 
     /// Keeps an appended batch until its flush.
@@ -145,6 +159,12 @@ impl Unflushed {
         // A batch that compaction has emptied must be flushed too.
         self.records += u64::try_from(header.record_count).unwrap_or(0).max(1);
         self.bytes += written.batch.len();
+
+        self.backlog_credit = if self.backlog(log) >= BACKLOGGED_FROM {
+            BACKLOGGED_FOR
+        } else {
+            self.backlog_credit.saturating_sub(written.batch.len())
+        };
         self.held.push(written);
     }
 
@@ -207,6 +227,9 @@ impl Unflushed {
             log.note_failure(&LogError::io("append to", active.path(), error));
         }
 
+        if self.backlog_credit > 0 {
+            log.commit.throughput.counts.backlogged.add(self.bytes as u64);
+        }
         self.note_dirty(log, self.bytes);
         log.commit.journal_batches(&log.core, self.take());
     }
@@ -378,7 +401,7 @@ impl Log {
     pub(super) fn write_back(&self) {
         self.writer.lock().unflushed.dirty_bytes = 0;
         for segment in self.segments.dirty() {
-            match segment.write_back() {
+            match segment.write_back(&self.commit.throughput.counts.written_back) {
                 Ok(false) => {}
                 Ok(true) => {
                     self.writer.lock().unflushed.note_dirty(self, WRITEBACK_BYTES);

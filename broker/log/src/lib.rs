@@ -7,6 +7,7 @@
 //! | `writer`, `flush` | appends, and the route by which they are flushed |
 //! | `segment_list`, `tail` | [`Segments`]; the positions of the last batches |
 //! | `break_even`, `sync_pool` | when appends bypass the journal, and the threads that sync them |
+//! | `throughput`, `scarcity` | what the disk sustains, and whether it lacks bandwidth or operations |
 //! | `truncation` | truncation at the end |
 //! | `retention` | expired and deleted records at the start; those that the tier has |
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
@@ -66,6 +67,7 @@ mod replica_dir;
 mod restore;
 mod retention;
 mod room;
+mod scarcity;
 mod scrub;
 mod segment;
 mod segment_list;
@@ -74,6 +76,7 @@ mod survey;
 mod swap;
 mod sync_pool;
 mod tail;
+mod throughput;
 mod times;
 #[cfg(test)]
 mod transaction_tests;

@@ -22,6 +22,7 @@ use loggos_storage::write_behind::WriteBehind;
 use loggos_sync::Mutex;
 
 use crate::file_system_sync::FileSystemSync;
+use crate::throughput::ByteCount;
 
 /// The extension of a shared file's copy, until it replaces that.
 pub(super) const COPY_EXTENSION: &str = "copy";
@@ -507,21 +508,40 @@ impl SegmentFile {
         self.lost.store(false, Ordering::Release);
     }
 
-    /// Writes back the unsynced bytes and waits, so that the following sync is short.
-    pub(super) fn write_out(&self) -> io::Result<()> {
-        let Some(file) = self.if_open() else { return Ok(()) };
+    /// Sends the unsynced bytes on their way. The following sync reports any error.
+    pub(super) fn start_writeback(&self) {
+        let from = self.synced_len();
+        let len = self.len();
+        if from < len
+            && let Some(file) = self.if_open()
+        {
+            file.start_writeback(from, len - from);
+        }
+    }
+
+    /// Writes back the unsynced bytes and waits, so that the following sync is short. Returns how many.
+    pub(super) fn write_out(&self) -> io::Result<u64> {
+        let Some(file) = self.if_open() else { return Ok(0) };
         if !self.is_unsynced() {
-            return Ok(());
+            return Ok(0);
         }
 
         let _syncing = self.syncing.lock();
         self.check()?;
-        file.write_out(self.len()).inspect_err(|error| self.invalidate(error))
+        self.write_out_before(&file, self.len())
+    }
+
+    fn write_out_before(&self, file: &WriteBehind, end: u64) -> io::Result<u64> {
+        file.write_out(end).inspect_err(|error| self.invalidate(error))?;
+
+        let end = end.min(self.len());
+        let before = self.written_back.fetch_max(end, Ordering::AcqRel);
+        Ok(end.saturating_sub(before))
     }
 
     /// Writes back the whole steps that were appended, one after the other, so that the journal waits for
     /// only one. A disk that falls behind gets larger steps. Returns whether more are due.
-    pub(super) fn write_back(&self) -> io::Result<bool> {
+    pub(super) fn write_back(&self, written: &ByteCount) -> io::Result<bool> {
         let Some(file) = self.if_open() else { return Ok(false) };
         let len = self.len();
         let begun = self.written_back.load(Ordering::Acquire);
@@ -537,8 +557,7 @@ impl SegmentFile {
                 return Ok(false);
             }
 
-            file.write_out(end).inspect_err(|error| self.invalidate(error))?;
-            self.written_back.fetch_max(end.min(self.len()), Ordering::AcqRel);
+            written.add(self.write_out_before(&file, end)?);
         }
         Ok(ends.next().is_some())
     }

@@ -1,7 +1,10 @@
-//! Spreads the recovery of many logs over threads, which use several cores and keep the disk's queue filled.
+//! Spreads work on many logs over threads, which use several cores and keep the disk's queue filled.
 
-use loggos_sync::{Mutex, thread};
+use loggos_sync::Mutex;
+use loggos_sync::thread::{self, Scope};
 
+/// The stack of a thread that only waits for the disk. A limited address space has to hold dozens of them.
+pub(super) const WAITING_STACK_BYTES: usize = 256 << 10;
 /// The items that a thread takes at once. Fewer than this get no thread.
 const CHUNK: usize = 256;
 const THREADS: usize = 8;
@@ -31,9 +34,55 @@ pub(super) fn map<T: Send, R: Send>(
     slots.into_iter().filter_map(|(_, result)| result)
 }
 
+/// Repeats `step` on up to `depth()` threads, each until it returns false. The caller's thread is the first.
+/// Each step that ends adds one more, so short work starts few threads, and a rising depth takes effect.
+pub(super) fn overlap(depth: impl Fn() -> usize + Sync, step: impl Fn() -> bool + Sync) {
+    let overlap = Overlap { depth: &depth, step: &step, threads: Mutex::new(1) };
+    thread::scope(|scope| overlap.run(scope));
+}
+
+struct Overlap<'a> {
+    depth: &'a (dyn Fn() -> usize + Sync),
+    step: &'a (dyn Fn() -> bool + Sync),
+    threads: Mutex<usize>,
+}
+
+impl Overlap<'_> {
+    fn run<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
+        while (self.step)() {
+            let depth = (self.depth)();
+            let mut threads = self.threads.lock();
+            if *threads >= depth {
+                continue;
+            }
+            *threads += 1;
+            drop(threads);
+
+            // If a thread can't start, the others do its share.
+            let builder = thread::Builder::new().name("log-writeback".to_owned());
+            let _ = builder.stack_size(WAITING_STACK_BYTES).spawn_scoped(scope, move || self.run(scope));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn overlapping_steps_reach_their_depth_and_never_exceed_it() {
+        for depth in [1, 2, 9] {
+            let seen = Mutex::new(std::collections::HashSet::new());
+            let step = || {
+                std::thread::yield_now();
+                let mut seen = seen.lock();
+                seen.insert(std::thread::current().id());
+                seen.len() < depth
+            };
+            overlap(|| depth, step);
+            assert_eq!(seen.lock().len(), depth);
+        }
+    }
 
     #[test]
     fn each_item_is_mapped_once_and_in_order() {

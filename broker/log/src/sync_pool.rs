@@ -1,15 +1,22 @@
 //! The threads that sync the segments of logs which bypass the journal, and the bound on the bytes that wait
 //! for them.
+//!
+//! A sync normally begins at once. While the disk's bandwidth is scarce, the logs are synced in *rounds*
+//! instead. Small batches add up between two rounds, and the syncs of a round share the file system's commit
+//! and one write of the journal (docs/decisions/0077).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures::channel::oneshot;
 use loggos_sync::thread::{self, JoinHandle};
-use loggos_sync::{Condvar, Instant, Mutex};
+use loggos_sync::{Condvar, Instant, Mutex, MutexGuard, unlocked};
 
+use crate::parallel::WAITING_STACK_BYTES;
+use crate::throughput::Throughput;
 use crate::{Log, LogError};
 
 loggos_metrics::declare! {
@@ -17,48 +24,90 @@ loggos_metrics::declare! {
         "The duration of one write and sync that bypasses the journal";
 }
 
-/// Syncs in flight. Each takes 2 MiB for its direct writes, and more were no faster (docs/decisions/0026).
-pub(super) const THREADS: usize = 3;
-/// Producers wait while more bytes than this wait for a sync.
-const BACKLOG_BYTES_MAX: usize = 16 << 20;
+/// The bounds of the syncs in flight. A round always has the upper one.
+pub(super) const DEPTH_MIN: usize = 3;
+const DEPTH_MAX: usize = 16;
+/// One sync is in flight for so much of the window. Each takes 2 MiB for its direct writes.
+const WINDOW_BYTES_PER_SYNC: usize = 4 << 20;
+/// Producers wait while more than so many windows wait for a sync.
+const BACKLOG_WINDOWS_MAX: usize = 2;
+/// After a round, producers get this time to receive their responses and to send more.
+const TURNAROUND: Duration = Duration::from_millis(2);
+/// The longest time that the next round leaves to a round of many logs.
+const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(100);
+
+/// A log between the two halves of its bypass.
+type Synced = (Arc<Log>, Result<(), LogError>);
 
 /// A queue of logs, each in it at most once.
-#[derive(Default)]
 pub(super) struct SyncPool {
+    throughput: Arc<Throughput>,
+    is_inline: bool,
     state: Mutex<SyncQueue>,
     requested: Condvar,
     backlog: AtomicUsize,
+    sync_seconds: loggos_metrics::Histogram,
 }
 
 #[derive(Default)]
 struct SyncQueue {
     queue: VecDeque<Arc<Log>>,
+    round: Option<Round>,
+    next_round_at: Option<Instant>,
+    /// Whether a thread waits for that time.
+    has_timer: bool,
+    /// They start as they are needed.
     threads: Vec<JoinHandle<()>>,
-    /// How many syncs the threads have begun, and the numbers of those that have not returned.
+    /// How many operations the threads have begun, and the numbers of those that have not returned.
     begun: u64,
     running: BTreeSet<u64>,
     /// Without threads: the sync whose second half is the next step.
-    unfinished: Option<(Arc<Log>, Result<(), LogError>)>,
+    unfinished: Option<Synced>,
     /// Woken by being dropped.
     capacity_waiters: Vec<oneshot::Sender<()>>,
     is_closed: bool,
 }
 
+struct Round {
+    size: usize,
+    /// The logs whose sync may begin, and those whose sync has returned.
+    ready: Vec<Arc<Log>>,
+    synced: Vec<Synced>,
+}
+
+type Locked<'a> = MutexGuard<'a, SyncQueue>;
+
 impl SyncPool {
-    /// A pool without threads is driven by [`SyncPool::step`].
-    pub(super) fn start(threads: usize) -> io::Result<Arc<Self>> {
-        let pool = Arc::new(Self::default());
-        for _ in 0..threads {
-            let worker = Arc::clone(&pool);
-            let spawned = thread::Builder::new().name("log-sync".to_owned()).spawn(move || worker.run());
-            let thread = spawned.inspect_err(|_| pool.close())?;
-            pool.state.lock().threads.push(thread);
-        }
+    /// An inline pool has no threads, and is driven by [`SyncPool::step`].
+    pub(super) fn start(throughput: Arc<Throughput>, is_inline: bool) -> io::Result<Arc<Self>> {
+        let pool = Arc::new(Self {
+            throughput,
+            is_inline,
+            state: Mutex::default(),
+            requested: Condvar::new(),
+            backlog: AtomicUsize::new(0),
+            sync_seconds: SEGMENT_SYNC_SECONDS.handle(),
+        });
+        pool.grow_to(&mut pool.state.lock(), 1)?;
         Ok(pool)
     }
 
+    fn grow_to(self: &Arc<Self>, state: &mut SyncQueue, threads: usize) -> io::Result<()> {
+        while state.threads.len() < threads && !self.is_inline && !state.is_closed {
+            let pool = Arc::clone(self);
+            let builder = thread::Builder::new().name("log-sync".to_owned()).stack_size(WAITING_STACK_BYTES);
+            state.threads.push(builder.spawn(move || pool.run())?);
+        }
+        Ok(())
+    }
+
+    /// How many syncs may be in flight outside a round.
+    fn depth(&self) -> usize {
+        (self.throughput.window_bytes() / WINDOW_BYTES_PER_SYNC).clamp(DEPTH_MIN, DEPTH_MAX)
+    }
+
     /// Queues a sync; false when the pool is closed.
-    pub(super) fn request(&self, log: &Weak<Log>) -> bool {
+    pub(super) fn request(self: &Arc<Self>, log: &Weak<Log>) -> bool {
         let mut state = self.state.lock();
         if state.is_closed {
             return false;
@@ -67,29 +116,105 @@ impl SyncPool {
 
         debug_assert!(!state.queue.iter().any(|other| Arc::ptr_eq(other, &log)), "a log is queued once");
         state.queue.push_back(log);
+        // The thread with the timer, or the one that ends the round, looks at the queue next.
+        if state.has_timer || state.round.is_some() {
+            return true;
+        }
+
+        // If a thread can't start, the others do its share.
+        let threads = (state.running.len() + state.queue.len()).min(self.depth());
+        let _ = self.grow_to(&mut state, threads);
         drop(state);
         self.requested.notify_one();
         true
     }
 
-    fn run(&self) {
-        let times = SEGMENT_SYNC_SECONDS.handle();
+    fn run(self: &Arc<Self>) {
+        let state = &mut self.state.lock();
         loop {
-            let mut state = self.state.lock();
-            self.requested.wait_while(&mut state, |state| state.queue.is_empty() && !state.is_closed);
-            let Some(log) = state.queue.pop_front() else { return };
-            state.begun += 1;
-            let number = state.begun;
-            state.running.insert(number);
-            assert!(state.running.len() <= THREADS, "each thread runs one sync");
-            drop(state);
+            if let Some(log) = state.round.as_mut().and_then(|round| round.ready.pop()) {
+                self.sync_in_round(state, log);
+                continue;
+            }
+            // The thread that begins a round sees it through, and `close` takes what is still queued.
+            if state.is_closed {
+                return;
+            }
 
-            let began = Instant::now();
-            let synced = log.sync_held();
-            log.finish_sync(synced);
-            times.record(began.elapsed());
-            self.state.lock().running.remove(&number);
+            let is_busy = state.round.is_some() || state.has_timer || state.running.len() >= self.depth();
+            if is_busy || state.queue.is_empty() {
+                self.requested.wait(state);
+            } else if let Some(interval) = self.throughput.sync_interval() {
+                self.begin_round(state, interval);
+            } else {
+                self.sync_alone(state);
+            }
         }
+    }
+
+    fn sync_alone(&self, state: &mut Locked<'_>) {
+        let Some(log) = state.queue.pop_front() else { return };
+        // Logs that were queued during a round have woken no thread.
+        if !state.queue.is_empty() {
+            self.requested.notify_one();
+        }
+        watched(state, move || log.finish_sync(self.timed_sync(&log)));
+    }
+
+    /// Waits for the next round's time, and begins it with all logs that are queued by then.
+    fn begin_round(self: &Arc<Self>, state: &mut Locked<'_>, interval: Duration) {
+        if let Some(due) = state.next_round_at
+            && due > Instant::now()
+        {
+            state.has_timer = true;
+            self.requested.wait_until(state, due);
+            state.has_timer = false;
+            return;
+        }
+
+        let logs: Vec<_> = state.queue.drain(..).collect();
+        let size = logs.len();
+        state.round = Some(Round { size, ready: Vec::new(), synced: Vec::new() });
+        state.next_round_at = Some(Instant::now() + (interval * size as u32).min(ROUND_INTERVAL_MAX));
+
+        // With all data under way, the first sync's commit also has the other files' new lengths.
+        for log in &logs {
+            watched(state, || {
+                if let Some(active) = log.segments.active() {
+                    active.start_writeback();
+                }
+            });
+        }
+
+        state.round = Some(Round { size, ready: logs, synced: Vec::new() });
+        let _ = self.grow_to(state, size.min(DEPTH_MAX));
+        self.requested.notify_all();
+    }
+
+    /// Syncs one log of the round. The thread of the last one journals the references of all.
+    fn sync_in_round(&self, state: &mut Locked<'_>, log: Arc<Log>) {
+        let result = watched(state, || self.timed_sync(&log));
+        let round = state.round.as_mut().expect("a round lasts until all its syncs have returned");
+        round.synced.push((log, result));
+        if round.synced.len() < round.size {
+            return;
+        }
+
+        let synced = std::mem::take(&mut round.synced);
+        watched(state, move || {
+            for (log, result) in synced {
+                log.finish_sync(result);
+            }
+        });
+        state.round = None;
+        state.next_round_at = state.next_round_at.max(Some(Instant::now() + TURNAROUND));
+    }
+
+    fn timed_sync(&self, log: &Log) -> Result<(), LogError> {
+        let began = Instant::now();
+        let result = log.sync_held();
+        self.sync_seconds.record(began.elapsed());
+        result
     }
 
     /// The number of the oldest sync that is running. It stays the same for as long as the disk stalls.
@@ -120,15 +245,15 @@ impl SyncPool {
         if after > before {
             self.backlog.fetch_add(after - before, Ordering::AcqRel);
         } else if after < before {
-            let was_over_bound = self.backlog.fetch_sub(before - after, Ordering::AcqRel) > BACKLOG_BYTES_MAX;
-            if was_over_bound && self.has_capacity() {
+            self.backlog.fetch_sub(before - after, Ordering::AcqRel);
+            if self.has_capacity() {
                 self.state.lock().capacity_waiters.clear();
             }
         }
     }
 
     pub(super) fn has_capacity(&self) -> bool {
-        self.backlog.load(Ordering::Acquire) <= BACKLOG_BYTES_MAX
+        self.backlog.load(Ordering::Acquire) <= BACKLOG_WINDOWS_MAX * self.throughput.window_bytes()
     }
 
     /// Returns when the backlog has been below its bound.
@@ -159,4 +284,16 @@ impl SyncPool {
         }
         while self.step() {}
     }
+}
+
+/// Runs `operation` without the lock, and lists it for [`SyncPool::waits_at`] meanwhile.
+fn watched<T>(state: &mut Locked<'_>, operation: impl FnOnce() -> T) -> T {
+    state.begun += 1;
+    let number = state.begun;
+    state.running.insert(number);
+    assert!(state.running.len() <= DEPTH_MAX, "each thread runs one operation");
+
+    let result = unlocked(state, operation);
+    state.running.remove(&number);
+    result
 }

@@ -14,6 +14,8 @@ use crate::file_system_sync::FileSystemSync;
 use crate::segment::Segment;
 use crate::{Log, LogError, Recorded, replay_fence, replica_dir};
 
+/// A checkpoint is due when this share of the journal awaits one.
+pub(super) const JOURNAL_USED_MAX: f64 = 0.5;
 /// A checkpoint is due when so many bytes have bypassed the journal: a start has to index them again.
 const BYPASSED_BYTES_MAX: usize = 1 << 30;
 /// From this many logs on, syncing them one by one takes longer than is worth it (docs/decisions/0045).
@@ -34,6 +36,7 @@ impl Inner {
 
         // Logs that aren't recorded yet are retried, unless the disk has failed.
         let written = self.commit.reserve.spend_on(|| self.try_checkpoint());
+        self.progress.note_checkpoint(&written);
         match &written {
             Ok(()) => self.keep_reserve(),
             Err(error) => self.commit.note(error),
@@ -168,16 +171,18 @@ impl Inner {
         self.sync_each(&due)
     }
 
-    /// Syncs one log at a time, because parallel syncs would starve the disk's other users.
+    /// Syncs each log by its own files.
     fn sync_each(&self, due: &[&Changed]) -> Result<(), LogError> {
         // Everything is written back before the first sync, which then commits the lengths and names of all
         // files, so that the later ones are short. Written and synced one by one, a thousand logs delayed all
         // journals on the disk ten times as long (docs/decisions/0006).
         self.refill(due.iter().map(|one| &one.log))?;
-        for one in due {
-            for_each_dirty(&one.log, Segment::write_out)?;
-        }
-        due.iter().try_for_each(|one| self.sync_log(&one.log, one.is_new))
+        self.for_each_overlapped(due, |one| {
+            let bytes = for_each_dirty(&one.log, Segment::write_out)?.into_iter().sum();
+            self.commit.throughput.counts.written_back.add(bytes);
+            Ok(())
+        })?;
+        self.for_each_overlapped(due, |one| self.sync_log(&one.log, one.is_new))
     }
 
     /// Whether all logs are durable in their segments.
@@ -187,15 +192,13 @@ impl Inner {
 
     /// Whether the journal is half full, an append waits for space in it, or much has bypassed it.
     pub(super) fn needs_checkpoint(&self) -> bool {
-        self.journal_used() > 0.5
+        self.journal_used() > JOURNAL_USED_MAX
             || self.commit.journal().waits_for_space()
             || self.commit.bypassed_bytes() > BYPASSED_BYTES_MAX
     }
 
     pub(super) fn journal_used(&self) -> f64 {
-        let journal = self.commit.journal();
-        let used = journal.durable_end().position().saturating_sub(journal.released().position());
-        used as f64 / journal.capacity_bytes() as f64
+        self.commit.journal().used()
     }
 
     fn sync_log(&self, log: &Log, is_new: bool) -> Result<(), LogError> {

@@ -47,8 +47,8 @@ impl Inner {
 
         while self.sleep(pause) {
             let is_waiting = self.commit.tick();
-            let has_more = self.commit.write_back(TICK);
-            if has_more.is_some() {
+            if self.commit.waiting_writebacks() > 0 {
+                self.write_back(if is_waiting { TICK } else { TICK_ACTIVE });
                 busy_until = Instant::now() + TICK_ACTIVE;
             }
 
@@ -60,10 +60,11 @@ impl Inner {
                 }
                 schedule.is_requested |= erasure.finish(journal);
                 self.checkpoint_if_due(&mut schedule);
-                self.commit.break_even.refresh(self.disk.as_ref(), &self.path, sync_pool::THREADS);
+                self.commit.break_even.refresh(self.disk.as_ref(), &self.path, sync_pool::DEPTH_MIN);
             }
 
-            pause = if has_more == Some(true) {
+            loggos_storage::pool::release_unused();
+            pause = if self.commit.waiting_writebacks() > 0 {
                 Duration::ZERO
             } else if is_waiting || Instant::now() < busy_until {
                 TICK

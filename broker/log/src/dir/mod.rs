@@ -20,6 +20,7 @@ mod resumption;
 mod rewrite;
 mod strays;
 mod suspicion;
+mod writeback;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -46,13 +47,6 @@ use crate::{Log, LogError, Recorded, replay_fence, replica_dir};
 pub use probing::DiskStatus;
 pub use suspicion::ScrubPosition;
 
-loggos_metrics::declare! {
-    JOURNAL_ENTRIES: Histogram(Count) = "loggos_journal_entries",
-        "Entries in one write of the commit journal";
-    JOURNAL_WRITE_SECONDS: Histogram(Seconds) = "loggos_journal_write_seconds",
-        "The duration of one flushed write of the commit journal";
-}
-
 const JOURNAL: &str = "journal";
 /// A new journal is written in so many files at least, so that a small ring has small ones.
 const RING_FILES: u64 = 8;
@@ -69,6 +63,8 @@ pub struct LogDirOptions {
     /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the measured
     /// one.
     pub bypass_bytes: Option<usize>,
+    /// With `bypass_bytes` the disk isn't measured. It then counts as fast, unless this is set.
+    pub is_bandwidth_scarce: bool,
     /// The interval between checkpoints, if anything has changed.
     pub checkpoint_interval: Duration,
     /// The most segment files that are open at once, except for those in use.
@@ -85,6 +81,7 @@ impl Default for LogDirOptions {
             journal: JournalMode::Journal,
             journal_bytes: 256 << 20,
             bypass_bytes: None,
+            is_bandwidth_scarce: false,
             checkpoint_interval: Duration::from_secs(60),
             open_files: 1024,
             defer_from: usize::MAX,
@@ -117,6 +114,7 @@ struct Inner {
     checkpointing: CheckpointLock<()>,
     remover: Arc<remover::Remover>,
     probing: probing::Probing,
+    progress: writeback::Progress,
     stop: Mutex<bool>,
     wake: Condvar,
     clock: fn() -> Timestamp,
@@ -195,6 +193,7 @@ impl LogDir {
             untouched,
             checkpointing: CheckpointLock::new(()),
             probing: probing::Probing::default(),
+            progress: writeback::Progress::default(),
             stop: Mutex::new(false),
             wake: Condvar::new(),
             clock,
@@ -383,14 +382,7 @@ fn replay_journal(
     };
     recovery.check_replay(&dir)?;
 
-    let journal = resume(Some(reserve.clone()))?;
-    let sizes = JOURNAL_ENTRIES.handle();
-    let times = JOURNAL_WRITE_SECONDS.handle();
-    journal.observe(Box::new(move |entries, took| {
-        sizes.record(entries as f64);
-        times.record(took);
-    }));
-    Ok(journal)
+    Ok(resume(Some(reserve.clone()))?)
 }
 
 fn journal_options(options: LogDirOptions) -> JournalOptions {

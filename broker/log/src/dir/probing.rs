@@ -11,6 +11,7 @@ use loggos_storage::reserve;
 use loggos_sync::Mutex;
 
 use super::{Inner, LogDir};
+use crate::file_system_sync::FileSystemSync;
 use crate::{LogError, checkpoint};
 
 /// The part of the reserve that is for a start, and for the indexes that a checkpoint or retention writes.
@@ -83,12 +84,18 @@ impl LogDir {
         let probe_steps = self.inner.probing.steps.load(Ordering::Acquire);
         let is_probing = probe_steps % 2 == 1;
         let probe = is_probing.then_some(probe_steps);
+
+        // A journal that waits for a release waits for the checkpoint's current operation.
+        let waits_for_space = journal.waits_for_space();
+        let checkpoint_steps = if waits_for_space { self.inner.progress.steps() } else { 0 };
+        let journal_wait = journal.waits_at().map(|end| end.position() + checkpoint_steps);
+
         DiskStatus {
             failure: commit.failure(),
             is_full: commit.is_full(),
-            waits_for_space: journal.waits_for_space(),
+            waits_for_space,
             journal_end: journal.durable_end(),
-            waits: [journal.waits_at().map(Lsn::position), commit.syncs().waits_at(), probe],
+            waits: [journal_wait, commit.syncs().waits_at(), probe],
         }
     }
 
@@ -110,6 +117,11 @@ impl LogDir {
             }
             file.write()
         });
+
+        // A sync of the file system shows no progress of its own, but ends if the disk takes writes.
+        if probed.is_ok() && inner.files.file_system.as_ref().is_some_and(FileSystemSync::is_running) {
+            inner.progress.step();
+        }
 
         match probed {
             // A probe that did not look for space must not clear a lack that a write has noted meanwhile.

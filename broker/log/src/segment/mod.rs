@@ -23,6 +23,7 @@ use crate::file_system_sync::FileSystemSync;
 use crate::index::Index;
 use crate::open_files::{OpenFiles, SegmentFile, Unsynced};
 use crate::policy::SegmentFacts;
+use crate::throughput::ByteCount;
 pub(super) use cleaned::EmptyPairs;
 pub(super) use holes::{Hole, Scanner};
 pub(super) use lookup::{BatchPosition, Indexed, is_corruption};
@@ -361,8 +362,8 @@ impl Segment {
     }
 
     /// Writes the index entries that only memory has, and all else that isn't on the disk, and waits for it:
-    /// everything but the sync.
-    pub(super) fn write_out(&self) -> io::Result<()> {
+    /// everything but the sync. Returns how many of its bytes that were.
+    pub(super) fn write_out(&self) -> io::Result<u64> {
         self.store_index()?;
         self.file.write_out()
     }
@@ -420,8 +421,12 @@ impl Segment {
         !self.is_named() || self.file.is_unsynced()
     }
 
-    pub(super) fn write_back(&self) -> io::Result<bool> {
-        self.file.write_back()
+    pub(super) fn start_writeback(&self) {
+        self.file.start_writeback();
+    }
+
+    pub(super) fn write_back(&self, written: &ByteCount) -> io::Result<bool> {
+        self.file.write_back(written)
     }
 
     /// Notes that the names in its directory changed.

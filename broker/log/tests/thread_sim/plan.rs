@@ -80,6 +80,7 @@ impl Plan {
                 journal_bytes: pick(rng, &[3, 3, 3, 8, 12]) << 20,
                 // Never measured: that would read the real clock.
                 bypass_bytes: Some(pick(rng, &[0, 20_000, usize::MAX, usize::MAX])),
+                is_bandwidth_scarce: rng.random_bool(0.3),
                 checkpoint_interval: Duration::from_millis(pick(rng, &[10, 500, 60_000])),
                 open_files: pick(rng, &[2, 8, 1024]),
                 defer_from: pick(rng, &[0, usize::MAX]),

@@ -65,7 +65,8 @@ fn open_with(disk: &SimDisk, bypass_bytes: Option<usize>) -> Option<LogDir> {
 
 /// Recovers the deferred logs one at a time, with checkpoints and clean stops in between.
 fn open_deferring(disk: &SimDisk, bypass_bytes: Option<usize>, rng: &mut SmallRng) -> Option<LogDir> {
-    let options = LogDirOptions { bypass_bytes, defer_from: 0, ..options() };
+    let options =
+        LogDirOptions { bypass_bytes, is_bandwidth_scarce: rng.random(), defer_from: 0, ..options() };
     let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DIR), options, || NOW).ok()?;
     for partition in dir.deferred() {
         match rng.random_range(0..8) {

@@ -1,0 +1,99 @@
+//! How many writebacks and syncs of a checkpoint are in flight, and whether they advance.
+//!
+//! One at a time delays the journal's writes least. More begin only as the work falls behind.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use loggos_sync::{Instant, Mutex};
+
+use super::Inner;
+use super::checkpointing::JOURNAL_USED_MAX;
+use crate::{LogError, parallel};
+
+const DEPTH_MAX: usize = 32;
+/// The depth rises to its bound while this share of the journal fills beyond [`JOURNAL_USED_MAX`]. That is
+/// before the journal slows producers.
+const RAMP: f64 = 0.06;
+/// One more early writeback is in flight for so many logs that wait for one.
+const WAITING_LOGS_PER_WRITEBACK: usize = 16;
+/// Each operation may open a file or two, so it needs this many of the directory's descriptors behind it.
+const OPEN_FILES_PER_OPERATION: usize = 16;
+
+/// Counts the operations that bring a release of the journal nearer.
+#[derive(Default)]
+pub(super) struct Progress {
+    steps: AtomicU64,
+    /// Checkpoints that fail again and again release nothing, so their steps don't count.
+    has_failed: AtomicBool,
+}
+
+impl Progress {
+    pub(super) fn steps(&self) -> u64 {
+        self.steps.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn step(&self) {
+        if !self.has_failed.load(Ordering::Relaxed) {
+            self.steps.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn note_checkpoint(&self, result: &Result<(), LogError>) {
+        self.has_failed.store(result.is_err(), Ordering::Relaxed);
+    }
+}
+
+impl Inner {
+    /// Performs the requested writebacks for about `time`, so that a checkpoint finds little to do.
+    pub(super) fn write_back(&self, time: Duration) {
+        let began = Instant::now();
+        let depth = || self.depth(1 + self.commit.waiting_writebacks() / WAITING_LOGS_PER_WRITEBACK);
+
+        parallel::overlap(depth, || {
+            let Some(log) = self.commit.next_writeback() else { return false };
+            log.write_back();
+            self.progress.step();
+            began.elapsed() < time && !self.needs_checkpoint()
+        });
+    }
+
+    /// Calls `work`, which waits for the disk, on each item. `Ok` means that every call has succeeded.
+    pub(super) fn for_each_overlapped<T: Sync>(
+        &self,
+        items: &[T],
+        work: impl Fn(&T) -> Result<(), LogError> + Sync,
+    ) -> Result<(), LogError> {
+        let rest = Mutex::new(items.iter());
+        let errors = Mutex::new(Vec::new());
+
+        let step = || {
+            let Some(item) = rest.lock().next() else { return false };
+            match work(item) {
+                Ok(()) => self.progress.step(),
+                Err(error) => errors.lock().push(error),
+            }
+            errors.lock().is_empty()
+        };
+        parallel::overlap(|| self.depth(1), step);
+
+        // The kernel reports a failed write once, so no lesser error may hide it.
+        let worst = errors.lock().drain(..).max_by_key(LogError::takes_offline);
+        worst.map_or(Ok(()), Err)
+    }
+
+    /// How many operations may be in flight now: `least`, or more as the journal fills.
+    fn depth(&self, least: usize) -> usize {
+        if self.options.inline {
+            return 1;
+        }
+
+        let wanted = if self.commit.journal().waits_for_space() {
+            DEPTH_MAX
+        } else {
+            let urgency = ((self.journal_used() - JOURNAL_USED_MAX) / RAMP).clamp(0.0, 1.0);
+            least.max((urgency * DEPTH_MAX as f64) as usize)
+        };
+        wanted.min(self.files.limit() / OPEN_FILES_PER_OPERATION).clamp(1, DEPTH_MAX)
+    }
+}

@@ -1,0 +1,189 @@
+//! Finds out whether a disk lacks bandwidth or operations (docs/decisions/0077). Pure.
+//!
+//! The journal saves operations, and a bypass saves bytes. A short probe can't choose, because a cloud volume
+//! lets any burst through. So when the journal holds producers back, the directory tries writing once, and
+//! keeps to that while it gets more done.
+
+use std::time::Duration;
+
+/// A trial succeeds with this multiple of the journal's rate, and its result holds down to the second.
+const GAIN_MIN: f64 = 1.1;
+const KEPT_FROM: f64 = 0.9;
+/// So many samples in a row must fall short. One may have met a checkpoint.
+const MISSES_MAX: u32 = 2;
+/// After so long, the journal's rate is measured again.
+const VALID_FOR: Duration = Duration::from_secs(60);
+/// The pause after a failed trial doubles between these.
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(120);
+/// Syncs are spaced so that those of this size just fill the disk's bandwidth.
+const SYNC_BYTES: f64 = 65_536.0;
+/// A bound on that spacing, against a rate that was measured while the disk stalled.
+const SYNC_INTERVAL_MAX: Duration = Duration::from_millis(2);
+
+/// What a log directory has written in a period, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Sample {
+    pub period: Duration,
+    pub journalled: u64,
+    /// The part of `journalled` whose logs had backlogs that were worth a sync.
+    pub backlogged: u64,
+    /// The second copies of journalled bytes.
+    pub written_back: u64,
+    pub bypassed: u64,
+    /// The time in journal writes that the disk has kept waiting.
+    pub congested: Duration,
+}
+
+impl Sample {
+    /// The bytes of records per second that the disk could keep up. Each copy of a journalled byte counts as
+    /// half, so that writeback which lags or catches up doesn't distort the rate.
+    fn rate(&self) -> f64 {
+        let bytes = self.bypassed + (self.journalled + self.written_back) / 2;
+        bytes as f64 / self.period.as_secs_f64()
+    }
+
+    /// Whether the disk holds producers back, and enough of their bytes could be written once instead.
+    fn is_worth_a_trial(&self) -> bool {
+        self.congested >= self.period / 3 && self.backlogged > (self.journalled + self.bypassed) / 16
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Scarcity {
+    /// `None` while operations count as scarce.
+    trial: Option<Trial>,
+    /// The last pause between trials, and what is left of it.
+    backoff: Duration,
+    pause: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Trial {
+    /// The rate before the trial, and the highest during it.
+    journal_rate: f64,
+    best_rate: f64,
+    misses: u32,
+    age: Duration,
+}
+
+impl Trial {
+    /// The journal gets half of this. Its own rate may have been lower, while it was preparing new files.
+    fn bandwidth(&self) -> f64 {
+        self.best_rate.max(2.0 * self.journal_rate)
+    }
+
+    fn has_succeeded(&self) -> bool {
+        self.best_rate >= self.journal_rate * GAIN_MIN
+    }
+}
+
+impl Scarcity {
+    /// While bandwidth is scarce: the disk's time to leave for each sync, so that batches add up meanwhile.
+    pub(super) fn sync_interval(&self) -> Option<Duration> {
+        let trial = self.trial.as_ref()?;
+        Some(Duration::from_secs_f64(SYNC_BYTES / trial.bandwidth().max(1.0)).min(SYNC_INTERVAL_MAX))
+    }
+
+    pub(super) fn observe(&mut self, sample: &Sample) {
+        let rate = sample.rate();
+        let Some(trial) = &mut self.trial else {
+            self.pause = self.pause.saturating_sub(sample.period);
+            if self.pause.is_zero() && sample.is_worth_a_trial() {
+                self.trial = Some(Trial { journal_rate: rate, ..Trial::default() });
+            }
+            return;
+        };
+
+        trial.age += sample.period;
+        trial.best_rate = trial.best_rate.max(rate);
+        if trial.has_succeeded() && rate >= trial.bandwidth() / 2.0 * KEPT_FROM {
+            trial.misses = 0;
+        } else {
+            trial.misses += 1;
+        }
+        if trial.misses < MISSES_MAX && trial.age < VALID_FOR {
+            return;
+        }
+
+        self.backoff = if trial.has_succeeded() {
+            Duration::ZERO
+        } else {
+            (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX)
+        };
+        self.pause = self.backoff;
+        self.trial = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PERIOD: Duration = Duration::from_millis(500);
+    const MB: u64 = 1_000_000;
+
+    /// The MB per period that are offered, and that a disk takes by each route.
+    struct Load {
+        offered: u64,
+        by_journal: u64,
+        by_syncs: u64,
+    }
+
+    /// Runs the load for an hour. Returns the MB per period, and the share of periods that wrote once.
+    fn run(scarcity: &mut Scarcity, load: &Load) -> (f64, f64) {
+        const PERIODS: u32 = 7200;
+        let mut bytes = 0;
+        let mut written_once = 0;
+
+        for _ in 0..PERIODS {
+            let mut sample = Sample { period: PERIOD, ..Sample::default() };
+            if scarcity.sync_interval().is_some() {
+                sample.bypassed = load.offered.min(load.by_syncs) * MB;
+                written_once += 1;
+            } else {
+                sample.journalled = load.offered.min(load.by_journal) * MB;
+                sample.written_back = sample.journalled;
+                sample.backlogged = sample.journalled;
+                sample.congested = if load.offered > load.by_journal { PERIOD } else { Duration::ZERO };
+            }
+
+            bytes += sample.journalled + sample.bypassed;
+            scarcity.observe(&sample);
+        }
+        ((bytes / MB) as f64 / f64::from(PERIODS), f64::from(written_once) / f64::from(PERIODS))
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn the_better_route_is_found_after_each_change(
+            loads in prop::collection::vec((1..300u64, 1..100u64, 1..200u64), 1..4),
+        ) {
+            let mut scarcity = Scarcity::default();
+            for (offered, by_journal, by_syncs) in loads {
+                let (rate, written_once) = run(&mut scarcity, &Load { offered, by_journal, by_syncs });
+
+                let best = offered.min(by_journal.max(by_syncs)) as f64;
+                prop_assert!(rate >= 0.88 * best, "{rate} of {best}");
+                if offered <= by_journal {
+                    prop_assert!(written_once < 0.02, "the journal has the lower latency");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn writeback_that_lags_does_not_flatter_the_journal() {
+        let mut scarcity = Scarcity::default();
+        let empty = Sample { period: PERIOD, ..Sample::default() };
+        scarcity.observe(&Sample { journalled: 62 * MB, backlogged: 62 * MB, congested: PERIOD, ..empty });
+
+        for _ in 0..MISSES_MAX {
+            scarcity.observe(&Sample { bypassed: 25 * MB, written_back: 31 * MB, ..empty });
+        }
+        assert!(scarcity.sync_interval().is_some());
+    }
+}

@@ -1,0 +1,159 @@
+//! Measures what a log directory's disk sustains under its real load, and publishes what follows from that:
+//! the window, whether to write around the page cache, and whether bandwidth is scarce (docs/decisions/0077).
+//!
+//! Every flush ends with a write of the journal, so those writes take the samples, and no timer is needed.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use loggos_storage::sizing::{WINDOW_BYTES_MIN, largest_window_bytes};
+use loggos_sync::{Instant, Mutex};
+
+use crate::scarcity::{Sample, Scarcity};
+
+/// A sample outlasts the burst that a throttled volume lets through: by its time, or else by its bytes.
+const SAMPLE_PERIOD: Duration = Duration::from_millis(500);
+const SAMPLE_BYTES: u64 = 192 << 20;
+/// A journal write that takes this long has waited for the disk's bandwidth.
+const CONGESTED_FROM: Duration = Duration::from_millis(3);
+/// For how long the highest rate counts. A volume's burst credits run out.
+const BANDWIDTH_VALID_FOR: Duration = Duration::from_secs(600);
+/// From this rate on, copying into the page cache costs more than reading from the disk again.
+const FAST_BYTES_PER_SECOND: u64 = 300_000_000;
+/// A window holds the bytes of this time. Flushes are shorter, so a window that limits the rate grows.
+const WINDOW_MILLIS: u64 = 64;
+
+#[derive(Default)]
+pub(super) struct Throughput {
+    /// Whether the journal takes its bandwidth from the segments' disk.
+    is_journal_shared: bool,
+    pub counts: Counts,
+    history: Mutex<History>,
+    /// The highest recent rate, in bytes per second. The disk's bandwidth is at least that.
+    bandwidth: AtomicU64,
+    /// [`Scarcity::sync_interval`] in nanoseconds, or 0.
+    sync_interval: AtomicU64,
+}
+
+/// The bytes of the next [`Sample`].
+#[derive(Default)]
+pub(super) struct Counts {
+    pub journalled: ByteCount,
+    pub backlogged: ByteCount,
+    pub written_back: ByteCount,
+    pub bypassed: ByteCount,
+}
+
+#[derive(Default)]
+pub(super) struct ByteCount(AtomicU64);
+
+impl ByteCount {
+    #[inline]
+    pub(super) fn add(&self, bytes: u64) {
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn take(&self) -> u64 {
+        self.0.swap(0, Ordering::Relaxed)
+    }
+}
+
+#[derive(Default)]
+struct History {
+    sample_began: Option<Instant>,
+    congested: Duration,
+    bandwidth_age: Duration,
+    scarcity: Scarcity,
+}
+
+impl Throughput {
+    pub(super) fn new(is_journal_shared: bool) -> Self {
+        Self { is_journal_shared, ..Self::default() }
+    }
+
+    /// For simulations: a fast disk, or one whose bandwidth is scarce. It must not be given journal writes.
+    pub(super) fn assumed(is_bandwidth_scarce: bool) -> Self {
+        let assumed = Self::default();
+        if is_bandwidth_scarce {
+            assumed.publish_sync_interval(Some(Duration::from_millis(1)));
+        } else {
+            assumed.bandwidth.store(FAST_BYTES_PER_SECOND, Ordering::Relaxed);
+        }
+        assumed
+    }
+
+    /// The bytes that must be in flight to keep the disk busy, as far as the machine can afford them.
+    #[inline]
+    pub(super) fn window_bytes(&self) -> usize {
+        let needed = self.bandwidth.load(Ordering::Relaxed) * WINDOW_MILLIS / 1000;
+        (needed as usize).clamp(WINDOW_BYTES_MIN, largest_window_bytes())
+    }
+
+    /// Whether the disk has bandwidth to spare for reading fresh records again.
+    #[inline]
+    pub(super) fn is_fast(&self) -> bool {
+        self.bandwidth.load(Ordering::Relaxed) >= FAST_BYTES_PER_SECOND && !self.is_bandwidth_scarce()
+    }
+
+    #[inline]
+    pub(super) fn is_bandwidth_scarce(&self) -> bool {
+        self.sync_interval().is_some()
+    }
+
+    /// As [`Scarcity::sync_interval`].
+    #[inline]
+    pub(super) fn sync_interval(&self) -> Option<Duration> {
+        match self.sync_interval.load(Ordering::Relaxed) {
+            0 => None,
+            nanos => Some(Duration::from_nanos(nanos)),
+        }
+    }
+
+    pub(super) fn note_journal_write(&self, took: Duration) {
+        let mut history = self.history.lock();
+        if took >= CONGESTED_FROM {
+            history.congested += took;
+        }
+        let Some(sample) = self.take_sample(&mut history) else { return };
+
+        let mut flushed = sample.bypassed;
+        if self.is_journal_shared {
+            flushed += sample.journalled;
+            history.scarcity.observe(&sample);
+            self.publish_sync_interval(history.scarcity.sync_interval());
+        }
+
+        let rate = (flushed as f64 / sample.period.as_secs_f64()) as u64;
+        history.bandwidth_age += sample.period;
+        if rate > self.bandwidth.load(Ordering::Relaxed) || history.bandwidth_age > BANDWIDTH_VALID_FOR {
+            self.bandwidth.store(rate, Ordering::Relaxed);
+            history.bandwidth_age = Duration::ZERO;
+        }
+        tracing::trace!(?sample, sync_interval = ?self.sync_interval(), "measured the disk");
+    }
+
+    /// Ends the current sample, if it is long enough.
+    fn take_sample(&self, history: &mut History) -> Option<Sample> {
+        let now = Instant::now();
+        let period = now.duration_since(*history.sample_began.get_or_insert(now));
+        let has_enough_bytes = self.counts.bypassed.0.load(Ordering::Relaxed) >= SAMPLE_BYTES;
+        let period_min = if has_enough_bytes { SAMPLE_PERIOD / 10 } else { SAMPLE_PERIOD };
+        if period < period_min {
+            return None;
+        }
+
+        history.sample_began = Some(now);
+        Some(Sample {
+            period,
+            journalled: self.counts.journalled.take(),
+            backlogged: self.counts.backlogged.take(),
+            written_back: self.counts.written_back.take(),
+            bypassed: self.counts.bypassed.take(),
+            congested: std::mem::take(&mut history.congested),
+        })
+    }
+
+    fn publish_sync_interval(&self, interval: Option<Duration>) {
+        self.sync_interval.store(interval.unwrap_or_default().as_nanos() as u64, Ordering::Relaxed);
+    }
+}
