@@ -5,13 +5,6 @@ use std::path::{Path, PathBuf};
 
 use crate::sources::{children_dir, code_lines, production};
 
-/// Imports that may close a cycle. A group's events and records hold types of streams groups, which are
-/// declared beside the logic that takes those events and records.
-const EXEMPT: [(&str, &str); 2] = [
-    ("broker/control/src/group/event", "broker/control/src/group/streams"),
-    ("broker/control/src/group/record", "broker/control/src/group/streams"),
-];
-
 /// The shortest chain of imports that leads from `start` back to it.
 fn cycle_through<'a>(
     start: &'a Path,
@@ -102,12 +95,6 @@ fn files_have_no_import_cycle() {
         }
         between_files.insert(module.clone(), files);
         between_siblings.insert(module, siblings);
-    }
-
-    for (user, used) in EXEMPT {
-        let existed =
-            between_files.get_mut(Path::new(user)).is_some_and(|files| files.remove(Path::new(used)));
-        assert!(existed, "remove {user} from EXEMPT");
     }
 
     for imports in [between_siblings, between_files] {

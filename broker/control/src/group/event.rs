@@ -11,7 +11,8 @@ use loggos_protocol::registry::group::ConsumerRecord;
 
 use super::assignor::{PartitionSet, Topics};
 use super::record::{Change, MemberRecord, Text};
-use super::streams::{StreamsHeartbeat, StreamsReply};
+pub use super::rejection::Rejection;
+use super::streams::event::{StreamsHeartbeat, StreamsReply};
 
 /// The epoch with which a member joins.
 pub const JOINING: i32 = 0;
@@ -294,8 +295,6 @@ pub struct HeartbeatReply {
     /// The member's assignment, if that changed or the request was a full one.
     pub assignment: Option<PartitionSet>,
 }
-
-pub type Rejection = (ErrorCode, String);
 
 pub(super) fn unknown(member: &MemberId) -> Rejection {
     (ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {member} is not in the group."))

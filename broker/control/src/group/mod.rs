@@ -3,7 +3,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `event` | events, actions and replies of both machines |
+//! | `event`, `rejection` | events, actions, replies and refusals of the machines |
 //! | `machine` | `step` for a group of either protocol |
 //! | `classic` | the machine of the classic protocol |
 //! | `consumer`, `assignor` | the machine of the consumer protocol (KIP-848), and its assignors |
@@ -35,6 +35,7 @@ mod offsets;
 pub mod offsets_topic;
 pub mod ownership;
 pub mod record;
+mod rejection;
 pub mod roster;
 pub mod share_membership;
 pub mod streams;

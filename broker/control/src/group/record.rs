@@ -93,7 +93,7 @@ pub struct MemberRecord {
     pub reconciling: Option<ConsumerPart>,
     /// The member's tasks in a streams group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub streams: Option<super::streams::StreamsPart>,
+    pub streams: Option<super::streams::record::StreamsPart>,
 }
 
 impl Record for MemberRecord {

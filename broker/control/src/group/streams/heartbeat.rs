@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{MemberId, Timestamp};
-use loggos_protocol::kafka::messages::streams_group::{Status, TopicInfo};
+use loggos_protocol::kafka::messages::streams_group::Status;
 use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use super::STREAMS;
 use super::assignor::{Role, TaskId, Tasks};
+use super::event::{StreamsHeartbeat, StreamsReply};
 use super::layout::NotReady;
-use super::member::{StreamsMember, StreamsPart};
+use super::member::StreamsMember;
+use super::record::StreamsPart;
 use super::state::StreamsState;
 use super::topology::Topology;
 use crate::group::config::GroupConfig;
@@ -29,25 +31,6 @@ const ASSIGNMENT_DELAYED: i8 = 5;
 const WAITING_INTERVAL: Duration = Duration::from_millis(500);
 /// The most bytes of ids, tags and the like in one heartbeat; they are stored.
 const PROFILE_BYTES_MAX: usize = 16 << 10;
-
-/// A heartbeat whose fields fit together.
-#[derive(Clone, Debug)]
-pub struct StreamsHeartbeat {
-    pub(crate) member: MemberId,
-    pub(crate) request: StreamsGroupHeartbeatRequest,
-    /// Present exactly if the member joins.
-    pub(crate) topology: Option<Arc<Topology>>,
-    /// The `client.id` and the host.
-    client: (String, String),
-    at: Timestamp,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct StreamsReply {
-    pub response: Box<StreamsGroupHeartbeatResponse>,
-    /// The internal topics that the caller should create, with the member's permissions.
-    pub missing_topics: Vec<TopicInfo>,
-}
 
 impl StreamsHeartbeat {
     /// Validates a request of `client`, which arrived `at` this time.

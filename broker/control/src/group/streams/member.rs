@@ -1,41 +1,12 @@
 //! One member of a streams group and its reconciliation: it first revokes tasks and acknowledges that, then
 //! takes those that other members have released.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
-use serde::{Deserialize, Serialize};
-
 use super::assignor::{Role, TaskId, Tasks};
+use super::record::StreamsPart;
 use crate::group::event::MemberInfo;
 use crate::group::roster::Expiring;
-
-/// A task that a member may be running.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Held {
-    pub role: Role,
-    /// The member epoch in which it got this role.
-    pub since: i32,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub revoking: bool,
-}
-
-/// The stored fields that only members of a streams group have. The target assignment isn't among them: the
-/// next coordinator derives it from what the members hold.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StreamsPart {
-    pub(super) epoch: i32,
-    /// The previous epoch, which is accepted if a response was lost.
-    pub(super) previous_epoch: i32,
-    pub(super) topology_epoch: i32,
-    /// The instance of the application, whose threads share a state directory.
-    pub(super) process: String,
-    pub(super) rack: Option<String>,
-    pub(super) endpoint: Option<(String, u16)>,
-    pub(super) tags: BTreeMap<String, String>,
-    pub(super) held: BTreeMap<TaskId, Held>,
-}
 
 #[derive(Clone, Debug)]
 pub(crate) struct StreamsMember {

@@ -5,6 +5,7 @@
 //! | `topology` | a valid topology, its stored form, and the sizes that follow from its sources |
 //! | `layout` | its partition and task counts, given the cluster's topics |
 //! | `assignor` | the target assignment: even and sticky, with standbys |
+//! | `event`, `record` | the types that any group's events and records may hold |
 //! | `member` | one member and its reconciliation |
 //! | `state` | the group: epochs, members, who holds each task, its records |
 //! | `heartbeat` | StreamsGroupHeartbeat |
@@ -12,14 +13,17 @@
 
 mod assignor;
 mod describe;
+pub(super) mod event;
 mod heartbeat;
 mod layout;
 mod member;
+pub(super) mod record;
 mod state;
 mod topology;
 
-pub use heartbeat::{MISSING_INTERNAL_TOPICS, StreamsHeartbeat, StreamsReply};
-pub use member::StreamsPart;
+pub use event::{StreamsHeartbeat, StreamsReply};
+pub use heartbeat::MISSING_INTERNAL_TOPICS;
+pub use record::StreamsPart;
 pub use state::StreamsState;
 pub use topology::{Topology, topics_in};
 

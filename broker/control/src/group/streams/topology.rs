@@ -8,7 +8,7 @@ use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::messages::streams_group::{self as wire, Subtopology, TopicInfo};
 use loggos_protocol::kafka::{ErrorCode, decode_body, encode_body};
 
-use crate::group::event::Rejection;
+use crate::group::rejection::Rejection;
 
 const WHAT: &str = "a topology";
 const VERSION: i16 = 0;
