@@ -31,8 +31,9 @@ use loggos_protocol::kafka::messages::{
     BrokerId, FetchRequest, IncrementalAlterConfigsRequest, ListOffsetsRequest,
 };
 use loggos_protocol::registry::record::Record;
+use loggos_store_sim::MemoryStore;
 use loggos_tier::part::{Builder, PART_BYTES};
-use loggos_tier::store::{self, MemoryStore, Store};
+use loggos_tier::store::{self, Store};
 use loggos_tier::{Head, History, PARTS, Page};
 use tempfile::TempDir;
 

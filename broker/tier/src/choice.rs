@@ -173,7 +173,7 @@ mod tests {
 
     use super::*;
     use crate::snapshot::{Header, PAUSED, Rest};
-    use crate::store::MemoryStore;
+    use crate::store_sim::MemoryStore;
 
     #[test]
     fn a_long_setback_needs_a_choice_and_a_lost_snapshot_is_listed() {

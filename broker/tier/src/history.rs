@@ -239,7 +239,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::PartName;
     use crate::part::Builder;
-    use crate::store::MemoryStore;
+    use crate::store_sim::MemoryStore;
 
     /// A batch of one record, whose timestamp is ten times its offset.
     pub(crate) fn batch(offset: Offset) -> Vec<u8> {

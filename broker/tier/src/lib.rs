@@ -55,3 +55,11 @@ pub use head::{Gaps, Head};
 pub use history::History;
 pub use manifest::{Entry, Location, Page};
 pub use name::{PARTS, PartName, Stamp};
+
+// Unit tests are a second build of this crate, whose `Store` is not the trait that `loggos-store-sim`
+// implements. So they compile that crate's source as a module.
+#[cfg(test)]
+extern crate self as loggos_tier;
+#[cfg(test)]
+#[path = "../../../tests/store-sim/src/lib.rs"]
+pub mod store_sim;

@@ -123,7 +123,8 @@ mod tests {
 
     use super::*;
     use crate::history::tests::{builder, upload};
-    use crate::store::{MemoryStore, Store};
+    use crate::store::Store;
+    use crate::store_sim::MemoryStore;
 
     #[test]
     fn readers_skip_no_part_between_accepted_losses() {

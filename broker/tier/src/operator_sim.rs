@@ -21,7 +21,8 @@ use crate::pack::{self, PackName, Packer, Tail};
 use crate::part::Builder;
 use crate::round::{Draft, Keeping, LedTail, PartitionKey, Report};
 use crate::snapshot::{self, Header, PAUSED, PartitionSnapshot, Rest, SNAPSHOTS, TopicSnapshot};
-use crate::store::{MemoryStore, Store};
+use crate::store::Store;
+use crate::store_sim::MemoryStore;
 use crate::tails::{Conversion, Converted, Converter};
 use crate::{Head, History, Stamp, loss, ownership};
 

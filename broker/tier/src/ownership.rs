@@ -208,7 +208,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::store::MemoryStore;
+    use crate::store_sim::MemoryStore;
 
     /// A cluster that may be paused between any two of its steps.
     #[derive(Clone, Default)]

@@ -104,7 +104,7 @@ mod tests {
 
     use super::*;
     use crate::history::tests::{builder, upload};
-    use crate::store::MemoryStore;
+    use crate::store_sim::MemoryStore;
 
     #[test]
     fn it_removes_the_parts_that_a_plain_list_would() {

@@ -371,7 +371,7 @@ mod tests {
     use crate::history::tests::{batch, builder, upload};
     use crate::pack::{PackName, Packer};
     use crate::snapshot::TopicSnapshot;
-    use crate::store::MemoryStore;
+    use crate::store_sim::MemoryStore;
 
     const LEADER: BrokerId = BrokerId::new(1);
     const KEEPING: Keeping = Keeping { newest: 3, hours: 24 };

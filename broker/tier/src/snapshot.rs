@@ -401,7 +401,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::store::MemoryStore;
+    use crate::store_sim::MemoryStore;
 
     fn example(random: &mut StdRng, secret: Option<&ClusterSecret>) -> (Snapshot, Nodes) {
         let secret_id = secret.map(|secret| secret.ids()[0].clone());

@@ -9,8 +9,8 @@ use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::batch::{self, BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView};
 use loggos_protocol::ids::{BrokerId, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId, TopicName};
 use loggos_registry::clock;
+use loggos_store_sim::MemoryStore;
 use loggos_tier::History;
-use loggos_tier::store::MemoryStore;
 
 use super::*;
 use crate::config::BrokerConfig;

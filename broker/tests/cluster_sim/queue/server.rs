@@ -10,8 +10,8 @@ use loggos_broker::share_delivery::{Budget, Claim, Inbox, SessionGuard, Shares};
 use loggos_protocol::ids::{PartitionId, ProducerId, Sequence};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_share::{Acknowledgements, NodeStat, Tally, Write};
+use loggos_store_sim::MemoryStore;
 use loggos_tier::History;
-use loggos_tier::store::MemoryStore;
 use rand::RngExt;
 
 use super::books::raw;

@@ -4,9 +4,10 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use loggos_store_sim::MemoryStore;
 use loggos_tier::History;
 use loggos_tier::snapshot::SNAPSHOTS;
-use loggos_tier::store::{MemoryStore, Object, Store, StoreError};
+use loggos_tier::store::{Object, Store, StoreError};
 use parking_lot::Mutex;
 use rand::RngExt;
 

@@ -16,7 +16,8 @@ use crate::pack::{Packer, Tail};
 use crate::part::Builder;
 use crate::round::{Draft, Keeping};
 use crate::snapshot::{PartitionSnapshot, TopicSnapshot};
-use crate::store::{MemoryStore, Store};
+use crate::store::Store;
+use crate::store_sim::MemoryStore;
 use crate::{Page, ownership};
 
 const PARTITION: PartitionId = PartitionId::new(0);

@@ -3,7 +3,6 @@
 #[cfg(feature = "cloud")]
 pub mod cloud;
 mod directory;
-mod memory;
 mod metered;
 mod retrying;
 #[cfg(test)]
@@ -18,7 +17,6 @@ use bytes::Bytes;
 use loggos_storage::disk::FsDisk;
 
 pub use directory::DirectoryStore;
-pub use memory::MemoryStore;
 use metered::Metered;
 pub use retrying::Retrying;
 

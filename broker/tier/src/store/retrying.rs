@@ -101,7 +101,7 @@ mod tests {
         let transient =
             [StoreError::Unavailable, StoreError::Throttled].map(|error| Err(error(String::new())));
         let mut responses = transient.into_iter().chain([missing.clone(), Ok(())]);
-        let store = Retrying::new(Arc::new(crate::store::MemoryStore::default()));
+        let store = Retrying::new(Arc::new(crate::store_sim::MemoryStore::default()));
         assert_eq!(store.retry(|| responses.next().expect("a response")), missing);
     }
 }

@@ -8,9 +8,10 @@ use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::batch::{self, Batch, BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::TopicName;
 use loggos_storage::disk::{Disk, OpenMode};
+use loggos_store_sim::MemoryStore;
 use loggos_tier::heads::StoredHead;
 use loggos_tier::part::Builder;
-use loggos_tier::store::{MemoryStore, Store};
+use loggos_tier::store::Store;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -1,13 +1,12 @@
-//! A store in memory, for tests and simulations.
+//! An object store in memory, for tests and simulations.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use loggos_tier::store::{Object, Sink, Store, StoreError};
 use parking_lot::Mutex;
-
-use super::{Object, Sink, Store, StoreError};
 
 #[derive(Debug, Default)]
 pub struct MemoryStore {
