@@ -8,6 +8,7 @@ use loggos_boxed::boxed;
 use loggos_protocol::ids::MemberId;
 use loggos_protocol::registry::path;
 
+use super::topology::TopologyNode;
 use super::{ABSENT, CLAIMS, GroupNodes, GroupStore, Place, READS};
 use crate::{Op, RegistryError};
 
@@ -98,24 +99,25 @@ impl GroupStore {
         // coordinator that was replaced deletes nothing from then on.
         let mut deletions: Vec<Op> =
             nodes.members.keys().map(|id| delete_op(path::member(&group, id))).collect();
+        let mut last = Vec::new();
         for child in self.child_paths(&group).await? {
             if child == path::members(&group) {
                 deletions.push(delete_op(child));
             } else if child == path::owners(&group) || child == path::offsets(&group) {
                 deletions.extend(self.delete_partitions(child).await?);
-            } else if child != path::topology(&group) {
+            } else if child == path::topology(&group) {
+                // It goes with the group's node, so that an interruption leaves no streams group without it.
+                last.push(delete_op(child));
+            } else {
                 self.delete_subtree(nodes, &child).await?;
             }
         }
         self.write_fenced(nodes, &deletions).await?;
 
-        // The topology goes with the group's node. It is known only once `load_topology` has read it, or
-        // `keep_group` has written it.
-        nodes.stage_topology(None);
-        let mut last = Vec::from_iter(nodes.topology.take_op(&group));
         last.push(Op::Delete { path: path::group(&group), version: Some(version) });
         self.session().multi(&last).await?;
         nodes.fence.set(ABSENT);
+        nodes.topology = TopologyNode::default();
         Ok(())
     }
 

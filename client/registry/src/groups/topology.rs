@@ -5,7 +5,6 @@ use loggos_boxed::boxed;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::path;
 
-use super::change::delete_op;
 use super::{GroupNodes, GroupStore};
 use crate::{Op, RegistryError};
 
@@ -26,7 +25,7 @@ impl TopologyNode {
                 return None;
             }
             self.exists = false;
-            return Some(delete_op(path::topology(group)));
+            return Some(Op::Delete { path: path::topology(group), version: None });
         }
 
         let data = self.staged.take()?;
@@ -46,7 +45,7 @@ impl GroupNodes {
 }
 
 impl GroupStore {
-    /// Reads the topology of a streams group. Call this after claiming one, before any write.
+    /// Reads the topology of a streams group. Call this after claiming one, before [`Self::keep_group`].
     #[boxed]
     pub async fn load_topology(&self, nodes: &mut GroupNodes) -> Result<Option<Vec<u8>>, RegistryError> {
         let node = self.session().get(&path::topology(&nodes.group)).await?;

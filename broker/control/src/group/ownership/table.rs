@@ -485,8 +485,6 @@ impl Groups {
         // The claim fences any write that the dropped group still has in flight.
         let claim = self.store.claim_group(id).await.map_err(|error| code_of(&error))?;
         let (Claim::New(mut nodes) | Claim::Ours { mut nodes, .. }) = claim else { return Ok(false) };
-        // The deletion removes a streams group's topology only if it is known to exist.
-        self.store.load_topology(&mut nodes).await.map_err(|error| code_of(&error))?;
         self.store.delete_group(&mut nodes).await.map_err(|error| code_of(&error))?;
 
         self.inventory.lock().remove(id);
