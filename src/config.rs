@@ -145,8 +145,8 @@ pub struct CommonOptions {
     )]
     pub http_listen: SocketAddr,
 
-    /// An extra host name that /commands/ accepts, such as a proxy's, besides this server's addresses and own
-    /// names
+    /// Extra host names of this server, such as a proxy's. The console, records, schemas and /commands/
+    /// accept them in Host and Origin, and a certificate that the server issues itself lists them
     #[arg(long, env = "LOGGOS_HTTP_HOST", value_name = "NAME,…", value_delimiter = ',')]
     #[serde(default)]
     pub http_host: Vec<String>,
