@@ -38,10 +38,10 @@ deny:
 docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --all-features --no-deps --quiet
 
-# Before a commit: format, lints, unit tests, house rules. Installs nothing.
+# Before a commit: format, lints, and the unit tests and house rules of `make test`. Installs nothing.
 check: fmt
 	$(CARGO) clippy --all-targets -- -D warnings
-	$(CARGO) test --lib --bins --test tidy
+	$(CARGO) test --lib --bins --test tidy -- --skip as_root:: --skip with_peers:: --skip system_tests:: --skip many_seeds
 
 # A test's module path assigns it to one of these four. None of them skips a test.
 .PHONY: test test-system test-peers test-root build-tests
