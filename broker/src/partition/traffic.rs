@@ -2,6 +2,17 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use loggos_metrics::{Counter, Metric};
+
+loggos_metrics::declare! {
+    RECORDS_IN_TOTAL: Counter(Count) = "loggos_records_in_total",
+        "Records that were appended to partitions led here";
+    BYTES_IN_TOTAL: Counter(Bytes) = "loggos_bytes_in_total",
+        "Bytes of the batches that producers wrote to a topic";
+    BYTES_OUT_TOTAL: Counter(Bytes) = "loggos_bytes_out_total",
+        "Bytes of the batches that consumers fetched from a topic";
+}
+
 /// Traffic since the counters were last drained.
 #[derive(Debug, Default)]
 pub struct TrafficCounters {
@@ -21,12 +32,24 @@ pub struct Traffic {
     pub replication_bytes_out: u64,
 }
 
+impl Traffic {
+    /// The counts that `/metrics` has for each topic.
+    pub fn topic_metrics(self) -> impl IntoIterator<Item = (&'static Metric<Counter>, u64)> {
+        [
+            (&RECORDS_IN_TOTAL, self.records_in),
+            (&BYTES_IN_TOTAL, self.bytes_in),
+            (&BYTES_OUT_TOTAL, self.bytes_out),
+        ]
+    }
+}
+
 impl std::ops::AddAssign for Traffic {
     fn add_assign(&mut self, more: Self) {
-        self.records_in += more.records_in;
-        self.bytes_in += more.bytes_in;
-        self.bytes_out += more.bytes_out;
-        self.replication_bytes_out += more.replication_bytes_out;
+        let Self { records_in, bytes_in, bytes_out, replication_bytes_out } = more;
+        self.records_in += records_in;
+        self.bytes_in += bytes_in;
+        self.bytes_out += bytes_out;
+        self.replication_bytes_out += replication_bytes_out;
     }
 }
 

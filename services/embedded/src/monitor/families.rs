@@ -13,12 +13,6 @@ use loggos_protocol::ids::Timestamp;
 use loggos_runtime::exposition::Exposition;
 
 loggos_metrics::declare! {
-    RECORDS_IN_TOTAL: Counter(Count) = "loggos_records_in_total",
-        "Records that were appended to partitions led here";
-    BYTES_IN_TOTAL: Counter(Bytes) = "loggos_bytes_in_total",
-        "Bytes of the batches that producers wrote to a topic";
-    BYTES_OUT_TOTAL: Counter(Bytes) = "loggos_bytes_out_total",
-        "Bytes of the batches that consumers fetched from a topic";
     LOG_BYTES: Gauge(Bytes) = "loggos_log_bytes", "Bytes of a topic's logs that this broker keeps";
     REPLICATION_BYTES_OUT_TOTAL: Counter(Bytes) = "loggos_replication_bytes_out_total",
         "Bytes of the batches that followers fetched";
@@ -70,9 +64,9 @@ pub fn add_traffic(out: &mut Exposition, totals: &Totals) {
 
     for (name, TopicTotals { traffic, log_bytes }) in labelled {
         let labels = [("topic", name)];
-        out.add(&RECORDS_IN_TOTAL, &labels, traffic.records_in);
-        out.add(&BYTES_IN_TOTAL, &labels, traffic.bytes_in);
-        out.add(&BYTES_OUT_TOTAL, &labels, traffic.bytes_out);
+        for (metric, total) in traffic.topic_metrics() {
+            out.add(metric, &labels, total);
+        }
         out.add(&LOG_BYTES, &labels, log_bytes);
     }
     out.add(&REPLICATION_BYTES_OUT_TOTAL, &[], totals.traffic.replication_bytes_out);
