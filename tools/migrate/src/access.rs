@@ -19,6 +19,11 @@ pub struct Access {
 }
 
 impl Access {
+    /// The ACLs that deny, and those that allow.
+    pub fn denials_and_allowances(&self) -> (Vec<Acl>, Vec<Acl>) {
+        self.acls.iter().cloned().partition(|acl| acl.entry.permission == Permission::Deny)
+    }
+
     /// What `other` lacks, or has with another value.
     pub fn without(&self, other: &Self) -> Self {
         let mut quotas = self.quotas.clone();
@@ -91,15 +96,21 @@ impl AccessPlan {
         let mut plan = Self::default();
         let acls: BTreeMap<_, _> = source.acls.union(&target.acls).map(|acl| (acl_name(acl), acl)).collect();
 
-        // A grant must not reach promoted topics without the denial that limits it in the source.
-        let denied: BTreeSet<&str> = source
+        // A grant must not arrive without the denial that limits it in the source. These denials aren't
+        // copied, because they concern promoted topics.
+        let withheld: Vec<&Acl> = source
             .acls
             .difference(&target.acls)
             .filter(|acl| acl.entry.permission == Permission::Deny && serves(acl, &progress.promoted, target))
-            .map(|acl| acl.entry.principal.as_str())
             .collect();
-        let is_limited =
-            |user: &str| denied.iter().any(|other| [user, ANY_USER].contains(other) || user == ANY_USER);
+        // Those that are reported as ambiguous below, and so stop a promotion until somebody decides.
+        let mut undecided = withheld.clone();
+        undecided.retain(|denial| {
+            let name = acl_name(denial);
+            let copied = records.get(&name).cloned().unwrap_or_default();
+            let is_new = matches!(reconcile(here.get(&name), None, &copied), (Changed::Source, _));
+            is_new && is_selected(denial) && serves(denial, &progress.awaiting, target)
+        });
 
         for name in BTreeSet::from_iter(here.keys().chain(there.keys()).chain(records.keys())) {
             let acl = acls.get(name).copied();
@@ -111,10 +122,12 @@ impl AccessPlan {
             let copied = records.get(name).cloned().unwrap_or_default();
             let settled = Copied::settled(wanted.cloned());
             let serves = |topics| acl.is_some_and(|acl| serves(acl, topics, target));
-            let grants = acl.is_some_and(|acl| {
-                (acl.entry.permission == Permission::Allow) == wanted.is_some()
-                    && !is_limited(&acl.entry.principal)
-            });
+            // To add an allowance is a grant, and so is to delete a denial.
+            let is_grant =
+                acl.is_some_and(|acl| (acl.entry.permission == Permission::Allow) == wanted.is_some());
+            let is_limited_by = |denials: &[&Acl]| {
+                acl.is_some_and(|acl| denials.iter().any(|denial| share_a_user(acl, denial)))
+            };
 
             match reconcile(wanted, there.get(name), &copied) {
                 (Changed::Neither, _) if copied == settled => {}
@@ -125,7 +138,11 @@ impl AccessPlan {
                 (Changed::Target | Changed::Both, _) => plan.kept.push(name.clone()),
                 (Changed::Source, intent) => match (serves(&progress.promoted), serves(&progress.awaiting)) {
                     (true, false) => plan.kept.push(name.clone()),
-                    (true, true) if !grants => plan.ambiguous.push(name.clone()),
+                    (true, true) if !is_grant || is_limited_by(&withheld) => {
+                        plan.ambiguous.push(name.clone())
+                    }
+                    // A copy can be read before its promotion. A later plan has the grant, after the denial.
+                    (false, _) if is_grant && is_limited_by(&undecided) => {}
                     _ => {
                         plan.intents.insert(name.clone(), intent);
                         plan.settled.insert(name.clone(), settled);
@@ -138,6 +155,11 @@ impl AccessPlan {
         plan.deleted = target.only(|name| plan.intents.contains_key(name) && !here.contains_key(name));
         plan
     }
+}
+
+fn share_a_user(one: &Acl, other: &Acl) -> bool {
+    let users = [one.entry.principal.as_str(), other.entry.principal.as_str()];
+    users[0] == users[1] || users.contains(&ANY_USER)
 }
 
 /// Whether an ACL concerns one of `topics`. One for a group or transactional id goes with its user's topics.
@@ -198,6 +220,23 @@ mod tests {
         source.acls.insert(exception);
         let plan = plan(&none, &source, &none);
         assert_eq!((plan.added.acls.len(), plan.ambiguous.len()), (0, 1));
+    }
+
+    #[test]
+    fn a_grant_on_a_copy_waits_for_an_ambiguous_denial() {
+        let none = Access::default();
+        let grant = access(&["more"]);
+        let mut denial = access(&["mo*"]).acls.pop_first().expect("one");
+        denial.entry.permission = Permission::Deny;
+        let mut source = grant.clone();
+        source.acls.insert(denial.clone());
+
+        let undecided = plan(&none, &source, &none);
+        assert_eq!(undecided.added.acls, none.acls);
+        assert_eq!(undecided.ambiguous, [acl_name(&denial)]);
+
+        let decided = Access { acls: [denial].into(), ..Access::default() };
+        assert_eq!(plan(&none, &source, &decided).added, grant);
     }
 
     #[test]

@@ -232,14 +232,22 @@ impl Side {
         Ok(quotas)
     }
 
+    /// A request can succeed for only some of its ACLs. Denials are created first and deleted last, so that a
+    /// failure leaves no allowance without its exceptions.
     pub async fn change_acls(&self, added: &Access, deleted: &Access) -> Result<(), MigrateError> {
-        let acls: Vec<_> = added.acls.iter().cloned().collect();
-        let filters: Vec<_> = deleted.acls.iter().cloned().map(acl_filter).collect();
-        if !acls.is_empty() {
-            self.retrying(|| self.admin.create_acls(&acls)).await?;
+        let (denials, allowances) = added.denials_and_allowances();
+        for acls in [denials, allowances] {
+            if !acls.is_empty() {
+                self.retrying(|| self.admin.create_acls(&acls)).await?;
+            }
         }
-        if !filters.is_empty() {
-            self.retrying(|| self.admin.delete_acls(&filters)).await?;
+
+        let (denials, allowances) = deleted.denials_and_allowances();
+        for acls in [allowances, denials] {
+            let filters: Vec<_> = acls.into_iter().map(acl_filter).collect();
+            if !filters.is_empty() {
+                self.retrying(|| self.admin.delete_acls(&filters)).await?;
+            }
         }
         Ok(())
     }
