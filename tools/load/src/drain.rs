@@ -285,7 +285,8 @@ impl Drain<'_> {
     }
 
     /// The offset of a rewind, moved past the files that begin before the log start: they may be the only
-    /// copy of their records. Removing the later files is safe, because the log still covers their offsets.
+    /// copy of their records. The log covers the offsets of the later files now, but nothing holds retention
+    /// back: what it deletes before the reload gets there is lost, and `fetch` logs that.
     async fn rewind_offset(&mut self, spans: &[Span], rewind: OffsetSpec) -> Result<Offset, LoadError> {
         let requested = self.job.consumer.offset(self.tp, rewind).await?;
         let log_start = self.job.consumer.offset(self.tp, OffsetSpec::Earliest).await?;

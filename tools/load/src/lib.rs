@@ -117,7 +117,8 @@ pub struct Options {
     #[arg(long, value_name = "POSITION", default_value = "beginning", value_parser = loggos_runtime::options::position)]
     since: OffsetSpec,
 
-    /// First remove the files that hold records from this position on, and load them again
+    /// First remove the files that hold records from this position on, and load them again. Records that
+    /// retention deletes in between are lost, so raise it beforehand
     #[arg(long, value_name = "POSITION", value_parser = loggos_runtime::options::position)]
     rewind: Option<OffsetSpec>,
 

@@ -72,6 +72,11 @@ pub async fn store(new: &Side, cluster: &str, stage: Stage, topics: &Snapshot) -
 
 /// Keeps a second `reverse` away from the same topics, because Apache Kafka can't fence a second mirror. The
 /// holder counts up an offset, so no clocks are compared.
+///
+/// It is no fence, since an offset commit has no compare-and-set. Runs that start together both work until a
+/// renewal shows the other's name, and so does a holder that resumes after a pause. Both may then append the
+/// same records in Kafka. The mirror reports a batch that lands at another offset, and the new cluster keeps
+/// all its records.
 pub struct Lease<'a> {
     new: &'a Side,
     topics: &'a Names,
