@@ -328,6 +328,8 @@ impl BrokerAdmin<'_> {
         let topics = by_topic(entries, |name, partitions| {
             OffsetCommitRequestTopic::default().with_name(name).with_partitions(partitions)
         });
+        // Generation -1 marks a commit from outside, which the coordinator rejects while the group has
+        // members.
         let request = OffsetCommitRequest::default()
             .with_group_id(wire_id(id))
             .with_generation_id_or_member_epoch(-1)

@@ -1,5 +1,8 @@
 //! Turns the tails of a snapshot into ordinary parts, so that a restored or forked partition needs only a
 //! head. A read-only restore leaves them to the leaders instead.
+//!
+//! A conversion only adds objects, under random names, and returns a head after all its parts are stored. So
+//! an interrupted one leaves only garbage, and can be repeated from the same snapshot.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -169,6 +169,7 @@ impl Pipeline {
             let outputs: Vec<Output> =
                 transform(record).await.map_err(Failure::Transform)?.into_iter().collect();
             for Output { topic, partition, message } in outputs {
+                // The commit waits for every record, and fails if one has failed.
                 drop(self.producer.queue(&topic, partition, message).await.map_err(Failure::Producer)?);
             }
         }
@@ -192,6 +193,8 @@ impl Pipeline {
     }
 
     async fn end_transaction(&mut self) -> Result<(), TransactionError> {
+        // A commit with an unknown outcome may have taken effect, so it is completed. The abort then does
+        // nothing, and a rewind finds the offsets that this transaction has committed.
         if self.producer.is_committing() {
             self.producer.commit().await?;
         }

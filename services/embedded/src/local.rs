@@ -62,6 +62,8 @@ impl Embedded {
         let weak = Arc::downgrade(&local);
 
         let server = Weak::clone(&weak);
+        // The store has the server's rights on the schemas' topic. The schema registry checks each caller's
+        // rights itself.
         let schemas =
             Store::new(move || server.upgrade().map(|local| local.connect(local.dialer.client_id())));
         broker.validate_with(Arc::new(Validator(schemas.clone())));
@@ -127,6 +129,8 @@ impl Backend for LocalBackend {
         }
     }
 
+    /// The connection logs in as this server, and its client id names the user. Brokers authorize each of its
+    /// requests as that user's ([`delegation`]), so the user gains none of the server's rights.
     fn connect(&self, user: &User) -> Result<Cluster, BrokerStopping> {
         let local = self.0.upgrade().ok_or(BrokerStopping)?;
         Ok(local.connect(delegation::client_id(&local.dialer.client_id(), &user.principal, user.host)))

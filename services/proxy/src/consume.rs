@@ -218,6 +218,10 @@ struct Commit {
 }
 
 /// `POST /groups/G/offsets`
+///
+/// A client can make up any cursor. That gives it no rights, because `call.cluster` acts as the caller, and
+/// the coordinator checks its ACLs. The topic id keeps an old cursor from skipping a recreated topic's
+/// records.
 pub async fn commit(call: Call, body: Body) -> Result<StatusCode> {
     call.query.accept_only(&[])?;
     let Commit { cursor } = formats::parse(&body::read(&call, body).await?)?;

@@ -1,4 +1,8 @@
 //! The records that deletions, configs and modes append. Pure.
+//!
+//! A decision's checks still hold when it is stored: the store appends its entries only at the offset where
+//! its state ended, and otherwise decides again. The store also checks `needs`; the right to change a config
+//! or a mode is checked by the route.
 
 use std::collections::BTreeMap;
 

@@ -206,6 +206,7 @@ impl Checkpoints {
                 return Err(error);
             }
 
+            // The copy is synced and has every live line, so a crash may leave either file under this name.
             fs::rename(&temporary, &path)?;
             self.is_name_durable = false;
         }

@@ -94,11 +94,14 @@ impl Spooler {
                 in_spool: true,
             });
             self.read.extend(items);
+            // Only the last record carries the position, so the batch stays in the spool until all of it is
+            // delivered.
             if let Some(last) = self.read.back_mut() {
                 last.origin = Origin::Spool(after);
             }
         }
 
+        // The spool is read to its end, so records that bypass it overtake none.
         if self.read.is_empty() && self.disk_error.is_some() {
             self.read.extend(self.stalled.drain(..));
         }
@@ -161,6 +164,8 @@ impl Spooler {
             add(&self.status.records_spooled, messages.len() as u64);
         }
 
+        // An input is never read again before its position, so these wait until `sync` has made the records
+        // durable.
         self.written.extend(items.drain(..written).map(|item| item.origin));
         Ok(items)
     }

@@ -8,6 +8,8 @@ use crate::model::{APPEND_OFFSETS, Names, OPEN, Stage, Topic};
 use crate::output::{self, count};
 use crate::{checks, state};
 
+/// Nothing can verify these copies or fence the old cluster, so the operator must confirm the loss. A topic
+/// that the old cluster still serves stays closed, since `promote` moves it whole.
 pub async fn failover(migration: &Migration<'_>, is_confirmed: bool) -> Result<(), MigrateError> {
     let old = &migration.old;
     let new = &migration.new;
@@ -54,6 +56,7 @@ pub async fn failover(migration: &Migration<'_>, is_confirmed: bool) -> Result<(
         return Err(MigrateError::Unconfirmed);
     }
 
+    // The ends are stored before producers can move them: they tell which records only the old cluster has.
     state::store(new, cluster, Stage::Promoted, &copies).await?;
     new.set_config(&topics, APPEND_OFFSETS, OPEN).await?;
     output::line(format_args!(

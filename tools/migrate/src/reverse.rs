@@ -94,6 +94,8 @@ async fn prepare(migration: &Migration<'_>, survey: &Survey, topics: &Names) -> 
     Ok(())
 }
 
+/// Hands the topics back. They count as returned only once they are closed in the new cluster, and verified
+/// up to the ends that they have then. So no acknowledged record stays behind.
 async fn finish(
     migration: &Migration<'_>,
     topics: &Names,

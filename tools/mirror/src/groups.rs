@@ -100,6 +100,8 @@ impl Groups {
         let mut offsets = CommittedOffsets::new();
         for (source_tp, OffsetAndMetadata { offset, metadata }) in source {
             let (copy, end) = &copies[&source_tp];
+            // An offset beyond the copy's end would be out of range after a failover. But `end` may be
+            // outdated, and must not take back what the target has committed already.
             let end = known.get(copy).map_or(*end, |known| known.offset.max(*end));
             offsets.insert(copy.clone(), OffsetAndMetadata { offset: offset.min(end), metadata });
         }
@@ -112,6 +114,8 @@ impl Groups {
             }
         };
 
+        // The intents come first, so that after a crash this commit isn't taken for a consumer's in the
+        // target.
         target.record(group, &plan.intents).await?;
         if !target.commit_unless_active(group, &plan.offsets).await? {
             return Ok(GroupCopy::HasMembers);

@@ -83,6 +83,8 @@ impl DirectoryStore {
         changed.try_for_each(|parent| self.disk.sync_dir(parent))
     }
 
+    /// A wrong clock can make this remove a file that is still being written. Its writer then fails to give
+    /// it a name, so no write that has succeeded is lost.
     fn remove_abandoned(&self) {
         let now = clock::now().raw();
         let incoming = self.root.join(INCOMING);
@@ -198,6 +200,7 @@ impl Store for DirectoryStore {
         Ok(())
     }
 
+    /// An unmounted volume must not pass for an empty store, also if it disappears during the walk.
     fn list(&self, directory: &str, visit: &mut dyn FnMut(Object)) -> Result<(), StoreError> {
         self.exists()?;
         self.walk(directory, visit)?;

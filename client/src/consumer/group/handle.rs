@@ -31,6 +31,7 @@ impl GroupHandle {
     /// hook, those are all records of the revoked partitions.
     #[boxed]
     pub async fn commit(&self) -> Result<(), ConsumerError> {
+        // The polling task may still be working on what its latest poll has delivered.
         self.prefetch.store(|progress| progress.processed);
         self.commit_stored(self.prefetch.cursors()).await
     }
@@ -40,6 +41,7 @@ impl GroupHandle {
     pub async fn commit_offsets(&self, offsets: Offsets) -> Result<(), ConsumerError> {
         let cursors = self.prefetch.store_offsets(&offsets)?;
         self.commit_stored(cursors.clone()).await?;
+        // A commit leaves out the partitions that were released meanwhile, and still succeeds.
         check_committed(&cursors)
     }
 
@@ -86,6 +88,8 @@ impl GroupHandle {
             return Ok(());
         }
 
+        // The request holds cursors, which the member's task reads at each attempt. So a retry neither writes
+        // an outdated offset, nor one of a partition that the member has released.
         let deadline = deadline.min(self.request_deadline());
         self.retrying("committing offsets", deadline, |reply| Request::Commit(cursors.clone(), reply)).await
     }

@@ -224,6 +224,8 @@ impl GroupCoordinator {
                 .with_name(name)
                 .with_partitions(partitions)
         });
+        // The coordinator checks the member's id and epoch, so a fenced member can't overwrite the offsets of
+        // its successor.
         let request = OffsetCommitRequest::default()
             .with_group_id(messages::GroupId(wire_text(self.group.as_str())))
             .with_generation_id_or_member_epoch(self.epoch)

@@ -245,6 +245,7 @@ impl Prefetch {
         for (cursor, offset) in cursors.iter().zip(chosen.values()) {
             let mut progress = cursor.progress();
             progress.stored = progress.position_at(*offset);
+            // Makes the commit write this offset even if it was the last one committed.
             progress.committed = None;
         }
         Ok(cursors)

@@ -1,5 +1,8 @@
 //! How far one partition is fetched, delivered, processed and committed, and the state that both fetching and
 //! delivery obey. Pure.
+//!
+//! A commit writes only `stored`. By itself that passes a record only at the poll after its delivery, so a
+//! crash repeats records and skips none. The application can also move it, by a seek or a commit.
 
 use std::collections::VecDeque;
 
@@ -161,6 +164,7 @@ impl Progress {
     /// Passes offsets that have no record for the application.
     pub const fn pass_to(&mut self, position: Position) {
         self.delivered = position;
+        // While records are being processed, a commit of this position would cover them too.
         if !self.is_processing {
             self.acknowledge();
         }

@@ -1,4 +1,7 @@
 //! The records that a member holds at one broker, and the acknowledgements that it has yet to send. Pure.
+//!
+//! The broker decides who holds a record; the deadlines here are estimates. To forget a lock or an
+//! acknowledgement finishes no record: the broker's lock expires, which counts as a failed delivery.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -25,6 +25,8 @@ fn committed(group: &Group) -> Offsets {
     group.partitions.iter().filter_map(|row| Some((row.id.clone(), row.committed?))).collect()
 }
 
+/// The plan covers the old offsets too. So its confirmation fails if the group has moved since the preview,
+/// and would skip or replay other records than the user saw.
 fn commit(request: &Request, group: &Group, title: String, offsets: Offsets) -> Result<Plan> {
     let before = committed(group);
     let step = |(id, after)| {
@@ -67,6 +69,7 @@ pub async fn set_offsets(request: &Request, id: GroupId) -> Result<Plan> {
     ids.dedup();
 
     let (mut offsets, caveat) = targets(request, &inspector, &ids).await?;
+    // A confirmation takes the preview's offsets: `end` would by now skip more records.
     if let Some(pins) = plan::carried(request, offsets.len()) {
         for (offset, pin) in offsets.values_mut().zip(pins) {
             *offset = Offset::new(pin);

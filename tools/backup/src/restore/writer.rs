@@ -25,11 +25,14 @@ pub async fn write(
     generation: u32,
 ) -> Result<(), RegistryError> {
     let keep = |_: &str, _: &[u8], found: &[u8]| found.to_vec();
+    // Groups are held until their topics exist, or brokers would delete their offsets.
     let held = plan::held_group();
     let groups = plan.groups.keys().map(|path| (path.clone(), held.clone()));
     write_nodes(registry, groups.chain(offsets).chain(heads).collect(), keep).await?;
     write_nodes(registry, plan.settings.clone(), plan::merge).await?;
 
+    // Skips the producer ids that the old cluster may have given out. Restored batches carry them, so a new
+    // producer with such an id could have its records taken for duplicates.
     let count = plan.decisions.records().len() as i64;
     let first = retry(async || {
         let next = registry.take_producer_ids(BrokerId::NONE, 1).await?;
@@ -124,6 +127,8 @@ async fn create_topic(
                 Err(RegistryError::Other { reason })
             }
             None => {
+                // The nodes are those of an unfinished creation, so the topic has no records. The deletion
+                // fails if that creation finishes first.
                 registry.delete_unfinished(&topic.name, &fence).await?;
                 // The caller retries after a conflict.
                 Err(RegistryError::Conflict)
