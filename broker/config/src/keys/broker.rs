@@ -167,7 +167,7 @@ configs! {
             ("producer.id.expiration.check.interval.ms", Int(at_least(1)), "600000");
         /// How long an idle producer's sequence is remembered.
         producer_id_expiration_ms: i64 = ("producer.id.expiration.ms", Int(at_least(1)), "86400000");
-        /// Memory for the requests of both ports; -1 is 32 MiB, and at most an eighth of the memory limit.
+        /// Memory for the requests of both ports; -1 is 32 to 256 MiB, at most an eighth of the memory limit.
         queued_max_request_bytes: i64 = ("queued.max.request.bytes", Long(ANY), "-1").read_only();
         /// A client may save up its quota of this many windows for a burst.
         quota_window_num: u64 = ("quota.window.num", Int(at_least(1)), "11").read_only();
