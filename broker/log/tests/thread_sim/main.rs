@@ -9,6 +9,7 @@
 //! | `client` | a thread that creates, writes, truncates and deletes one topic |
 //! | `oracle` | what its log may hold |
 //! | `planted` | deliberate bugs for the scheduler |
+//! | `slow_checkpoint` | a full ring behind a checkpoint that takes seconds |
 
 #![cfg(debug_assertions)]
 #![allow(clippy::unwrap_used, reason = "a panic fails the seed")]
@@ -19,6 +20,7 @@ mod oracle;
 mod plan;
 mod planted;
 mod scheduler;
+mod slow_checkpoint;
 
 use loggos_seeds::Seeds;
 
