@@ -14,6 +14,7 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{DiskFile, OpenMode};
 
 use crate::open_files::{OpenFiles, SegmentFile};
+use crate::read_positions::LayoutVersion;
 use crate::reader::LARGE_BATCH_BYTES;
 use crate::segment::{BatchPosition, EmptyPairs, Indexed, Segment};
 use crate::times::record_at;
@@ -271,6 +272,7 @@ impl CachedPart {
             len: (end - position) as usize,
             segment: Arc::clone(segment),
             log: Weak::new(),
+            layout: LayoutVersion::default(),
             base: first.header.base_offset,
             upto: offsets.end,
             has_more: true,

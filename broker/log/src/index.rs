@@ -48,6 +48,9 @@ impl IndexEntry {
     }
 }
 
+/// A search would have to wait for the disk.
+pub(super) struct NotCached;
+
 #[derive(Debug)]
 pub(super) struct Index {
     path: PathBuf,
@@ -111,30 +114,73 @@ impl Index {
         len: u64,
         before: impl Fn(&IndexEntry) -> bool,
     ) -> io::Result<Option<IndexEntry>> {
-        let in_tail = self.tail.partition_point(&before);
-        if in_tail > 0 {
-            return Ok(self.tail.get(in_tail - 1).copied());
-        }
-        if self.stored == 0 && (!self.sealed || self.checked) {
-            return Ok(None);
+        if !self.needs_file(&before) {
+            return Ok(self.search_tail(before));
         }
 
         let file = self.open(disk)?;
-        if self.sealed && !self.checked {
+        if self.needs_check() {
             self.stored = sealed_entries(file.as_ref(), len)?;
             self.checked = true;
         }
-        debug_assert!(self.checked || !self.sealed, "a sealed file is checked before it is searched");
+        self.search_file(|bytes, position| file.read_exact_at(bytes, position), before)
+    }
 
+    /// As [`Index::last_where`], without waiting for the disk.
+    pub(super) fn last_where_if_cached(
+        &self,
+        disk: &dyn Disk,
+        before: impl Fn(&IndexEntry) -> bool,
+    ) -> Result<Option<IndexEntry>, NotCached> {
+        if !self.needs_file(&before) {
+            return Ok(self.search_tail(before));
+        }
+        if self.needs_check() {
+            return Err(NotCached);
+        }
+
+        let file = disk.open_if_cached(&self.path).ok_or(NotCached)?;
+        let read = |bytes: &mut [u8], position| match file.read_if_cached(bytes, position) {
+            Some(true) => Ok(()),
+            Some(false) | None => Err(NotCached),
+        };
+        self.search_file(read, before)
+    }
+
+    /// An index of only the stored entries, unless the segment is sealed.
+    pub(super) fn stored_if_active(&self) -> Option<Self> {
+        (!self.sealed).then(|| Self { stored: self.stored, ..Self::new(self.path.clone()) })
+    }
+
+    const fn needs_check(&self) -> bool {
+        self.sealed && !self.checked
+    }
+
+    fn needs_file(&self, before: impl Fn(&IndexEntry) -> bool) -> bool {
+        !self.tail.first().is_some_and(before) && (self.stored > 0 || self.needs_check())
+    }
+
+    fn search_tail(&self, before: impl Fn(&IndexEntry) -> bool) -> Option<IndexEntry> {
+        self.tail[..self.tail.partition_point(before)].last().copied()
+    }
+
+    fn search_file<E>(
+        &self,
+        read: impl Fn(&mut [u8], u64) -> Result<(), E>,
+        before: impl Fn(&IndexEntry) -> bool,
+    ) -> Result<Option<IndexEntry>, E> {
+        debug_assert!(!self.needs_check(), "a sealed file is checked before it is searched");
         let mut low = 0;
         let mut high = self.stored;
         while high - low > ENTRIES_PER_READ {
             let middle = low.midpoint(high);
-            if before(&stored_entry(file.as_ref(), middle)?) { low = middle } else { high = middle }
+            let mut entry = [0; ENTRY];
+            read(&mut entry, (middle * ENTRY) as u64)?;
+            if before(&IndexEntry::decode(&entry)) { low = middle } else { high = middle }
         }
 
         let entries = &mut [[0; ENTRY]; ENTRIES_PER_READ][..high - low];
-        file.read_exact_at(entries.as_flattened_mut(), (low * ENTRY) as u64)?;
+        read(entries.as_flattened_mut(), (low * ENTRY) as u64)?;
         let count = entries.partition_point(|entry| before(&IndexEntry::decode(entry)));
         Ok(entries[..count].last().map(|entry| IndexEntry::decode(entry)))
     }
@@ -187,8 +233,7 @@ impl Index {
     /// Moves the entries into memory, so that the file is not used again. Unreadable ones are left out.
     pub(super) fn detach(&mut self, disk: &dyn Disk, len: u64) {
         let read = |file: Arc<dyn DiskFile>| {
-            let stored =
-                if self.sealed && !self.checked { sealed_entries(file.as_ref(), len)? } else { self.stored };
+            let stored = if self.needs_check() { sealed_entries(file.as_ref(), len)? } else { self.stored };
             let mut bytes = vec![0; stored * ENTRY];
             file.read_exact_at(&mut bytes, 0).map(|()| bytes)
         };

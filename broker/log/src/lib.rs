@@ -15,6 +15,7 @@
 //! | `aside` | copies of truncated records |
 //! | `scrub`, `integrity`, `survey`, `repair` | scanning for corruption; what is known of it; finding and filling holes |
 //! | `reader`, `checksums` | reads, which return slices of files; checking what comes from the disk |
+//! | `read_positions` | where readers will continue |
 //! | `cached_part` | local copies of the tier's parts, which are read like segments |
 //! | `times` | lookups by timestamp |
 //! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
@@ -59,6 +60,7 @@ mod policy;
 mod producer_limit;
 mod producer_store;
 mod producers;
+mod read_positions;
 mod reader;
 mod recovery;
 mod repair;

@@ -202,6 +202,12 @@ impl SegmentFile {
         self.open_as(OpenMode::default())
     }
 
+    /// As [`SegmentFile::open`], for a caller that may be a network thread.
+    pub(super) fn open_to_read(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
+        self.used.store(true, Ordering::Relaxed);
+        self.if_open().map_or_else(|| self.blocking(|| self.open()), Ok)
+    }
+
     /// The open file, for the log's writer, which keeps it until it has recorded its write.
     pub(super) fn open_to_write(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
         self.open_unshared(self.len())

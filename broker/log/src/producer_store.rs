@@ -205,7 +205,7 @@ impl ProducerStore {
 
         let mut found = Vec::new();
         for file in files {
-            let entries = self.read_aborted_file(file)?.into_iter();
+            let entries = self.core.files.blocking(|| self.read_aborted_file(file))?.into_iter();
             found.extend(entries.filter(|entry| entry.last_offset >= start && entry.overlaps(&range)));
         }
         found.extend(recent);

@@ -9,11 +9,13 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use loggos_protocol::batch::HEADER_LEN;
 use loggos_protocol::ids::Offset;
 use loggos_protocol::kafka::fetch_response::Records;
 use loggos_storage::disk::DiskFile;
 
 use crate::checksums::{Checked, Checksums};
+use crate::read_positions::{LayoutVersion, batch_after};
 use crate::segment::Segment;
 use crate::segment::{BatchPosition, EmptyPairs};
 use crate::segment_list::corrupt;
@@ -22,6 +24,8 @@ use crate::{CachedPart, Log, LogError};
 
 /// With batches of this size, sending a partial one costs more than the lookup that avoids it.
 pub(super) const LARGE_BATCH_BYTES: u64 = 64 << 10;
+/// A smaller read-ahead is not worth a change of threads, nor a probe of the page cache.
+const READ_AHEAD_BYTES_MIN: usize = 32 << 10;
 
 /// A range of a segment file that starts with a batch. Its last batch may be partial.
 #[derive(Clone, Debug)]
@@ -31,6 +35,8 @@ pub struct LogSlice {
     pub(super) len: usize,
     pub(super) segment: Arc<Segment>,
     pub(super) log: Weak<Log>,
+    /// The log's layout before the slice was looked up.
+    pub(super) layout: LayoutVersion,
     /// The base offset of its first batch.
     pub(super) base: Offset,
     /// The limit of the read.
@@ -119,21 +125,67 @@ impl LogSlice {
 
     /// Reads the bytes, for callers that can't use `sendfile`.
     pub fn read(&self) -> io::Result<Bytes> {
-        let mut bytes = vec![0; self.len];
-        self.file.read_exact_at(&mut bytes, self.position)?;
+        let mut bytes = Vec::new();
+        if !self.copy_if_cached(&mut bytes) {
+            bytes.resize(self.len, 0);
+            self.segment.blocking(|| self.file.read_exact_at(&mut bytes, self.position))?;
+        }
         Ok(bytes.into())
+    }
+
+    /// Appends the bytes to `buffer` unless that would wait for the disk, and returns whether it did. The one
+    /// read also takes the next header, so that the log can remember where this reader will continue.
+    pub fn copy_if_cached(&self, buffer: &mut Vec<u8>) -> bool {
+        let segment = &self.segment;
+        let end = self.position + self.len as u64;
+        let has_next = self.has_more && end + HEADER_LEN as u64 <= segment.len();
+        let start = buffer.len();
+        buffer.resize(start + self.len + if has_next { HEADER_LEN } else { 0 }, 0);
+
+        let is_cached = self.file.read_if_cached(&mut buffer[start..], self.position);
+        if is_cached != Some(true) {
+            if is_cached == Some(false) && has_next && segment.is_synced_at(end) {
+                // The miss has started a read-ahead, after which a probe would find these bytes cached.
+                segment.unchecked.lock().invalidate(end, segment.len().max(end));
+            }
+            buffer.truncate(start);
+            return false;
+        }
+
+        if has_next && let Some(next) = batch_after(&buffer[start..], self.len, self.position) {
+            self.remember_next(&next);
+        }
+        buffer.truncate(start + self.len);
+        true
+    }
+
+    /// Tells the log that this slice's reader will continue with `next`.
+    fn remember_next(&self, next: &BatchPosition) {
+        let segment = &self.segment;
+        let batch = BatchLocation::new(&next.header, segment.base, next.position);
+        // Only a lookup knows how to treat a corrupt header or a hole.
+        let is_regular =
+            batch.base < batch.next && next.end() <= segment.len() && segment.holes.lock().is_empty();
+        if is_regular && let Some(log) = self.log.upgrade() {
+            log.segments.tail.lock().readers.remember(self.layout, batch);
+        }
+    }
+
+    /// Whether these bytes were written or checked since the start.
+    fn was_checked(&self) -> bool {
+        let end = self.position + self.len as u64;
+        self.segment.lost_from().is_none_or(|lost| lost >= end)
+            && self.segment.unchecked.lock().covers(self.position, end)
     }
 
     /// Whether these bytes were written or checked since the start, and have stayed in the page cache.
     pub fn is_checked(&self) -> bool {
-        let segment = &self.segment;
-        let end = self.position + self.len as u64;
-        if segment.lost_from().is_some_and(|lost| lost < end)
-            || !segment.unchecked.lock().covers(self.position, end)
-        {
+        if !self.was_checked() {
             return false;
         }
 
+        let segment = &self.segment;
+        let end = self.position + self.len as u64;
         // The lookup may just have read the first page, so the last one counts too.
         let probed = if segment.is_synced_at(end.saturating_sub(1)) { self.len as u64 } else { 1 };
         if segment.is_synced_at(self.position) && self.file.is_cached(self.position, probed) == Some(false) {
@@ -183,10 +235,11 @@ impl LogSlice {
         let position = self.position + self.len as u64;
         let in_segment = self.segment.len().saturating_sub(position).min(bytes as u64) as usize;
         let next = Self { position, len: in_segment, prefetched: None, ..self.clone() };
-        if in_segment > 0 && next.is_checked() {
+        let is_ready = || if bytes < READ_AHEAD_BYTES_MIN { next.was_checked() } else { next.is_checked() };
+        if in_segment > 0 && is_ready() {
             return None;
         }
-        Some(ReadAhead(Self { len: bytes, ..next }))
+        Some(ReadAhead(Self { len: bytes.max(READ_AHEAD_BYTES_MIN), ..next }))
     }
 
     /// Marks these bytes to be checked before they are sent again, because the disk couldn't read them.
@@ -291,6 +344,7 @@ impl Log {
             && last.position > slice.position
         {
             slice.len = (last.position - slice.position) as usize;
+            slice.remember_next(&last);
         }
     }
 
@@ -332,6 +386,7 @@ impl Log {
             return Ok(None);
         }
 
+        let layout = self.segments.tail.lock().readers.version();
         let Some((segment, first)) = self.segments.locate(from)? else { return Ok(None) };
         let BatchLocation { base, position, len: first_len, is_sparse: starts_sparse, .. } = first;
         if base >= upto {
@@ -340,7 +395,7 @@ impl Log {
 
         let next = self.segments.base_after(&segment);
         let hole = segment.holes.lock().iter().map(|hole| hole.bytes.start).find(|start| *start > position);
-        let readable = self.segments.end_of_readable(&segment, next, upto)?;
+        let readable = self.segments.end_of_readable(&segment, next, upto, layout)?;
         let end = hole.map_or(readable, |hole| hole.min(readable));
         let available = end.saturating_sub(position).min(limit.max_bytes as u64);
         let len = if available >= first_len {
@@ -362,6 +417,7 @@ impl Log {
             len: len as usize,
             segment,
             log: self.me.clone(),
+            layout,
             base,
             upto,
             has_more,

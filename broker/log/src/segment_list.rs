@@ -11,6 +11,7 @@ use loggos_sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use crate::commit::Commit;
 use crate::policy::{BatchFacts, SegmentFacts};
+use crate::read_positions::{LayoutVersion, ReadableEnd};
 use crate::segment::{Hole, Segment, is_corruption};
 use crate::tail::{BatchLocation, Tail};
 use crate::{Core, LogError, TopicConfig, policy, swap};
@@ -280,14 +281,18 @@ impl Segments {
         Ok(())
     }
 
-    /// The batch with the record at `offset`: from the tail, or else through the index. `None` at the log
-    /// end.
+    /// The batch with the record at `offset`: from a reader's position, the tail, or else the index. `None`
+    /// at the log end.
     pub(super) fn locate(&self, offset: Offset) -> Result<Option<(Arc<Segment>, BatchLocation)>, LogError> {
         // Read first: everything before it is in the segments.
         let end = self.core.end();
         // Locked first: compaction replaces a segment and its entries in the tail together.
         let segments = self.read();
-        if let Some(batch) = self.tail.lock().find(offset) {
+        let known = {
+            let mut tail = self.tail.lock();
+            tail.readers.take(offset).filter(|batch| batch.next <= end).or_else(|| tail.find(offset))
+        };
+        if let Some(batch) = known {
             debug_assert!(
                 (batch.base..batch.next).contains(&offset),
                 "the tail finds the batch of an offset"
@@ -325,18 +330,31 @@ impl Segments {
         segment: &Segment,
         next: Option<Offset>,
         upto: Offset,
+        layout: LayoutVersion,
     ) -> Result<u64, LogError> {
+        // Read first: everything before it is within the segment's length.
+        let log_end = self.core.end();
         let len = segment.len();
         if next.is_some_and(|next| next <= upto) {
             return Ok(len);
         }
-        if let Some(limit) = self.tail.lock().limit(segment.base, upto) {
+
+        let known = {
+            let tail = self.tail.lock();
+            tail.limit(segment.base, upto).or_else(|| tail.readers.end(segment.base, upto))
+        };
+        if let Some(limit) = known {
             return Ok(limit);
         }
 
         let interval = self.core.index_interval();
         let first_beyond = segment.find(upto, len, interval).map_err(|error| scan_error(segment, error))?;
-        Ok(first_beyond.map_or(len, |located| located.position))
+        let position = first_beyond.map_or(len, |located| located.position);
+        if upto <= log_end {
+            let end = ReadableEnd { segment: segment.base, upto, position };
+            self.tail.lock().readers.remember_end(layout, end);
+        }
+        Ok(position)
     }
 
     /// The first offset from `from` on whose batch has a record from there on, or is missing.

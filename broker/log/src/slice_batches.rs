@@ -27,7 +27,7 @@ impl LogSlice {
                 let is_small = (1..SMALL_BATCH_BYTES).contains(&previous.len());
                 buffered = start..self.len.min(start + if is_small { BUFFER_BYTES } else { HEADER_LEN });
                 buffer.resize(buffered.len(), 0);
-                self.file.read_exact_at(&mut buffer, self.position + start as u64)?;
+                self.segment.read_exact_at(self.file.as_ref(), &mut buffer, self.position + start as u64)?;
             }
 
             let header = BatchHeader::decode(&buffer[start - buffered.start..]).map_err(io::Error::other)?;

@@ -1,9 +1,11 @@
-//! The positions of a log's last batches. Pure.
+//! The positions of a log's last batches, and of those that its readers will want next. Pure.
 
 use std::collections::VecDeque;
 
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::Offset;
+
+use crate::read_positions::ReadPositions;
 
 /// The last batches whose positions are kept in memory, so that a reader near the end needs no index.
 const TAIL_BATCHES: usize = 128;
@@ -15,6 +17,8 @@ const TAIL_BATCHES: usize = 128;
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     batches: VecDeque<BatchLocation>,
+    /// Whatever outdates a position of the tail invalidates these too.
+    pub readers: ReadPositions,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -51,10 +55,12 @@ impl Tail {
 
     pub(super) fn remove_before(&mut self, offset: Offset) {
         self.batches.retain(|batch| batch.base >= offset);
+        self.readers.invalidate();
     }
 
     pub(super) fn clear(&mut self) {
         self.batches.clear();
+        self.readers.invalidate();
     }
 
     /// The batch with the record at `offset`, or the first one after it.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use loggos_platform::socket;
 use loggos_protocol::kafka::fetch_response::Part;
 use loggos_trust::stream::Stream;
@@ -42,24 +41,19 @@ impl Sender<'_> {
             return self.send_bytes(bytes, false).await;
         }
 
-        let mut gathered = BytesMut::new();
+        let mut gathered = Vec::new();
         let mut parts = parts.into_iter().peekable();
         while let Some(part) = parts.next() {
             match part {
                 Part::Bytes(bytes) => gathered.extend_from_slice(&bytes),
-                Part::Records(slice)
-                    if slice.len() <= COPY_BYTES
-                        && slice.prefetched().is_none()
-                        && is_cached(&slice, slice.position(), slice.len()) =>
-                {
-                    let start = gathered.len();
-                    gathered.resize(start + slice.len(), 0);
-                    slice.file().read_exact_at(&mut gathered[start..], slice.position())?;
-                }
                 Part::Records(slice) => {
-                    self.send_bytes(&gathered, true).await?;
-                    gathered.clear();
-                    self.send_slice(slice).await?;
+                    let should_copy = slice.len() <= COPY_BYTES && slice.prefetched().is_none();
+                    let is_copied = should_copy && slice.copy_if_cached(&mut gathered);
+                    if !is_copied {
+                        self.send_bytes(&gathered, true).await?;
+                        gathered.clear();
+                        self.send_slice(slice).await?;
+                    }
                 }
             }
 

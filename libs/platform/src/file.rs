@@ -46,8 +46,12 @@ in_both_halves! { file:
     /// impossible, it does nothing.
     pub fn load(file: BorrowedFd<'_>, position: u64, len: u64) -> io::Result<()>;
 
-    /// Whether the byte at `position` is in the page cache; `None` if that is unknown.
-    pub fn is_cached(file: &File, position: u64) -> Option<bool>;
+    /// Fills `buffer` from the page cache, without waiting for the disk. Returns whether all was cached;
+    /// `None` if that is unknown.
+    pub fn read_if_cached(file: &File, buffer: &mut [u8], position: u64) -> Option<bool>;
+
+    /// Opens a file for reading, if the kernel can resolve its path without the disk.
+    pub fn open_if_cached(path: &Path) -> Option<File>;
 
     /// Asks for huge pages for a whole anonymous mapping. This is a hint.
     pub fn prefer_huge_pages(memory: &mut [u8]);

@@ -218,6 +218,18 @@ impl DiskFile for WriteBehind {
         if is_queued { Some(false) } else { self.file.is_cached(position, len) }
     }
 
+    fn read_if_cached(&self, buffer: &mut [u8], position: u64) -> Option<bool> {
+        let queue = self.queue.lock();
+        match queue.range() {
+            Some(queued) if position >= queued.start => Some(queue.copy_to(buffer, position) == buffer.len()),
+            Some(queued) if position + buffer.len() as u64 > queued.start => None,
+            _ => {
+                drop(queue);
+                self.file.read_if_cached(buffer, position)
+            }
+        }
+    }
+
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         self.file.descriptor()
     }

@@ -14,10 +14,12 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::DiskFile;
 
 use super::Segment;
-use crate::index::{Index, IndexEntry, is_before};
+use crate::index::{Index, IndexEntry, NotCached, is_before};
 
 /// How much is read at once among small batches. Of the first batch and after a large one, only a header is.
 const WALK_BYTES: usize = 32 << 10;
+/// The first such read is smaller, and covers the default index interval.
+const WALK_BYTES_MIN: usize = (4 << 10) + HEADER_LEN;
 /// A walk this far beyond the index interval has the index rebuilt: an import writes few entries.
 const WALK_BYTES_MAX: u64 = 1 << 20;
 
@@ -115,7 +117,7 @@ impl Segment {
             found.is_some_and(|found| found.position - from > interval.saturating_add(WALK_BYTES_MAX));
         if was_long_walk && self.index.lock().index.is_sealed() {
             let was_reindexed = self.is_reindexed.swap(true, Ordering::Relaxed);
-            if !was_reindexed && let Err(error) = self.file.blocking(|| self.rebuild(interval, true)) {
+            if !was_reindexed && let Err(error) = self.blocking(|| self.rebuild(interval, true)) {
                 tracing::debug!(%error, path = %self.index_path.display(), "can't rebuild a sparse index");
             }
         }
@@ -238,13 +240,13 @@ impl Segment {
     /// The entry from which to scan. An index that can't be read, or points at another batch, is rebuilt.
     fn hint(&self, interval: u64, before: impl Fn(&IndexEntry) -> bool) -> io::Result<IndexEntry> {
         let lookup = || {
-            let found = self.index.lock().index.last_where(self.disk(), self.len(), &before)?;
+            let found = self.search_index(&before)?;
             let Some(entry) = found.filter(|entry| entry.position > 0) else {
                 return Ok(found.unwrap_or_default());
             };
 
             let mut head = [0; HEADER_LEN];
-            let read = self.file()?.read_exact_at(&mut head, entry.position.into());
+            let read = self.read_exact_at(self.file()?.as_ref(), &mut head, entry.position.into());
             // An index from before a truncation can return after a crash, and point into a batch.
             let is_named = |header: BatchHeader| header.base_offset == self.base.plus(entry.relative.into());
             // If the segment can't be read, the scan reports that.
@@ -255,12 +257,28 @@ impl Segment {
         lookup().or_else(|error: io::Error| {
             let path = self.index_path.display();
             tracing::warn!(%error, %path, "an index is corrupt or unreadable; rebuilding it from its segment");
-            match self.rebuild(interval, true) {
+            match self.blocking(|| self.rebuild(interval, true)) {
                 Ok(()) => lookup(),
                 // Batches before the corruption are found without an index.
                 Err(error) if is_corruption(&error) => Ok(IndexEntry::default()),
                 Err(error) => Err(error),
             }
+        })
+    }
+
+    /// As [`Index::last_where`]. Only a miss of the kernel's caches is blocking work.
+    fn search_index(&self, before: impl Fn(&IndexEntry) -> bool) -> io::Result<Option<IndexEntry>> {
+        let cached = self.index.lock().index.last_where_if_cached(self.disk(), &before);
+        cached.or_else(|NotCached| {
+            self.blocking(|| {
+                // Appends need the lock, so a first search fills the caches without it. Its result doesn't
+                // count, because the file may be replaced meanwhile.
+                let stored = self.index.lock().index.stored_if_active();
+                if let Some(mut stored) = stored {
+                    let _ = stored.last_where(self.disk(), self.len(), &before);
+                }
+                self.index.lock().index.last_where(self.disk(), self.len(), &before)
+            })
         })
     }
 
@@ -294,11 +312,11 @@ impl Segment {
             let within = (at - start) as usize;
             if at < start || within + HEADER_LEN > buffered {
                 start = at;
-                buffered = 0;
                 let needed = step.min((end - at) as usize);
                 buffer.resize(needed, 0);
+                buffered = if file.read_if_cached(&mut buffer, start) == Some(true) { needed } else { 0 };
                 while buffered < needed {
-                    match file.read_at(&mut buffer[buffered..needed], start + buffered as u64) {
+                    match self.blocking(|| file.read_at(&mut buffer[buffered..], start + buffered as u64)) {
                         Ok(0) => break,
                         Ok(read) => buffered += read,
                         Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -324,7 +342,8 @@ impl Segment {
                 break;
             }
             at = located.end();
-            step = if header.total_len() < WALK_BYTES { WALK_BYTES } else { HEADER_LEN };
+            let among_small = if buffered > HEADER_LEN { WALK_BYTES } else { WALK_BYTES_MIN };
+            step = if header.total_len() < WALK_BYTES { among_small } else { HEADER_LEN };
         }
         Ok(at)
     }
@@ -332,7 +351,7 @@ impl Segment {
     /// Reads a whole batch, and verifies its checksum.
     pub(crate) fn batch_at(&self, located: &BatchPosition) -> io::Result<Batch> {
         let mut bytes = vec![0; located.header.total_len()];
-        self.file()?.read_exact_at(&mut bytes, located.position)?;
+        self.read_exact_at(self.file()?.as_ref(), &mut bytes, located.position)?;
         let batch = Batch::from_bytes(&bytes.into()).map_err(corrupt)?;
         batch.check_crc().map_err(corrupt)?;
         Ok(batch)

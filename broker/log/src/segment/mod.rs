@@ -203,7 +203,25 @@ impl Segment {
     }
 
     pub(super) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.file.open()?)
+        Ok(self.file.open_to_read()?)
+    }
+
+    /// As [`OpenFiles::blocking`].
+    pub(super) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.file.blocking(work)
+    }
+
+    /// Fills `buffer` from the segment's open `file`. Only a miss of the page cache is blocking work.
+    pub(super) fn read_exact_at(
+        &self,
+        file: &dyn DiskFile,
+        buffer: &mut [u8],
+        position: u64,
+    ) -> io::Result<()> {
+        if file.read_if_cached(buffer, position) == Some(true) {
+            return Ok(());
+        }
+        self.blocking(|| file.read_exact_at(buffer, position))
     }
 
     /// Whether its file, which must have been read, may go on after `len` because it was imported.

@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{Advice, AtFlags, CWD, FallocateFlags, IFlags, OFlags, StatxFlags};
+use rustix::fs::{Advice, AtFlags, CWD, FallocateFlags, IFlags, Mode, OFlags, ResolveFlags, StatxFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::magic::{self, BTRFS, EXT4, OVERLAY, RAMFS, TMPFS, XFS};
@@ -122,14 +122,20 @@ pub fn load(file: BorrowedFd<'_>, mut position: u64, len: u64) -> io::Result<()>
 }
 
 #[inline]
-pub fn is_cached(file: &File, position: u64) -> Option<bool> {
-    let mut byte = [0u8; 1];
-    match rustix::io::preadv2(file, &mut [IoSliceMut::new(&mut byte)], position, ReadWriteFlags::NOWAIT) {
-        Ok(1) => Some(true),
+pub fn read_if_cached(file: &File, buffer: &mut [u8], position: u64) -> Option<bool> {
+    let len = buffer.len();
+    match rustix::io::preadv2(file, &mut [IoSliceMut::new(buffer)], position, ReadWriteFlags::NOWAIT) {
+        Ok(read @ 1..) => Some(read == len),
         Err(Errno::AGAIN) => Some(false),
         // Linux 5.9 and 5.10 also return 0 for pages that aren't cached.
         Ok(_) | Err(_) => None,
     }
+}
+
+/// Before Linux 5.12 the call always fails.
+pub fn open_if_cached(path: &Path) -> Option<File> {
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+    rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok().map(File::from)
 }
 
 #[expect(unsafe_code, reason = "some other advice of madvise discards memory")]

@@ -55,7 +55,11 @@ pub const fn load(_file: BorrowedFd<'_>, _position: u64, _len: u64) -> io::Resul
     Ok(())
 }
 
-pub const fn is_cached(_file: &File, _position: u64) -> Option<bool> {
+pub const fn read_if_cached(_file: &File, _buffer: &mut [u8], _position: u64) -> Option<bool> {
+    None
+}
+
+pub const fn open_if_cached(_path: &Path) -> Option<File> {
     None
 }
 

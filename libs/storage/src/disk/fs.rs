@@ -63,6 +63,10 @@ impl Disk for FsDisk {
         Ok(Arc::new(FsFile(file)))
     }
 
+    fn open_if_cached(&self, path: &Path) -> Option<Arc<dyn DiskFile>> {
+        Some(Arc::new(FsFile(platform::open_if_cached(path)?)))
+    }
+
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         fs::create_dir_all(path)
     }
@@ -305,12 +309,17 @@ impl DiskFile for FsFile {
     fn is_cached(&self, position: u64, len: u64) -> Option<bool> {
         // Only the two ends are probed: a missing page in the middle costs one wait, not correctness.
         let last = position + len.saturating_sub(1);
-        for at in [position, last] {
-            if !platform::is_cached(&self.0, at)? {
-                return Some(false);
-            }
+        let probe = |at| platform::read_if_cached(&self.0, &mut [0], at);
+        let is_one_page = position / self.page_bytes() == last / self.page_bytes();
+        Some((is_one_page || probe(position)?) && probe(last)?)
+    }
+
+    fn read_if_cached(&self, buffer: &mut [u8], position: u64) -> Option<bool> {
+        // A miss starts the kernel's read-ahead, which split reads are meant to avoid.
+        if contention::splits_reads() {
+            return None;
         }
-        Some(true)
+        platform::read_if_cached(&self.0, buffer, position)
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

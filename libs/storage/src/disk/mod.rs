@@ -87,6 +87,10 @@ pub fn read_lossy(file: &dyn DiskFile, buffer: &mut [u8], position: u64) -> io::
 pub trait Disk: Debug + Send + Sync {
     /// Opens a file. `InvalidInput` if the file system or the platform doesn't support direct I/O.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
+    /// Opens a file for reading, if that is possible without waiting for the disk.
+    fn open_if_cached(&self, _path: &Path) -> Option<Arc<dyn DiskFile>> {
+        None
+    }
     /// Creates a directory and its parents, unless they exist.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Creates a directory and its parents unless they exist, and makes their names durable. The name of an
@@ -213,6 +217,15 @@ pub trait DiskFile: Debug + Send + Sync {
     }
     /// Whether a read of this range would be served from memory; `None` if that is unknown.
     fn is_cached(&self, position: u64, len: u64) -> Option<bool>;
+    /// Fills `buffer` without waiting for the disk. Returns whether all was in memory; `None` if that is
+    /// unknown, or after an error, which an ordinary read then reports.
+    fn read_if_cached(&self, buffer: &mut [u8], position: u64) -> Option<bool> {
+        let is_cached = self.is_cached(position, buffer.len() as u64)?;
+        if is_cached {
+            self.read_exact_at(buffer, position).ok()?;
+        }
+        Some(is_cached)
+    }
     /// Brings a range into the page cache as a sequential read does, but without a copy. Waits for the disk.
     fn load(&self, position: u64, len: u64) -> io::Result<()> {
         let Some(descriptor) = self.descriptor() else { return Ok(()) };

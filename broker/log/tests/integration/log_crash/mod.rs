@@ -12,6 +12,7 @@ mod compaction;
 mod copies;
 mod corruption;
 mod many_logs;
+mod positions;
 mod replay;
 mod room;
 
