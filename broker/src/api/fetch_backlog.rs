@@ -63,7 +63,7 @@ impl Backlog {
         wait: Duration,
     ) -> usize {
         let requested_bytes = || {
-            let limits = session.partitions.values().map(|cached| cached.requested.max_bytes);
+            let limits = session.partitions().map(|cached| cached.requested.max_bytes);
             limits.fold(0, usize::saturating_add).min(max_bytes)
         };
         let due = self.pacer.lock().on_request(arrived.into_std(), requested_bytes);
@@ -77,7 +77,7 @@ impl Backlog {
         if let Some(last) = self.filled_by.lock().take() {
             session.served_first(last);
         }
-        self.pacer.lock().enough_bytes().max(session.due.len() * PARTITION_BYTES_MIN)
+        self.pacer.lock().enough_bytes().max(session.due_count() * PARTITION_BYTES_MIN)
     }
 
     /// Notes a response with so many bytes of records.

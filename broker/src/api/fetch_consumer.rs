@@ -47,7 +47,7 @@ async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
     limits.is_over_quota = allowance.is_none();
     limits.avoids_empty_pairs = context.version() <= KAFKA_GO;
     // A closing consumer names no partition.
-    if limits.is_over_quota || session.partitions.is_empty() {
+    if limits.is_over_quota || session.partition_count() == 0 {
         limits.min_bytes = 0;
     }
 
@@ -79,7 +79,7 @@ async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
 fn reads_offsets_topic(context: &RequestContext, session: &Session) -> bool {
     use offsets_topic::{ID, NAME, PARTITION, TOPIC};
     // A session names its topics either by name or by id, and its first key shows which.
-    let key = match session.partitions.first_key_value() {
+    let key = match session.first() {
         None => return false,
         Some(((_, TopicId::NONE, _), _)) => (NAME.clone(), TopicId::NONE, PARTITION),
         Some(((no_name, ..), _)) => {
@@ -87,5 +87,5 @@ fn reads_offsets_topic(context: &RequestContext, session: &Session) -> bool {
             (no_name.clone(), id, PARTITION)
         }
     };
-    session.partitions.contains_key(&key) && context.access.allows(Read, Resource::topic(TOPIC))
+    session.get(&key).is_some() && context.access.allows(Read, Resource::topic(TOPIC))
 }

@@ -109,8 +109,7 @@ impl FetchPipeline {
 
         for (key, (result, _)) in results {
             if let Some(slice) = &result.records
-                && let Some(CachedPartition { partition: Some(partition), cursor, .. }) =
-                    session.partitions.get_mut(key)
+                && let Some(CachedPartition { partition: Some(partition), cursor, .. }) = session.get_mut(key)
             {
                 let stays = cursor.advance(partition.log().offset_after(slice));
                 if !stays {

@@ -15,7 +15,7 @@ use loggos_protocol::kafka::fetch_response::{FetchedPartition, Transactions};
 use tokio::time::Instant;
 
 use super::fetch_backlog::Backlog;
-use super::fetch_session::{CachedPartition, FetchPartition, PartitionKey, Session};
+use super::fetch_session::{CachedPartition, FetchPartition, IdleOffsets, PartitionKey, Session, Token};
 use super::{Context, Outcome, leader_hints};
 use crate::log::LogSlice;
 use crate::offsets_topic;
@@ -62,6 +62,26 @@ struct PartitionRead {
     waits_for_tier: bool,
 }
 
+impl PartitionRead {
+    /// The offsets, if the reader has caught up and the response has nothing else to tell it.
+    fn idle_offsets(&self) -> Option<IdleOffsets> {
+        let (result, transactions) = &self.result;
+        let is_idle = !self.is_behind && !self.waits_for_tier && !has_more_than_offsets(result);
+        is_idle.then_some(IdleOffsets {
+            high_watermark: result.high_watermark,
+            last_stable_offset: transactions.last_stable_offset,
+            log_start: result.log_start,
+        })
+    }
+}
+
+fn has_more_than_offsets(result: &FetchedPartition<LogSlice>) -> bool {
+    result.records.is_some()
+        || result.diverging.is_some()
+        || result.preferred.is_some()
+        || !result.error.is_none()
+}
+
 /// The records that a response has so far.
 #[derive(Default)]
 struct Size {
@@ -79,12 +99,13 @@ impl Limits<'_> {
 }
 
 /// Binds a session's partition to the current local replica, if there is one.
-pub(super) fn look_up(context: &Context, session: &mut Session, requested: FetchPartition) {
-    let partition = context.replica(requested.topic(), requested.partition).ok();
-    session.set(requested, partition);
+pub(super) fn look_up(context: &Context, session: &mut Session, requested: FetchPartition) -> Token {
+    session.set(requested, |requested| context.replica(requested.topic(), requested.partition).ok())
 }
 
 /// Reads the due partitions until there is enough data, or until `deadline` or `overtaken`.
+///
+/// The results lack the [idle](CachedPartition::idle) partitions of a consumer's full response.
 pub(super) async fn collect(
     context: &Context,
     session: &mut Session,
@@ -126,15 +147,13 @@ pub(super) async fn collect(
     if !limits.is_full {
         // An incremental response omits unchanged partitions.
         results.retain(|key, (result, _)| {
-            let last_sent = session.partitions.get(key).and_then(|cached| cached.last_sent);
-            let has_data =
-                result.records.is_some() || result.diverging.is_some() || result.preferred.is_some();
-            has_data || !result.error.is_none() || last_sent != Some(offsets(result))
+            let last_sent = session.get(key).and_then(|cached| cached.last_sent);
+            has_more_than_offsets(result) || last_sent != Some(offsets(result))
         });
     }
 
     for (key, (result, _)) in &results {
-        if let Some(cached) = session.partitions.get_mut(key) {
+        if let Some(cached) = session.get_mut(key) {
             cached.last_sent = Some(offsets(result));
         }
     }
@@ -157,23 +176,25 @@ fn read_due(
     session.take_moved();
     let mut must_respond = false;
     let mut skipped = Vec::new();
-    let mut due = session.take_due();
+    let mut due = session.take_due().into_iter();
     loop {
         // Deferred partitions have waited longest, so they go first while the response has room.
         let deferred = if limits.has_slot(*bytes, *slices) { session.next_deferred() } else { None };
-        let Some(key) = deferred.or_else(|| due.next()) else { break };
+        let Some(token) = deferred.or_else(|| due.next()) else { break };
 
-        let Some(mut cached) = session.partitions.get(&key) else { continue };
+        let Some(mut cached) = session.slot(token) else { continue };
         let is_closed = cached.partition.as_deref().is_some_and(Partition::is_closed);
         if is_closed {
             look_up(context, session, cached.requested.clone());
-            cached = &session.partitions[&key];
+            cached = session.slot(token).expect("a partition keeps its slot");
         }
 
-        if let Some((FetchedPartition { records: Some(slice), high_watermark, .. }, _)) = results.get(&key) {
+        if let Some((FetchedPartition { records: Some(slice), high_watermark, .. }, _)) =
+            results.get(&cached.key)
+        {
             let end = cached.partition.as_deref().map(Partition::high_watermark);
             if !is_closed && end == Some(*high_watermark) {
-                session.due.insert(key);
+                session.make_due(token);
                 continue;
             }
             // The response is still too small and this partition has grown, so read a longer slice.
@@ -183,14 +204,23 @@ fn read_due(
 
         let has_slot = limits.has_slot(*bytes, *slices);
         let left = if has_slot { limits.max_bytes.saturating_sub(*bytes) } else { 0 };
-        let PartitionRead { result: (result, transactions), is_behind, waits_for_tier } = match limits.origin
-        {
+        let read = match limits.origin {
             FetchOrigin::Follower(follower, _) => {
                 read_for_follower(context, cached, follower, left, *bytes == 0, limits)
             }
             _ => read_for_consumer(context, cached, left, *bytes == 0, limits),
         };
 
+        let cached = session.slot_mut(token).expect("a partition keeps its slot");
+        cached.idle = if limits.is_full && limits.origin.is_consumer() { read.idle_offsets() } else { None };
+        if cached.idle.is_some() {
+            cached.last_sent = Some(offsets(&read.result.0));
+            results.remove(&cached.key);
+            continue;
+        }
+
+        let key = cached.key.clone();
+        let PartitionRead { result: (result, transactions), is_behind, waits_for_tier } = read;
         *is_pending |= waits_for_tier;
         // The tier's error waits for the deadline, because clients repeat the fetch at once.
         must_respond |= !result.error.is_none() && !waits_for_tier;
@@ -211,11 +241,11 @@ fn read_due(
 
         // After an error it is unknown what the reader may see.
         if len > 0 || !result.error.is_none() {
-            session.due.insert(key.clone());
+            session.make_due(token);
         } else if is_behind && has_slot {
-            skipped.push(key.clone());
+            skipped.push(token);
         } else if is_behind {
-            session.defer(&key);
+            session.defer(token);
         }
         results.insert(key, (result, transactions));
     }
@@ -285,6 +315,13 @@ pub(super) fn without_records(partition: PartitionId, error: ErrorCode) -> Fetch
         records: None,
     };
     (result, Transactions { last_stable_offset: none, aborted: None })
+}
+
+pub(super) fn idle_result(partition: PartitionId, idle: IdleOffsets, read_committed: bool) -> FetchResult {
+    let IdleOffsets { high_watermark, last_stable_offset, log_start } = idle;
+    let (empty, _) = without_records(partition, ErrorCode::NONE);
+    let transactions = Transactions { last_stable_offset, aborted: read_committed.then(Vec::new) };
+    (FetchedPartition { high_watermark, log_start, ..empty }, transactions)
 }
 
 /// Reads one partition.
@@ -407,7 +444,7 @@ pub(super) fn keep_whole_batches(
     let mut bytes = 0;
     for (key, (result, _)) in results {
         let Some(slice) = &mut result.records else { continue };
-        if let Some(partition) = session.partitions.get(key).and_then(|cached| cached.partition.as_ref()) {
+        if let Some(partition) = session.get(key).and_then(|cached| cached.partition.as_ref()) {
             partition.log().drop_partial_batch(slice);
         }
         bytes += slice.len();
@@ -456,7 +493,7 @@ pub(super) async fn verify_slices(
         }
 
         if !is_ready(result)
-            && let Some(cached) = session.partitions.get(key)
+            && let Some(cached) = session.get(key)
         {
             // A read-ahead may be checking this slice.
             backlog.read_aheads_done().await;

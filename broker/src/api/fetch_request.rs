@@ -4,18 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
-use loggos_protocol::kafka::fetch_response::{
-    FetchAnswer, FetchedTopic, Transactions, encode_fetch_with_transactions,
-};
+use loggos_protocol::kafka::fetch_response::FetchEncoder;
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::{ErrorCode, RequestHeader};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-use super::fetch_read::{FetchResult, Limits, look_up};
+use super::fetch_read::{FetchResult, Limits, idle_result, look_up};
 use super::fetch_session::{CachedPartition, FetchPartition, PartitionKey, Session};
 use super::{Context, Outcome, READ_COMMITTED, RequestContext, fetch_session_cache, leader_hints, names};
-use crate::log::LogSlice;
 use crate::partition::FetchOrigin;
 use crate::rejection_log::{self, Kind, Reason};
 use crate::security::Principal;
@@ -50,15 +47,28 @@ impl Fetch {
             Err(error) if header.version < TOP_LEVEL_ERROR => return Err(Outcome::Close(error.to_string())),
             Err(error) => Err(error),
         };
-        let mut session = session.map_err(|error| {
-            let topics = Vec::new();
-            let endpoints = Vec::new();
-            reply(header, FetchAnswer { error, session_id: 0, topics, endpoints }, Vec::new())
-        })?;
+        let mut session =
+            session.map_err(|error| Outcome::Reply(FetchEncoder::new(header, error, 0, 0).finish(&[])))?;
 
         session.is_follower = matches!(origin, FetchOrigin::Follower(..));
-        update(context, header, body, &mut session);
+        if self.is_full() {
+            session.begin_full_request();
+            set_partitions(context, header, body, &mut session);
+            session.end_full_request();
+        } else {
+            forget_partitions(header, body, &mut session);
+            set_partitions(context, header, body, &mut session);
+            // A partition that was absent when the session began may have arrived.
+            for requested in session.absent() {
+                look_up(context, &mut session, requested);
+            }
+        }
         Ok(session)
+    }
+
+    /// Epoch 0 creates a session and -1 has none. All later requests are incremental.
+    const fn is_full(&self) -> bool {
+        self.body.session_epoch <= 0
     }
 
     pub(super) fn max_wait(&self) -> Duration {
@@ -81,8 +91,7 @@ impl Fetch {
             read_committed: self.body.isolation_level == READ_COMMITTED,
             rack: Some(self.body.rack_id.as_str()).filter(|rack| !rack.is_empty()),
             sends_high_watermark: false,
-            // Epoch 0 creates a session and -1 has none. All later requests are incremental.
-            is_full: self.body.session_epoch <= 0,
+            is_full: self.is_full(),
             avoids_empty_pairs: false,
             is_over_quota: false,
             access: &self.context.access,
@@ -97,35 +106,56 @@ impl Fetch {
         let leaders = results.values().filter_map(|(result, _)| Some(result.leader?.0));
         let endpoints = leader_hints::endpoints(&self.context, leaders, leader_hints::node_endpoint);
 
-        let error = ErrorCode::NONE;
-        let session_id = session.id;
-        let count = results.len();
-        let (topics, transactions) = if count > 1 && self.body.session_epoch <= 0 && !session.is_follower {
-            group_by_topic(session.in_request_order().filter_map(|key| results.remove_entry(key)), count)
+        // A follower's pipeline may have taken partitions out of the session, so the results name them.
+        let result_keys;
+        let listed: Vec<_> = if self.is_full() && !session.is_follower {
+            let named = session.in_request_order().map(|cached| (&cached.key, cached.idle));
+            named.filter(|(key, idle)| idle.is_some() || results.contains_key(*key)).collect()
         } else {
-            group_by_topic(results.into_iter(), count)
+            result_keys = Vec::from_iter(results.keys().cloned());
+            result_keys.iter().map(|key| (key, None)).collect()
         };
-        reply(&self.context.header, FetchAnswer { error, session_id, topics, endpoints }, transactions)
+        let topics = Vec::from_iter(listed.chunk_by(|(one, _), (next, _)| is_same_topic(one, next)));
+
+        let read_committed = self.body.isolation_level == READ_COMMITTED;
+        let mut encoder = FetchEncoder::new(&self.context.header, ErrorCode::NONE, session.id, topics.len());
+        for topic in topics {
+            let partitions = topic.iter().map(|&(key @ (.., partition), idle)| {
+                let idle = || idle.map(|idle| idle_result(*partition, idle, read_committed));
+                results.remove(key).or_else(idle).expect("a listed partition is idle or has a result")
+            });
+            let ((name, id, _), _) = topic[0];
+            encoder.topic(name, *id, partitions);
+        }
+        Outcome::Reply(encoder.finish(&endpoints))
     }
 }
 
-/// Applies the request's added, changed and removed partitions to the session.
-fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, session: &mut Session) {
-    let by_id = header.version >= TOPIC_IDS;
-    let name_of = |name: &loggos_protocol::kafka::messages::TopicName| {
-        if by_id { TopicName::new("") } else { names::topic(name) }
-    };
+fn is_same_topic((name, id, _): &PartitionKey, (other_name, other_id, _): &PartitionKey) -> bool {
+    id == other_id && name == other_name
+}
 
+/// Takes the partitions out of the session that the request has forgotten.
+fn forget_partitions(header: &RequestHeader, body: &FetchRequest, session: &mut Session) {
     for topic in &body.forgotten_topics_data {
+        let (name, id) = if header.version >= TOPIC_IDS {
+            (TopicName::new(""), TopicId::new(topic.topic_id))
+        } else {
+            (names::topic(&topic.topic), TopicId::NONE)
+        };
         for partition in &topic.partitions {
-            let id = if by_id { TopicId::new(topic.topic_id) } else { TopicId::NONE };
-            session.remove(&(name_of(&topic.topic), id, PartitionId::new(*partition)));
+            session.remove(&(name.clone(), id, PartitionId::new(*partition)));
         }
     }
+}
 
+/// Applies the request's added and changed partitions to the session.
+fn set_partitions(context: &Context, header: &RequestHeader, body: &FetchRequest, session: &mut Session) {
+    let by_id = header.version >= TOPIC_IDS;
+    let no_name = TopicName::new("");
     for topic in &body.topics {
         let topic_id = if by_id { TopicId::new(topic.topic_id) } else { TopicId::NONE };
-        let name = name_of(&topic.topic);
+        let name = if by_id { no_name.clone() } else { names::topic(&topic.topic) };
         for data in &topic.partitions {
             let id = PartitionId::new(data.partition);
             let requested = FetchPartition {
@@ -139,18 +169,13 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
                 last_fetched_epoch: LeaderEpoch::new(data.last_fetched_epoch),
                 log_start: Offset::new(data.log_start_offset),
             };
-            look_up(context, session, requested);
+            let token = look_up(context, session, requested);
             if session.is_follower
-                && let Some(cached) = session.partitions.get_mut(&(name.clone(), topic_id, id))
+                && let Some(cached) = session.slot_mut(token)
             {
                 cached.cursor.update(data);
             }
         }
-    }
-
-    // A partition that was absent when the session began may have arrived.
-    for requested in session.absent() {
-        look_up(context, session, requested);
     }
 }
 
@@ -181,33 +206,9 @@ fn check_replica(context: &RequestContext, origin: FetchOrigin) -> Result<(), Er
 pub(super) fn count_traffic(session: &Session, results: &BTreeMap<PartitionKey, FetchResult>) {
     for (key, (result, _)) in results {
         if let Some(slice) = &result.records
-            && let Some(CachedPartition { partition: Some(partition), .. }) = session.partitions.get(key)
+            && let Some(CachedPartition { partition: Some(partition), .. }) = session.get(key)
         {
             partition.traffic.fetched(slice.len(), session.is_follower);
         }
     }
-}
-
-fn group_by_topic(
-    results: impl Iterator<Item = (PartitionKey, FetchResult)>,
-    count: usize,
-) -> (Vec<FetchedTopic<LogSlice>>, Vec<Transactions>) {
-    let mut transactions = Vec::with_capacity(count);
-    let mut topics: Vec<FetchedTopic<LogSlice>> = Vec::new();
-    for ((name, id, _), (partition, of_partition)) in results {
-        transactions.push(of_partition);
-        match topics.last_mut().filter(|last| last.name == name && last.id == id) {
-            Some(last) => last.partitions.push(partition),
-            None => topics.push(FetchedTopic { name, id, partitions: vec![partition] }),
-        }
-    }
-    (topics, transactions)
-}
-
-fn reply(
-    header: &RequestHeader,
-    response: FetchAnswer<LogSlice>,
-    transactions: Vec<Transactions>,
-) -> Outcome {
-    Outcome::Reply(encode_fetch_with_transactions(header, response, transactions))
 }

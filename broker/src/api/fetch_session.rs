@@ -20,7 +20,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The most partitions per request for which that is done.
 const RECHECK_BATCH: usize = 500;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FetchPartition {
     pub topic: TopicName,
     pub topic_id: TopicId,
@@ -42,16 +42,30 @@ impl FetchPartition {
 }
 
 pub(super) struct CachedPartition {
+    pub key: PartitionKey,
     pub requested: FetchPartition,
     pub partition: Option<Arc<Partition>>,
     /// The high watermark and log start offset that were sent last.
     pub last_sent: Option<(Offset, Offset)>,
     /// Where a pipelined follower gets its next records.
     pub cursor: Cursor,
-    /// Identifies this entry in the partition's notifications.
-    token: u32,
+    /// Set if the last read, for a consumer's full response, found that it has caught up.
+    pub idle: Option<IdleOffsets>,
+    is_due: bool,
     is_deferred: bool,
 }
+
+/// All that a response says of a partition whose consumer has caught up.
+#[derive(Clone, Copy)]
+pub(super) struct IdleOffsets {
+    pub high_watermark: Offset,
+    pub last_stable_offset: Offset,
+    pub log_start: Offset,
+}
+
+/// A partition's slot in its session, and its name in notifications. Slots are reused, so a late notification
+/// may cause a needless read of another partition.
+pub(super) type Token = u32;
 
 /// A partition's key, with the topic by name or by id as the client gave it.
 pub(super) type PartitionKey = (TopicName, TopicId, PartitionId);
@@ -60,13 +74,17 @@ pub(super) type PartitionKey = (TopicName, TopicId, PartitionId);
 pub(super) struct Session {
     pub id: i32,
     pub epoch: i32,
-    pub partitions: BTreeMap<PartitionKey, CachedPartition>,
-    by_token: BTreeMap<u32, PartitionKey>,
-    next_token: u32,
-    /// The partitions to read next.
-    pub due: BTreeSet<PartitionKey>,
+    slots: Vec<Option<CachedPartition>>,
+    free_slots: Vec<Token>,
+    tokens: BTreeMap<PartitionKey, Token>,
+    /// The partitions of the last full request, in its order.
+    request_order: Vec<Token>,
+    /// The slot after the one that was set last. Clients repeat their order, so it mostly saves the search.
+    expected: Token,
+    /// The partitions to read next. An entry counts only while its slot `is_due`.
+    due: Vec<Token>,
     /// Partitions that are behind and got no records, the longest waiting first.
-    deferred: VecDeque<PartitionKey>,
+    deferred: VecDeque<Token>,
     /// The partition after which the next round of reads starts. It wraps around.
     round_after: Option<PartitionKey>,
     /// The partition whose records made the current response large enough.
@@ -86,10 +104,12 @@ impl Session {
         Self {
             id,
             epoch: 1,
-            partitions: BTreeMap::new(),
-            by_token: BTreeMap::new(),
-            next_token: 0,
-            due: BTreeSet::new(),
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            tokens: BTreeMap::new(),
+            request_order: Vec::new(),
+            expected: 0,
+            due: Vec::new(),
             deferred: VecDeque::new(),
             round_after: None,
             filled_by: None,
@@ -101,61 +121,142 @@ impl Session {
         }
     }
 
-    /// Adds or updates a partition, and makes it due.
-    pub(super) fn set(&mut self, requested: FetchPartition, partition: Option<Arc<Partition>>) {
-        let key = (requested.topic.clone(), requested.topic_id, requested.partition);
-        self.due.insert(key.clone());
-        if partition.is_some() {
-            self.absent.remove(&key);
-        } else {
-            self.absent.insert(key.clone());
-        }
+    pub(super) fn slot(&self, token: Token) -> Option<&CachedPartition> {
+        self.slots.get(token as usize)?.as_ref()
+    }
 
-        if let Some(cached) = self.partitions.get_mut(&key) {
-            cached.requested = requested;
-            if cached.partition.as_ref().map(Arc::as_ptr) != partition.as_ref().map(Arc::as_ptr) {
-                if let Some(partition) = &partition {
-                    partition.watch(&self.watch, cached.token, self.is_follower);
-                }
-                cached.partition = partition;
-                cached.last_sent = None;
+    pub(super) fn slot_mut(&mut self, token: Token) -> Option<&mut CachedPartition> {
+        self.slots.get_mut(token as usize)?.as_mut()
+    }
+
+    pub(super) fn get(&self, key: &PartitionKey) -> Option<&CachedPartition> {
+        self.slot(*self.tokens.get(key)?)
+    }
+
+    pub(super) fn get_mut(&mut self, key: &PartitionKey) -> Option<&mut CachedPartition> {
+        self.slot_mut(*self.tokens.get(key)?)
+    }
+
+    /// The partition with the lowest key.
+    pub(super) fn first(&self) -> Option<(&PartitionKey, Token)> {
+        self.tokens.first_key_value().map(|(key, token)| (key, *token))
+    }
+
+    pub(super) fn partitions(&self) -> impl Iterator<Item = &CachedPartition> {
+        self.slots.iter().flatten()
+    }
+
+    pub(super) fn partition_count(&self) -> usize {
+        self.tokens.len()
+    }
+
+    /// Forgets the order and the backlog of earlier requests. The caller then sets all partitions.
+    pub(super) fn begin_full_request(&mut self) {
+        // Every partition is about to be read, which covers the notifications so far.
+        self.watch.take_moved();
+        self.round_after = None;
+        self.filled_by = None;
+        self.take_due();
+        while self.next_deferred().is_some() {}
+    }
+
+    /// Removes the partitions that were not set since [`Session::begin_full_request`].
+    pub(super) fn end_full_request(&mut self) {
+        self.request_order.clone_from(&self.due);
+        if self.due.len() < self.partition_count() {
+            let unnamed = self.partitions().filter(|cached| !cached.is_due).map(|cached| cached.key.clone());
+            for key in Vec::from_iter(unnamed) {
+                self.remove(&key);
             }
-            return;
+        }
+    }
+
+    /// Adds or updates a partition, and makes it due. `find_replica` is spared if it is idle and unchanged.
+    pub(super) fn set(
+        &mut self,
+        requested: FetchPartition,
+        find_replica: impl FnOnce(&FetchPartition) -> Option<Arc<Partition>>,
+    ) -> Token {
+        let token = self.find_or_add(&requested);
+        self.expected = token + 1;
+        self.make_due(token);
+
+        let cached = self.slots[token as usize].as_mut().expect("a partition's slot is filled");
+        let is_open = cached.partition.as_ref().is_some_and(|partition| !partition.is_closed());
+        if cached.idle.is_some() && is_open && cached.requested == requested {
+            return token;
         }
 
-        let token = self.next_token;
-        self.next_token += 1;
-        if let Some(partition) = &partition {
-            partition.watch(&self.watch, token, self.is_follower);
+        let partition = find_replica(&requested);
+        if partition.is_some() {
+            self.absent.remove(&cached.key);
+        } else {
+            self.absent.insert(cached.key.clone());
         }
-        self.by_token.insert(token, key.clone());
-        self.partitions.insert(
-            key,
-            CachedPartition {
-                requested,
-                partition,
+
+        cached.requested = requested;
+        cached.idle = None;
+        if cached.partition.as_ref().map(Arc::as_ptr) != partition.as_ref().map(Arc::as_ptr) {
+            if let Some(partition) = &partition {
+                partition.watch(&self.watch, token, self.is_follower);
+            }
+            cached.partition = partition;
+            cached.last_sent = None;
+        }
+        token
+    }
+
+    fn find_or_add(&mut self, requested: &FetchPartition) -> Token {
+        if self.slot(self.expected).is_some_and(|cached| cached.requested == *requested) {
+            return self.expected;
+        }
+
+        let key = (requested.topic.clone(), requested.topic_id, requested.partition);
+        *self.tokens.entry(key).or_insert_with_key(|key| {
+            let token = self.free_slots.pop().unwrap_or(self.slots.len() as Token);
+            if token as usize == self.slots.len() {
+                self.slots.push(None);
+            }
+
+            self.slots[token as usize] = Some(CachedPartition {
+                key: key.clone(),
+                requested: requested.clone(),
+                partition: None,
                 last_sent: None,
                 cursor: Cursor::default(),
-                token,
+                idle: None,
+                is_due: false,
                 is_deferred: false,
-            },
-        );
+            });
+            token
+        })
     }
 
     pub(super) fn remove(&mut self, key: &PartitionKey) {
-        self.due.remove(key);
+        let Some(token) = self.tokens.remove(key) else { return };
         self.absent.remove(key);
-        if let Some(cached) = self.partitions.remove(key) {
-            self.by_token.remove(&cached.token);
-            if let Some(partition) = cached.partition {
-                partition.unwatch(&self.watch, cached.token);
-            }
+        self.free_slots.push(token);
+        if let Some(CachedPartition { partition: Some(partition), .. }) = self.slots[token as usize].take() {
+            partition.unwatch(&self.watch, token);
         }
+    }
+
+    pub(super) fn make_due(&mut self, token: Token) {
+        if let Some(cached) = self.slot_mut(token)
+            && !cached.is_due
+        {
+            cached.is_due = true;
+            self.due.push(token);
+        }
+    }
+
+    pub(super) fn due_count(&self) -> usize {
+        self.due.len()
     }
 
     /// The requested partitions that had no replica here.
     pub(super) fn absent(&self) -> Vec<FetchPartition> {
-        let partitions = self.absent.iter().filter_map(|key| self.partitions.get(key));
+        let partitions = self.absent.iter().filter_map(|key| self.get(key));
         partitions.map(|cached| cached.requested.clone()).collect()
     }
 
@@ -170,23 +271,26 @@ impl Session {
         }
 
         let from = std::mem::replace(&mut self.recheck_from, Bound::Unbounded);
-        let mut partitions = self.partitions.range((from, Bound::Unbounded));
-        for (key, cached) in partitions.by_ref().take(RECHECK_BATCH) {
-            if cached.partition.as_ref().is_none_or(|partition| !partition.leader.is_replicated_to(follower))
-            {
-                self.due.insert(key.clone());
-            }
-        }
+        let mut partitions = self.tokens.range((from, Bound::Unbounded));
+        let seems_to_lag = |token: &Token| {
+            let partition = self.slot(*token).and_then(|cached| cached.partition.as_ref());
+            partition.is_none_or(|partition| !partition.leader.is_replicated_to(follower))
+        };
+        let batch = partitions.by_ref().take(RECHECK_BATCH).map(|(_, token)| *token);
+        let lagging = Vec::from_iter(batch.filter(seems_to_lag));
 
         match partitions.next() {
             Some((key, _)) => self.recheck_from = Bound::Included(key.clone()),
             None => self.rechecked_at = now,
         }
+        for token in lagging {
+            self.make_due(token);
+        }
     }
 
-    /// The partitions in the order in which the client has named them.
-    pub(super) fn in_request_order(&self) -> impl Iterator<Item = &PartitionKey> {
-        self.by_token.values()
+    /// The partitions in the order in which the last full request has named them.
+    pub(super) fn in_request_order(&self) -> impl Iterator<Item = &CachedPartition> {
+        self.request_order.iter().filter_map(|token| self.slot(*token))
     }
 
     /// Starts the next round after the first partition with data, so that it can't fill every response.
@@ -194,99 +298,133 @@ impl Session {
         self.round_after = Some(first);
     }
 
-    /// The fetch offsets of the due partitions, which include all that the last request named.
+    /// The fetch offsets of the due partitions, which include all that the last request has changed.
     pub(super) fn due_positions(&self) -> impl Iterator<Item = ((TopicId, PartitionId), Offset)> {
-        self.due.iter().filter_map(|key| {
-            let CachedPartition { partition, requested, .. } = self.partitions.get(key)?;
+        self.due.iter().filter_map(|token| {
+            let CachedPartition { partition, requested, .. } =
+                self.slot(*token).filter(|cached| cached.idle.is_none())?;
             Some(((partition.as_ref()?.topic_id(), requested.partition), requested.offset))
         })
     }
 
     /// Takes the due partitions, in the order of this round.
-    pub(super) fn take_due(&mut self) -> impl Iterator<Item = PartitionKey> + use<> {
+    pub(super) fn take_due(&mut self) -> Vec<Token> {
         let mut due = std::mem::take(&mut self.due);
-        let mut requested = Vec::new();
-        let mut first = BTreeSet::new();
-        match &self.round_after {
-            _ if due.len() <= 1 => {}
-            Some(last) => {
-                first = due.split_off(last);
-                due.extend(first.take(last));
-            }
-            // Clients without a session rotate the order themselves (KIP-74).
-            None if due.len() == self.partitions.len() => {
-                requested.extend(self.in_request_order().cloned());
-                due.clear();
-            }
-            None => {}
+        due.retain(|token| self.slot_mut(*token).is_some_and(|cached| std::mem::take(&mut cached.is_due)));
+
+        // Until a partition is served, the order is the request's. Clients without a session rotate that
+        // themselves (KIP-74).
+        if let Some(last) = &self.round_after {
+            let key = |token: &Token| self.slot(*token).map(|cached| &cached.key);
+            due.sort_by_key(key);
+            let served = due.partition_point(|token| key(token) <= Some(last));
+            due.rotate_left(served);
         }
-        requested.into_iter().chain(first).chain(due)
+        due
     }
 
     /// Queues a partition for a later response.
-    pub(super) fn defer(&mut self, key: &PartitionKey) {
-        if let Some(cached) = self.partitions.get_mut(key)
+    pub(super) fn defer(&mut self, token: Token) {
+        if let Some(cached) = self.slot_mut(token)
             && !cached.is_deferred
         {
             cached.is_deferred = true;
-            self.deferred.push_back(key.clone());
+            self.deferred.push_back(token);
         }
     }
 
     /// Defers partitions ahead of all others, because an oversized batch is sent only as a response's first.
-    pub(super) fn defer_first(&mut self, keys: &[PartitionKey]) {
+    pub(super) fn defer_first(&mut self, tokens: &[Token]) {
         let others = self.deferred.len();
-        keys.iter().for_each(|key| self.defer(key));
+        tokens.iter().for_each(|token| self.defer(*token));
         self.deferred.rotate_left(others);
     }
 
-    pub(super) fn next_deferred(&mut self) -> Option<PartitionKey> {
-        let key = self.deferred.pop_front()?;
-        if let Some(cached) = self.partitions.get_mut(&key) {
+    pub(super) fn next_deferred(&mut self) -> Option<Token> {
+        let token = self.deferred.pop_front()?;
+        if let Some(cached) = self.slot_mut(token) {
             cached.is_deferred = false;
         }
-        Some(key)
+        Some(token)
     }
 
-    /// Makes the changed partitions due. Returns whether there are any.
-    pub(super) fn take_moved(&mut self) -> bool {
-        let moved = self.watch.take_moved();
-        let any = !moved.is_empty();
-        self.due.extend(moved.iter().filter_map(|token| self.by_token.get(token)).cloned());
-        any
+    /// Makes the changed partitions due.
+    pub(super) fn take_moved(&mut self) {
+        for token in self.watch.take_moved() {
+            self.make_due(token);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     fn key(partition: i32) -> PartitionKey {
         (TopicName::new("t"), TopicId::NONE, PartitionId::new(partition))
     }
 
-    #[test]
-    fn a_followers_partitions_are_rechecked_periodically() {
+    fn set(session: &mut Session, partition: i32) {
         let requested = FetchPartition {
             topic: TopicName::new("t"),
             topic_id: TopicId::NONE,
             by_id: false,
-            partition: PartitionId::new(0),
+            partition: PartitionId::new(partition),
             offset: Offset::new(7),
             max_bytes: 1,
             current_leader_epoch: LeaderEpoch::NONE,
             last_fetched_epoch: LeaderEpoch::NONE,
             log_start: Offset::ZERO,
         };
+        session.set(requested, |_| None);
+    }
+
+    fn take_due(session: &mut Session) -> Vec<i32> {
+        let due = session.take_due();
+        due.into_iter().map(|token| session.slot(token).unwrap().requested.partition.raw()).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn a_reused_session_has_exactly_the_partitions_of_its_last_request(
+            requests in prop::collection::vec(prop::collection::vec(0..8i32, 0..10), 1..6)
+        ) {
+            let mut session = Session::new(0);
+            for mut named in requests {
+                session.begin_full_request();
+                named.iter().for_each(|partition| set(&mut session, *partition));
+                session.end_full_request();
+
+                let mut seen = BTreeSet::new();
+                named.retain(|partition| seen.insert(*partition));
+                let order = session.in_request_order().map(|cached| cached.requested.partition.raw());
+                prop_assert_eq!(&Vec::from_iter(order), &named);
+                prop_assert_eq!(&take_due(&mut session), &named);
+                prop_assert_eq!(session.partitions().count(), named.len());
+                prop_assert_eq!(session.absent().len(), named.len());
+                prop_assert_eq!(session.next_deferred(), None);
+
+                // What a response leaves behind.
+                session.make_due(0);
+                session.defer(1);
+                session.served_first(key(3));
+            }
+        }
+    }
+
+    #[test]
+    fn a_followers_partitions_are_rechecked_periodically() {
         let mut session = Session::new(1);
         let began = Instant::now();
-        for partition in (0..=RECHECK_BATCH as i32).map(PartitionId::new) {
-            session.set(FetchPartition { partition, ..requested.clone() }, None);
+        for partition in 0..=RECHECK_BATCH as i32 {
+            set(&mut session, partition);
         }
         let mut due_after = |after| {
-            session.take_due().for_each(drop);
+            session.take_due();
             session.recheck(BrokerId::new(2), began + after);
-            session.take_due().count()
+            session.take_due().len()
         };
         assert_eq!(due_after(RECHECK_INTERVAL / 2), 0);
         assert_eq!([RECHECK_INTERVAL * 2; 3].map(&mut due_after), [RECHECK_BATCH, 1, 0]);
@@ -297,8 +435,8 @@ mod tests {
     fn each_partition_comes_first_in_turn() {
         let mut session = Session::new(1);
         let order = |session: &mut Session| {
-            session.due.extend((0..4).map(key));
-            let due: Vec<i32> = session.take_due().map(|(_, _, partition)| partition.raw()).collect();
+            (0..4).for_each(|partition| set(session, partition));
+            let due = take_due(session);
             session.served_first(key(due[0]));
             due
         };

@@ -1,5 +1,8 @@
 //! Finds the session of a fetch. Connections own the sessions, so nobody evicts another client's.
 //! A consumer may continue its session on any connection, also shortly after its last one has closed.
+//!
+//! A consumer without a session names the same partitions again and again. If they are many, its connection
+//! keeps an implicit session, which saves finding and watching them for each request.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
@@ -27,6 +30,8 @@ const LINGER: Duration = Duration::from_secs(3);
 /// The most sessions that outlive their connections, and the most partitions in all of them.
 const LINGERING_MAX: usize = 256;
 const LINGERING_PARTITIONS_MAX: usize = 10_000;
+/// A request with fewer partitions is not worth an implicit session.
+const IMPLICIT_PARTITIONS_MIN: usize = 16;
 
 type SessionLock = tokio::sync::Mutex<Session>;
 /// The sessions of closed connections with their partition counts, oldest first.
@@ -38,6 +43,13 @@ pub(super) struct FetchSessions {
     open: Mutex<Vec<(i32, Arc<SessionLock>)>>,
     /// Weak, so that no session keeps a stopped broker's logs open.
     lingering: OnceLock<Weak<Lingering>>,
+    implicit: Arc<Mutex<Option<ImplicitSession>>>,
+}
+
+struct ImplicitSession {
+    session: Arc<SessionLock>,
+    /// Whether a request has taken it since the last check.
+    was_used: bool,
 }
 
 /// The sessions of all consumers, by id.
@@ -61,6 +73,32 @@ impl FetchSessions {
         }
         open.push((id, Arc::clone(session)));
     }
+
+    fn implicit(&self) -> Arc<SessionLock> {
+        let mut implicit = self.implicit.lock();
+        let implicit = implicit.get_or_insert_with(|| {
+            tokio::spawn(drop_when_unused(Arc::downgrade(&self.implicit)));
+            ImplicitSession { session: Arc::new(SessionLock::new(Session::new(0))), was_used: false }
+        });
+        implicit.was_used = true;
+        Arc::clone(&implicit.session)
+    }
+}
+
+/// No client closes an implicit session, which would keep the files of deleted topics open.
+async fn drop_when_unused(implicit: Weak<Mutex<Option<ImplicitSession>>>) {
+    loop {
+        tokio::time::sleep(LINGER).await;
+        let Some(implicit) = implicit.upgrade() else { return };
+        let mut implicit = implicit.lock();
+        match &mut *implicit {
+            Some(kept) if kept.was_used => kept.was_used = false,
+            _ => {
+                *implicit = None;
+                return;
+            }
+        }
+    }
 }
 
 impl Drop for FetchSessions {
@@ -72,7 +110,7 @@ impl Drop for FetchSessions {
 
 fn linger(lingering: &Arc<Lingering>, session: Arc<SessionLock>) {
     // A locked session is in use on another connection.
-    let size = session.try_lock().ok().filter(|idle| !idle.is_follower).map(|idle| idle.partitions.len());
+    let size = session.try_lock().ok().filter(|idle| !idle.is_follower).map(|idle| idle.partition_count());
     let Some(size) = size else { return };
     let Ok(runtime) = Handle::try_current() else { return };
 
@@ -104,7 +142,7 @@ impl ConsumerSessions {
     }
 }
 
-/// Locks the session that a request continues or creates, or a temporary one.
+/// Locks the session that a request continues or creates, or else an implicit or temporary one.
 pub(super) async fn lock(
     context: &RequestContext,
     body: &FetchRequest,
@@ -127,6 +165,11 @@ pub(super) async fn lock(
     if id != 0 && find(context, origin, id).is_some() {
         context.consumer_sessions.by_id.lock().remove(&id);
         connection.fetch_sessions.open.lock().retain(|(known, _)| *known != id);
+    }
+
+    let partitions: usize = body.topics.iter().map(|topic| topic.partitions.len()).sum();
+    if epoch == FINAL_EPOCH && origin.is_consumer() && partitions >= IMPLICIT_PARTITIONS_MIN {
+        return Ok(connection.fetch_sessions.implicit().lock_owned().await);
     }
 
     let id = if epoch == INITIAL_EPOCH { rand::random_range(1..i32::MAX) } else { 0 };

@@ -36,10 +36,10 @@ pub(super) fn fail_one_partition(
     session: &mut Session,
     results: &mut BTreeMap<PartitionKey, FetchResult>,
 ) {
-    if let Some(key @ (.., partition)) = session.partitions.keys().next()
+    if let Some((key @ (.., partition), token)) = session.first()
         && context.departed.take_news(&context.connection.knows_silent)
     {
         results.insert(key.clone(), without_records(*partition, ErrorCode::NOT_LEADER_OR_FOLLOWER));
-        session.due.insert(key.clone());
+        session.make_due(token);
     }
 }

@@ -175,46 +175,67 @@ impl<R: Records> Parts<R> {
 /// # Panics
 /// If the response is 2 GiB or longer; a fetch is bounded far below that.
 pub fn encode_fetch<R: Records>(header: &RequestHeader, response: FetchAnswer<R>) -> Vec<Part<R>> {
-    encode_fetch_with_transactions(header, response, Vec::new())
+    let mut encoder = FetchEncoder::new(header, response.error, response.session_id, response.topics.len());
+    for topic in response.topics {
+        let partitions = topic.partitions.into_iter().map(|partition| {
+            let none = Transactions { last_stable_offset: partition.high_watermark, aborted: None };
+            (partition, none)
+        });
+        encoder.topic(&topic.name, topic.id, partitions);
+    }
+    encoder.finish(&response.endpoints)
 }
 
-/// As [`encode_fetch`], with the partitions' `transactions` in order. Those beyond the list have none.
-pub fn encode_fetch_with_transactions<R: Records>(
-    header: &RequestHeader,
-    response: FetchAnswer<R>,
-    transactions: Vec<Transactions>,
-) -> Vec<Part<R>> {
-    let mut transactions = transactions.into_iter();
-    let version = header.version;
-    let mut out = Parts::new(header);
-    // The throttle time.
-    out.buffer.put_i32(0);
-    if version >= 7 {
-        out.buffer.put_i16(response.error.raw());
-        out.buffer.put_i32(response.session_id);
+/// Encodes a fetch response topic by topic, without a [`FetchAnswer`] in memory.
+pub struct FetchEncoder<R> {
+    out: Parts<R>,
+    version: i16,
+}
+
+impl<R: Records> FetchEncoder<R> {
+    /// Begins a response, to which the caller must add exactly so many `topics`.
+    pub fn new(header: &RequestHeader, error: ErrorCode, session_id: i32, topics: usize) -> Self {
+        let mut out = Parts::new(header);
+        // The throttle time.
+        out.buffer.put_i32(0);
+        if header.version >= 7 {
+            out.buffer.put_i16(error.raw());
+            out.buffer.put_i32(session_id);
+        }
+
+        out.count(topics);
+        Self { out, version: header.version }
     }
 
-    out.count(response.topics.len());
-    for topic in response.topics {
-        if version >= TOPIC_IDS {
-            out.buffer.put_slice(&topic.id.to_bytes());
+    /// Adds a topic with its partitions.
+    pub fn topic(
+        &mut self,
+        name: &TopicName,
+        id: TopicId,
+        partitions: impl ExactSizeIterator<Item = (FetchedPartition<R>, Transactions)>,
+    ) {
+        if self.version >= TOPIC_IDS {
+            self.out.buffer.put_slice(&id.to_bytes());
         } else {
-            out.text(topic.name.as_str());
+            self.out.text(name.as_str());
         }
-        out.count(topic.partitions.len());
-        for partition in topic.partitions {
-            let none = Transactions { last_stable_offset: partition.high_watermark, aborted: None };
-            put_partition(&mut out, version, partition, transactions.next().unwrap_or(none));
+
+        self.out.count(partitions.len());
+        for (partition, transactions) in partitions {
+            put_partition(&mut self.out, self.version, partition, transactions);
         }
-        out.no_tags();
+        self.out.no_tags();
     }
 
-    if version >= ENDPOINTS && !response.endpoints.is_empty() {
-        put_endpoints(&mut out, &response.endpoints);
-    } else {
-        out.no_tags();
+    /// The response's parts, as [`encode_fetch`] returns them.
+    pub fn finish(mut self, endpoints: &[NodeEndpoint]) -> Vec<Part<R>> {
+        if self.version >= ENDPOINTS && !endpoints.is_empty() {
+            put_endpoints(&mut self.out, endpoints);
+        } else {
+            self.out.no_tags();
+        }
+        self.out.finish()
     }
-    out.finish()
 }
 
 /// A ShareFetch response's parts. `records` has those of each partition in order, in place of its own field.

@@ -107,3 +107,26 @@ fn a_backlog_comes_in_whole_batches_from_each_partition_in_turn() {
     // `fetch.min.bytes` still holds.
     assert_eq!(call(request(0, -1, &TOPICS).with_min_bytes(3 << 20)).0.len(), TOPICS.len());
 }
+
+#[test]
+fn a_wide_fetch_without_a_session_gets_exactly_the_partitions_that_it_names() {
+    let server = Server::start(&STEADY);
+    let mut client = Client::connect(&server);
+    loggos_ok(&["topic", "create", "wide", "--partitions", "20", "--bootstrap", &server.bootstrap()]);
+    let has_records = |client: &mut Client, partitions: Vec<i32>| {
+        let mut request = fetch(0, -1, &["wide"]).with_max_wait_ms(0);
+        let entry = request.topics[0].partitions.remove(0);
+        request.topics[0].partitions.extend(partitions.iter().map(|id| entry.clone().with_partition(*id)));
+
+        let response = client.call(11, &request);
+        let listed = response.responses[0].partitions.iter().map(|one| one.partition_index);
+        assert_eq!((response.session_id, Vec::from_iter(listed)), (0, partitions));
+        !given(&response).is_empty()
+    };
+
+    assert!(!has_records(&mut client, (0..20).collect()));
+    written(&mut client, "wide", -1);
+    assert!(has_records(&mut client, (5..20).chain(0..5).collect()));
+    assert!(!has_records(&mut client, (1..19).collect()));
+    assert!(has_records(&mut client, (0..20).rev().collect()));
+}
