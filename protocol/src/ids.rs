@@ -178,7 +178,10 @@ impl TopicId {
 impl fmt::Display for TopicId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use base64::Engine as _;
-        f.write_str(&base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(self.0.as_bytes()))
+        let mut text = [0; 22];
+        let engine = &base64::engine::general_purpose::URL_SAFE_NO_PAD;
+        engine.encode_slice(self.0.as_bytes(), &mut text).map_err(|_| fmt::Error)?;
+        f.write_str(str::from_utf8(&text).map_err(|_| fmt::Error)?)
     }
 }
 

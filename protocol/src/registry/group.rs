@@ -4,6 +4,7 @@
 //! (the 2011 algorithm). The first to join sets the kind in the group's node, and the other kind is rejected.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +57,7 @@ pub struct OffsetRecord {
     pub timestamp: Timestamp,
     /// The topic's identity: a topic of the same name that is made later has no offsets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    topic_id: Option<String>,
+    topic_id: Option<Arc<str>>,
     /// Later offsets whose transactions have not ended, oldest first. A plain commit supersedes them all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pending: Vec<PendingOffset>,
@@ -114,7 +115,7 @@ impl OffsetRecord {
         metadata: String,
         timestamp: Timestamp,
     ) -> Self {
-        let topic_id = (topic != TopicId::NONE).then(|| topic.to_string());
+        let topic_id = (topic != TopicId::NONE).then(|| topic.to_string().into());
         Self { offset, leader_epoch, metadata, timestamp, topic_id, pending: Vec::new() }
     }
 
@@ -134,15 +135,16 @@ impl OffsetRecord {
 
     /// Whether it is an offset of the topic that has this identity now.
     pub fn is_of(&self, topic: TopicId) -> bool {
-        self.topic_id.as_ref().is_none_or(|id| *id == topic.to_string())
+        self.topic_id.as_ref().is_none_or(|id| **id == topic.to_string())
     }
 
     /// Whether the two are equal apart from their commit times.
     pub fn says_the_same(&self, other: &Self) -> bool {
-        let said = |record: &Self| {
-            (record.offset, record.leader_epoch, record.metadata.clone(), record.topic_id.clone())
-        };
-        said(self) == said(other) && self.pending == other.pending
+        self.offset == other.offset
+            && self.leader_epoch == other.leader_epoch
+            && self.metadata == other.metadata
+            && self.topic_id == other.topic_id
+            && self.pending == other.pending
     }
 
     /// Whether it has a committed offset, and is not only a holder of pending ones.

@@ -23,6 +23,8 @@
 //! /transactions/<bucket>/<transactional id>                   a producer and its latest transaction (ours)
 //! ```
 
+use std::fmt::Write as _;
+
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::ids::{BrokerId, GroupId, MemberId, PartitionId, TopicId, TopicName, TransactionalId};
@@ -167,10 +169,18 @@ const EMPTY_GROUP: &str = "%";
 
 /// A group: whatever isn't a letter, a digit, `_` or `-` is percent-encoded, dots at the beginning too.
 pub fn group(group: &GroupId) -> String {
+    group_with_capacity(group, 0)
+}
+
+/// A group's node, with room for `more` bytes. Each commit needs two such paths, so they are allocated once.
+fn group_with_capacity(group: &GroupId, more: usize) -> String {
+    let mut path = String::with_capacity(GROUPS.len() + 1 + group.as_str().len() + more);
+    path.extend([GROUPS, "/"]);
     match group.as_str() {
-        "" => format!("{GROUPS}/{EMPTY_GROUP}"),
-        id => format!("{GROUPS}/{}", encoded(id)),
+        "" => path.push_str(EMPTY_GROUP),
+        id => path.extend(encoded_parts(id)),
     }
+    path
 }
 
 /// The group that a node of that name is of.
@@ -182,8 +192,12 @@ pub fn group_of(name: &str) -> Option<GroupId> {
 pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 fn encoded(text: &str) -> String {
+    encoded_parts(text).collect()
+}
+
+fn encoded_parts(text: &str) -> impl Iterator<Item = &str> {
     let (dot, rest) = text.strip_prefix('.').map_or(("", text), |rest| ("%2E", rest));
-    format!("{dot}{}", utf8_percent_encode(rest, ESCAPED))
+    std::iter::once(dot).chain(utf8_percent_encode(rest, ESCAPED))
 }
 
 /// `None` if an escape is incomplete, or the result is not UTF-8.
@@ -246,7 +260,10 @@ pub fn topic_offsets(id: &GroupId, topic: &TopicName) -> String {
 
 /// A group's offset of a partition.
 pub fn offset(id: &GroupId, topic: &TopicName, partition: PartitionId) -> String {
-    format!("{}/offsets/{topic}/{partition}", group(id))
+    let mut path = group_with_capacity(id, "/offsets//2147483647".len() + topic.as_str().len());
+    path.extend(["/offsets/", topic.as_str(), "/"]);
+    write!(path, "{partition}").expect("a string takes any text");
+    path
 }
 
 /// The parent of a share group's topics.

@@ -12,9 +12,9 @@ use loggos_protocol::registry::group::OffsetRecord;
 use crate::group::TopicNamePartition;
 
 /// Offsets in one round at most.
-pub const ROUND_PARTS: usize = 512;
-/// Bytes in one round at most, roughly.
-pub const ROUND_BYTES: usize = 64 << 10;
+pub const ROUND_PARTS: usize = 1024;
+/// Bytes in one round at most, roughly: what the coordinator proposes for one slot.
+pub const ROUND_BYTES: usize = 256 << 10;
 /// The size of an offset's path and numbers, without its metadata.
 const PART_BYTES: usize = 200;
 /// The most offsets that wait for a round; further commits get a retriable error.
