@@ -198,6 +198,8 @@ impl ColdReads {
     ) -> Result<(), Unready> {
         if request.last_epoch != LeaderEpoch::NONE && request.offset > read.log_start {
             let (epoch, end) = self.epoch_end(partition, request.last_epoch)?;
+            // Unlike `divergence::validate`, this serves a lower epoch that ends exactly at the fetch offset.
+            // Only consumers get here, and they would continue at that offset anyway.
             if end < request.offset || (epoch < request.last_epoch && end > request.offset) {
                 read.diverging = Some((epoch, end));
                 read.is_pending = false;
