@@ -41,6 +41,13 @@ pub enum LogError {
     /// An intact checkpoint or journal entry that this version can't read.
     #[error("{} was written by a newer version of Loggos; start that version or a later one", path.display())]
     NewerFormat { path: PathBuf },
+    /// The journal at `path` is on a volume that isn't there. It may have acknowledged records.
+    #[error(
+        "the journal of {} is missing at {}: mount its volume, or give its new path with --journal-dir; \
+         if it is lost for good, see \"A volume for the journal\" in docs/OPERATIONS.md",
+        log_dir.display(), path.display()
+    )]
+    JournalMissing { log_dir: PathBuf, path: PathBuf },
     /// These offsets are known to be corrupt or missing.
     #[error("the offsets from {first} up to {next} are corrupt or missing")]
     Missing {

@@ -35,9 +35,11 @@ impl From<AppendError> for Rejection {
 /// Kafka's code for a log error.
 pub fn code_of(error: &LogError) -> ErrorCode {
     match error {
-        LogError::Full { .. } | LogError::Io { .. } | LogError::Journal(_) | LogError::NewerFormat { .. } => {
-            ErrorCode::KAFKA_STORAGE_ERROR
-        }
+        LogError::Full { .. }
+        | LogError::Io { .. }
+        | LogError::Journal(_)
+        | LogError::JournalMissing { .. }
+        | LogError::NewerFormat { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
         LogError::Corrupt { .. } | LogError::Missing { .. } => ErrorCode::CORRUPT_MESSAGE,
         LogError::OutOfRange { .. } => ErrorCode::OFFSET_OUT_OF_RANGE,
         LogError::Sequence(SequenceError::OutOfOrder { .. }) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,

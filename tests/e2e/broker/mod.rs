@@ -20,6 +20,7 @@ mod fetch_progress;
 #[cfg(feature = "librdkafka-tests")]
 mod flush_visibility;
 mod heartbeats;
+mod journal_dir;
 mod named_hosts_as_root;
 mod newer_formats;
 #[cfg(feature = "librdkafka-tests")]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use loggos_storage::journal::Lsn;
 use loggos_sync::Instant;
 
-use super::{Inner, JOURNAL};
+use super::Inner;
 use crate::checkpoint::Checkpoint;
 use crate::entry::Replica;
 use crate::file_system_sync::FileSystemSync;
@@ -140,7 +140,9 @@ impl Inner {
 
         // The fence follows the checkpoint, because a start takes a checkpoint before the fence for outdated.
         // Logs rely on the fence to bypass the journal, so they learn of it only once it is durable.
-        replay_fence::write(self.disk.as_ref(), &self.path.join(JOURNAL), lsn).map_err(failed)?;
+        let journal = &self.journal_location;
+        let fenced = journal.reserve.spend_on(|| replay_fence::write(self.disk.as_ref(), &journal.path, lsn));
+        fenced.map_err(|error| LogError::io("write the replay fence in", &journal.path, error))?;
         self.commit.checkpointed(lsn);
         Ok(())
     }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! <dir>/lock          held by the process
-//! <dir>/journal/      storage::journal's files, and the replay fence
+//! <dir>/journal/      storage::journal's files and the replay fence, or a file that says where they are
 //! <dir>/checkpoint    up to where the journal isn't needed, and every log as it was
 //! <dir>/reserve       space for deletions, checkpoints and a start on a full disk
 //! <dir>/cache/        copies of the tier's parts; removed at a start
@@ -12,6 +12,7 @@
 
 mod checkpointing;
 mod deferred;
+mod journal_location;
 mod maintenance;
 mod probing;
 mod remover;
@@ -43,11 +44,11 @@ use crate::open_files::{OpenFiles, RunBlocking};
 use crate::recovery::{Found, Recovered, Recovery};
 use crate::room::CheckpointLock;
 use crate::segment::is_corruption;
-use crate::{Log, LogError, Recorded, replay_fence, replica_dir};
+use crate::{Log, LogError, Recorded, replay_fence};
+use journal_location::{JOURNAL, JournalLocation, LOCK_FILE, NEW_JOURNAL};
 pub use probing::DiskStatus;
 pub use suspicion::ScrubPosition;
 
-const JOURNAL: &str = "journal";
 /// A new journal is written in so many files at least, so that a small ring has small ones.
 const RING_FILES: u64 = 8;
 const FILE_BYTES_MIN: u64 = 1 << 20;
@@ -99,6 +100,7 @@ struct Inner {
     disk: Arc<dyn Disk>,
     files: Arc<OpenFiles>,
     path: PathBuf,
+    journal_location: JournalLocation,
     options: LogDirOptions,
     commit: Arc<Commit>,
     logs: RwLock<BTreeMap<Replica, Arc<Log>>>,
@@ -132,9 +134,25 @@ impl LogDir {
         options: LogDirOptions,
         clock: fn() -> Timestamp,
     ) -> Result<Self, LogError> {
+        Self::open_with_journal(disk, path, None, options, clock)
+    }
+
+    /// As [`LogDir::open`], with the journal in a subdirectory of `journal_dir`. A journal that is elsewhere
+    /// is moved there first, or into the log directory for `None`.
+    ///
+    /// # Errors
+    /// Also `JournalMissing`, before anything is changed.
+    pub fn open_with_journal(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        journal_dir: Option<&Path>,
+        options: LogDirOptions,
+        clock: fn() -> Timestamp,
+    ) -> Result<Self, LogError> {
         // An attempt that finds the disk full leaves no more than a crash at that step would.
         let reserve = Reserve::new(Arc::clone(&disk), path);
-        let dir = reserve.spend_on(|| Self::try_open(Arc::clone(&disk), path, &reserve, options, clock))?;
+        let dir = reserve
+            .spend_on(|| Self::try_open(Arc::clone(&disk), path, journal_dir, &reserve, options, clock))?;
         dir.inner.keep_reserve();
         Ok(dir)
     }
@@ -142,15 +160,17 @@ impl LogDir {
     fn try_open(
         disk: Arc<dyn Disk>,
         path: &Path,
+        journal_dir: Option<&Path>,
         reserve: &Reserve,
         options: LogDirOptions,
         clock: fn() -> Timestamp,
     ) -> Result<Self, LogError> {
         let failed = |what| move |error| LogError::io(what, path, error);
         disk.create_dir_durably(path).map_err(failed("make"))?;
-        let lock = disk.lock(&path.join("lock")).map_err(failed("lock"))?;
+        let lock = disk.lock(&path.join(LOCK_FILE)).map_err(failed("lock"))?;
+        let journal_location = JournalLocation::open(&disk, path, journal_dir)?;
 
-        let fence = match replay_fence::read(disk.as_ref(), &path.join(JOURNAL)) {
+        let fence = match replay_fence::read(disk.as_ref(), &journal_location.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             fence => fence.map_err(failed("list the journal of"))?,
         };
@@ -164,9 +184,15 @@ impl LogDir {
 
         let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
         let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
-        let journal = replay_journal(&disk, path, reserve, options, from, &mut recovery)?;
+        if journal_location.is_separate() && from.is_none() {
+            // The log directory may be an old snapshot, whose segments lack entries before the fence.
+            recovery.lose_entries()?;
+        }
+
+        let journal = replay_journal(&disk, &journal_location, options, from, &mut recovery)?;
         // The fence names a position that was durable, so a journal that ends before it has lost entries.
-        if journal.durable_end() < fence {
+        let is_short = journal.durable_end() < fence;
+        if is_short || (journal_location.is_separate() && may_be_stale(&journal, from, fence)) {
             recovery.lose_entries()?;
         }
 
@@ -185,6 +211,7 @@ impl LogDir {
             disk,
             files,
             path: path.to_owned(),
+            journal_location,
             options,
             commit,
             logs: RwLock::new(logs),
@@ -224,7 +251,7 @@ impl LogDir {
     /// Whether a log directory at `path` has neither a journal nor a checkpoint: it is new, or was emptied by
     /// hand.
     pub fn is_blank(disk: &dyn Disk, path: &Path) -> bool {
-        [JOURNAL, checkpoint::FILE]
+        [JOURNAL, NEW_JOURNAL, checkpoint::FILE]
             .iter()
             .all(|name| disk.exists(&path.join(name)).is_ok_and(|exists| !exists))
     }
@@ -355,17 +382,23 @@ fn read_checkpoint(disk: &dyn Disk, path: &Path, fence: Option<Lsn>) -> Result<F
     })
 }
 
+/// Whether the journal may be a snapshot from before the checkpoint at `from`, unnoticed by the replay. That
+/// looks for the checkpoint's last group, except at the end of a file, which may have been reused.
+fn may_be_stale(journal: &Journal, from: Option<Lsn>, fence: Lsn) -> bool {
+    let end = journal.durable_end();
+    from == Some(end) && fence < end && end.position().is_multiple_of(journal.file_bytes())
+}
+
 fn replay_journal(
     disk: &Arc<dyn Disk>,
-    path: &Path,
-    reserve: &Reserve,
+    location: &JournalLocation,
     options: LogDirOptions,
     from: Option<Lsn>,
     recovery: &mut Recovery,
 ) -> Result<Journal, LogError> {
-    let dir = path.join(JOURNAL);
+    let dir = &location.path;
     let replay = |recovery: &mut Recovery| {
-        Journal::replay(Arc::clone(disk), &dir, journal_options(options), from, &mut |replayed| {
+        Journal::replay(Arc::clone(disk), dir, journal_options(options), from, &mut |replayed| {
             recovery.replay(replayed)
         })
     };
@@ -374,15 +407,14 @@ fn replay_journal(
         Err(error @ JournalError::Id { .. }) => {
             tracing::error!(%error, "the journal is unreadable; setting it aside and recovering from the segments");
             recovery.lose_entries()?;
-            replica_dir::move_aside(disk.as_ref(), &dir)
-                .map_err(|error| LogError::io("set aside the journal of", path, error))?;
+            location.set_aside(disk.as_ref()).map_err(|error| LogError::io("set aside", dir, error))?;
             replay(recovery)?
         }
         replayed => replayed?,
     };
-    recovery.check_replay(&dir)?;
+    recovery.check_replay(dir)?;
 
-    Ok(resume(Some(reserve.clone()))?)
+    Ok(resume(Some(location.reserve.clone()))?)
 }
 
 fn journal_options(options: LogDirOptions) -> JournalOptions {
@@ -407,7 +439,7 @@ impl Drop for LogDir {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LogId, TopicConfig};
+    use crate::{LogId, TopicConfig, replica_dir};
     use loggos_disk_sim::{Faults, SimDisk};
     use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
     use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicId, TopicName};

@@ -39,6 +39,8 @@ pub struct DiskStatus {
 pub(super) struct Probing {
     /// Kept open, so that a probe needs neither a descriptor nor an inode.
     file: Mutex<Option<WriteProbe>>,
+    /// Its counterpart on the volume of a separate journal.
+    journal_file: Mutex<Option<WriteProbe>>,
     /// Rises at the beginning and at the end of each probe.
     steps: AtomicU64,
 }
@@ -46,12 +48,54 @@ pub(super) struct Probing {
 impl Inner {
     /// Refills the reserve, and adapts it to the logs. The disk counts as full if it has no space for that.
     pub(super) fn keep_reserve(&self) {
+        self.keep_journal_reserve();
         match self.resize_reserve() {
             Ok(()) => {}
             Err(error) if is_full(&error) => self.commit.note(&self.commit.full_error()),
             Err(error) => {
                 tracing::warn!(%error, "can't keep the reserve for a full disk; retrying at the next checkpoint")
             }
+        }
+    }
+
+    /// A separate journal's reserve has space for one more file. The ring works without it.
+    fn keep_journal_reserve(&self) {
+        if !self.journal_location.is_separate() {
+            return;
+        }
+
+        let bytes = if self.options.inline {
+            reserve::SIMULATED_BYTES
+        } else {
+            RESERVE_BASE_BYTES + self.commit.journal().file_bytes()
+        };
+        if let Err(error) = self.journal_location.reserve.keep(bytes) {
+            tracing::warn!(%error, "can't keep the reserve on the journal's volume; retrying at the next checkpoint");
+        }
+    }
+
+    /// Probes the volume of a separate journal. A ring reuses its files, so a lack of space counts only while
+    /// the journal waits.
+    fn probe_journal(&self) -> Result<(), LogError> {
+        if !self.journal_location.is_separate() {
+            return Ok(());
+        }
+
+        let path = &self.journal_location.path;
+        let needs_space = self.commit.journal().waits_for_space();
+        let mut kept = self.probing.journal_file.lock();
+        let file = kept.take().map_or_else(|| WriteProbe::create(self.disk.as_ref(), path), Ok);
+        let probed = file.and_then(|file| {
+            let file = kept.insert(file);
+            if needs_space {
+                file.check_space(reserve::HEADROOM_BYTES)?;
+            }
+            file.write()
+        });
+
+        match probed {
+            Err(error) if is_full(&error) && !needs_space => Ok(()),
+            probed => probed.map_err(|error| LogError::io("write a probe in", path, error)),
         }
     }
 
@@ -123,11 +167,12 @@ impl LogDir {
             inner.progress.step();
         }
 
-        match probed {
+        let probed = probed.map_err(|error| LogError::io("write a probe in", &inner.path, error));
+        match probed.and_then(|()| inner.probe_journal()) {
             // A probe that did not look for space must not clear a lack that a write has noted meanwhile.
             Ok(()) if needs_space => inner.commit.note_space(),
             Ok(()) => {}
-            Err(error) => inner.commit.note(&LogError::io("write a probe in", &inner.path, error)),
+            Err(error) => inner.commit.note(&error),
         }
         inner.probing.steps.fetch_add(1, Ordering::AcqRel);
     }
@@ -135,8 +180,9 @@ impl LogDir {
     /// Whether the directory is offline and its disk works again, so that it can be reopened. Waits for the
     /// disk.
     pub fn is_recoverable(&self) -> bool {
-        self.failure().is_some_and(|failure| {
-            probe::check_recovered(self.inner.disk.as_ref(), &self.inner.path, failure.failed_path()).is_ok()
-        })
+        let Some(failure) = self.failure() else { return false };
+        let check = |dir| probe::check_recovered(self.inner.disk.as_ref(), dir, failure.failed_path());
+        let journal = &self.inner.journal_location;
+        check(&self.inner.path).is_ok() && (!journal.is_separate() || check(&journal.path).is_ok())
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use loggos_protocol::ids::Timestamp;
 use loggos_storage::disk::OpenMode;
 
-use super::{Inner, JOURNAL};
+use super::Inner;
 use crate::entry::Written;
 use crate::recovery::Tail;
 use crate::segment::Segment;
@@ -56,11 +56,11 @@ impl Inner {
 
     /// A killed process may have left the last group, or the checkpoint's name, in the page cache.
     fn sync_journal(&self) -> io::Result<()> {
-        let journal = self.path.join(JOURNAL);
-        for file in self.disk.list(&journal)?.into_iter().filter(|entry| entry.len > 0) {
+        let journal = &self.journal_location.path;
+        for file in self.disk.list(journal)?.into_iter().filter(|entry| entry.len > 0) {
             self.disk.open(&journal.join(file.name), OpenMode::default())?.sync_data()?;
         }
-        self.disk.sync_dir(&journal)?;
+        self.disk.sync_dir(journal)?;
         self.disk.sync_dir(&self.path)
     }
 }

@@ -11,6 +11,7 @@ mod bypass;
 mod compaction;
 mod copies;
 mod corruption;
+mod journal_dir;
 mod many_logs;
 mod positions;
 mod replay;
@@ -108,6 +109,7 @@ struct Model {
     /// Whether a sync of this run may find the disk full.
     may_be_full: bool,
     defers_recovery: bool,
+    journal_dir: Option<&'static Path>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -217,7 +219,9 @@ fn run_until_crash(disk: &SimDisk, model: &mut Model, rng: &mut SmallRng) -> Res
     let dir = if model.defers_recovery {
         open_deferring(disk, bypass_bytes, rng)
     } else {
-        open_with(disk, bypass_bytes)
+        let options = LogDirOptions { bypass_bytes, ..options() };
+        LogDir::open_with_journal(Arc::new(disk.clone()), Path::new(DIR), model.journal_dir, options, || NOW)
+            .ok()
     };
     let Some(dir) = dir.filter(|_| !disk.has_crashed()) else { return Ok(()) };
     for log in dir.logs() {
@@ -402,11 +406,24 @@ fn create(dir: &LogDir, model: &mut Model) -> Result<(), Violation> {
     Ok(())
 }
 
+/// In one history of four, each start draws its `--journal-dir`.
 fn history(seed: u64, crash_at: u64) -> Result<(), Violation> {
+    // A generator of its own, so that the other draws of a seed don't depend on these.
+    let mut rng = SmallRng::seed_from_u64(seed ^ (crash_at << 32));
+    let choices = if rng.random_bool(0.25) { 3 } else { 1 };
+    history_with(seed, crash_at, || [None, Some("/a"), Some("/b")][rng.random_range(0..choices)])
+}
+
+fn history_with(
+    seed: u64,
+    crash_at: u64,
+    mut journal_dir: impl FnMut() -> Option<&'static str>,
+) -> Result<(), Violation> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut model = Model::default();
     let mut disk = SimDisk::new(seed, faults(Some(crash_at), &mut model, &mut rng));
     for run in 0..4u64 {
+        model.journal_dir = journal_dir().map(Path::new);
         run_until_crash(&disk, &mut model, &mut rng)?;
         let crash_at = rng.random_bool(0.7).then(|| rng.random_range(1..150));
         let faults = faults(crash_at, &mut model, &mut rng);
@@ -442,7 +459,7 @@ fn for_each_seed_and_step(chosen: Range<u64>, history: fn(u64, u64) -> Result<()
 #[test]
 fn histories_that_have_found_bugs() {
     for (seed, crash_at) in [(24, 96), (109, 81), (111, 29), (312, 37), (344, 10), (15, 85), (108, 91)] {
-        history(seed, crash_at).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        history_with(seed, crash_at, || None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
 }
 

@@ -1,0 +1,357 @@
+//! Finds a log directory's journal, and moves it where `--journal-dir` wants it (docs/decisions/0079).
+//!
+//! `<dir>/journal` is either the journal's directory, or a [`Link`] to one on another volume. A move builds
+//! `journal.new`, renames `journal` to `journal.old` and `journal.new` to `journal`, and discards
+//! `journal.old`. So `journal.new` is complete if `journal` is absent, and was never used otherwise.
+
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use loggos_storage::disk::{DirEntry, Disk, DiskFile, OpenMode, read_lossy};
+use loggos_storage::reserve::{self, Reserve};
+use serde::{Deserialize, Serialize};
+
+use crate::recovery::SUSPECT_FILE;
+use crate::{LogError, replica_dir};
+
+pub(super) const JOURNAL: &str = "journal";
+pub(super) const NEW_JOURNAL: &str = "journal.new";
+const OLD_JOURNAL: &str = "journal.old";
+const TEMPORARY_LINK: &str = "journal.tmp";
+pub(super) const LOCK_FILE: &str = "lock";
+const LINK_BYTES_MAX: u64 = 64 << 10;
+const COPY_STEP_BYTES: u64 = 1 << 20;
+
+type Lock = Box<dyn fmt::Debug + Send + Sync>;
+
+/// Where an open log directory has its journal.
+pub(super) struct JournalLocation {
+    /// The directory of the journal's files and of the replay fence.
+    pub path: PathBuf,
+    /// The reserve on the journal's volume.
+    pub reserve: Reserve,
+    /// Only a journal outside its log directory needs a lock of its own.
+    lock: Option<Lock>,
+}
+
+impl JournalLocation {
+    /// Finds the journal of `log_dir`, which the caller has locked. Moves it below `journal_dir`, or into the
+    /// log directory for `None`, unless it is there.
+    pub(super) fn open(
+        disk: &Arc<dyn Disk>,
+        log_dir: &Path,
+        journal_dir: Option<&Path>,
+    ) -> Result<Self, LogError> {
+        let absolute = |path| std::path::absolute(path).map_err(failed("resolve", path));
+        let locator = Locator {
+            disk: disk.as_ref(),
+            log_dir: absolute(log_dir)?,
+            journal_dir: journal_dir.map(absolute).transpose()?,
+        };
+        locator.check_journal_dir()?;
+
+        let mut found = locator.find()?;
+        if !locator.is_in_place(found.as_ref().map(|(link, _)| link)) {
+            let from = found.as_ref().map_or_else(|| log_dir.join(JOURNAL), |(link, _)| link.target());
+            locator.move_from(&from)?;
+            found = locator.find()?;
+        }
+
+        let reserve_in = |dir: &Path| Reserve::new(Arc::clone(disk), dir);
+        Ok(match found {
+            Some((link, lock)) => {
+                Self { reserve: reserve_in(&link.target()), path: link.target(), lock: Some(lock) }
+            }
+            None => Self { path: log_dir.join(JOURNAL), reserve: reserve_in(log_dir), lock: None },
+        })
+    }
+
+    /// Whether the journal is below `--journal-dir`, and so can fail, fill up or be restored by itself.
+    pub(super) const fn is_separate(&self) -> bool {
+        self.lock.is_some()
+    }
+
+    /// Makes way for a new journal, and keeps the files of this one.
+    pub(super) fn set_aside(&self, disk: &dyn Disk) -> io::Result<()> {
+        if !self.is_separate() {
+            return replica_dir::move_aside(disk, &self.path).map(drop);
+        }
+
+        // The directory stays: it has the lock, and without it the volume would count as missing.
+        for entry in disk.list(&self.path)?.into_iter().filter(is_journal_file) {
+            replica_dir::move_aside(disk, &self.path.join(entry.name))?;
+        }
+        disk.sync_dir(&self.path)
+    }
+}
+
+/// A file that names a journal outside the log directory. Earlier versions fail to list it, and so don't
+/// start with an empty journal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Link {
+    journal_dir: PathBuf,
+    /// Random, and new at each move, so that no other journal on any volume passes for this one.
+    id: u64,
+    /// The journal's owner. In a copy of a log directory, this is the original.
+    log_dir: PathBuf,
+}
+
+impl Link {
+    fn target(&self) -> PathBuf {
+        self.journal_dir.join(format!("journal-{}", self.id))
+    }
+}
+
+/// What one of the journal's names in a log directory stands for.
+enum Entry {
+    Absent,
+    Directory,
+    Link(Link),
+    CorruptLink,
+}
+
+impl Entry {
+    fn read(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        if !disk.exists(path)? {
+            return Ok(Self::Absent);
+        }
+        match disk.list_measuring(path, |_| false) {
+            Ok(_) => return Ok(Self::Directory),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotADirectory | io::ErrorKind::NotFound) => {}
+            Err(error) => return Err(error),
+        }
+
+        let file = disk.open(path, OpenMode { read_only: true, ..OpenMode::default() })?;
+        let mut bytes = vec![0; file.len()?.min(LINK_BYTES_MAX) as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        Ok(serde_json::from_slice(&bytes).map_or(Self::CorruptLink, Self::Link))
+    }
+}
+
+/// One start's search for the journal. Its paths are absolute.
+struct Locator<'a> {
+    disk: &'a dyn Disk,
+    log_dir: PathBuf,
+    journal_dir: Option<PathBuf>,
+}
+
+impl Locator<'_> {
+    /// A log directory renames and removes its subdirectories, so none of them may hold journals.
+    fn check_journal_dir(&self) -> Result<(), LogError> {
+        match &self.journal_dir {
+            Some(dir) if dir.starts_with(&self.log_dir) && *dir != self.log_dir => {
+                let reason = "--journal-dir must be outside the log directory";
+                Err(LogError::io(
+                    "keep a journal in",
+                    dir,
+                    io::Error::new(io::ErrorKind::InvalidInput, reason),
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn is_in_place(&self, link: Option<&Link>) -> bool {
+        link.map(|link| &link.journal_dir) == self.journal_dir.as_ref()
+            && link.is_none_or(|link| link.log_dir == self.log_dir)
+    }
+
+    /// Completes or undoes a move, and locks the journal. `None` if it is inside the log directory.
+    fn find(&self) -> Result<Option<(Link, Lock)>, LogError> {
+        let path = self.log_dir.join(JOURNAL);
+        let exists = |name| self.disk.exists(&self.log_dir.join(name)).map_err(failed("look for", &path));
+        if !exists(JOURNAL)? && exists(NEW_JOURNAL)? {
+            self.rename(NEW_JOURNAL, JOURNAL)?;
+        }
+
+        let found = match Entry::read(self.disk, &path).map_err(failed("read", &path))? {
+            Entry::Absent | Entry::Directory => None,
+            Entry::Link(link) => Some(self.follow(&link)?),
+            Entry::CorruptLink => return Err(LogError::Corrupt { path, position: 0 }),
+        };
+
+        // Only now, so that a refused start removes nothing.
+        self.discard(NEW_JOURNAL)?;
+        self.discard(OLD_JOURNAL)?;
+        Ok(found)
+    }
+
+    /// Locks a link's journal, and updates the link if either volume is mounted at a new path.
+    fn follow(&self, stored: &Link) -> Result<(Link, Lock), LogError> {
+        let mut link = stored.clone();
+        if !self.has_files(&link.target())? {
+            link.journal_dir = self.journal_dir.clone().unwrap_or(link.journal_dir);
+            if !self.has_files(&link.target())? {
+                return Err(LogError::JournalMissing {
+                    log_dir: self.log_dir.clone(),
+                    path: stored.target(),
+                });
+            }
+        }
+
+        let target = link.target();
+        let lock = self.disk.lock(&target.join(LOCK_FILE)).map_err(failed("lock", &target))?;
+        if link.log_dir != self.log_dir && !self.has_other_owner(&link) {
+            link.log_dir.clone_from(&self.log_dir);
+        }
+
+        if link != *stored {
+            self.write_link(TEMPORARY_LINK, &link)?;
+            self.rename(TEMPORARY_LINK, JOURNAL)?;
+        }
+        Ok((link, lock))
+    }
+
+    fn has_files(&self, dir: &Path) -> Result<bool, LogError> {
+        match self.disk.list_measuring(dir, |_| false) {
+            Ok(entries) => Ok(!entries.is_empty()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(LogError::io("list", dir, error)),
+        }
+    }
+
+    /// Whether this log directory may be a copy, whose original still needs the link's journal.
+    fn has_other_owner(&self, link: &Link) -> bool {
+        let resolved = |path| self.disk.real_path(path)?.canonicalize().ok();
+        if resolved(&link.log_dir).is_some_and(|owner| Some(owner) == resolved(&self.log_dir)) {
+            return false;
+        }
+
+        match Entry::read(self.disk, &link.log_dir.join(JOURNAL)) {
+            Ok(Entry::Link(other)) => other.id == link.id,
+            Ok(Entry::Absent | Entry::Directory) => false,
+            Ok(Entry::CorruptLink) | Err(_) => true,
+        }
+    }
+
+    /// Copies the journal and commits to the copy. The next [`Locator::find`] completes the move.
+    fn move_from(&self, from: &Path) -> Result<(), LogError> {
+        // A new log directory moves an empty journal: without one, a partial copy would count as complete.
+        if !self.disk.exists(from).map_err(failed("look for", from))? {
+            self.disk.create_dir_durably(from).map_err(failed("make", from))?;
+        }
+
+        let to = match self.journal_dir.clone() {
+            Some(journal_dir) => {
+                // The link comes first, so that the start after a crash finds the partial copy.
+                let id = RandomState::new().hash_one(&self.log_dir);
+                let link = Link { journal_dir, id, log_dir: self.log_dir.clone() };
+                self.write_link(NEW_JOURNAL, &link)?;
+                link.target()
+            }
+            None => self.log_dir.join(NEW_JOURNAL),
+        };
+
+        tracing::info!(from = %from.display(), to = %to.display(), "moving the journal");
+        if let Err(error) = self.copy_journal(from, &to) {
+            // Others may need the space. If this fails too, the next start repeats it.
+            let _ = self.discard(NEW_JOURNAL);
+            return Err(LogError::io("copy the journal to", &to, error));
+        }
+        self.rename(JOURNAL, OLD_JOURNAL)
+    }
+
+    /// The copy is exact, so its replay finds the entries and the corruption that the original's would.
+    fn copy_journal(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.disk.create_dir_durably(to)?;
+        self.disk.prefer_in_place(to);
+        if self.journal_dir.is_some() {
+            // A link's target without any file counts as missing.
+            self.create(&to.join(LOCK_FILE))?;
+        }
+
+        for entry in self.disk.list(from)?.into_iter().filter(is_journal_file) {
+            self.copy_file(&from.join(&entry.name), &to.join(&entry.name))?;
+        }
+        self.disk.sync_dir(to)
+    }
+
+    fn copy_file(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let original = self.disk.open(from, OpenMode { read_only: true, ..OpenMode::default() })?;
+        let copy = self.create(to)?;
+        let len = original.len()?;
+
+        let mut is_intact = true;
+        for position in (0..len).step_by(COPY_STEP_BYTES as usize) {
+            let mut bytes = vec![0; COPY_STEP_BYTES.min(len - position) as usize];
+            is_intact &= read_lossy(original.as_ref(), &mut bytes, position)?.is_empty();
+            copy.write_all_at(&[IoSlice::new(&bytes)], position)?;
+        }
+
+        if !is_intact {
+            // The copy has zeros there, which a replay could take for the journal's end.
+            tracing::error!(path = %from.display(), "a part of the journal is unreadable; treating it as corrupt");
+            self.create(&self.log_dir.join(SUSPECT_FILE))?;
+            self.disk.sync_dir(&self.log_dir)?;
+        }
+        copy.sync_data()
+    }
+
+    /// Removes an unfinished copy, or the original of a finished one. `journal` has all their entries.
+    fn discard(&self, name: &str) -> Result<(), LogError> {
+        let path = self.log_dir.join(name);
+        let remove = || {
+            let entry = Entry::read(self.disk, &path)?;
+            if matches!(entry, Entry::Absent) {
+                return Ok(());
+            }
+
+            // A killed process may have left its renames in the page cache.
+            self.disk.sync_dir(&self.log_dir)?;
+            match entry {
+                Entry::Directory => self.disk.remove_dir_all(&path)?,
+                Entry::Link(link) if link.log_dir == self.log_dir => {
+                    self.remove_target(&link);
+                    self.disk.remove_file(&path)?;
+                }
+                _ => self.disk.remove_file(&path)?,
+            }
+            self.disk.sync_dir(&self.log_dir)
+        };
+        remove().map_err(failed("remove", &path))
+    }
+
+    /// A volume that is no longer used must not prevent a start, so an error is only logged.
+    fn remove_target(&self, link: &Link) {
+        let target = link.target();
+        let removed = self.disk.remove_dir_all(&target).and_then(|()| self.disk.sync_dir(&link.journal_dir));
+        if let Err(error) = removed
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, path = %target.display(), "can't remove an unused journal; delete it by hand");
+        }
+    }
+
+    fn write_link(&self, name: &str, link: &Link) -> Result<(), LogError> {
+        let path = self.log_dir.join(name);
+        let write = || {
+            let text = serde_json::to_vec(link)?;
+            let file = self.create(&path)?;
+            file.write_all_at(&[IoSlice::new(&text), IoSlice::new(b"\n")], 0)?;
+            file.sync_data()?;
+            self.disk.sync_dir(&self.log_dir)
+        };
+        write().map_err(failed("write", &path))
+    }
+
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.open(path, OpenMode { create: true, truncate: true, ..OpenMode::default() })
+    }
+
+    fn rename(&self, from: &str, to: &str) -> Result<(), LogError> {
+        let from = self.log_dir.join(from);
+        self.disk.rename(&from, &self.log_dir.join(to)).map_err(failed("rename", &from))?;
+        self.disk.sync_dir(&self.log_dir).map_err(failed("sync", &self.log_dir))
+    }
+}
+
+fn is_journal_file(entry: &DirEntry) -> bool {
+    !entry.is_dir && entry.name != LOCK_FILE && entry.name != reserve::FILE
+}
+
+fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
+    move |error| LogError::io(what, path, error)
+}
