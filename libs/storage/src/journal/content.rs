@@ -1,10 +1,10 @@
-//! The names of the journal's files, and access to them outside the writer.
+//! The names of the journal's files, and how they are read and written.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use crate::disk::{Disk, OpenMode, is_full, read_lossy};
+use crate::disk::{Disk, DiskFile, OpenMode, read_lossy};
 use crate::reserve::Reserve;
 
 const SUFFIX: &str = ".journal";
@@ -57,14 +57,23 @@ pub(super) fn rewrite(
     let file = disk.open(path, OpenMode::default())?;
     let mut bytes = vec![0; len];
     read_lossy(file.as_ref(), &mut bytes, position)?;
+    write_durably(file.as_ref(), &bytes, position, true, reserve)
+}
 
+/// Writes a group, and syncs it if the file `needs_sync`.
+///
+/// A copy-on-write file system needs space even for an overwrite, so this may spend the reserve. A sync that
+/// finds the disk full drops its pages, so each attempt repeats the write.
+pub(super) fn write_durably(
+    file: &dyn DiskFile,
+    bytes: &[u8],
+    position: u64,
+    needs_sync: bool,
+    reserve: Option<&Reserve>,
+) -> io::Result<()> {
     let write = || {
-        match file.write_all_at(&[IoSlice::new(&bytes)], position) {
-            // A copy-on-write file system needs space for an overwrite, and a start must work without any.
-            Err(error) if is_full(&error) => {}
-            written => written?,
-        }
-        file.sync_data()
+        file.write_all_at(&[IoSlice::new(bytes)], position)?;
+        if needs_sync { file.sync_data() } else { Ok(()) }
     };
     match reserve {
         Some(reserve) => reserve.spend_on(write),
@@ -81,4 +90,38 @@ pub(super) fn numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u64>> {
 
 pub(super) fn number_of(name: &str) -> Option<u64> {
     name.strip_suffix(SUFFIX)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::disk_sim::{Faults, SimDisk};
+
+    #[test]
+    fn a_rewrite_on_a_full_copy_on_write_disk_spends_the_reserve_or_fails() {
+        let path = Path::new("/group");
+        let group = [7; 4096];
+        let is_rewritten = |seed, has_reserve: bool| {
+            let disk = SimDisk::new(seed, Faults::default());
+            let file = disk.open(path, OpenMode { create: true, ..OpenMode::default() }).expect("a file");
+            disk.sync_dir(Path::new("/")).expect("synced");
+            let reserve = Reserve::new(Arc::new(disk.clone()), Path::new("/"));
+            reserve.keep(crate::reserve::SIMULATED_BYTES).expect("space");
+
+            file.write_all_at(&[IoSlice::new(&group)], 0).expect("written");
+            disk.set_faults(Faults { fail_sync_at: Some(disk.steps() + 1), ..Faults::default() });
+            file.sync_data().expect_err("only the page cache has the group");
+
+            disk.set_faults(Faults { full_write_in: Some(2), ..Faults::default() });
+            let rewritten = rewrite(&disk, path, 0, group.len(), has_reserve.then_some(&reserve));
+            let found = read(&disk.after_crash(seed, Faults::default()), path, u64::MAX).expect("read");
+            assert!(rewritten.is_err() || found.bytes == group, "seed {seed}");
+            rewritten.is_ok()
+        };
+
+        let successes = |has_reserve| (0..40).filter(|seed| is_rewritten(*seed, has_reserve)).count();
+        assert!(successes(true) > successes(false));
+    }
 }

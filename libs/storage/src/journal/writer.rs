@@ -1,11 +1,11 @@
 //! The end of the journal: gives each group its number and position, one at a time. Their writes then run
 //! side by side.
 
-use std::io::IoSlice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::block::{self, GroupHeader};
+use super::content::write_durably;
 use super::files::{Allowance, Files, JournalFile};
 use super::queue::{Claim, Group};
 use super::replay::End;
@@ -63,16 +63,7 @@ impl Placed {
         assert_eq!(bytes.len(), block::disk_len(self.entries_len), "a group is written as a whole");
 
         let JournalFile { file, durable_writes, path, .. } = self.file.as_ref();
-        let write = || {
-            file.write_all_at(&[IoSlice::new(bytes)], self.at)?;
-            if *durable_writes { Ok(()) } else { file.sync_data() }
-        };
-        let written = match &self.disk_reserve {
-            Some(reserve) => reserve.spend_on(write),
-            None => write(),
-        };
-
-        match written {
+        match write_durably(file.as_ref(), bytes, self.at, !durable_writes, self.disk_reserve.as_deref()) {
             Ok(()) => Ok(Some(self.end())),
             // A copy-on-write file system needs space for an overwrite. Nothing was acknowledged, so a retry
             // with the same bytes under the same number is safe, whatever this write has left.
