@@ -4,9 +4,10 @@
 //! The reserve is a file without content, whose blocks are allocated. Its length is all its state, so any
 //! code that knows the directory can spend from it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use loggos_sync::Mutex;
 
@@ -22,8 +23,9 @@ pub const SIMULATED_BYTES: u64 = 16 << 10;
 const FIRST_STEP_BYTES: u64 = 256 << 10;
 const STEP_FACTOR: u64 = 4;
 
-/// Held from reading a reserve's length to changing it.
-static RESIZING: Mutex<()> = Mutex::new(());
+/// The lock that all handles of a directory's reserve share. This map is never held during I/O, so a hung
+/// disk blocks only its own reserves.
+static LOCKS: Mutex<BTreeMap<PathBuf, Weak<Mutex<()>>>> = Mutex::new(BTreeMap::new());
 
 /// An error that may be due to a full disk.
 pub trait SpaceError {
@@ -42,11 +44,17 @@ impl SpaceError for io::Error {
 pub struct Reserve {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
+    /// Held from reading the reserve's length to changing it.
+    resizing: Arc<Mutex<()>>,
 }
 
 impl Reserve {
     pub fn new(disk: Arc<dyn Disk>, dir: &Path) -> Self {
-        Self { disk, dir: dir.to_owned() }
+        let mut locks = LOCKS.lock();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let resizing = locks.get(dir).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(dir.to_owned(), Arc::downgrade(&resizing));
+        Self { disk, dir: dir.to_owned(), resizing }
     }
 
     /// The reserve of a directory on the real disk.
@@ -60,7 +68,7 @@ impl Reserve {
     /// The disk's. It counts as full unless [`HEADROOM_BYTES`] stay free, so that one reserve doesn't grow by
     /// what another has just released.
     pub fn keep(&self, bytes: u64) -> io::Result<()> {
-        let _resizing = RESIZING.lock();
+        let _resizing = self.resizing.lock();
         let file = self.disk.open(&self.dir.join(FILE), OpenMode { create: true, ..OpenMode::default() })?;
         let len = file.len()?;
 
@@ -105,7 +113,7 @@ impl Reserve {
 
     /// Frees up to `bytes`, and returns how many.
     fn release(&self, bytes: u64) -> io::Result<u64> {
-        let _resizing = RESIZING.lock();
+        let _resizing = self.resizing.lock();
         let file = self.disk.open(&self.dir.join(FILE), OpenMode::default())?;
         let len = file.len()?;
         let released = bytes.min(len);
@@ -121,7 +129,7 @@ impl Reserve {
 
     /// Grows the reserve by as much of `bytes` as is free.
     pub fn take_back(&self, bytes: u64) -> io::Result<()> {
-        let _resizing = RESIZING.lock();
+        let _resizing = self.resizing.lock();
         let file = self.disk.open(&self.dir.join(FILE), OpenMode::default())?;
         let mut len = file.len()?;
         let wanted = len + bytes;
@@ -157,6 +165,14 @@ mod tests {
 
     fn limit(disk: &SimDisk, bytes: u64) {
         disk.set_faults(Faults { capacity: Some(bytes), ..Faults::default() });
+    }
+
+    #[test]
+    fn a_hung_resize_blocks_only_its_own_directory() {
+        let [hung, same, other] = ["/hung", "/hung/", "/other"].map(|dir| Reserve::of(Path::new(dir)));
+        let _resizing = hung.resizing.lock();
+        assert!(same.resizing.try_lock().is_none());
+        assert!(other.resizing.try_lock().is_some());
     }
 
     #[test]
