@@ -132,7 +132,7 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
         has_backlog |= partition.cleaner.clean(CleanerResources {
             offset_map_bytes: table.configs().log_cleaner_dedupe_buffer_size,
             hash_secret: rand::random(),
-            throttle: &mut throttle(table),
+            throttle: &mut throttle(table, partition),
         });
     }
     has_backlog
@@ -142,7 +142,7 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
 fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
     let deadline = Instant::now() + CHECKPOINT_DEADLINE;
     loop {
-        partitions.retain(|partition| match partition.log().cleaner().erase_deleted(&mut throttle(table)) {
+        partitions.retain(|partition| match partition.log().cleaner().erase_deleted(&mut throttle(table, partition)) {
             Ok(is_done) => !is_done,
             // A hole is reported by the repairer.
             Err(LogError::Closed | LogError::Missing { .. }) => false,
@@ -160,12 +160,13 @@ fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
 }
 
 /// Counts each read, and sleeps for the scheduler and for `log.cleaner.io.max.bytes.per.second`.
-fn throttle(table: &Table) -> impl FnMut(usize) {
+fn throttle(table: &Table, partition: &Partition) -> impl FnMut(usize) {
+    let device = partition.log().device();
     let mut last_read = Instant::now();
     move |bytes| {
         COMPACTION_READ_BYTES_TOTAL.increment(bytes as u64);
         let limit = table.configs().log_cleaner_io_max_bytes_per_second;
-        loggos_scheduler::sleep_after(last_read.elapsed(), bytes, Some(limit));
+        loggos_scheduler::sleep_after(device, last_read.elapsed(), bytes, Some(limit));
         last_read = Instant::now();
     }
 }

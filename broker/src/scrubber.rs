@@ -104,7 +104,9 @@ impl Scrubber {
 
             let topic = log.id().topic.clone();
             let began = Instant::now();
+            let device = log.device();
             let scrubbed = spawn_in_background(move || {
+                loggos_scheduler::split_reads_if_busy(device);
                 log.repairer()
                     .scrub(at, CHUNK_BYTES)
                     .and_then(|found| log.repairer().survey().map(|()| found))
@@ -114,7 +116,7 @@ impl Scrubber {
                     at = next;
                     SCRUBBED_BYTES.increment(bytes as u64);
                     let cost = bytes.max(READ_COST_BYTES);
-                    sleep(loggos_scheduler::pause_after(began.elapsed(), cost, Some(rate))).await;
+                    sleep(loggos_scheduler::pause_after(device, began.elapsed(), cost, Some(rate))).await;
                 }
                 // The survey has found the hole, which the next read passes over.
                 Ok(Ok(Scrubbed::Corrupt(offset))) if surveyed.replace(offset) != Some(offset) => {}

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use loggos_protocol::batch;
 use loggos_storage::buffer::Buffer;
+use loggos_storage::contention::Device;
 use loggos_storage::disk::{DIRECT_ALIGNMENT, OpenMode};
 
 use crate::reader::LARGE_BATCH_BYTES;
@@ -66,6 +67,10 @@ pub struct Prefetched {
 }
 
 impl ReadAhead {
+    pub fn device(&self) -> Device {
+        self.0.segment.device()
+    }
+
     pub const fn bytes(&self) -> usize {
         self.0.len
     }
@@ -92,6 +97,10 @@ impl ReadAhead {
 }
 
 impl DirectRead {
+    pub fn device(&self) -> Device {
+        self.0.segment.device()
+    }
+
     /// A direct read of these bytes, if there is memory for it.
     pub fn of(slice: &LogSlice) -> Option<Self> {
         Reservation::new(slice.len).map(|memory| Self(slice.clone(), memory))

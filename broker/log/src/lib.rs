@@ -93,6 +93,7 @@ use std::sync::{Arc, Weak};
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_storage::contention::Device;
 
 pub use cached_part::{CachedPart, PartFiles, PartWriter};
 pub use commit::{Backpressure, JournalMode};
@@ -261,6 +262,12 @@ impl Log {
     #[inline]
     pub fn id(&self) -> &LogId {
         &self.core.id
+    }
+
+    /// The device of its segments, whose load paces background work on them.
+    #[inline]
+    pub fn device(&self) -> Device {
+        self.core.files.device
     }
 
     /// The first offset that can be read.

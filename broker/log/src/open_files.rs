@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use loggos_storage::contention::STEP_BYTES;
+use loggos_storage::contention::{Device, STEP_BYTES};
 use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full, is_out_of_descriptors, read_lossy};
 use loggos_storage::write_behind::WriteBehind;
 use loggos_sync::Mutex;
@@ -36,6 +36,7 @@ pub type RunBlocking = fn(&mut dyn FnMut());
 
 pub(super) struct OpenFiles {
     disk: Arc<dyn Disk>,
+    pub device: Device,
     pub file_system: Option<FileSystemSync>,
     limit: AtomicUsize,
     /// The open files in eviction order; some may have been closed or removed meanwhile.
@@ -81,6 +82,7 @@ impl OpenFiles {
     /// Keeps at most `limit` files open, except for those in use.
     pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path, limit: usize) -> Arc<Self> {
         Arc::new(Self {
+            device: disk.device(dir),
             file_system: disk.file_system(dir).map(FileSystemSync::new),
             disk,
             limit: limit.max(1).into(),
@@ -187,6 +189,10 @@ impl SegmentFile {
 
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+
+    pub(super) fn device(&self) -> Device {
+        self.files.device
     }
 
     pub(super) fn disk(&self) -> &Arc<dyn Disk> {

@@ -91,13 +91,20 @@ impl Backlog {
     }
 
     /// Reads in the background while the consumer is busy with its response, unless the disk is behind.
-    pub(super) fn read_ahead(&self, reads: Vec<ReadAhead>) {
-        if !reads.is_empty()
-            && let Ok(permit) = Arc::clone(&self.read_aheads).try_acquire_owned()
-        {
-            loggos_scheduler::spawn_blocking(move || {
-                let bytes = reads.iter().map(ReadAhead::bytes).sum();
-                loggos_scheduler::paced(bytes, || reads.into_iter().for_each(ReadAhead::run));
+    pub(super) fn read_ahead(&self, mut reads: Vec<ReadAhead>) {
+        if reads.is_empty() {
+            return;
+        }
+        let Ok(permit) = Arc::clone(&self.read_aheads).try_acquire_owned() else { return };
+        let permit = Arc::new(permit);
+
+        while let Some(device) = reads.first().map(ReadAhead::device) {
+            let own: Vec<_> =
+                reads.extract_if(.., |read| read.device().number() == device.number()).collect();
+            let permit = Arc::clone(&permit);
+            loggos_scheduler::spawn_reading(device, move || {
+                let bytes = own.iter().map(ReadAhead::bytes).sum();
+                loggos_scheduler::paced(device, bytes, || own.into_iter().for_each(ReadAhead::run));
                 drop(permit);
             });
         }
@@ -105,8 +112,9 @@ impl Backlog {
 
     pub(super) fn begin_direct_read(&self, key: PartitionKey, read: DirectRead) {
         let (fetched, is_fetched) = oneshot::channel();
-        let reading =
-            loggos_scheduler::spawn_blocking(move || loggos_scheduler::paced(read.bytes(), || read.run()));
+        let reading = loggos_scheduler::spawn_reading(read.device(), move || {
+            loggos_scheduler::paced(read.device(), read.bytes(), || read.run())
+        });
         let task = tokio::spawn(async move {
             tokio::time::timeout(HOLD, is_fetched).await.ok()?.ok()?;
             reading.await.ok()?

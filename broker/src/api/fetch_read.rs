@@ -536,9 +536,13 @@ async fn verify_slice(
     let Some(mut slice) = result.records.take() else { return Ok(()) };
     let partition = Arc::clone(partition);
     let is_backlog = slice.has_more();
+    let device = partition.log().device();
     let check = move || partition.check(&mut slice).map(|()| slice);
-    let checked =
-        if is_backlog { loggos_scheduler::spawn_blocking(check) } else { tokio::task::spawn_blocking(check) };
+    let checked = if is_backlog {
+        loggos_scheduler::spawn_reading(device, check)
+    } else {
+        tokio::task::spawn_blocking(check)
+    };
     match checked.await.map_err(interrupted)? {
         Ok(slice) => result.records = Some(slice),
         Err(code) => result.error = code,

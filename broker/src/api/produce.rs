@@ -202,7 +202,7 @@ impl Appender<'_> {
         };
 
         partition.traffic.produced(records, bytes);
-        loggos_scheduler::note_append(bytes);
+        partition.log().device().note_append(bytes);
         Ok(accepted)
     }
 

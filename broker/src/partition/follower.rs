@@ -186,7 +186,9 @@ impl ReplicaFetcher {
         }
         // Producers wait only for records beyond the high watermark, so a catch-up doesn't count as load.
         let awaited = parts.iter().filter(|part| part.data.high_watermark <= part.next.offset.raw());
-        loggos_scheduler::note_append(awaited.map(records_len).sum());
+        for part in awaited {
+            part.partition.log().device().note_append(records_len(part));
+        }
 
         let outcomes = if is_small(&parts) {
             take(parts)

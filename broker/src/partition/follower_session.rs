@@ -408,7 +408,7 @@ impl FollowerSession {
         &mut self,
         outcomes: Vec<(Arc<Partition>, Outcome)>,
         now: Instant,
-        is_busy: impl Fn() -> bool,
+        is_busy: impl Fn(loggos_scheduler::Device) -> bool,
     ) {
         for (partition, outcome) in outcomes {
             let key = (partition.topic_id(), partition.id());
@@ -427,7 +427,11 @@ impl FollowerSession {
                 member.catch_up = CatchUp::default();
             } else if let Outcome::Appended { high_watermark, .. } = outcome {
                 // A step takes a round trip, which is too slow on a long link.
-                let should_yield = || !self.window.is_far() && !partition.replica.is_in_sync() && is_busy();
+                let should_yield = || {
+                    !self.window.is_far()
+                        && !partition.replica.is_in_sync()
+                        && is_busy(partition.log().device())
+                };
                 let position = Position { log_end: partition.log().log_end(), high_watermark };
                 member.catch_up = member.catch_up.after(position, should_yield);
             }
@@ -436,7 +440,9 @@ impl FollowerSession {
             match outcome {
                 Outcome::Empty => {}
                 Outcome::Appended { bytes, .. } if member.catch_up.is_yielding() => {
-                    let until = now + loggos_scheduler::pause_after(now - stream.started_at, bytes, None);
+                    let device = partition.log().device();
+                    let until =
+                        now + loggos_scheduler::pause_after(device, now - stream.started_at, bytes, None);
                     member.stream = None;
                     member.backoff = Some(Retry { until, pause: BACKOFF.first });
                 }

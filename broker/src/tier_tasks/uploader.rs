@@ -174,7 +174,9 @@ impl Uploader {
             };
 
             let began = Instant::now();
+            let device = partition.log().device();
             let next = in_background(WORK_DEADLINE, move || {
+                loggos_scheduler::split_reads_if_busy(device);
                 let built = upload.next(&mut memory.buffer, rand::random(), clock::now());
                 built.map(|built| (upload, built, memory))
             });
@@ -185,7 +187,7 @@ impl Uploader {
                 break;
             }
 
-            let pause = self.pause_after(began.elapsed(), built.content.len());
+            let pause = self.pause_after(device, began.elapsed(), built.content.len());
             in_flight.push_back(tokio::spawn(tasks::child(self.put(built, memory))));
             tokio::time::sleep(pause).await;
 
@@ -202,11 +204,11 @@ impl Uploader {
     }
 
     /// All partitions share `remote.log.manager.copy.max.bytes.per.second`.
-    fn pause_after(&self, took: Duration, bytes: usize) -> Duration {
+    fn pause_after(&self, device: loggos_scheduler::Device, took: Duration, bytes: usize) -> Duration {
         let mut quota = self.quota.lock();
         let now = Instant::now();
         quota.set_rate(self.tier.table.configs().remote_log_manager_copy_max_bytes_per_second as f64, now);
-        quota.take(bytes as f64, now).max(loggos_scheduler::pause_after(took, bytes, None))
+        quota.take(bytes as f64, now).max(loggos_scheduler::pause_after(device, took, bytes, None))
     }
 
     fn put(

@@ -341,7 +341,7 @@ impl World {
             let before: Vec<_> =
                 parts.iter().map(|part| (part.partition.clone(), ends(part.partition.log()))).collect();
             // Brokers are busy in every other second.
-            fetcher.session.applied(follower::take(parts), instant(now), || now / 1000 % 2 == 1);
+            fetcher.session.applied(follower::take(parts), instant(now), |_| now / 1000 % 2 == 1);
             for (partition, (end, flushed)) in before {
                 if partition.log().log_end() < end {
                     self.trace(format_args!("broker {broker} truncates {:?} from {end}", partition.log()));

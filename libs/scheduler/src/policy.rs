@@ -15,7 +15,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The longest pause for a job's own limit, so that a new limit takes effect soon.
 const LIMIT_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Counters since the start of the process.
+/// A device's counters since the start of the process.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     pub appended_bytes: u64,

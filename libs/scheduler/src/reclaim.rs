@@ -5,7 +5,6 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,7 +13,7 @@ use loggos_platform::file::is_open_only_here;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_storage::space;
 
-use crate::{is_busy, lower_priority, paced};
+use crate::{Device, PerDevice, busy_device, is_busy, lower_priority, paced};
 
 /// Each waiting file holds a descriptor and its disk space, so further ones are freed at once.
 const QUEUE_LIMIT: usize = 16;
@@ -27,18 +26,21 @@ struct Deleted {
     at: Instant,
 }
 
-static QUEUE: LazyLock<SyncSender<Deleted>> = LazyLock::new(|| {
+/// A device gets its queue and its thread when it first has a file to free in steps.
+static QUEUES: PerDevice<SyncSender<Deleted>> = PerDevice::new();
+
+fn start_thread(device: Device) -> SyncSender<Deleted> {
     let (queue, files) = sync_channel::<Deleted>(QUEUE_LIMIT);
     // Without the thread, or after any error, closing a file frees it.
     let _ = thread::Builder::new().name("reclaim".to_owned()).spawn(move || {
         lower_priority();
         for Deleted { file, dir, at } in files {
             thread::sleep(GRACE.saturating_sub(at.elapsed()));
-            let _ = shrink(&file, &dir, || is_busy() && has_space(&dir));
+            let _ = shrink(&file, &dir, || is_busy(device) && has_space(&dir));
         }
     });
     queue
-});
+}
 
 /// The page cache's largest folio. A truncation inside one would zero bytes that `sendfile` has queued.
 fn step_bytes() -> u64 {
@@ -49,20 +51,23 @@ fn step_bytes() -> u64 {
 pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     let is_large = |found: fs::Metadata| found.nlink() == 1 && found.len() > 2 * step_bytes();
     let kept = if let Some(dir) = path.parent()
-    && is_busy()
+    && busy_device().is_some()
     && path.symlink_metadata().is_ok_and(is_large)
+    && let device = FsDisk.device(dir)
+    && is_busy(device)
     // Only a local file system knows all readers of a file.
     && FsDisk.file_system(dir).is_some()
     && let Ok(file) = File::options().write(true).open(path)
     {
-        Some((file, dir.to_owned()))
+        Some((file, dir.to_owned(), device))
     } else {
         None
     };
 
     fs::remove_file(path)?;
-    if let Some((file, dir)) = kept {
-        let _ = QUEUE.try_send(Deleted { file, dir, at: Instant::now() });
+    if let Some((file, dir, device)) = kept {
+        let queue = QUEUES.with(device, || start_thread(device), |queue| queue.clone());
+        let _ = queue.try_send(Deleted { file, dir, at: Instant::now() });
     }
     Ok(())
 }
@@ -90,7 +95,7 @@ fn shrink(file: &File, dir: &Path, can_wait: impl Fn() -> bool) -> io::Result<()
         if !can_wait() || !is_open_only_here(file) {
             break;
         }
-        paced(step as usize, || file.set_len(steps_left * step))?;
+        paced(Device::numbered(found.dev()), step as usize, || file.set_len(steps_left * step))?;
     }
     Ok(())
 }

@@ -1,17 +1,22 @@
 //! The threads beside the network threads.
 
 use std::io;
-use std::sync::{LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, RemoteHandle};
 pub use loggos_platform::process::lower_thread_priority as lower_priority;
 use loggos_storage::contention;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::task::JoinHandle;
+use tokio::sync::Semaphore;
+use tokio::task::{JoinError, JoinHandle};
+
+use crate::{Device, PerDevice, split_reads_if_busy};
 
 /// For the coordinator's snapshots and its other files.
 const COORDINATION_BLOCKING_THREADS: usize = 8;
+/// The most background threads that read from one device. A hung one leaves the rest of tokio's 512.
+const READERS_PER_DEVICE: usize = 32;
 
 static COORDINATION: LazyLock<Handle> = LazyLock::new(|| {
     let runtime = Builder::new_current_thread()
@@ -27,6 +32,7 @@ static COORDINATION: LazyLock<Handle> = LazyLock::new(|| {
 });
 
 static BACKGROUND: OnceLock<Runtime> = OnceLock::new();
+static READERS: PerDevice<Arc<Semaphore>> = PerDevice::new();
 
 /// Starts the background threads. Without them, as in a limited address space, background work shares the
 /// caller's threads and only pauses.
@@ -69,12 +75,42 @@ pub fn in_background<T: Send + 'static>(work: BoxFuture<'static, T>) -> RemoteHa
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     // Boxed, so that tokio's task is compiled for each result type and not for each closure.
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(move || {
-        contention::split_reads(crate::is_busy());
         let done = work();
         contention::split_reads(false);
         done
     });
     background().spawn_blocking(work)
+}
+
+/// As [`spawn_blocking`], for reads from `device` of which clients can cause any number.
+pub fn spawn_reading<T: Send + 'static>(
+    device: Device,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    let create = || Arc::new(Semaphore::new(READERS_PER_DEVICE));
+    let readers = READERS.with(device, create, |readers| Arc::clone(readers));
+    let spawn = move |permit| {
+        spawn_blocking(move || {
+            let _permit = permit;
+            split_reads_if_busy(device);
+            work()
+        })
+    };
+
+    if let Ok(permit) = Arc::clone(&readers).try_acquire_owned() {
+        return spawn(permit);
+    }
+
+    let queued = async move {
+        let permit = readers.acquire_owned().await.expect("the semaphore is never closed");
+        match spawn(permit).await.map_err(JoinError::try_into_panic) {
+            Ok(done) => done,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down, and cancels this task too.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    };
+    background().spawn(queued.boxed())
 }
 
 #[cfg(test)]
@@ -83,6 +119,20 @@ mod tests {
     use rustix::process::getpriority_process;
 
     use super::*;
+
+    #[test]
+    fn a_hung_device_leaves_threads_for_the_others() {
+        static DISK: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+        start_background_threads().unwrap();
+        let [hung, healthy] = [u64::MAX - 2, u64::MAX - 3].map(Device::numbered);
+
+        let hang = DISK.lock();
+        let waiting: Vec<_> = (0..600).map(|_| spawn_reading(hung, || drop(DISK.lock()))).collect();
+        block_on(spawn_reading(healthy, || ())).unwrap();
+
+        drop(hang);
+        block_on(futures::future::try_join_all(waiting)).unwrap();
+    }
 
     mod on_linux {
         use super::*;

@@ -1,31 +1,84 @@
-//! What the scheduler needs of the disk: how busy the journals keep it, and reads and deletions that let
+//! What the scheduler needs of a disk: how busy the journals keep it, and reads and deletions that let
 //! their writes pass (docs/decisions/0069).
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use loggos_sync::Mutex;
+
 /// A disk may serve requests in their order, so a write of the journal can wait for one of this size.
 pub const STEP_BYTES: usize = 128 << 10;
 
-static JOURNAL_MICROS: AtomicU64 = AtomicU64::new(0);
+/// Entries are never removed: a process uses a handful of file systems.
+static DEVICES: Mutex<BTreeMap<u64, Device>> = Mutex::new(BTreeMap::new());
 static REMOVE_FILE: OnceLock<fn(&Path) -> io::Result<()>> = OnceLock::new();
 
 thread_local! {
     static SPLITS_READS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The disk's time that this process's journals have taken.
-pub fn journal_time() -> Duration {
-    Duration::from_micros(JOURNAL_MICROS.load(Ordering::Relaxed))
+/// A file system, and the load that acknowledgements put on it. All directories on it share that load.
+#[derive(Clone, Copy, Debug)]
+pub struct Device(&'static Load);
+
+#[derive(Debug)]
+struct Load {
+    number: Option<u64>,
+    appended_bytes: AtomicU64,
+    journal_micros: AtomicU64,
 }
 
-/// Counts a write to a disk that takes `depth` of them at once.
-pub(crate) fn note_journal_write(took: Duration, depth: usize) {
-    JOURNAL_MICROS.fetch_add(took.as_micros() as u64 / depth as u64, Ordering::Relaxed);
+impl Load {
+    const fn new(number: Option<u64>) -> Self {
+        Self { number, appended_bytes: AtomicU64::new(0), journal_micros: AtomicU64::new(0) }
+    }
+}
+
+impl Device {
+    /// The file system with this `st_dev`.
+    pub fn numbered(number: u64) -> Self {
+        *DEVICES.lock().entry(number).or_insert_with(|| Self(Box::leak(Box::new(Load::new(Some(number))))))
+    }
+
+    /// Stands for every simulated disk, and for a path that can't be examined.
+    pub fn unknown() -> Self {
+        static UNKNOWN: Load = Load::new(None);
+        Self(&UNKNOWN)
+    }
+
+    /// The numbered devices that this process has used.
+    pub fn all() -> Vec<Self> {
+        DEVICES.lock().values().copied().collect()
+    }
+
+    pub const fn number(self) -> Option<u64> {
+        self.0.number
+    }
+
+    /// Counts bytes for whose acknowledgement a producer waits.
+    #[inline]
+    pub fn note_append(self, bytes: usize) {
+        self.0.appended_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub fn appended_bytes(self) -> u64 {
+        self.0.appended_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Counts a write to a disk that takes `depth` of them at once.
+    pub fn note_journal_write(self, took: Duration, depth: usize) {
+        self.0.journal_micros.fetch_add(took.as_micros() as u64 / depth as u64, Ordering::Relaxed);
+    }
+
+    /// The disk's time that this process's journals have taken.
+    pub fn journal_time(self) -> Duration {
+        Duration::from_micros(self.0.journal_micros.load(Ordering::Relaxed))
+    }
 }
 
 /// Lets the scheduler remove this process's files.

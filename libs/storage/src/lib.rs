@@ -9,7 +9,7 @@
 //! | [`buffer`] | reused memory for large requests and journal writes |
 //! | [`pool`] | keeps both kinds of memory for a few seconds |
 //! | [`sizing`] | how many bytes in flight the machine can afford |
-//! | [`contention`] | the journals' share of the disk, and background reads in small steps |
+//! | [`contention`] | the journals' share of each disk, and background reads in small steps |
 //! | [`probe`] | measures a disk's sync latency and bandwidth |
 //! | [`reserve`] | space that is kept for the writes that end a full disk |
 //! | [`space`] | the size and the free space of a file system |

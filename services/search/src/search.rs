@@ -201,7 +201,10 @@ impl Search {
         self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
 
         let bytes = records.iter().map(|record| size(record) - size_of::<Record>()).sum();
-        self.pause += loggos_scheduler::pause_after(requested.elapsed(), bytes, Some(BYTES_PER_SECOND_MAX));
+        // A search reads as a client, and doesn't know from which disk.
+        let device = loggos_scheduler::busy_device().unwrap_or_else(loggos_scheduler::Device::unknown);
+        self.pause +=
+            loggos_scheduler::pause_after(device, requested.elapsed(), bytes, Some(BYTES_PER_SECOND_MAX));
         Ok(step)
     }
 }

@@ -33,6 +33,8 @@ pub(super) struct JournalLocation {
     pub path: PathBuf,
     /// The reserve on the journal's volume.
     pub reserve: Reserve,
+    /// Whether the journal is on another file system than the segments, and takes none of their bandwidth.
+    pub has_own_volume: bool,
     /// Only a journal outside its log directory needs a lock of its own.
     lock: Option<Lock>,
 }
@@ -60,13 +62,23 @@ impl JournalLocation {
             found = locator.find()?;
         }
 
-        let reserve_in = |dir: &Path| Reserve::new(Arc::clone(disk), dir);
-        Ok(match found {
-            Some((link, lock)) => {
-                Self { reserve: reserve_in(&link.target()), path: link.target(), lock: Some(lock) }
-            }
-            None => Self { path: log_dir.join(JOURNAL), reserve: reserve_in(log_dir), lock: None },
-        })
+        let Some((link, lock)) = found else {
+            let reserve = Reserve::new(Arc::clone(disk), log_dir);
+            return Ok(Self { path: log_dir.join(JOURNAL), reserve, has_own_volume: false, lock: None });
+        };
+
+        let path = link.target();
+        let device = disk.device(&path).number();
+        let location = Self {
+            reserve: Reserve::new(Arc::clone(disk), &path),
+            has_own_volume: device.is_none() || device != disk.device(log_dir).number(),
+            path,
+            lock: Some(lock),
+        };
+        if !location.has_own_volume {
+            tracing::info!(path = %location.path.display(), "the journal shares its log directory's file system");
+        }
+        Ok(location)
     }
 
     /// Whether the journal is below `--journal-dir`, and so can fail, fill up or be restored by itself.

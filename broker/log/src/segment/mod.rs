@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use bytes::Bytes;
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::contention::Device;
 use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full, is_out_of_descriptors};
 use loggos_sync::Mutex;
 
@@ -196,6 +197,10 @@ impl Segment {
 
     pub(super) fn len(&self) -> u64 {
         self.file.len()
+    }
+
+    pub(super) fn device(&self) -> Device {
+        self.file.device()
     }
 
     pub(super) fn disk(&self) -> &dyn Disk {

@@ -15,7 +15,7 @@ use rustix::fs::{AtFlags, CWD, FlockOperation};
 use rustix::io::Errno;
 
 use super::{DirEntry, Disk, DiskFile, FileSystem, OpenMode};
-use crate::contention;
+use crate::contention::{self, Device};
 
 /// `pwritev` takes at most this many parts at once (`IOV_MAX`).
 const PARTS_LIMIT: usize = 1024;
@@ -144,6 +144,10 @@ impl Disk for FsDisk {
 
         let device = dir.metadata().ok()?.dev();
         Some(Box::new(Mounted { dir, device }))
+    }
+
+    fn device(&self, path: &Path) -> Device {
+        fs::metadata(path).map_or_else(|_| Device::unknown(), |found| Device::numbered(found.dev()))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -14,6 +14,8 @@ pub use fs::{FsDisk, direct_write_fallbacks};
 pub use loggos_platform::file::is_unreadable;
 use rustix::io::Errno;
 
+use crate::contention::Device;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenMode {
     pub create: bool,
@@ -142,6 +144,10 @@ pub trait Disk: Debug + Send + Sync {
     /// The file system of a directory, if it can be synced as a whole and reports failed writes then.
     fn file_system(&self, _dir: &Path) -> Option<Box<dyn FileSystem>> {
         None
+    }
+    /// The device that holds `path`. Waits for the disk, so callers keep the result.
+    fn device(&self, _path: &Path) -> Device {
+        Device::unknown()
     }
     /// Whether something of that name exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;

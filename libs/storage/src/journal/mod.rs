@@ -284,7 +284,7 @@ impl Journal {
         end: replay::End,
         reserve: Option<Reserve>,
     ) -> Result<Self, JournalError> {
-        let (_, dir, options) = files.location();
+        let (disk, dir, options) = files.location();
         let capacity_bytes = files.ring_files().map_or(u64::MAX, |count| count * options.file_bytes);
         let shared = Arc::new(Shared {
             pending_bytes_max: options.pending_bytes_max,
@@ -313,9 +313,10 @@ impl Journal {
         if options.inline {
             journal.inline = Some(Mutex::new(Inline::new(writer)));
         } else {
+            let device = disk.device(&dir);
             let thread = thread::Builder::new()
                 .name(threads::NAME.to_owned())
-                .spawn(move || threads::run(&shared, writer))
+                .spawn(move || threads::run(&shared, writer, device))
                 .map_err(|source| JournalError::io("start the writer of", &dir, source))?;
             journal.thread = Mutex::new(Some(thread));
         }

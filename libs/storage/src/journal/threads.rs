@@ -8,7 +8,7 @@ use loggos_sync::{Instant, Mutex, MutexGuard, unlocked};
 use super::queue::{Group, Queue, Shared};
 use super::writer::Writer;
 use super::{JournalError, Lsn, throttle};
-use crate::contention;
+use crate::contention::Device;
 
 pub(super) const NAME: &str = "journal";
 /// Callbacks only wake other threads, and a limited address space has to hold all stacks.
@@ -20,6 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 struct Threads<'a> {
     shared: &'a Shared,
+    device: Device,
     writer: Mutex<Writer>,
     group_capacity: usize,
     count: Mutex<usize>,
@@ -27,9 +28,10 @@ struct Threads<'a> {
 }
 
 /// Writes groups until the journal is closed and all of them are acknowledged.
-pub(super) fn run(shared: &Shared, writer: Writer) {
+pub(super) fn run(shared: &Shared, writer: Writer, device: Device) {
     let threads = Threads {
         shared,
+        device,
         group_capacity: writer.group_capacity(),
         writer: Mutex::new(writer),
         count: Mutex::new(1),
@@ -70,7 +72,7 @@ impl Threads<'_> {
             if let Ok((_, Some(took))) = result {
                 queue.pacing.record(took);
             }
-            contention::note_journal_write(began.elapsed(), depth);
+            self.device.note_journal_write(began.elapsed(), depth);
             if let Some(observer) = self.shared.observer.get() {
                 observer(group.appends.iter().map(|append| append.entries.len()).sum(), began.elapsed());
             }
