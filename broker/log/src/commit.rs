@@ -104,11 +104,12 @@ impl Commit {
     pub(super) fn new(
         path: &Path,
         journal: Journal,
+        is_journal_shared: bool,
         reserve: Reserve,
         fence: Lsn,
         options: &LogDirOptions,
     ) -> Result<Self, LogError> {
-        let throughput = observe(&journal, options);
+        let throughput = observe(&journal, is_journal_shared, options);
         let syncs = SyncPool::start(Arc::clone(&throughput), options.inline)
             .map_err(|error| LogError::io("start a thread for", Path::new("syncs"), error))?;
         let fixed = match options.journal {
@@ -334,10 +335,10 @@ impl Drop for Commit {
 }
 
 /// Feeds the journal's writes to the metrics, and to the measurement that it returns.
-fn observe(journal: &Journal, options: &LogDirOptions) -> Arc<Throughput> {
+fn observe(journal: &Journal, is_journal_shared: bool, options: &LogDirOptions) -> Arc<Throughput> {
     let is_measured = options.bypass_bytes.is_none() && !options.inline;
     let throughput = Arc::new(if is_measured {
-        Throughput::new(true)
+        Throughput::new(is_journal_shared)
     } else {
         Throughput::assumed(options.is_bandwidth_scarce)
     });

@@ -196,7 +196,9 @@ impl LogDir {
             recovery.lose_entries()?;
         }
 
-        let commit = Arc::new(Commit::new(path, journal, reserve.clone(), fence, &options)?);
+        let is_journal_shared = !journal_location.has_own_volume;
+        let commit =
+            Arc::new(Commit::new(path, journal, is_journal_shared, reserve.clone(), fence, &options)?);
         if commit.journal().durable_end() > Lsn::default() {
             // The last process may have ended before an erasure.
             commit.erasure.request();
