@@ -142,3 +142,37 @@ fn a_rewind_keeps_the_files_whose_records_the_topic_no_longer_has() {
     dir.run(&format!("{load} --rewind beginning"), 0, &["keeps the files", "2 records"]);
     assert_eq!(lines(&dir, "lake"), ["a", "b", "c", "d", "e", "f"]);
 }
+
+#[tokio::test]
+async fn records_that_expire_during_a_rewind_stay_in_their_old_file() {
+    let (server, dir) = (Server::start(&STEADY), Scratch::new());
+    let topic = format!("t --bootstrap {}", server.bootstrap());
+    let load = format!("load {topic} --to lake --format raw --partition-by day --max-records 1");
+    let day = |n: i64| format!("lake/t/partition=0/date=1970-01-0{n}");
+    let files_of = |n| {
+        let entries = fs::read_dir(dir.path(&day(n))).expect("there");
+        Vec::from_iter(entries.map(|entry| entry.expect("readable").path()))
+    };
+    let message = |n: i64| Message::of(n.to_string()).with_timestamp(Timestamp::new((n - 1) * DAY_MS));
+    send(&server, (1..=4).map(message)).await;
+    dir.ok(&load);
+    let third = files_of(3).remove(0);
+
+    // A file in the place of the second day's directory interrupts the reload.
+    fs::remove_dir_all(dir.path(&day(2))).expect("there");
+    dir.write(&day(2), "");
+    dir.run(&format!("{load} --rewind beginning"), 1, &["1970-01-02"]);
+    fs::remove_file(dir.path(&day(2))).expect("there");
+    assert_eq!(lines(&dir, "lake"), ["1"]);
+
+    dir.ok(&format!("topic delete-records {topic} --before 3 --execute"));
+    for _ in 0..2 {
+        dir.run(&load, 1, &["1970-01-03/_", ".rewound is kept", "expired during a --rewind"]);
+        assert_eq!(lines(&dir, "lake"), ["1", "4"]);
+        assert_eq!([1, 3, 4].map(|n| files_of(n).len()), [1, 1, 1]);
+    }
+
+    fs::rename(&files_of(3)[0], third).expect("writable");
+    dir.ok(&load);
+    assert_eq!(lines(&dir, "lake"), ["1", "3", "4"]);
+}

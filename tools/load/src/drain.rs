@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 use loggos_client::simple::FetchedRaw;
@@ -23,6 +24,7 @@ use crate::file_limits::{Extent, Limits, weight};
 use crate::format::Format;
 use crate::manifest::{Manifest, PartitionError, Span, Subject};
 use crate::row::Row;
+use crate::set_aside::{SetAside, hidden_name, visible_name};
 use crate::staging::Staging;
 use crate::store::{Root, Store, dir_of};
 use crate::tombstones::Tombstones;
@@ -31,6 +33,8 @@ use crate::tombstones::Tombstones;
 pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
 pub const MISSED_DELETIONS: &str = "deleted keys may look alive: compaction has removed records that were not loaded \
     within delete.retention.ms, and so perhaps tombstones; --rewind beginning reloads the current state";
+pub const STRANDED_FILES: &str = "records expired during a --rewind, and the output may lack them; they are in the \
+    _*.rewound files named above: take what you need from those, and move them away";
 /// The first and the longest pause after an empty fetch.
 const IDLE: Backoff = Backoff::from_millis(100, 2_000);
 /// The pause after schemas were unreachable.
@@ -48,6 +52,8 @@ pub struct Loaded {
     pub taken: bool,
     /// Tombstones may have expired before they were loaded.
     pub missed_deletions: bool,
+    /// Files that a rewind has set aside may hold records that the output lacks.
+    pub has_stranded_files: bool,
 }
 
 #[derive(Clone)]
@@ -62,7 +68,7 @@ pub struct Job {
     pub limits: Limits,
     /// Where a partition without a manifest starts.
     pub since: OffsetSpec,
-    /// First remove the files from this position on.
+    /// Replace the files from this position on.
     pub rewind: Option<OffsetSpec>,
     /// Keep loading new records.
     pub follow: bool,
@@ -86,6 +92,8 @@ struct Drain<'a> {
     clock: Instant,
     tombstones: Option<Tombstones>,
     decoder: Option<Decoder>,
+    /// Empty until `recover` has moved the manifest back, whose old offset says nothing about the reload.
+    set_aside: SetAside,
 }
 
 /// Why the load of a partition ends early.
@@ -104,8 +112,13 @@ impl<E: Into<LoadError>> From<E> for Abort {
 /// The result of a step that needs this run to own the partition.
 type Held<T = ()> = Result<T, Abort>;
 
-/// The names of the visible files of each span.
-type Files = BTreeMap<Span, Vec<String>>;
+/// The files that a run finds in a partition's directory.
+#[derive(Default)]
+struct Files {
+    /// The names of the visible files of each span.
+    visible: BTreeMap<Span, Vec<String>>,
+    set_aside: SetAside,
+}
 
 /// A span being written.
 struct Open {
@@ -187,8 +200,18 @@ impl Job {
         let clock = Instant::now();
         let loaded = Loaded::default();
         let decoder = self.resolver.clone().map(|resolver| Decoder::new(resolver, tp.topic.clone()));
-        let mut drain = Drain { job: self, tp, store, manifest, loaded, clock, tombstones: None, decoder };
-        let outcome = match drain.recover(&files, &mut stop).await {
+        let mut drain = Drain {
+            job: self,
+            tp,
+            store,
+            manifest,
+            loaded,
+            clock,
+            tombstones: None,
+            decoder,
+            set_aside: SetAside::default(),
+        };
+        let outcome = match drain.recover(files, &mut stop).await {
             Ok(()) => drain.run(goal, &mut stop).await,
             aborted => aborted,
         };
@@ -209,10 +232,13 @@ impl Job {
         let subject = Subject { partition: tp.partition.raw(), ..self.subject.clone() };
         let known = store.manifest().await?.map(|bytes| parse(tp, &bytes)).transpose()?;
         let names = store.names().await?;
-        let mut files = Files::new();
+        let mut files = Files::default();
+        let span_of = |name: &str| Span::parse(name, self.format.extension());
         for name in &names {
-            if let Some(span) = Span::parse(name, self.format.extension()) {
-                files.entry(span).or_default().push(name.clone());
+            if let Some(span) = span_of(name) {
+                files.visible.entry(span).or_default().push(name.clone());
+            } else if let Some(span) = visible_name(name).as_deref().and_then(span_of) {
+                files.set_aside.insert(span, name.clone());
             }
         }
 
@@ -240,6 +266,7 @@ pub fn parse(tp: &TopicPartition, bytes: &[u8]) -> Result<Manifest, LoadError> {
 }
 
 impl Drain<'_> {
+    /// Stores the manifest, and then deletes the old files that it makes redundant.
     async fn swap(&mut self, mut manifest: Manifest) -> Held {
         let since = self.tombstones.and_then(|tombstones| tombstones.since(manifest.next()));
         manifest.unloaded_since = since.or(manifest.unloaded_since);
@@ -248,27 +275,65 @@ impl Drain<'_> {
             return Err(Abort::Lost);
         }
         self.manifest = manifest;
+        self.delete_reloaded().await
+    }
+
+    /// Deletes the files that are set aside and end by the manifest's offset. Committed files cover their
+    /// offsets: a load skips only what has expired, and `strand` has taken out the files that hold any of it.
+    async fn delete_reloaded(&mut self) -> Held {
+        for name in self.set_aside.take_reloaded(self.manifest.next()) {
+            self.store.remove(&name).await?;
+        }
         Ok(())
+    }
+
+    /// Keeps and reports the files that are set aside and hold `expired` offsets. Loading goes on, because a
+    /// stop would let more records expire.
+    fn strand(&mut self, expired: Range<Offset>) {
+        let log_start = expired.end;
+        for name in self.set_aside.strand(expired) {
+            self.loaded.has_stranded_files = true;
+            telemetry::complain(&format!(
+                "{}/{name} is kept: it may be the last copy of records before offset {log_start}",
+                dir_of(self.tp)
+            ));
+        }
     }
 
     /// Completes what an earlier run or a rewind left half done.
     ///
-    /// It removes only files beyond the manifest's offset, from where loading goes on. A rewind moves that
-    /// offset first, so the next run finishes an interrupted removal. `files` were listed before the claim
+    /// It sets aside only files beyond the manifest's offset, from where loading goes on. A rewind moves that
+    /// offset first, so the next run finishes an interrupted rewind. `files` were listed before the claim
     /// and no name is given twice, so no file of a later owner is among them.
-    async fn recover(&mut self, files: &Files, stop: &mut watch::Receiver<bool>) -> Held {
-        let spans: Vec<Span> = files.keys().copied().collect();
+    async fn recover(&mut self, files: Files, stop: &mut watch::Receiver<bool>) -> Held {
+        let Files { visible, mut set_aside } = files;
+        let spans: Vec<Span> = visible.keys().copied().collect();
         if let Some(rewind) = self.job.rewind {
             let offset = self.rewind_offset(&spans, rewind).await?;
             if let Some(offset) = self.manifest.rewound(&spans, offset) {
+                // An unfinished rewind may have gone further back. Moving forward would count as a reload.
+                let offset = offset.min(self.manifest.next());
                 self.swap(self.manifest.moved(&self.job.run, offset)).await?;
             }
         }
 
         let recovery = self.manifest.recovery(&spans);
-        for gone in recovery.remove.iter().flat_map(|span| &files[span]) {
-            self.store.remove(gone).await?;
+        for span in &recovery.remove {
+            for name in &visible[span] {
+                let hidden = hidden_name(name);
+                self.store.rename(name, &hidden).await?;
+                set_aside.insert(*span, hidden);
+            }
         }
+
+        self.set_aside = set_aside;
+        if !self.set_aside.is_empty() {
+            // Earlier runs may have skipped any offset before the log start, and none after it.
+            let log_start = self.job.consumer.offset(self.tp, OffsetSpec::Earliest).await?;
+            self.strand(Offset::ZERO..log_start);
+            self.delete_reloaded().await?;
+        }
+
         if recovery.commit {
             let records = self.manifest.pending_records();
             self.swap(self.manifest.committed(&self.job.run, records)).await?;
@@ -279,14 +344,13 @@ impl Drain<'_> {
         let is_empty = spans.iter().all(|span| span.first >= next);
         self.tombstones = self.job.tombstone_ms.map(|ms| Tombstones::new(ms, next, since, is_empty));
         match recovery.repeat {
-            Some(span) => self.repeat(span, files.get(&span).map_or(&[], Vec::as_slice), stop).await,
+            Some(span) => self.repeat(span, visible.get(&span).map_or(&[], Vec::as_slice), stop).await,
             None => Ok(()),
         }
     }
 
     /// The offset of a rewind, moved past the files that begin before the log start: they may be the only
-    /// copy of their records. The log covers the offsets of the later files now, but nothing holds retention
-    /// back: what it deletes before the reload gets there is lost, and `fetch` logs that.
+    /// copy of their records, so they stay visible.
     async fn rewind_offset(&mut self, spans: &[Span], rewind: OffsetSpec) -> Result<Offset, LoadError> {
         let requested = self.job.consumer.offset(self.tp, rewind).await?;
         let log_start = self.job.consumer.offset(self.tp, OffsetSpec::Earliest).await?;
@@ -342,6 +406,7 @@ impl Drain<'_> {
             }
             Err(ClientError::OffsetOutOfRange { log_start, offset, .. }) if offset < log_start => {
                 tracing::error!(partition = %self.tp, %offset, %log_start, "records were deleted before they were loaded; continuing at the log start");
+                self.strand(position..log_start);
                 Ok((Vec::new(), log_start))
             }
             Err(ClientError::OffsetOutOfRange { offset, end, .. }) => {

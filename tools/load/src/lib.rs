@@ -2,7 +2,8 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `manifest` (pure) | what is loaded, what is uncertain after a kill, what a rewind removes |
+//! | `manifest` (pure) | what is loaded, what is uncertain after a kill, what a rewind replaces |
+//! | `set_aside` (pure) | the old files of a rewind, and when each may be deleted |
 //! | `file_limits` (pure) | where a file ends |
 //! | `layout` (pure), `dataset` | directories by time and column types; which of them a dataset has |
 //! | `staging` | the files of one range of offsets, before they are visible |
@@ -35,6 +36,7 @@ mod manifest;
 #[cfg(feature = "cloud")]
 mod object;
 mod row;
+mod set_aside;
 mod staging;
 mod store;
 mod store_types;
@@ -58,7 +60,7 @@ use loggos_schema_registry::DecodeOptions;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use self::drain::{Job, Loaded, MISSED_DELETIONS};
+use self::drain::{Job, Loaded, MISSED_DELETIONS, STRANDED_FILES};
 use self::error::LoadError;
 use self::file_limits::Limits;
 use self::format::Format;
@@ -117,8 +119,7 @@ pub struct Options {
     #[arg(long, value_name = "POSITION", default_value = "beginning", value_parser = loggos_runtime::options::position)]
     since: OffsetSpec,
 
-    /// First remove the files that hold records from this position on, and load them again. Records that
-    /// retention deletes in between are lost, so raise it beforehand
+    /// Load the records from this position on again, and replace the files that hold them
     #[arg(long, value_name = "POSITION", value_parser = loggos_runtime::options::position)]
     rewind: Option<OffsetSpec>,
 
@@ -184,6 +185,10 @@ fn start(options: &Options) -> Result<ExitCode, LoadError> {
             count => format!("; {count} could not be decoded, see value_error and key_error"),
         };
         telemetry::complain(&format!("{records} records in {files} files{undecoded}{others}"));
+
+        if done.iter().any(|one| one.has_stranded_files) {
+            return Err(exit::Failure::failed(STRANDED_FILES));
+        }
         match done.iter().any(|one| one.missed_deletions) {
             true => Err(exit::Failure::failed(MISSED_DELETIONS)),
             false => Ok(()),

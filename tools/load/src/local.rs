@@ -119,6 +119,14 @@ impl Directory {
         Path::new(name).ancestors().skip(1).try_for_each(|dir| File::open(self.path.join(dir))?.sync_all())
     }
 
+    /// Renames a file within its directory, if it exists.
+    pub fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        match fs::rename(self.path.join(from), self.path.join(to)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            outcome => outcome.and_then(|()| self.sync_dirs(to)).map_err(self.failed(from)),
+        }
+    }
+
     /// Removes a file, if it exists.
     pub fn remove(&self, name: &str) -> Result<(), StoreError> {
         match fs::remove_file(self.path.join(name)) {

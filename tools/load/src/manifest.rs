@@ -149,7 +149,7 @@ pub struct Manifest {
 /// The repairs that an interrupted run has made necessary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
-    /// Files that the manifest does not cover, left by an interrupted rewind; the last one first.
+    /// Files to set aside, since a rewind has moved the manifest before them; the last one first.
     pub remove: Vec<Span>,
     /// The declared file is visible, so that only its commit is missing.
     pub commit: bool,

@@ -2,6 +2,8 @@
 //! by a conditional put.
 
 use std::fs::File;
+use std::io::Write;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use loggos_tier::store::cloud::{Bucket, UploadError, Version};
@@ -17,6 +19,22 @@ fn unnamed_file(directory: &std::path::Path) -> Result<TempFile, StoreError> {
     let file = File::options().read(true).write(true).create_new(true).open(&path).map_err(failed())?;
     std::fs::remove_file(&path).map_err(failed())?;
     Ok(TempFile { path: None, file })
+}
+
+/// Writes a whole object to `copy`; `None` if the object is missing.
+fn download(bucket: &Bucket, name: &str, mut copy: TempFile) -> Result<Option<TempFile>, UploadError> {
+    let mut written = Ok(());
+    let read = bucket.store().read(name, None, &mut |chunk| {
+        written = copy.file.write_all(chunk);
+        if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    written?;
+
+    match read {
+        Ok(()) => Ok(Some(copy)),
+        Err(store::StoreError::NotFound(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// One partition's objects.
@@ -63,7 +81,7 @@ impl Prefix {
         Ok(self.seen.is_some())
     }
 
-    /// The names of all visible files.
+    /// The names of all files that are visible or set aside.
     pub async fn names(&self) -> Result<Vec<String>, StoreError> {
         self.request("", |bucket, prefix| {
             let mut names = Vec::new();
@@ -86,6 +104,17 @@ impl Prefix {
     /// Uploads a file, which becomes visible when it is whole.
     pub async fn publish(&self, hidden: TempFile, name: &str) -> Result<(), StoreError> {
         self.request(name, move |bucket, name| bucket.upload(name, &hidden.file)).await
+    }
+
+    /// Copies a file, if it exists, and removes the original once the copy is stored. The bytes pass through
+    /// a local file, which works for any size and needs no other requests than a load does.
+    pub async fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        let empty = self.begin()?;
+        let copy = self.request(from, move |bucket, name| download(bucket, name, empty)).await?;
+        let Some(copy) = copy else { return Ok(()) };
+
+        self.publish(copy, to).await?;
+        self.remove(from).await
     }
 
     /// Removes a file, if it exists.

@@ -90,7 +90,7 @@ impl Store {
         }
     }
 
-    /// The names of all visible files, with their directories by time.
+    /// The names of all files that are visible or set aside, with their directories by time.
     pub async fn names(&self) -> Result<Vec<String>, StoreError> {
         match self {
             Self::Local(directory) => directory.names(),
@@ -113,6 +113,15 @@ impl Store {
             Self::Local(directory) => block_in_place(|| directory.publish(&hidden, name)),
             #[cfg(feature = "cloud")]
             Self::Object(prefix) => prefix.publish(hidden, name).await,
+        }
+    }
+
+    /// Renames a file within its directory, if it exists. A crash leaves it whole under one name or both.
+    pub async fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        match self {
+            Self::Local(directory) => block_in_place(|| directory.rename(from, to)),
+            #[cfg(feature = "cloud")]
+            Self::Object(prefix) => prefix.rename(from, to).await,
         }
     }
 

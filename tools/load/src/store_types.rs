@@ -4,12 +4,15 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
+use crate::set_aside::visible_name;
+
 pub const MANIFEST: &str = "_manifest.json";
 
-/// Whether a name in a partition's directory may be a file of a load. Other directories and hidden files are
-/// not.
+/// Whether a name in a partition's directory may be a file with records, visible or set aside. Other
+/// directories and other hidden files are not.
 pub fn is_data(name: &str) -> bool {
-    let mut parts = name.rsplit('/');
+    let visible = visible_name(name);
+    let mut parts = visible.as_deref().unwrap_or(name).rsplit('/');
     parts.next().is_some_and(|file| !file.starts_with(['_', '.'])) && parts.all(is_time_dir)
 }
 

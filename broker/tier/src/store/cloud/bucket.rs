@@ -27,7 +27,7 @@ pub struct Version(UpdateVersion);
 
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
-    #[error("reading the file: {0}")]
+    #[error("the local file: {0}")]
     File(#[from] io::Error),
     #[error(transparent)]
     Store(#[from] StoreError),
