@@ -41,6 +41,8 @@ pub fn gaps(losses: &[Loss]) -> Option<Gaps> {
 }
 
 /// The losses that a head doesn't skip; all of them, if it skips more than was accepted.
+/// A head has room for only a few ranges, which can span intact parts. A new loss in one of those shows only
+/// in the number of lost offsets.
 pub fn unaccepted(head: &Head, losses: Vec<Loss>) -> Vec<Loss> {
     let (skipped, others): (Vec<_>, _) =
         losses.iter().cloned().partition(|loss| head.skips(loss.offsets.end));
@@ -85,6 +87,7 @@ pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>
 
     // A listing doesn't show the storage class, but lifecycle rules archive the oldest objects first.
     let mut losses = Vec::new();
+    // So probing ends at the first readable part that is large enough to have been archived.
     let mut readable_len = 0;
     for leaf in leaves {
         let name = leaf.location.part.to_string();
@@ -92,6 +95,7 @@ pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>
         let checked = match lengths.get(&leaf.location.part) {
             None => Err(StoreError::NotFound(name).into()),
             Some(len) if *len < leaf.location.range().end || leaf.level == Entry::LOST => {
+                // The probe lets an outage or an archived object be reported as such, and not as corruption.
                 probe().and(Err(TierError::Corrupt(name)))
             }
             Some(_) if reads_all || head.skips(leaf.end) => history.check(&leaf.location),
@@ -107,6 +111,7 @@ pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>
             Some(_) => Ok(()),
         };
 
+        // An outage fails the search, so that no intact part is accepted as lost.
         match checked {
             Err(error) if error.is_data_loss() => {
                 losses.push(Loss { offsets: leaf.start.max(head.start)..leaf.end, cause: error.to_string() });

@@ -69,6 +69,8 @@ impl PendingTail {
         format!("/tier/tails/{topic_id}/{partition}")
     }
 
+    /// The batches that the restore chose. With other losses than it saw, `known_len` and the markers would
+    /// not fit them, so that fails.
     pub fn read(&self, history: &History) -> Result<Vec<Batch>, TierError> {
         let (mut batches, losses) = self.old.tail.read(&self.old.head, history)?;
         if losses.len() != self.losses {
@@ -129,6 +131,8 @@ impl Converter {
         let (batches, tail_losses) = tail.read(head, history)?;
         losses.extend_from_slice(&tail_losses);
 
+        // The tail is truncated at the first commit that was decided after the snapshot, whose records other
+        // partitions may lack. `finish` then appends a marker for each transaction that is left open.
         let known_len = decisions.known_len(&batches, tail.previous_end);
         let finished = decisions.finish(
             &Participant::Partition(topic.clone(), partition),

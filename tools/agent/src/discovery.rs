@@ -49,6 +49,7 @@ impl Discovery {
 
         let mut all: BTreeSet<_> = self.literals.iter().cloned().collect();
         loop {
+            // The entries of a newly listed directory count as changed, so each round goes one level deeper.
             let mut changed = directories.take_changed();
             let mut has_entered = false;
             for path in &changed {
@@ -69,6 +70,7 @@ impl Discovery {
         all
     }
 
+    /// Whether to list a path. One that can't be examined is tried, so that `enter` reports the reason.
     fn leads_into(&self, path: &str, directories: &Directories) -> bool {
         if !self.patterns.iter().any(|(pattern, _)| !pattern.is_literal() && pattern.reaches_into(path)) {
             return false;
@@ -89,6 +91,8 @@ impl Discovery {
         }
     }
 
+    /// Reports the patterns without a match. All listings are searched only when a known match has gone,
+    /// since a first match must be among the `changed` paths.
     fn check_patterns(&mut self, changed: &BTreeSet<Arc<str>>, directories: &Directories) {
         for (pattern, example) in &mut self.patterns {
             let is_match = |path: &&Arc<str>| {

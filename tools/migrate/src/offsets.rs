@@ -17,6 +17,8 @@ use crate::output;
 use crate::side::{IN_FLIGHT, Side};
 
 /// Returns the groups whose offsets could not be set.
+/// No offset is set beyond the end of its partition's copy, so no consumer skips a later record there. A
+/// group with members in the target keeps its own offsets.
 pub async fn copy(
     from: &Side,
     to: &Side,

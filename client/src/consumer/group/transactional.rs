@@ -68,6 +68,7 @@ impl TransactionalConsumer {
         self.0.metrics()
     }
 
+    /// The cursors that polls have moved since the last call.
     fn take_advanced(&mut self) -> Vec<Arc<Cursor>> {
         match &mut self.0.receiver.advanced {
             Some(advanced) => std::mem::take(advanced).into_values().collect(),
@@ -111,6 +112,7 @@ impl TransactionalConsumer {
 
         self.take_advanced();
         for cursor in cursors {
+            // Without automatic commits, polling does not move `stored`: it is still where reading began.
             let start = cursor.progress().stored;
             let position = committed.get(&cursor.partition).copied().unwrap_or(start);
             if position.is_set() {

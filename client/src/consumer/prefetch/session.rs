@@ -45,6 +45,8 @@ impl Session {
         &self.entries
     }
 
+    /// Adds or updates a partition. If its topic id has changed, the session is replaced, because the broker
+    /// would keep the entry of the old id.
     pub fn set(&mut self, partition: TopicPartition, entry: Entry) {
         let replaced = self.entries.insert(partition.clone(), entry).map(|old| old.from.topic);
         let forgotten = self.forgotten.remove(&partition);
@@ -66,6 +68,7 @@ impl Session {
         self.epoch = 0;
     }
 
+    /// Whether the next request can name topics by id. A session that began with names keeps to them.
     pub fn has_topic_ids(&self) -> bool {
         let has_id = |entry: &Entry| entry.from.topic != TopicId::NONE;
         match self.epoch {
@@ -81,6 +84,7 @@ impl Session {
             self.reset();
         }
         request.session_id = self.id;
+        // This leaves epoch 0 behind. If the request fails, a full one makes up for the changes taken here.
         request.session_epoch = std::mem::take(&mut self.epoch);
 
         let mut named = Vec::from_iter(std::mem::take(&mut self.changed));

@@ -188,6 +188,7 @@ impl Session {
         let mut state = self.shared.state.lock();
         let unanswered =
             || ClientError::refused("a response lacks a partition", ErrorCode::UNKNOWN_SERVER_ERROR);
+        // `confirm` has taken out all that the broker responded to, so the rest must not pass for accepted.
         for acks in std::mem::take(&mut self.sent).into_values() {
             state.confirm(acks, &Err(result.clone().err().unwrap_or_else(unanswered)));
         }
@@ -209,6 +210,7 @@ impl Session {
         self.shared.changed.notify_waiters();
     }
 
+    /// Leaves an error that new metadata may cure to the routing, and passes any other to the application.
     fn report(&self, state: &mut ShareState, error: ClientError) {
         if error.retriable_read() && error.code() != Some(ErrorCode::SHARE_SESSION_LIMIT_REACHED) {
             self.shared.reroute.notify_one();
@@ -387,6 +389,8 @@ impl Session {
             self.report(&mut state, error.into());
         }
 
+        // Only offsets without a record are given up as gaps. Those of a corrupt or missing batch are
+        // released, so that they are delivered again.
         for (ranges, kind) in [(portion.gaps, AckType::Gap), (portion.unread, AckType::Release)] {
             for offsets in ranges {
                 state.leader(broker).locks.pending.entry(key).or_default().add(offsets, kind);

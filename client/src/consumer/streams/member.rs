@@ -448,6 +448,8 @@ impl Member {
         let mut cursors = Vec::new();
         let mut lost = Vec::new();
         for cursor in self.revoked_cursors() {
+            // A dropped or hung stream is not waited for. Only its stored position is committed, so the next
+            // owner repeats the rest.
             if cursor.queue.is_closed()
                 || cursor.queue.unattended_for() >= self.config.group.rebalance_timeout
             {
@@ -603,6 +605,8 @@ impl Member {
     }
 
     /// Writes offsets to the registry, except those of deleted topics.
+    /// It can't overwrite a later owner's: `commit_as` checks in the same write that this member is still
+    /// registered, and `release` closes a cursor before it gives up the partition.
     async fn write_offsets(&self, positions: &Positions) -> Result<(), ConsumerError> {
         let records = positions.iter().filter_map(|(partition, at)| {
             let topic =

@@ -25,6 +25,7 @@ pub struct Activity {
 }
 
 impl Session<'_> {
+    /// A partition's problems. A loss stays among them even when this mirror no longer copies the partition.
     fn troubles(&self, source_tp: &TopicPartition, partition: &Partition) -> Vec<Trouble> {
         let lost = partition.lost.as_ref();
         let lost =
@@ -45,6 +46,8 @@ impl Session<'_> {
             .collect()
     }
 
+    /// What `--once` still has to wait for. A finished copy counts as work until it has been checked for
+    /// missed tombstones. Waiting does not cure a lasting trouble, so the report alone has those.
     pub(super) fn activity(&self) -> Activity {
         let mut activity = Activity::default();
         let passes = |trouble: &Trouble| !trouble.is_lasting();
@@ -139,6 +142,7 @@ impl Session<'_> {
         let (report, problems) = self.assess();
         self.problems.retain(|text, _| problems.contains_key(text));
         for (text, is_lasting) in problems {
+            // The time is `None` once the problem has been logged.
             let since = self.problems.entry(text.clone()).or_insert_with(|| Some(Instant::now()));
             let is_due = since.is_some_and(|since| is_lasting || since.elapsed() >= PASSING);
             if !is_due {
