@@ -7,7 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use loggos_harness::slow_disk;
+use loggos_harness::cgroup::Cgroup;
+use loggos_harness::slow_disk::{self, Delay};
 use loggos_harness::{ANY_PORT, Daemon, binary, free_address, free_port, kafka};
 use tempfile::TempDir;
 
@@ -29,7 +30,7 @@ pub enum Kind {
     Loggos,
     /// Loggos with Kafka's durability: the page cache counts as flushed.
     LoggosUnflushed,
-    /// Loggos on its defaults, on a disk that takes 1 ms longer for each durable write.
+    /// Loggos on its defaults, on a disk that adds 1 ms to each wait for the device.
     LoggosSlow,
     /// The build of Loggos that `LOGGOS_BASELINE_BINARY` names.
     Baseline,
@@ -89,6 +90,14 @@ pub struct Extra<'a> {
     pub coordinator: Option<&'a str>,
     /// Listeners beside the plain one, each as `,NAME://HOST:PORT`.
     pub listeners: &'a str,
+    /// More flags of `loggos serve`.
+    pub flags: &'a [String],
+    /// The parent of its directory, instead of the temporary directory.
+    pub parent: Option<&'a Path>,
+    /// The cgroup that it starts in.
+    pub cgroup: Option<&'a Cgroup>,
+    /// A delay of its disk calls; Loggos only.
+    pub delay: Option<Delay>,
 }
 
 /// A running broker.
@@ -111,10 +120,11 @@ impl Broker {
 
     /// Starts one with settings beyond its defaults.
     pub fn start_with(kind: &Kind, peers: &Path, extra: Extra<'_>) -> io::Result<Self> {
-        let dir = TempDir::with_prefix("loggos-bench-")?;
+        let parent = extra.parent.map_or_else(std::env::temp_dir, Path::to_owned);
+        let dir = TempDir::with_prefix_in("loggos-bench-", parent)?;
         let (address, settings) = (free_address(), kind.settings(extra.settings));
         let listeners = format!("PLAINTEXT://{address}{}", extra.listeners);
-        let command = if kind.is_kafka() {
+        let mut command = if kind.is_kafka() {
             let node = kafka::Config {
                 dir: dir.path(),
                 controllers: &[free_port()],
@@ -135,11 +145,22 @@ impl Broker {
                 Some(ensemble) => command.args(["--coordinator", ensemble]),
                 None => command.args(["--coordinator-listen", ANY_PORT, "--peer-listen", ANY_PORT]),
             };
+            command.args(extra.flags);
+            if let Some(delay) = extra.delay {
+                command.envs(slow_disk::environment(delay)?);
+            }
             command
         };
+        if let Some(cgroup) = extra.cgroup {
+            command = cgroup.wrap(&command);
+        }
+
         let mut daemon = Daemon::new(command, address, dir.path());
         let started_in = daemon.start()?;
         kind.check_disk(&daemon)?;
+        if let (Some(pid), Some(_)) = (daemon.pid(), extra.delay) {
+            slow_disk::check_loaded(pid)?;
+        }
         Ok(Self { daemon, kind: kind.clone(), bootstrap: address.to_string(), started_in, dir })
     }
 
@@ -188,7 +209,7 @@ pub(crate) fn serve_command(
         _ => Command::new(binary()),
     };
     if kind.has_slow_disk() {
-        command.envs(slow_disk::environment()?);
+        command.envs(slow_disk::environment(Delay::NETWORK)?);
     }
     command
         .args(["serve", "--http-listen", ANY_PORT, "--log", log_filter, "--data-dir"])

@@ -53,7 +53,8 @@ fn background_work_finishes_under_full_load() {
         brokers.produce("keyed", 0, &batch.build().to_bytes());
     }
     // After a restart the backlog has to be verified, and a slow disk is busy on any machine.
-    let (first, variables) = (&mut tiered.servers[0], slow_disk::environment().expect("a C compiler"));
+    let variables = slow_disk::environment(slow_disk::Delay::NETWORK).expect("a C compiler");
+    let first = &mut tiered.servers[0];
     assert_eq!(first.stop(), Some(0));
     first.wrapper = vec!["env".to_owned()];
     first.wrapper.extend(variables.map(|(name, value)| format!("{name}={value}")));

@@ -16,6 +16,7 @@
 //! | `streams` | on top of `wire`: a member of a streams group |
 //! | `schemas` | a client of the schema registry |
 //! | `slow_disk` | a network volume's latency |
+//! | `disk_image`, `volume`, `cgroup` | loop devices, a cloud volume's limits, and memory limits |
 //! | `register` | the linearizability check |
 //! | `ports`, `paths`, `skip`, `wait` | free ports, fetched files, skipped tests, deadlines |
 
@@ -24,10 +25,12 @@
 mod azurite;
 mod binary;
 pub mod brokers;
+pub mod cgroup;
 pub mod cluster;
 pub mod combined;
 mod coordinator;
 mod daemon;
+pub mod disk_image;
 mod ensemble;
 mod java;
 pub mod kafka;
@@ -46,6 +49,7 @@ mod skip;
 pub mod slow_disk;
 mod store_proxy;
 pub mod streams;
+pub mod volume;
 mod wait;
 pub mod wire;
 pub mod zookeeper;

@@ -4,14 +4,31 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-/// Added to each sync, and to each synchronous or direct write.
-const DELAY_US: &str = "1000";
 const LIBRARY: &str = "slow_disk.so";
 
+/// Which calls take longer, and by how much.
+#[derive(Clone, Copy, Debug)]
+pub enum Delay {
+    /// Every call that waits for the device.
+    EveryWait(Duration),
+    /// Only `sync_file_range` with a flag that waits.
+    WriteBack(Duration),
+}
+
+impl Delay {
+    /// A network volume's latency.
+    pub const NETWORK: Self = Self::EveryWait(Duration::from_millis(1));
+}
+
 /// The variables that make a process run on the slow disk.
-pub fn environment() -> io::Result<[(&'static str, String); 2]> {
-    Ok([("SLOW_DISK_US", DELAY_US.to_owned()), ("LD_PRELOAD", compile()?.display().to_string())])
+pub fn environment(delay: Delay) -> io::Result<[(&'static str, String); 2]> {
+    let (variable, time) = match delay {
+        Delay::EveryWait(time) => ("SLOW_DISK_US", time),
+        Delay::WriteBack(time) => ("SLOW_WRITE_BACK_US", time),
+    };
+    Ok([(variable, time.as_micros().to_string()), ("LD_PRELOAD", compile()?.display().to_string())])
 }
 
 /// Fails if the process has ignored the library, as a static binary does.
