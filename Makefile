@@ -202,7 +202,7 @@ failover:
 compose: build
 	tests/compose/run
 
-# Loggos beside Apache Kafka, the same client, the same machine; figures for benches/RESULTS.md.
+# Loggos beside Apache Kafka, the same client, the same machine; figures for benches/RESULTS.md. The last two need root.
 bench: build
 	benches/peers/fetch
 	-tests/setup
@@ -235,6 +235,8 @@ bench: build
 	for scenario in directory minio crowd seek; do $(CARGO) bench -p loggos-benches --bench tier_reads -- $$scenario || exit; done
 	$(CARGO) bench -p loggos-benches --bench tier_uploads -- upload --stores untiered,memory,directory,minio,down
 	$(CARGO) bench -p loggos-benches --bench tier_uploads -- replace
+	$(CARGO) bench -p loggos-benches --bench costs
+	for fs in ext4 xfs; do $(CARGO) bench -p loggos-benches --bench volume -- --fs $$fs $(BENCH_VOLUME) || exit; done
 
 # The client's public API against the released one, by a pinned cargo-semver-checks.
 .PHONY: semver

@@ -3,6 +3,7 @@
 
 use std::io::{self, BufReader, Write};
 use std::net::TcpStream;
+use std::ops::Range;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,19 @@ use loggos_storage::probe::incompressible;
 use crate::load::{self, Latencies, Shape, TIMEOUT};
 
 const PRODUCE_VERSION: i16 = 9;
+/// The Java producer's `max.request.size`.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+/// What a broker acknowledged of an unpaced load.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Acknowledged {
+    /// The bytes of the requests.
+    pub bytes: u64,
+    /// The longest time in which one connection got no response.
+    pub longest_stall: Duration,
+    /// The longest time from a request to its response.
+    pub longest_latency: Duration,
+}
 
 /// Requests that are sent in turn.
 pub struct Requests {
@@ -29,19 +43,39 @@ impl Requests {
     /// For each partition, a Produce with `acks=all` and one batch of this many records.
     pub fn produce(shape: &Shape, records: usize) -> io::Result<Self> {
         let batch = batch(shape, records, None);
-        Self::of_batches(shape, (0..shape.partitions).map(|partition| (partition, batch.clone())))
+        Self::of_batches(
+            shape,
+            (0..shape.partitions).map(|partition| (partition..partition + 1, batch.clone())),
+        )
     }
 
     /// So many such requests for the first partition, in which all keys differ.
     pub fn keyed(shape: &Shape, records: usize, count: usize) -> io::Result<Self> {
-        Self::of_batches(shape, (0..count).map(|number| (0, batch(shape, records, Some(number * records)))))
+        Self::of_batches(
+            shape,
+            (0..count).map(|number| (0..1, batch(shape, records, Some(number * records)))),
+        )
     }
 
-    fn of_batches(shape: &Shape, batches: impl Iterator<Item = (i32, Bytes)>) -> io::Result<Self> {
-        let frame = |(partition, batch)| {
-            let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
+    /// Requests like a busy Java producer's: one batch for each partition, in as few requests as hold them.
+    pub fn across_partitions(shape: &Shape, records: usize) -> io::Result<Self> {
+        let batch = batch(shape, records, None);
+        let batches_max = (REQUEST_BYTES_MAX / batch.len()).max(1);
+        let requests = (shape.partitions as usize).div_ceil(batches_max) as i32;
+        let first = |request| request * shape.partitions / requests;
+        Self::of_batches(
+            shape,
+            (0..requests).map(|request| (first(request)..first(request + 1), batch.clone())),
+        )
+    }
+
+    fn of_batches(shape: &Shape, batches: impl Iterator<Item = (Range<i32>, Bytes)>) -> io::Result<Self> {
+        let frame = |(partitions, batch): (Range<i32>, Bytes)| {
+            let data = partitions.map(|index| {
+                PartitionProduceData::default().with_index(index).with_records(Some(batch.clone()))
+            });
             let topic =
-                TopicProduceData::default().with_name(name(&shape.topic)).with_partition_data(vec![data]);
+                TopicProduceData::default().with_name(name(&shape.topic)).with_partition_data(data.collect());
             let request = ProduceRequest::default()
                 .with_acks(-1)
                 .with_timeout_ms(TIMEOUT.as_millis() as i32)
@@ -60,10 +94,7 @@ impl Requests {
     /// Sends `count` of them on one connection, one per `interval`, without waiting for responses. Returns
     /// the latencies.
     pub fn send(&self, broker: &str, count: u32, interval: Duration) -> io::Result<Latencies> {
-        let socket = &TcpStream::connect(broker)?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(TIMEOUT))?;
-        socket.set_write_timeout(Some(TIMEOUT))?;
+        let socket = &connect(broker)?;
         let (sent, times) = mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(move || {
@@ -77,6 +108,74 @@ impl Requests {
                 }
             });
             self.receive(socket, count, times)
+        })
+    }
+
+    /// Keeps `in_flight` requests in flight on each connection for `time`, and waits for the last responses.
+    pub fn saturate(
+        &self,
+        broker: &str,
+        connections: usize,
+        in_flight: usize,
+        time: Duration,
+    ) -> io::Result<Acknowledged> {
+        let end = Instant::now() + time;
+        std::thread::scope(|scope| {
+            let spawn = |number| {
+                let first = number * self.frames.len() / connections;
+                scope.spawn(move || self.pipeline(&connect(broker)?, first, in_flight, end))
+            };
+            let threads: Vec<_> = (0..connections).map(spawn).collect();
+
+            let mut all = Acknowledged::default();
+            for thread in threads {
+                let one = thread.join().expect("a producer doesn't panic")?;
+                all.bytes += one.bytes;
+                all.longest_stall = all.longest_stall.max(one.longest_stall);
+                all.longest_latency = all.longest_latency.max(one.longest_latency);
+            }
+            Ok(all)
+        })
+    }
+
+    /// Sends from the frame `first` on. A thread writes, so that a full socket delays no response's timing.
+    fn pipeline(
+        &self,
+        mut socket: &TcpStream,
+        first: usize,
+        in_flight: usize,
+        end: Instant,
+    ) -> io::Result<Acknowledged> {
+        // The reader holds one more request than the channel.
+        let (sent, awaited) = mpsc::sync_channel(in_flight - 1);
+        let mut reader = BufReader::new(socket);
+        std::thread::scope(|scope| {
+            let (started, start_times) = mpsc::channel();
+            scope.spawn(move || {
+                for frame in self.frames.iter().cycle().skip(first) {
+                    if Instant::now() >= end || sent.send(frame.len()).is_err() {
+                        return;
+                    }
+                    // The reading side reports a failure.
+                    if started.send(Instant::now()).is_err() || socket.write_all(frame).is_err() {
+                        return;
+                    }
+                }
+            });
+
+            let mut acknowledged = Acknowledged::default();
+            let mut last_response = Instant::now();
+            let mut frame = Vec::new();
+            for (bytes, began) in awaited.into_iter().zip(start_times) {
+                read_frame(&mut reader, &mut frame)?;
+                (self.check)(Bytes::copy_from_slice(&frame))?;
+
+                acknowledged.bytes += bytes as u64;
+                acknowledged.longest_stall = acknowledged.longest_stall.max(last_response.elapsed());
+                acknowledged.longest_latency = acknowledged.longest_latency.max(began.elapsed());
+                last_response = Instant::now();
+            }
+            Ok(acknowledged)
         })
     }
 
@@ -95,6 +194,14 @@ impl Requests {
         }
         Ok(latencies)
     }
+}
+
+pub(crate) fn connect(broker: &str) -> io::Result<TcpStream> {
+    let socket = TcpStream::connect(broker)?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.set_write_timeout(Some(TIMEOUT))?;
+    Ok(socket)
 }
 
 fn batch(shape: &Shape, records: usize, first_key: Option<usize>) -> Bytes {
@@ -116,8 +223,8 @@ fn batch(shape: &Shape, records: usize, first_key: Option<usize>) -> Bytes {
 fn is_acknowledged(frame: Bytes) -> io::Result<()> {
     let (_, response) =
         decode_response::<ProduceRequest>(frame, PRODUCE_VERSION).map_err(io::Error::other)?;
-    let partition = response.responses.first().and_then(|topic| topic.partition_responses.first());
-    match partition.map(|partition| partition.error_code) {
+    let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    match partitions.map(|partition| partition.error_code).max_by_key(|code| *code != 0) {
         Some(0) => Ok(()),
         code => Err(io::Error::other(format!("a batch was refused with {code:?}"))),
     }

@@ -2,6 +2,7 @@
 //! CPU time and memory from the kernel; and clients that treat Loggos and its peers alike.
 
 pub mod bare;
+pub mod bare_consumer;
 pub mod broker;
 pub mod cluster;
 pub mod ensemble;

@@ -49,6 +49,14 @@ pub fn create_topic(bootstrap: &str, shape: &Shape) -> Result<(), String> {
     create_replicated(bootstrap, shape, 1)
 }
 
+/// Creates a topic with one replica, and produces a record to each partition, so that all have a leader.
+pub fn ready_topic(bootstrap: &str, partitions: i32, record_bytes: usize) -> std::io::Result<Shape> {
+    let shape = Shape { topic: "bench".to_owned(), partitions, record_bytes, linger_ms: 5 };
+    create_topic(bootstrap, &shape).map_err(std::io::Error::other)?;
+    produce(bootstrap, &shape, partitions as u64).map_err(std::io::Error::other)?;
+    Ok(shape)
+}
+
 /// Creates the topic with this replication factor, and a `min.insync.replicas` of one less.
 pub fn create_replicated(bootstrap: &str, shape: &Shape, replicas: i32) -> Result<(), String> {
     let admin: AdminClient<DefaultClientContext> = ClientConfig::new()
