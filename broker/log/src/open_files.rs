@@ -543,6 +543,20 @@ impl SegmentFile {
         self.write_out_before(&file, self.len())
     }
 
+    /// Writes back the bulk of a long backlog, and reports the bytes of each step. A volume serves its queue
+    /// in order, so all at once would stall the journal for seconds.
+    pub(super) fn write_out_in_steps(&self, on_step: &dyn Fn(u64)) -> io::Result<()> {
+        let Some(file) = self.if_open() else { return Ok(()) };
+        let backlog = self.written_back.load(Ordering::Acquire)..self.len();
+
+        for end in backlog.step_by(WRITEBACK_STEP_BYTES_MAX as usize).skip(1) {
+            let _syncing = self.syncing.lock();
+            self.check()?;
+            on_step(self.write_out_before(&file, end)?);
+        }
+        Ok(())
+    }
+
     fn write_out_before(&self, file: &WriteBehind, end: u64) -> io::Result<u64> {
         file.write_out(end).inspect_err(|error| self.invalidate(error))?;
 

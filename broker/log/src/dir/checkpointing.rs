@@ -180,11 +180,26 @@ impl Inner {
         // journals on the disk ten times as long (docs/decisions/0006).
         self.refill(due.iter().map(|one| &one.log))?;
         self.for_each_overlapped(due, |one| {
+            self.write_out_in_steps(&one.log)?;
             let bytes = for_each_dirty(&one.log, Segment::write_out)?.into_iter().sum();
             self.commit.throughput.counts.written_back.add(bytes);
             Ok(())
         })?;
-        self.for_each_overlapped(due, |one| self.sync_log(&one.log, one.is_new))
+
+        self.for_each_overlapped(due, |one| {
+            // Appends have gone on meanwhile.
+            self.write_out_in_steps(&one.log)?;
+            self.sync_log(&one.log, one.is_new)
+        })
+    }
+
+    fn write_out_in_steps(&self, log: &Log) -> Result<(), LogError> {
+        let on_step = |bytes| {
+            self.commit.throughput.counts.written_back.add(bytes);
+            self.progress.step();
+        };
+        for_each_dirty(log, |segment| segment.write_out_in_steps(&on_step))?;
+        Ok(())
     }
 
     /// Whether all logs are durable in their segments.

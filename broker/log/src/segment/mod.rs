@@ -391,6 +391,10 @@ impl Segment {
         self.file.write_out()
     }
 
+    pub(super) fn write_out_in_steps(&self, on_step: &dyn Fn(u64)) -> io::Result<()> {
+        self.file.write_out_in_steps(on_step)
+    }
+
     fn store_index(&self) -> io::Result<()> {
         let index = &mut self.index.lock().index;
         // The first entry only points at the start, so a small segment needs no file.
