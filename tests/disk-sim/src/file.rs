@@ -88,6 +88,9 @@ impl DiskFile for SimFile {
                 }
             }
             buffer[..read].copy_from_slice(&rest[..read]);
+            if self.mode.direct {
+                inode.read_clean_sectors(&mut buffer[..read], position);
+            }
             Ok(read)
         })?
     }

@@ -45,6 +45,17 @@ impl Inode {
         }
     }
 
+    /// Overwrites `buffer` from the platter, except for dirty sectors, which a direct read writes back first.
+    pub(super) fn read_clean_sectors(&self, buffer: &mut [u8], position: usize) {
+        for sector in sectors(position, buffer.len()).filter(|sector| !self.dirty.contains(sector)) {
+            let start = (sector * SECTOR).max(position);
+            let end = ((sector + 1) * SECTOR).min(position + buffer.len());
+            if let Some(stored) = self.platter.get(start..end) {
+                buffer[start - position..end - position].copy_from_slice(stored);
+            }
+        }
+    }
+
     /// Writes the dirty sectors. Those that an earlier sync has lost stay lost.
     pub(super) fn sync(&mut self) {
         resize(&mut self.platter, self.cache.len());

@@ -4,7 +4,8 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use crate::disk::{Disk, DiskFile, OpenMode, read_lossy};
+use crate::buffer::Buffer;
+use crate::disk::{Disk, DiskFile, OpenMode, is_full, read_lossy};
 use crate::reserve::Reserve;
 
 const SUFFIX: &str = ".journal";
@@ -57,7 +58,32 @@ pub(super) fn rewrite(
     let file = disk.open(path, OpenMode::default())?;
     let mut bytes = vec![0; len];
     read_lossy(file.as_ref(), &mut bytes, position)?;
-    write_durably(file.as_ref(), &bytes, position, true, reserve)
+    let full = match write_durably(file.as_ref(), &bytes, position, true, reserve) {
+        Err(error) if is_full(&error) => error,
+        rewritten => return rewritten,
+    };
+
+    // A start must work without any space, and a group that the disk has already needs no rewrite. The first
+    // sync may still fail for the pages of the refused write.
+    match file.sync_data() {
+        Err(error) if is_full(&error) => file.sync_data()?,
+        synced => synced?,
+    }
+    let stored = read_from_disk(disk, path, position, len)?;
+    if stored[..] == bytes[..] { Ok(()) } else { Err(full) }
+}
+
+/// Reads an aligned range around the page cache, or through it where there is no direct I/O.
+fn read_from_disk(disk: &dyn Disk, path: &Path, position: u64, len: usize) -> io::Result<Buffer> {
+    let buffered = OpenMode { read_only: true, ..OpenMode::default() };
+    let file = match disk.open(path, OpenMode { direct: true, ..buffered }) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => disk.open(path, buffered)?,
+        opened => opened?,
+    };
+
+    let mut bytes = Buffer::new(len)?;
+    file.read_exact_at(&mut bytes, position)?;
+    Ok(bytes)
 }
 
 /// Writes a group, and syncs it if the file `needs_sync`.
@@ -98,6 +124,27 @@ mod tests {
 
     use super::*;
     use crate::disk_sim::{Faults, SimDisk};
+
+    #[test]
+    fn a_group_that_reaches_the_disk_needs_no_space_for_a_rewrite() {
+        let path = Path::new("/group");
+        let group = [7; 4096];
+        for seed in 0..16 {
+            let disk = SimDisk::new(seed, Faults::default());
+            let file = disk.open(path, OpenMode { create: true, ..OpenMode::default() }).expect("a file");
+            disk.sync_dir(Path::new("/")).expect("synced");
+            file.write_all_at(&[IoSlice::new(&group)], 0).expect("written");
+
+            // First a killed process has left the group unsynced. Then it is durable, and syncs fail too.
+            for full_sync_in in [None, Some(1)] {
+                disk.set_faults(Faults { full_write_in: Some(1), full_sync_in, ..Faults::default() });
+                rewrite(&disk, path, 0, group.len(), None).expect("a start needs no space");
+            }
+
+            let found = read(&disk.after_crash(seed, Faults::default()), path, u64::MAX).expect("read");
+            assert!(found.bytes == group, "seed {seed}");
+        }
+    }
 
     #[test]
     fn a_rewrite_on_a_full_copy_on_write_disk_spends_the_reserve_or_fails() {
