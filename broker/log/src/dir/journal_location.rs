@@ -1,8 +1,10 @@
 //! Finds a log directory's journal, and moves it where `--journal-dir` wants it (docs/decisions/0079).
 //!
 //! `<dir>/journal` is either the journal's directory, or a [`Link`] to one on another volume. A move builds
-//! `journal.new`, renames `journal` to `journal.old` and `journal.new` to `journal`, and discards
-//! `journal.old`. So `journal.new` is complete if `journal` is absent, and was never used otherwise.
+//! `journal.moving-in`, renames `journal` to `journal.moving-out`, gives its name to the copy, and discards
+//! the original. So `journal.moving-in` is complete if `journal` is absent, and was never used otherwise.
+//!
+//! A start deletes what has these names, so they must be unlike those of an operator's backups.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -18,9 +20,9 @@ use crate::recovery::SUSPECT_FILE;
 use crate::{LogError, replica_dir};
 
 pub(super) const JOURNAL: &str = "journal";
-pub(super) const NEW_JOURNAL: &str = "journal.new";
-const OLD_JOURNAL: &str = "journal.old";
-const TEMPORARY_LINK: &str = "journal.tmp";
+pub(super) const NEW_JOURNAL: &str = "journal.moving-in";
+const OLD_JOURNAL: &str = "journal.moving-out";
+const TEMPORARY_LINK: &str = "journal.relinking";
 pub(super) const LOCK_FILE: &str = "lock";
 const LINK_BYTES_MAX: u64 = 64 << 10;
 const COPY_STEP_BYTES: u64 = 1 << 20;

@@ -102,6 +102,20 @@ fn a_start_without_the_volume_is_refused_and_changes_nothing() {
 }
 
 #[test]
+fn an_operators_backup_of_the_journal_is_not_taken_for_part_of_a_move() {
+    for journal_dir in [None, A] {
+        for backup in ["/data/journal.old", "/data/journal.new"] {
+            let disk = crashed(journal_dir);
+            copy(&disk, DIR, "/backup");
+            rename(&disk, "/backup/journal", backup);
+
+            assert_complete(open_at(&disk, DIR, journal_dir));
+            assert!(disk.exists(Path::new(backup)).expect("looked for"), "{backup}, {journal_dir:?}");
+        }
+    }
+}
+
+#[test]
 fn a_move_to_an_unfit_place_is_refused() {
     let disk = crashed(None);
     assert!(open_at(&disk, DIR, Some("/data/journal")).is_err());
