@@ -504,8 +504,13 @@ impl Journal {
     pub fn release_before(&self, lsn: Lsn) {
         let mut queue = self.shared.queue.lock();
         queue.released = queue.released.max(lsn);
+        let was_throttled = queue.throttled_until.take().is_some();
         drop(queue);
+
         self.shared.space.notify_all();
+        if was_throttled {
+            self.shared.work.notify_all();
+        }
     }
 
     /// Writes what was appended, and stops the writer. Later appends fail.
