@@ -266,6 +266,7 @@ impl Parts {
                 );
             }
 
+            loggos_storage::pool::release_unused();
             if let Err(error) = self.wait().await {
                 return error;
             }

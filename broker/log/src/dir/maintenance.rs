@@ -63,7 +63,6 @@ impl Inner {
                 self.commit.break_even.refresh(self.disk.as_ref(), &self.path, sync_pool::DEPTH_MIN);
             }
 
-            loggos_storage::pool::release_unused();
             pause = if self.commit.waiting_writebacks() > 0 {
                 Duration::ZERO
             } else if is_waiting || Instant::now() < busy_until {
