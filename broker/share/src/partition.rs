@@ -300,6 +300,8 @@ impl SharePartition {
     }
 
     fn check_held(&self, member: &MemberId, offsets: Offsets) -> Result<(), AcknowledgeError> {
+        // Offsets beyond the end are rejected either way. Without runs, as under a new leader, the member may
+        // only have lost its locks, so it gets `NotHeld` below.
         if offsets.end > self.end && self.runs.len() > 0 {
             return Err(AcknowledgeError::NotDelivered(offsets.start.max(self.end)));
         }
@@ -484,6 +486,7 @@ impl SharePartition {
             return None;
         }
 
+        // The batch is stored before it is sent, so that a new leader repeats it and adds no second letter.
         if self.pending.as_ref() != Some(&batch) {
             self.pending = Some(batch);
             self.recheck();

@@ -180,6 +180,7 @@ pub async fn overwrite(registry: &Registry, path: &str, data: &[u8]) -> Result<i
         Err(RegistryError::Absent) => {
             session.create_path(path.rsplit_once('/').map_or(TIER, |(parent, _)| parent)).await?;
             session.create_if_absent(path, data).await?;
+            // Another writer may have created the node, and a new one still has version 0.
             session.set(path, data, None).await
         }
         written => written,

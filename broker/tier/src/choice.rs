@@ -144,6 +144,8 @@ impl Choice {
     /// Why the snapshot may have only a part of a transaction.
     fn inconsistency(&self) -> Option<String> {
         let has_ids = decisions::has_ids(&self.nodes);
+        // With `rest`, the round has found that transactions may be involved. Without it, only a
+        // transactional id in the snapshot suggests that.
         let splits = |one: &&Inexact| one.may_split_transactions() && (has_ids || one.rest.is_some());
         self.snapshot.inexact.iter().find(splits).map(ToString::to_string)
     }

@@ -199,6 +199,7 @@ impl History {
     /// The parts that end after `offset`, with an entry for each range that only a lost page lists.
     pub(crate) fn leaves(&self, head: &Head, offset: Offset) -> Result<Vec<Entry>, TierError> {
         let mut leaves = Vec::new();
+        // Without `gaps`, salvage marks an accepted loss as `LOST` too, and not as a part.
         self.walk::<()>(&Head { gaps: None, ..head.starting_at(offset) }, |entry| {
             if !entry.is_page() {
                 leaves.push(*entry);

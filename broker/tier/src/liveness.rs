@@ -57,6 +57,7 @@ impl Probe {
     }
 
     pub fn send(store: &dyn Store) -> Result<Self, TierError> {
+        // Observed before the request, or a quick response would pass for the old one and the owner for dead.
         let before = Self::observe(store)?;
         store.put(REQUEST, format!("{:032x}", rand::random::<u128>()).into())?;
         Ok(before)

@@ -80,6 +80,7 @@ pub fn find(history: &History, head: &Head, reads_all: bool) -> Result<Vec<Loss>
             for share in leaves.chunks(leaves.len() / PARALLEL_READS.1 + 1) {
                 let is_outage =
                     |leaf: &Entry| history.check(&leaf.location).is_err_and(|error| !error.is_data_loss());
+                // If no thread starts, the loop below reads this share too.
                 let _ = std::thread::Builder::new().spawn_scoped(scope, move || share.iter().any(is_outage));
             }
         });

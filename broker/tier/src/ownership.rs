@@ -96,6 +96,8 @@ pub fn after_loss(store: &dyn Store, known: &Header, is_reset: bool) -> Result<O
     // The claim then has the same generation, so running uploads stay valid.
     before.generation = known.generation.saturating_sub(1);
 
+    // An empty store may be a mistyped URL, so it passes only if nothing was tiered. A store with all other
+    // kept snapshots is the right one. Either way the caller has the leaders check their parts.
     let is_harmless = if numbers.is_empty() {
         known.owner.is_some_and(|owner| !owner.has_tiered_topics) && !has_parts(store)?
     } else {
@@ -120,6 +122,7 @@ pub fn after_takeover(
     let Some(newest) = snapshot::newest_header(store)? else { return Ok(None) };
     let Some(own_claim) = known.claims.last() else { return Ok(None) };
 
+    // Claim numbers repeat across stores, so the claim itself has to name this cluster.
     let was_owner = newest.claims.contains(own_claim)
         && snapshot::load_header(store, *own_claim)?.cluster_id == known.cluster_id;
     if !was_owner {
@@ -163,6 +166,7 @@ pub fn claim(
 
     let content = Snapshot { header, ..Snapshot::default() }.encode(&Nodes::new(), None);
     match store.create(&snapshot::name(number), content) {
+        // The number is taken by a rival, or by our own earlier attempt. The caller's next listing tells.
         Ok(()) | Err(StoreError::Exists(_)) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -184,6 +188,8 @@ pub fn claim_for_restore(
         let highest = snapshot::highest_number(store)?.unwrap_or_default();
         let missing = || StoreError::NotFound(snapshot::name(next));
         let mut before = snapshot::newest_header(store)?.ok_or_else(missing)?;
+        // The only way to succeed: the newest number is a claim of this cluster. Claims are never deleted, so
+        // the old owner can't take its next number.
         if before.number >= highest
             && before.cluster_id == cluster_id
             && before.claims.last() == Some(&before.number)

@@ -123,6 +123,8 @@ impl<'a> Packer<'a> {
     pub fn flush(&mut self) -> Result<(), TierError> {
         if !self.content.is_empty() {
             let name = self.name.to_string();
+            // A failed upload may still arrive, so its name is never used again. The caller must then discard
+            // the ranges that it got for this pack.
             self.name.random = self.name.random.wrapping_add(1);
             self.store.put(&name, std::mem::take(&mut self.content).into())?;
         }
@@ -157,10 +159,12 @@ impl Tail {
     /// would gain a range each round, so its small last ones are packed again.
     pub fn reusable_end(&self, tiered_end: Offset, new_bytes: u64) -> Offset {
         let mut ranges = &self.packs[self.packs.partition_point(|range| range.end <= tiered_end)..];
+        // Ranges that don't continue the head would leave a gap.
         if ranges.first().is_none_or(|first| first.start > tiered_end) {
             return tiered_end;
         }
 
+        // A range is packed again only if it grows by at least half, which bounds how often a byte is copied.
         let mut bytes = if ranges.len() >= RANGES_MAX { new_bytes } else { 0 };
         while let [earlier @ .., last] = ranges
             && last.len <= 2 * bytes

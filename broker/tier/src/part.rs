@@ -89,6 +89,7 @@ impl Builder {
         for view in batch::scan(&batches) {
             let view = view.ok()?;
             let header = view.header;
+            // The first batch may begin before the head's end, as after DeleteRecords into the middle of it.
             let is_next = header.base_offset == end || (bytes == 0 && header.base_offset < end);
             if !is_next || header.next_offset() <= end {
                 return None;
@@ -107,6 +108,8 @@ impl Builder {
         let stamp = Stamp { generation, leader_epoch, sequence: head.stamp.sequence + 1 };
         let name = PartName { topic_id, partition, stamp, random };
         let before = self.root.entries.last().map(|last| last.location.part);
+        // Salvage lists only parts of one lineage, so the first part of a fork or a restore names the one
+        // before it.
         let origin = before.filter(|before| before.lineage() != name.lineage()).or(head.origin);
 
         let mut content = batches;
@@ -130,6 +133,7 @@ impl Builder {
             located(name, position, &encoded)
         };
 
+        // Only the new root drops the expired entries. Snapshots and forks keep their own, earlier roots.
         self.root.entries.retain(|entry| entry.end > head.start);
         let entry =
             Entry { level: 0, location, start: head.end, end, bytes, max_timestamp, newest, origin: None };
@@ -137,6 +141,7 @@ impl Builder {
         epochs.start_from(head.start);
         self.root.epochs = epochs.pairs().to_vec();
 
+        // Garbage collection identifies a manifest by `written`, so only its first part sets that.
         let (oldest, written) = if head.root.is_some() { (head.oldest, head.written) } else { (newest, now) };
         let root = Some(write(&self.root));
         self.head = Head {

@@ -268,6 +268,7 @@ pub fn record_number(store: &dyn Store, number: u64) -> Result<(), TierError> {
 /// The highest number that was taken, even if its object is lost; `None` without any snapshot.
 pub fn highest_number(store: &dyn Store) -> Result<Option<u64>, TierError> {
     let Some(listed) = numbers(store)?.pop() else { return Ok(None) };
+    // This object has no checksum. If it is lost or implausibly large, the listing alone decides.
     let recorded = match store.get(LAST_NUMBER, None).map_err(TierError::from) {
         Err(error) if error.is_data_loss() => None,
         content => serde_json::from_slice::<u32>(&content?).ok().map(u64::from),

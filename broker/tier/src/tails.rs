@@ -127,6 +127,7 @@ impl Converter {
         let PartitionSnapshot { head, tail, .. } = &conversion.old;
 
         let mut losses = loss::find(history, head, conversion.reads_all)?;
+        // Only lost parts become gaps. The tail's losses get placeholders, which readers need not skip.
         let gaps = loss::gaps(&losses);
         let (batches, tail_losses) = tail.read(head, history)?;
         losses.extend_from_slice(&tail_losses);
@@ -143,6 +144,8 @@ impl Converter {
                 Err(error) if error.is_data_loss() => {
                     let cause = format!("a transaction of producer {producer} is aborted, since {error}");
                     losses.push(Loss { offsets: head.end..tail.end, cause });
+                    // With the decision's marker before the tail, `finish` takes the open records for a later
+                    // transaction. So doubt never commits them.
                     Ok(decisions.own_marker(producer))
                 }
                 found => found,

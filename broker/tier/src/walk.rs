@@ -51,6 +51,7 @@ pub async fn draft(session: &Session) -> Result<Draft, RegistryError> {
     let last_change = groups.iter().filter(|(path, _)| path.starts_with(TRANSACTIONS));
     let last_change = last_change.map(|(_, node)| node.modified).max();
 
+    // A deletion may end or begin while the topics are read, so the marks are listed before and after.
     let mut deleted = session.children(DELETE_TOPICS).await?;
     tree.extend(groups.into_iter().chain(read(session, &["/brokers", PRODUCER_IDS]).await?));
     deleted.extend(session.children(DELETE_TOPICS).await?);
@@ -66,6 +67,7 @@ pub async fn draft(session: &Session) -> Result<Draft, RegistryError> {
         }
         let record = TopicRecord::from_bytes(&node.data)?;
         let id = record.id().unwrap_or_default();
+        // A topic that is newer than the walk is left out, since its config and heads may have been missed.
         if earlier.get(&name) != Some(&id) {
             if last_change > Some(node.created) {
                 reason =
@@ -178,6 +180,7 @@ async fn transactions_and_groups(session: &Session) -> Result<(Tree, Option<Stri
         let at_once = if busy.is_empty() { Vec::new() } else { session.get_many(&busy).await? };
 
         let later_transactions = read(session, &[TRANSACTIONS]).await?;
+        // `groups` was read between these two equal reads, so no transaction was decided meanwhile.
         if later_transactions == transactions {
             transactions.append(&mut groups);
             return Ok((transactions, None));
@@ -261,7 +264,9 @@ async fn read(session: &Session, roots: &[&str]) -> Result<Tree, RegistryError> 
         }
 
         for child in children(session, parents).await? {
-            // A share partition's state and its base must be of one time, so one request reads both.
+            // A share partition's state and its base are neighbours, so one request usually reads both. If
+            // they don't match, a restore takes the base alone or else starts from offset 0, which skips no
+            // record.
             let is_share = matches!(segments(&child)[..], ["consumers", _, "shares", _, _]);
             let base = is_share.then(|| path::share_base(&child));
             level.extend(std::iter::once(child).chain(base));

@@ -129,6 +129,7 @@ impl DirectoryStore {
         };
 
         let written = write();
+        // After a rename the temporary name is gone already. `remove_abandoned` finds any that is left.
         let _ = self.disk.remove_file(&temporary);
         written.map_err(|error| self.failed(&error))
     }
@@ -223,6 +224,7 @@ impl Store for DirectoryStore {
             unless_missing(self.disk.sync_dir(directory))?;
             // The directories of deleted topics would pile up.
             if self.parents(directory).count() > 1 {
+                // A writer that loses its directory to this fails to publish, and reports that.
                 self.disk.remove_dir_if_empty(directory);
             }
         }

@@ -56,6 +56,7 @@ impl fmt::Debug for CloudStore {
 fn block_on<T>(requests: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
     let runtime = RUNTIME.as_ref().map_err(|error| StoreError::Unavailable(error.to_string()))?;
     let _context = runtime.enter();
+    // This executor never refills Tokio's cooperative budget, so the requests must not depend on it.
     futures::executor::block_on(tokio::task::unconstrained(requests))
 }
 
@@ -128,6 +129,7 @@ impl CloudStore {
             return Ok(());
         }
 
+        // The first write may create the object. The second must then be refused.
         for _ in 0..2 {
             match self.write(name, content.clone(), PutMode::Create) {
                 Err(StoreError::Exists(_)) => {
@@ -221,6 +223,7 @@ impl Store for CloudStore {
         block_on(async {
             let mut deleted = self.client.delete_stream(futures::stream::iter(paths).boxed());
             while let Some(outcome) = self.within(deleted.next()).await? {
+                // `classify` gives `NotFound` only for a named object. The name itself isn't needed here.
                 match outcome.map_err(|error| errors::classify(&self.url, Some(""), &error)) {
                     Ok(_) | Err(StoreError::NotFound(_)) => {}
                     Err(error) => return Err(error),

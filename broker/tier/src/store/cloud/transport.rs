@@ -84,6 +84,7 @@ struct Transport {
 impl Transport {
     async fn add_checksum(&self, request: &mut HttpRequest, content: &[u8]) -> object_store::Result<()> {
         let headers = request.headers_mut();
+        // S3 checks a signed payload by this hash. An unsigned one has a shorter placeholder here.
         if headers.get("x-amz-content-sha256").is_some_and(|hash| hash.len() == SHA256_HEX_LEN) {
             return Ok(());
         }
@@ -127,6 +128,8 @@ impl HttpService for Transport {
             }
         }
 
+        // `Retrying` can't repeat a listing that has begun, so its later pages are retried here. The last
+        // attempt is the one below, whose error reaches the caller.
         let mut query = request.uri().query().unwrap_or_default().split('&');
         if query.any(|pair| pair.starts_with("continuation-token=") || pair.starts_with("marker=")) {
             for failures in 0..RETRIES {
