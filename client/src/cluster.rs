@@ -168,6 +168,7 @@ impl Cluster {
             return BTreeSet::new();
         }
 
+        // The signal may precede the change, because those that it wakes read the metadata under this lock.
         let mut known = self.inner.metadata.lock();
         self.inner.changes.send_replace(());
         let metadata = Arc::make_mut(&mut known);
@@ -288,6 +289,7 @@ impl Cluster {
     fn note_refreshed(&self, topics: &[TopicName]) {
         let now = Instant::now();
         let mut refreshed = self.inner.refreshed.lock();
+        // A topic without a time counts as old, so its next lookup here refreshes it.
         if refreshed.len() + topics.len() > REFRESH_TIMES_MAX {
             refreshed.clear();
         }
@@ -480,6 +482,7 @@ impl Cluster {
                 biased;
                 Some(outcome) = attempts.next() => match outcome {
                     Ok(connection) => return Ok(connection),
+                    // A rejected login says more than a broker that is down, so it stays the error.
                     Err(_) if last.is_login_failure() => {}
                     Err(error) if error.is_login_failure() => last = error,
                     Err(error) => last = ClientError::Unreachable { last: error.to_string() },

@@ -44,6 +44,7 @@ impl Reader {
         positions: impl IntoIterator<Item = (TopicPartition, Offset)>,
     ) -> Self {
         let fetcher = Fetcher::new(consumer.clone(), Policy { reset: None, follows_recreation: true });
+        // The queue needs no limit: `receive` takes a response only when all earlier records are delivered.
         let queue = Queue::new(usize::MAX, Arc::clone(&fetcher.link.drained));
         let mut reader = Self { consumer, fetcher, cursors: BTreeMap::new(), queue, chunks: VecDeque::new() };
         for (partition, offset) in positions {
@@ -194,6 +195,7 @@ impl Reader {
                 }
                 Err(error) => {
                     chunk.cursor.update(Progress::discard_prefetched);
+                    // The position stays before the error, so later polls meet it again until a seek.
                     failure = Some(error);
                     budget = 0;
                 }
@@ -207,6 +209,7 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
+        // Queued chunks hold their cursors, which hold the queue. Closing it breaks that cycle.
         self.queue.close();
     }
 }

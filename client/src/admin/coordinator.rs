@@ -66,6 +66,7 @@ impl Admin {
                 Err(error) => error,
             };
 
+            // This attempt may have taken effect, which a failed refresh below must not hide.
             if unknown.is_none() && error.outcome_unknown() {
                 unknown = Some(error.clone());
             }

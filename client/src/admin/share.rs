@@ -177,6 +177,7 @@ impl Admin {
             .with_partition_index(partition.partition.raw())
             .with_acknowledgement_batches(batches.collect());
         let topic_id = self.cluster.topic(&partition.topic).await?.id.raw();
+        // A redrive needs no member and no session. The id is only a well-formed placeholder.
         let request = ShareAcknowledgeRequest::default()
             .with_group_id(Some(wire_text(group.as_str()).into()))
             .with_member_id(Some(wire_text("AAAAAAAAAAAAAAAAAAAAAQ")))
@@ -187,6 +188,7 @@ impl Admin {
 
         let response = self.broker(self.cluster.leader(partition).await?).call(&request).await?;
         let what = format!("returning records of {partition} to group '{group}'");
+        // Only the echoed tag shows that the broker knows redrives. A denial comes before that, without it.
         let is_known = response.unknown_tagged_fields.contains_key(&redrive::TAG);
         if !is_known && response.error_code != ErrorCode::GROUP_AUTHORIZATION_FAILED.raw() {
             return Err(ClientError::refused(what, ErrorCode::UNSUPPORTED_VERSION));

@@ -191,6 +191,7 @@ impl Admin {
         let topic = WritableTxnMarkerTopic::default()
             .with_name(wire_name(&open.partition.topic))
             .with_partition_indexes(vec![open.partition.partition.raw()]);
+        // A marker's default result is an abort.
         let marker = WritableTxnMarker::default()
             .with_producer_id(open.producer_id.raw().into())
             .with_producer_epoch(open.producer_epoch.raw())

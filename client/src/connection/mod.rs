@@ -271,6 +271,8 @@ impl Connection {
         let slot = timeout_at(deadline, self.outgoing.reserve()).await.map_err(late)?;
         let slot = slot.map_err(|_| self.shared.broken())?;
 
+        // Nothing waits from here on, so a cancelled call is either registered and queued, or neither. It is
+        // registered first, because the reader breaks the connection at a response that it doesn't expect.
         let (sender, response) = oneshot::channel();
         let correlation = self.shared.register(Waiting { response: sender, deadline, _permit: permit })?;
         slot.send(Outgoing { frame: with_correlation_id(frame, correlation), written: None });

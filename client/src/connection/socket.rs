@@ -107,6 +107,7 @@ async fn read_until_broken(shared: &Shared, socket: &mut (impl AsyncRead + Unpin
             return Ok(());
         }
 
+        // The buffer begins with a frame's length. As lengths, both prefixes exceed the decoder's limit.
         if buffer.starts_with(&TLS_ALERT) {
             return Err(ReadError::Tls);
         }

@@ -201,6 +201,7 @@ impl Cache {
     async fn read(&self) -> Result<Option<Arc<Znode>>, RegistryError> {
         let Shared { service, paths, entry, filling } = &*self.shared;
         let mut filling = filling.try_lock();
+        // Read before the reader's node is created, so that a later session's lease never covers the copy.
         let generation = service.view().generation;
         if let Some(value) = self.cached() {
             return Ok(value);
@@ -220,6 +221,7 @@ impl Cache {
             _ => None,
         };
 
+        // Read after the registration: earlier writers have finished, and later ones wait for our node.
         let value = service.session().get_latest(&paths.node).await?.map(Arc::new);
         if let Some((path, reader)) = reader {
             let modified = value.as_ref().map(|node| node.modified);

@@ -24,6 +24,7 @@ impl Guard {
     /// `Registry`.
     pub async fn watch(service: &LockService, sequencer: Sequencer) -> Result<Option<Self>, LockError> {
         let session = service.session();
+        // Read before the node, so that the guard fails if the session changes in between.
         let generation = service.view().generation;
 
         // A server that lags could show a holder that is gone.

@@ -52,6 +52,7 @@ impl Lock {
     /// `Timeout`; `SessionLost`, after which a new attempt may succeed; `Registry`.
     pub async fn acquire(&self, mode: Mode, identifier: &[u8], timeout: Duration) -> Result<Held, LockError> {
         let deadline = deadline_after(timeout);
+        // Read before our node is created, so that a later session's lease never covers the lock.
         let generation = self.service.view().generation;
         let token = Uuid::new_v4().simple().to_string();
         // The guard exists before anything is sent, so dropping this future also leaves the queue.
@@ -236,6 +237,7 @@ pub(super) async fn watch_node(session: Session, path: String, sender: watch::Se
                 let _ = sender.send(true);
                 return;
             }
+            // An error says nothing about the node. While the ensemble is unreachable, the lease runs out.
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }
     }

@@ -52,6 +52,8 @@ impl Monitor {
                     () = renew(&shared, &mut keep_alive, id, Probes::since(began), delay) => {}
                 }
 
+                // The old session's locks are lost. Their holders learn that before the new session is
+                // configured, which may take long.
                 shared.lock().lease.expire();
                 shared.lock().publish();
 
@@ -124,6 +126,7 @@ async fn renew(
     delay: Duration,
 ) {
     loop {
+        // A failed probe renews nothing, so the lease runs out by itself.
         if let Ok(Some((sent, _))) = publishing(current, keep_alive.probe(id)).await {
             current.lock().renew(probes.succeeded(sent, delay));
         }

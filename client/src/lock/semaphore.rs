@@ -94,6 +94,7 @@ impl Semaphore {
             return Ok(node);
         }
 
+        // Only the holder of the turn creates a child, so a free permit stays free until the create.
         session.wait_children(&self.path, deadline, |taken| taken.len() < self.permits).await?;
         session.create_passing(path, identifier, false).await?;
         session.get(path).await?.ok_or(RegistryError::Lost)
@@ -105,6 +106,7 @@ impl Semaphore {
         let count = self.permits.to_string();
         let found = session.get(&self.path).await?;
         if found.is_none() {
+            // Creating the lock's node also creates the ancestors, which the semaphore's node shares.
             session.create_container(&format!("{}-{}", self.path, Mode::Exclusive.mark())).await?;
             session.create_if_absent(&self.path, count.as_bytes()).await?;
         }

@@ -133,6 +133,7 @@ impl Highest {
     pub fn admit(&mut self, shown: &Sequencer) -> Result<(), SequencerError> {
         let none = Zxid::new(0);
         let (exclusive, any) = self.seen.get(&shown.lock).copied().unwrap_or((none, none));
+        // Shared holders act in any order, so only a newer exclusive one fences them.
         let seen = match shown.mode {
             Mode::Exclusive => any,
             Mode::Shared => exclusive,

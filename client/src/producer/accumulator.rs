@@ -349,6 +349,8 @@ impl Accumulator {
 
     /// Resolves a batch that was written at `base`, which is negative if it is unknown.
     pub fn acknowledged(&mut self, now: Duration, outgoing: &OutgoingBatch, base: Offset) {
+        // After `restart`, the queue is gone or is another partition's. Batch numbers are never reused, so a
+        // late response then matches nothing.
         let Some(queue) = self.queues.get_mut(outgoing.queue) else { return };
         let Some(index) = queue.returned(outgoing.batch) else { return };
         queue.written(now, index, base, &mut self.ledger);
@@ -383,6 +385,7 @@ impl Accumulator {
         if let Some(why) = &self.failure {
             queue.fail_waiting(why, &mut self.ledger);
         } else if self.settings.transactional && queue.restart {
+            // Every batch that fails after it was sent sets `restart`, so no commit can omit its records.
             self.fail_transaction(now, error);
         }
         self.reschedule(now, id);

@@ -411,6 +411,7 @@ impl BatchQueue {
             Failure::Sequence(error) if index > 0 || self.restart => (error, true),
             Failure::Sequence(error) => {
                 self.restart = true;
+                // The next epoch has new sequences, so the broker wouldn't recognise an earlier write.
                 (error, !entry.ambiguous)
             }
             Failure::Fatal(error) | Failure::TooLarge(error) => (error, false),

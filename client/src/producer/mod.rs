@@ -403,6 +403,7 @@ impl Producer {
     #[boxed]
     pub async fn close(&self) -> Result<(), ClientError> {
         self.handle.closed.store(true, Ordering::Release);
+        // A record that another clone is queueing just now may miss the flush. `stop` then fails it.
         let flushed = self.flush().await;
         self.handle.stop();
         flushed

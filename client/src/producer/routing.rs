@@ -39,6 +39,7 @@ impl Routing {
         topic: &TopicName,
         choose: impl FnOnce(&mut Partitions) -> Option<T>,
     ) -> Option<T> {
+        // Marked as seen before `derive` reads the metadata, so a change in between is noticed next time.
         if self.changes.has_changed().unwrap_or(false) {
             self.changes.mark_unchanged();
             self.generation += 1;

@@ -59,6 +59,7 @@ impl Schedule {
             }
         }
 
+        // A queue in line may no longer be ready. `Accumulator::drain` checks that at its turn.
         if *waited == wait || *waited == Wait::Turn {
             return false;
         }
@@ -80,6 +81,7 @@ impl Schedule {
             }
             Wait::Turn => {
                 self.unrouted.push(id);
+                // The first unrouted queue has woken the senders, and `route` takes all at once.
                 self.unrouted.len() == 1
             }
         }

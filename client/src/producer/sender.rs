@@ -78,6 +78,7 @@ impl InFlight {
 pub(super) async fn send_to(shared: Arc<Shared>, broker: BrokerId) -> BrokerId {
     let mut in_flight = InFlight::default();
     loop {
+        // Created before the checks, so that it sees a wake-up between them and the wait.
         let signal = shared.wake_senders.notified();
         if !shared.cluster.known().brokers.contains_key(&broker) {
             let Some(connection) = &in_flight.connection else { return broker };
@@ -150,6 +151,7 @@ async fn dispatch(shared: &Arc<Shared>, broker: BrokerId, in_flight: &mut InFlig
     let pending = match connection.begin_up_to(&request, version, timeout).await {
         Ok(pending) => pending,
         Err(error) => {
+            // `begin_up_to` fails only before it queues the request, so this attempt wrote nothing.
             fail_batches(shared, batches, &unsent(error));
             return;
         }

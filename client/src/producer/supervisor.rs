@@ -70,6 +70,7 @@ async fn expire(shared: &Shared) {
     loop {
         let cause = shared.last_failure.lock().clone();
         let next = shared.with(|accumulator| accumulator.expire(shared.now(), cause.as_deref()));
+        // All records have the same timeout, so none that is queued meanwhile expires before `next`.
         sleep(bounded(next.saturating_sub(shared.now())).max(EXPIRY_INTERVAL_MIN)).await;
     }
 }
@@ -116,6 +117,7 @@ async fn init_producer_id(shared: &Shared) -> Result<(), ClientError> {
         .with_transaction_timeout_ms(i32::MAX)
         .with_producer_id(messages::ProducerId(ProducerId::NONE.raw()))
         .with_producer_epoch(-1);
+    // Several brokers may each grant an id. Those that stay unused do no harm.
     let response = match shared.cluster.call_any(&request, None).await {
         Ok(response) => response,
         Err(ClientError::Unsupported { address, .. }) => {

@@ -161,6 +161,8 @@ impl Pipeline {
 
         let turn = Arc::clone(&self.turn).lock_owned().await;
         let polled = self.consumer.poll(self.max_records, POLL_WAIT).await;
+        // A poll doesn't wait once it has a record, so a cancelled one has taken none. From here on, any
+        // failure or cancellation makes the next call rewind.
         self.unfinished = Some(turn);
         let records = polled.map_err(Failure::Consumer)?;
 

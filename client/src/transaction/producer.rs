@@ -297,6 +297,7 @@ impl TransactionalProducer {
 
     /// Every abort ends in a new epoch, so that none of its requests can arrive in the next transaction.
     async fn abort_and_bump(&mut self) -> Result<(), ClientError> {
+        // Waiting records have failed already. `Producer::restart` needs those in flight resolved too.
         self.records.flush().await?;
         let ended = self.coordinators.end(Outcome::Abort).await;
         if self.coordinators.protocol == Protocol::V2 {
@@ -336,6 +337,7 @@ impl TransactionalProducer {
             match self.abort().await {
                 Ok(()) => self.state = TransactionState::Aborted(error.clone()),
                 Err(fatal @ TransactionError::Fatal(_)) => return fatal,
+                // The state is still `MustAbort`, so the caller's `abort` tries again.
                 Err(_) => {}
             }
         }

@@ -209,6 +209,8 @@ impl Coordinators {
         let link = &mut links[index];
 
         let timeout = cluster.config().request_timeout;
+        // A request whose response was lost is safe to repeat. It carries the same producer id and epoch, by
+        // which the coordinator recognises it, and the first InitProducerId only bumps the epoch again.
         let mut retry =
             cluster.retry("a request of a transaction").within(BLOCK_MIN.max(*max_block)).refreshing(&[]);
         loop {

@@ -286,6 +286,8 @@ impl Member {
             None => return Ok(()),
         };
         self.had_pattern |= pattern.is_some();
+        // Every heartbeat has all fields, so every response has the assignment. One that is lost, or whose
+        // topic ids can't be resolved yet, is thus repeated.
         let request = ConsumerGroupHeartbeatRequest::default()
             .with_member_epoch(self.broker.epoch)
             .with_rebalance_timeout_ms(millis(self.rebalance_timeout))
@@ -293,6 +295,7 @@ impl Member {
             .with_subscribed_topic_regex(pattern)
             .with_topic_partitions(Some(encode_partitions(&assignee.owned(self))));
 
+        // The lease counts from before the request, so it ends before the broker's timers do.
         self.sent_at = Instant::now();
         if self.is_confirmed {
             self.is_confirmed = false;

@@ -90,6 +90,7 @@ impl Assignee for Relay {
     type Request = BTreeSet<TopicPartition>;
 
     fn owned(&self, member: &Member) -> Assignment {
+        // An assignment gets its names from this metadata, so only a topic that is gone lacks an id.
         let known = member.broker.cluster.known();
         self.held.iter().filter_map(|at| Some((at.clone(), known.topics.get(&at.topic)?.id))).collect()
     }

@@ -346,6 +346,7 @@ impl GroupConsumer {
         let closing = Closing::within(timeout);
         let Self { handle, receiver, heartbeat, .. } = self;
         let is_transactional = receiver.advanced.is_some();
+        // No poll follows, so the drain must not wait for one. The last records don't count as processed.
         drop(receiver);
 
         // Taken before the first wait: a partition that is lost meanwhile must fail the commit.
@@ -364,6 +365,7 @@ impl GroupConsumer {
         let committed = handle.commit_stored_until(cursors.clone(), closing.deadline).await;
         let committed = committed.map_err(|error| closing.name_failed_commit(&cursors, error));
 
+        // The member also leaves after a failed commit: the next owner then repeats records, and skips none.
         let left = closing.step("leaving the group", heartbeat.mailbox.call(Command::Leave)).await;
         committed?;
         left?

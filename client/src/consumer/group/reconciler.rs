@@ -118,6 +118,7 @@ impl Assignee for Reconciler {
     }
 
     async fn reconcile(&mut self, member: &mut Member) -> Result<(), ClientError> {
+        // Revoked partitions stop before the lease is renewed, since a revocation bounds the lease.
         self.stop_unless_in(&member.target);
         self.renew_lease(member);
         self.advance();
@@ -138,6 +139,8 @@ impl Assignee for Reconciler {
         }
 
         self.start_missing(member).await?;
+        // After a failure the cursors stay listed, and the next heartbeat tries again. A transactional member
+        // writes nothing here; its next transaction commits the positions.
         self.write(member, &self.unanchored).await?;
         for cursor in self.unanchored.drain(..) {
             if self.is_transactional {

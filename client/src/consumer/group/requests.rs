@@ -256,6 +256,7 @@ impl GroupCoordinator {
         &mut self,
         partitions: &BTreeSet<TopicPartition>,
     ) -> Result<Positions, ClientError> {
+        // Only stable offsets count: a previous owner's open transaction may still commit later ones.
         let offsets = self.fetch_offsets(partitions, true).await?;
         Ok(offsets.into_iter().map(|(partition, (position, _))| (partition, position)).collect())
     }

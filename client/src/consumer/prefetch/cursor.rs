@@ -118,6 +118,7 @@ impl Cursor {
         let progress = &mut *self.progress();
         let partition = &self.partition;
         let offset = from.offset;
+        // A seek or a revocation may have overtaken the response. Dropping it moves no position.
         if progress.fetch != Some(from) || progress.state != CursorState::Reading {
             return false;
         }
@@ -162,6 +163,7 @@ impl Cursor {
                     end.min(offset)
                 };
                 tracing::warn!(%partition, %offset, %reset_to, "the fetch offset is out of range; resetting it");
+                // Queued records are still delivered. The empty chunk moves the reader's position after them.
                 progress.jump(Position::at(from.topic, reset_to));
                 self.push(progress, Ok(None));
                 return true;

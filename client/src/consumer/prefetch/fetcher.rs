@@ -251,6 +251,7 @@ impl Fetcher {
     }
 
     fn changed(&mut self, cursor: Arc<Cursor>) {
+        // Cleared before the progress is read, so that any later change announces the cursor again.
         cursor.noticed();
         let partition = cursor.partition.clone();
         let is_active = cursor.progress().is_active();
@@ -276,6 +277,7 @@ impl Fetcher {
                 progress.identify(topic.id);
             }
             let is_same_topic = topic.id == progress.delivered.topic || topic.id == TopicId::NONE;
+            // The position means nothing in another topic of this name. `review` or the group replaces it.
             if !is_same_topic {
                 return None;
             }
@@ -314,6 +316,7 @@ impl Fetcher {
 
         let metadata = self.consumer.cluster().known();
         for (partition, entry, outcome) in outcomes {
+            // A former leader's records may have been truncated since. The new route fetches those offsets.
             let requested = Some((broker, entry.leader_epoch));
             let Some(route) = self.routes.get(&partition).filter(|route| route.leader == requested) else {
                 continue;

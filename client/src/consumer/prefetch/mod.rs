@@ -255,6 +255,7 @@ impl Prefetch {
     pub fn record_commit(&self, positions: &Positions, has_succeeded: bool) {
         for (partition, position) in positions {
             if let Ok(cursor) = self.cursor(partition) {
+                // The member's one task both commits and assigns, so this is still the commit's cursor.
                 cursor.progress().committed = has_succeeded.then_some(*position);
             }
         }

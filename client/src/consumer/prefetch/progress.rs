@@ -127,6 +127,7 @@ impl Progress {
     /// leader checks once, because it never truncates its own log.
     pub fn epoch_to_validate(&self, leader: LeaderEpoch) -> LeaderEpoch {
         let known = self.fetch.map(|fetch| fetch.epoch).filter(|epoch| *epoch != LeaderEpoch::NONE);
+        // Before the first batch, the last leader's epoch serves: its log reached the position.
         let epoch = known.unwrap_or(self.validated);
         // An epoch beyond the leader's came with an offset from another cluster.
         if leader == self.validated || epoch > leader { LeaderEpoch::NONE } else { epoch }
@@ -231,6 +232,7 @@ impl Progress {
 
     /// Where the fetched records diverge from a log in which `epoch` ends at `end`.
     pub fn divergence(&self, epoch: LeaderEpoch, end: Offset) -> Position {
+        // That log lacks the epochs that were fetched after `epoch`, even where they begin before `end`.
         let later = self.epochs.iter().find(|(own, _)| epoch != LeaderEpoch::NONE && *own > epoch);
         let point = self.position_at(later.map_or(end, |(_, start)| end.min(*start)));
         Position {

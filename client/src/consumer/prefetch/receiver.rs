@@ -88,6 +88,7 @@ impl Receiver {
                 return Poll::Ready(Some(next));
             }
 
+            // `park` checks again under the queue's lock, so a push or a renewal since then isn't missed.
             let has_rest = self.current.is_some() || self.deferred.is_some();
             if self.queue.park(context.waker(), |has_items| (has_items || has_rest) && self.lease.holds(now))
             {
@@ -157,6 +158,7 @@ impl Receiver {
             Some(Err(_)) if Bug::DeliveryContinuesAfterCorruption.is_planted() => None,
             Some(Err(error)) => {
                 tracing::warn!(%error, partition = %cursor.partition, "the partition is stopped until a seek");
+                // `delivered` stays before the error, so no commit passes the unread records.
                 progress.state = CursorState::Failed;
                 Some(Err(error))
             }

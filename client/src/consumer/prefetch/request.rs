@@ -41,6 +41,8 @@ pub async fn fetch(
         ErrorCode::new(response.error_code),
         ErrorCode::FETCH_SESSION_ID_NOT_FOUND | ErrorCode::INVALID_FETCH_SESSION_EPOCH
     );
+    // Without `accepted`, the next request is a full one, and opens a new session. If a full one fails so,
+    // that is an error, or it would be repeated without a backoff.
     if is_evicted && request.session_epoch > 0 {
         return Ok(Vec::new());
     }

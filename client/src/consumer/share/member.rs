@@ -31,6 +31,7 @@ pub async fn run(shared: Arc<Shared>) {
         () = route(&shared, &mut sessions) => {}
         () = shared.wait_for(|state| state.is_closing.then_some(())) => {}
     }
+    // The sessions end at `close`, after their last acknowledgements. Only then does the member leave.
     sessions.join_all().await;
 
     // A join may have succeeded although it was cancelled.

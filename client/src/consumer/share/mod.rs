@@ -162,6 +162,8 @@ impl ShareConsumer {
             let mut is_done = true;
             for (broker, leader) in &state.leaders {
                 let is_pending = !leader.locks.pending.is_empty();
+                // A session's next request with acknowledgements takes all that are pending. Its number is
+                // fixed at the first look, so later acknowledgements don't prolong the flush.
                 let last = *awaited.entry(*broker).or_insert(leader.acks_begun + u64::from(is_pending));
                 is_done &= leader.acks_ended >= last || !leader.has_unconfirmed_acks();
             }

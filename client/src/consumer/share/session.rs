@@ -69,6 +69,7 @@ impl Session {
                 Step::Fetch { partitions, max_records, wait } => {
                     session.fetch(partitions, max_records, wait).await
                 }
+                // Only a fetch opens a session, so there is none to close and no record is held.
                 Step::Close if session.epoch == OPEN_EPOCH => Ok(()),
                 step => session.acknowledge(&step).await,
             };

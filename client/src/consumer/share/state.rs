@@ -96,6 +96,7 @@ impl ShareState {
 
     /// Tells the program how its acknowledgements have ended.
     pub fn confirm(&mut self, acks: Acks, result: &Result<(), ClientError>) {
+        // Renewals, gaps and dropped records have no reply, and their failure is not the program's.
         if !acks.replies.is_empty()
             && let Err(error) = result
         {
@@ -129,6 +130,7 @@ impl Shared {
     /// Waits until `find` returns something.
     pub async fn wait_for<T>(&self, mut find: impl FnMut(&mut ShareState) -> Option<T>) -> T {
         loop {
+            // Created before the check, so that it sees a `notify_waiters` between the check and the wait.
             let changed = self.changed.notified();
             if let Some(found) = find(&mut self.state.lock()) {
                 return found;

@@ -17,9 +17,11 @@ pub async fn renew(session: Session, id: i64, prefetch: Arc<Prefetch>) {
     let mut keep_alive = KeepAlive::new(session);
     let mut expiry: Option<Instant> = None;
     loop {
+        // The lease counts from before the probe, so a late response can't extend it beyond the session.
         let sent = Instant::now();
         let probed = {
             let mut probe = std::pin::pin!(keep_alive.probe(id));
+            // This timeout only serves the warning. Delivery compares the lease with the clock itself.
             let in_time = match expiry {
                 Some(at) if at > sent => timeout_at(at, &mut probe).await.ok(),
                 _ => None,

@@ -145,6 +145,7 @@ impl Member {
         let mut review_at = Instant::now();
 
         loop {
+            // The actions were decided for the current session. After a change, `begin_session` comes first.
             while !sessions.has_changed().unwrap_or(true) && !self.awaits_release() {
                 let Some(action) = self.actions.pop_front() else { break };
                 if let Some(event) = self.perform(action).await {
@@ -432,6 +433,7 @@ impl Member {
                 continue;
             };
             ids.insert(topic.clone(), id);
+            // Leaving a topic out makes the rebalance revoke all its partitions.
             if !self.renumbered.contains(topic) {
                 topics.insert(topic.clone(), partitions);
             }
@@ -526,6 +528,7 @@ impl Member {
 
     /// Starts reading the claimed partitions whose start offsets can be found, and returns them.
     async fn begin(&mut self, claims: Claims) -> Result<Claims, ConsumerError> {
+        // The offsets are read after the claim, so they include the last owner's commit before its release.
         let mut wanted = Baseline::keepers(claims.keys());
         wanted.extend(claims.keys().cloned());
         let mut records = self.registry.committed_of(&self.member.group, &wanted).await?;

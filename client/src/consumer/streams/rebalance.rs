@@ -197,6 +197,7 @@ impl Rebalance {
                 self.advance(now, actions);
             }
             Event::Read(registries) if self.phase == Phase::Reading => self.plan(now, &registries, actions),
+            // The member may still be releasing these partitions. It keeps them out of claims until then.
             Event::Revoked if self.phase == Phase::Revoking => {
                 let target = &self.target;
                 self.held.retain(|partition, stream| target.get(partition) == Some(stream));
