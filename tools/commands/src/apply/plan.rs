@@ -6,7 +6,7 @@ use std::fmt;
 use loggos_client::admin::NewTopic;
 use loggos_config::Configs;
 use loggos_config::keys::topic as keys;
-use loggos_protocol::acl::{Acl, Permission};
+use loggos_protocol::acl::{Acl, Permission, ResourceType};
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::quota::{ClientEntity, QuotaType};
 use loggos_trust::password::Password;
@@ -163,9 +163,17 @@ impl Plan {
     /// A declared user is allowed only what is declared. A denial is never lifted, since an operator may have
     /// added it in an emergency.
     fn add_acls(&mut self, declaration: &Declaration, state: &State) {
-        let missing = Vec::from_iter(declaration.acls.difference(&state.acls).cloned());
-        if !missing.is_empty() {
-            self.changes.push(Change::CreateAcls(missing));
+        // A broker stores each resource pattern apart, and can fail for some. So denials go first, or an
+        // allowance could be in force without its exceptions. The cluster's ACLs share one pattern and stay
+        // together: under allow.everyone.if.no.acl.found, a lone denial there would lock this run out.
+        let missing = declaration.acls.difference(&state.acls).cloned();
+        let (denials, others): (Vec<Acl>, Vec<Acl>) = missing.partition(|acl| {
+            acl.entry.permission == Permission::Deny && acl.pattern.resource_type != ResourceType::Cluster
+        });
+        for acls in [denials, others] {
+            if !acls.is_empty() {
+                self.changes.push(Change::CreateAcls(acls));
+            }
         }
 
         let principals = BTreeSet::from_iter(declaration.acls.iter().map(|acl| &acl.entry.principal));
@@ -261,7 +269,7 @@ fn edits<K: Clone + Ord, V: Clone + PartialEq>(
 
 #[cfg(test)]
 mod tests {
-    use loggos_protocol::acl::{Operation, ResourcePattern, ResourceType};
+    use loggos_protocol::acl::{Operation, ResourcePattern};
     use proptest::collection::{btree_map, btree_set};
     use proptest::option;
     use proptest::prelude::*;
@@ -420,6 +428,17 @@ mod tests {
         let plan = Plan::new(&declaration, &state);
         assert_eq!(plan.changes, [Change::CreateAcls(vec![read]), Change::DeleteAcls(vec![write])]);
         assert_eq!(plan.kept_acls, [denial]);
+    }
+
+    #[test]
+    fn a_denial_is_stored_before_the_allowance_that_it_limits() {
+        let allowance = acl("a", Permission::Allow, Operation::Read);
+        let secret = ResourcePattern::parse(ResourceType::Topic, "t-secret");
+        let denial = declaration::acl("a", Permission::Deny, Operation::Read, &secret);
+        let acls = [allowance.clone(), denial.clone()].into();
+
+        let plan = Plan::new(&Declaration { acls, ..Declaration::default() }, &State::default());
+        assert_eq!(plan.changes, [Change::CreateAcls(vec![denial]), Change::CreateAcls(vec![allowance])]);
     }
 
     #[test]
