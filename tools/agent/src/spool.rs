@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -21,6 +21,8 @@ use crate::config::WhenFull;
 /// The largest valid frame length.
 const FRAME_LIMIT: usize = 128 * 1024 * 1024;
 const PREFIX: u64 = 4;
+/// Segments hold lines of logs that other users may not read.
+const MODE: u32 = 0o600;
 /// The spool has about this many segments, so that dropping the oldest drops little.
 const FILES: u64 = 16;
 /// The bounds of the size at which a segment is rolled.
@@ -172,7 +174,8 @@ impl Spool {
         self.sync()?;
 
         let number = self.next_number;
-        let file = OpenOptions::new().read(true).append(true).create_new(true).open(self.path(number))?;
+        let file =
+            OpenOptions::new().read(true).append(true).create_new(true).mode(MODE).open(self.path(number))?;
         if let Err(error) = File::open(&self.dir).and_then(|dir| dir.sync_all()) {
             fs::remove_file(self.path(number))?;
             return Err(error);
@@ -373,6 +376,8 @@ fn truncate_to_intact(file: &File, number: u64) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     fn message(n: u64) -> Message {
@@ -412,6 +417,17 @@ mod tests {
         let end = spool.read();
         spool.release(end).expect("removable");
         assert!(open(end).next().expect("readable").is_none());
+    }
+
+    #[test]
+    fn only_its_owner_can_read_a_segment() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut spool =
+            Spool::open(dir.path(), 1 << 20, WhenFull::Block, Cursor::default()).expect("a spool");
+        fill(&mut spool, 0..1);
+
+        let segment = fs::metadata(spool.path(spool.end().file)).expect("a segment");
+        assert_eq!(segment.permissions().mode() & 0o077, 0);
     }
 
     #[test]
