@@ -91,6 +91,8 @@ fn explain(settings: &Settings, acls: &[Acl], action: Action<'_>, resource: Reso
         notes.push(NOT_ENFORCED.to_owned());
     }
 
+    // The broker decides more than the authorizer does: it protects the audit topic, lets a right on the
+    // cluster create and delete topics, and lets any writer be idempotent. The arms below do likewise.
     let on_cluster = authorizer.decide(action, Resource::CLUSTER);
     let writes =
         || authorizer.allows_any(Action { operation: Operation::Write, ..action }, ResourceType::Topic);
@@ -134,6 +136,7 @@ fn near_miss(acl: &Acl, action: Action<'_>, resource: Resource<'_>) -> Option<St
     let named = &acl.entry.principal;
     let requested = format!("User:{}", action.user);
     let is_theirs = *named == requested || named == ANY_USER;
+    // The final comma makes a prefix end with a whole part of a certificate's name, such as `CN=shop`.
     let parts = |principal: &str| principal.replace(' ', "").to_lowercase() + ",";
     let named_parts = parts(named);
     let requested_parts = parts(&requested);

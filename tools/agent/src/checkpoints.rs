@@ -161,6 +161,8 @@ impl Checkpoints {
             self.append()?;
         }
 
+        // A failed sync is not repeated. It can leave only older checkpoints, from which lines are sent
+        // again.
         let Some(file) = self.unsynced.take() else { return Ok(()) };
         file.sync_data()?;
 
@@ -231,6 +233,7 @@ fn index(path: &Path) -> io::Result<Index> {
     let mut newest = BTreeMap::<Key, _>::new();
     for_each_line(path, |number, line| {
         if let Some((version, path, state)) = decode::<ReadProgress<IgnoredAny, IgnoredAny>>(line) {
+            // An empty state has size 0: it supersedes the older lines of its key, and is then left out too.
             let entry = (version, number, if state.is_empty() { 0 } else { line.len() as u64 });
             newest
                 .entry((state.part(), path))

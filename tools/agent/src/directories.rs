@@ -147,6 +147,8 @@ impl Directories {
         match self.listings.get_mut(path).filter(|directory| directory.id == id) {
             Some(directory) if directory.is_watched && !verify => return Ok(()),
             Some(directory) if directory.ctime.0 == ctime => {
+                // An unchanged time proves an unchanged directory only if the listing was made after that
+                // time's tick had passed.
                 let is_current =
                     directory.is_watched || directory.listed > directory.ctime.1 + TIME_GRANULARITY;
                 if is_current || (directory.paths.len() > SMALL_DIRECTORY && directory.listed > self.polled) {
@@ -156,6 +158,7 @@ impl Directories {
             Some(directory) => directory.ctime = (ctime, now),
             None => {
                 self.remove(path);
+                // The watch precedes the listing, so that no entry appears unseen between them.
                 let watch = self.watch(path);
                 let is_local = watch::sees_every_write(or_dot(path).as_ref());
                 let is_watched = watch.is_some() && is_local;

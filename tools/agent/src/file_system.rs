@@ -86,6 +86,7 @@ impl FileSystem {
                 }
                 _ => Err(error),
             })?;
+            // Rotation may have put another file at the path. That one is not kept, which gives `NotFound`.
             if file_id(&file.metadata()?) == at.id {
                 self.open.insert(at.id, Open { file: Arc::new(file), last_use: 0, stream: None });
             }
@@ -216,6 +217,7 @@ impl Disk for FileSystem {
             if !file.is_compressed() {
                 match rustix::fs::seek(&self.open(file)?.file, rustix::fs::SeekFrom::Data(offset)) {
                     Err(Errno::NXIO) => return Ok(None),
+                    // Where the file system can't seek past holes, their zeros are read.
                     data => offset = data.unwrap_or(offset),
                 }
             }

@@ -154,6 +154,8 @@ impl Follower {
             }
             let is_busy = self.tail.step() || path.is_some();
             self.collect_output()?;
+            // This follows the cursors of all files that the first scan found. If the agent is killed before
+            // it is saved, `from = "end"` still applies to the files without a cursor.
             if self.changed.is_empty() && self.tail.is_first_scan {
                 self.tail.is_first_scan = false;
                 self.checkpoint(Arc::default(), &ReadProgress::Scanned);
@@ -183,6 +185,7 @@ impl Follower {
         self.collect_output()?;
         self.send()?;
         self.tail.poll();
+        // `discover` replaces the queue, so it waits until the tail has seen every path in it.
         if !self.changed.is_empty() {
             return Ok(());
         }

@@ -73,7 +73,7 @@ fn network(dev: &str) -> Value {
     Value::Object(found.collect())
 }
 
-/// The I/O counters of whole disks; partitions and devices that were never used are left out.
+/// The I/O counters of disks and their partitions. Loop, RAM and unused devices are left out.
 fn disks(diskstats: &str) -> Value {
     let found = diskstats.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();

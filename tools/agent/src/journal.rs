@@ -167,6 +167,8 @@ impl Follower {
 
             line.pop_if(|byte| *byte == b'\n');
             self.take(line, cursor, &mut items);
+            // Without a whole line in the buffer the next read may block, or end the stream. `cursor` has
+            // passed these entries already, so they are sent first.
             if !items.is_empty() && !stdout.buffer().contains(&b'\n') {
                 self.status.faults.clear(&self.input);
                 if self.batches.send(std::mem::take(&mut items)).await.is_err() {
@@ -242,6 +244,8 @@ impl Follower {
         for frame in framing::split(line.into(), self.limit) {
             add(&self.status.records_read, 1);
             let headers = entry_headers.iter().cloned().chain(frame.piece_header());
+            // Only the last piece carries the cursor, so a restart repeats an entry that is delivered in
+            // part.
             let origin = if frame.last { origin.clone() } else { Origin::None };
             items.push(stamp.item(frame.text, sequence, time, headers, origin));
         }

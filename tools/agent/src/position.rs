@@ -95,6 +95,8 @@ impl Positions {
             Origin::None => {}
             Origin::File(checkpoint) => self.files.add(*checkpoint),
             Origin::Journal { input, cursor } => {
+                // Cursors can't be compared. One that comes late moves the position back, which only repeats
+                // entries.
                 self.journals.insert(input.to_string(), cursor.to_string());
                 self.dirty = true;
             }

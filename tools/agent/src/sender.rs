@@ -288,6 +288,8 @@ impl Sender {
             return Ok(());
         }
 
+        // A spooled record advances its input's position past all earlier records. So the waiting ones are
+        // spooled only if all those in flight are.
         let has_copied_all = self.spooler.copy(self.in_flight.unspooled().collect())?;
         if has_copied_all {
             let waiting = self.waiting.drain(..).collect();

@@ -72,6 +72,7 @@ impl Spool {
             file_bytes: (max_bytes / FILES).clamp(FILE_BYTES.0, FILE_BYTES.1),
             when_full,
             segments: VecDeque::new(),
+            // Beyond the cursor's segment even if that is deleted, or new records would count as delivered.
             next_number: numbers.last().map_or(0, |last| last + 1).max(delivered.file + 1),
             read: delivered,
             unsynced: 0,

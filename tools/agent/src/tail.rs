@@ -236,6 +236,8 @@ impl<D: Disk> Tail<D> {
         }
     }
 
+    /// Takes the records and reports so far, followed by the state of each log that has changed. So a cursor
+    /// comes after all the records that it has passed.
     pub fn take_output(&mut self) -> Vec<Output> {
         for (path, change) in std::mem::take(&mut self.changes) {
             let log = self.logs.get(&path);
@@ -289,6 +291,8 @@ impl<D: Disk> Tail<D> {
         let mut turn = Turn { cursor, input: &input, disk, now: self.now, records, bytes: 0 };
         let outcome = turn.read(&mut self.buffer);
 
+        // After an error or a change, what is known of the files is outdated, and can't show that one is
+        // finished.
         let may_retire = matches!(outcome, Ok(Outcome::CaughtUp | Outcome::Blocked | Outcome::More));
         let mut retired = Vec::new();
         if may_retire {

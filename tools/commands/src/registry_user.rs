@@ -131,6 +131,7 @@ async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failur
     } else {
         user.not_before = fresh_second().await;
         let issued = authority.issue_registry_client(name).map_err(Failure::failed)?;
+        // Only a recorded certificate outlives a replacement of the cluster secret.
         cluster.registry.record_certificate(issued.leaf()).await.map_err(Failure::failed)?;
         Login::Certificate(issued)
     };

@@ -87,6 +87,7 @@ impl Columns {
         }
         let mut fields = parse_message_type(&schema(text)).map_err(io::Error::other)?.get_fields().to_vec();
         if tree.is_some() {
+            // These two fields are `key` and `value`.
             fields.splice(2..4, typed.iter().flat_map(|part| part.fields.clone()));
         }
         let schema = Arc::new(

@@ -50,6 +50,8 @@ pub async fn describe(
         subject.initial_partitions = initial_partitions.or(subject.initial_partitions);
         subject.layout = Layout {
             partition_by: options.partition_by.unwrap_or(layout.partition_by),
+            // `--column-type binary` agrees with a dataset of version 1, which has no `text`. A choice that
+            // differs is kept, so that `is_of` refuses it.
             text: fixed.filter(|fixed| *fixed != layout.text.unwrap_or_default()).or(layout.text),
             ..subject.layout
         };

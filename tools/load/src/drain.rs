@@ -382,6 +382,7 @@ impl Drain<'_> {
         }
 
         match open {
+            // Retention or compaction has removed all its records, so there is nothing to write.
             None => self.swap(self.manifest.moved(&self.job.run, span.next)).await,
             Some(open) => self.publish(open, span, visible).await,
         }
@@ -476,6 +477,8 @@ impl Drain<'_> {
                 }
                 let offset = record.offset;
                 let Some(row) = self.row(record, Some(&mut open), stop).await? else {
+                    // The run has stopped before this record, so the manifest must not move to the goal
+                    // below.
                     position = offset;
                     break;
                 };

@@ -70,6 +70,8 @@ pub async fn load(
             // The topic has grown. A follower needs no goal.
             run.goals.extend(job.partitions().await.into_iter().map(|tp| (tp, Offset::ZERO)));
         }
+        // The assignment only divides the work. If two runs hold a partition, the directory's lock or the
+        // manifest's compare-and-set stops one, so no record is loaded twice.
         run.begin(&assignment);
         // A partition that is being stopped is held until its last file is committed.
         member.hold(assignment.iter().chain(run.stops.keys()).cloned().collect()).await?;
@@ -127,6 +129,7 @@ impl GroupRun<'_> {
         if !loaded.taken && !stopped {
             self.complete.insert(tp);
         }
+        // A partition that another run had is tried again while it is assigned, so it is not reported.
         self.done.push(Loaded { taken: false, ..loaded });
         Ok(())
     }

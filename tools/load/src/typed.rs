@@ -107,6 +107,7 @@ impl Typed {
 
     /// Adds a row whose typed columns are null.
     pub fn push_bytes(&mut self, id: Option<i32>, bytes: Option<&[u8]>, error: Option<&str>) -> usize {
+        // The last three leaves are the schema id, the bytes and the error.
         let typed = self.leaves.len() - 3;
         self.leaves[..typed].iter_mut().for_each(|cells| cells.push(0, 0, None));
         self.end_row(id, bytes, error)
@@ -216,6 +217,7 @@ impl Cells {
             (Leaf::Text, Value::Text(text)) => self.append(text.as_bytes()),
             (Leaf::Bytes, Value::Bytes(bytes)) => self.append(bytes),
             (Leaf::Decimal { scale }, Value::Decimal { unscaled, scale: own }) if scale == *own => {
+                // The bytes are a big-endian two's complement, so a negative number starts from all ones.
                 let sign = -i128::from(unscaled.first().is_some_and(|&byte| byte >= 0x80));
                 let number = unscaled
                     .iter()
@@ -256,6 +258,8 @@ fn shred(
     row: &mut Row,
 ) -> Result<(), TooLarge> {
     let present = Level { definition: at.definition + 1, ..at };
+    // In the schema that `field` builds, an item lies two levels deeper: an optional group, and a repeated
+    // one.
     let item = |index| Level {
         definition: at.definition + 2,
         repetition: if index == 0 { at.repetition } else { at.lists + 1 },

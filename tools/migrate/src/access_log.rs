@@ -31,6 +31,8 @@ pub async fn read(new: &Side, cluster: &str) -> Result<Records, ClientError> {
         }));
     }
 
+    // With a part of the records, a copied ACL could pass for an operator's. This error makes the caller
+    // retry.
     if range.position() < end { Err(ClientError::NoLeader { partition }) } else { Ok(records) }
 }
 

@@ -115,6 +115,7 @@ pub fn groups_moved<'a>(source: &'a Groups, target: &'a Groups) -> impl Iterator
 }
 
 /// Where the target's partitions, ends and configs aren't the source's, and group offsets are missing.
+/// The offsets' values are not compared: `offsets::copy` keeps those that were changed in the target.
 pub fn differences(source: &Snapshot, target: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, original) in &source.topics {

@@ -139,6 +139,8 @@ pub async fn settle(
     }
 }
 
+/// Copies the records, compares samples, and copies the group offsets. The source is read before, between and
+/// after these steps. It must not have changed, so that all of them concern the same records and commits.
 async fn attempt(
     migration: &Migration<'_>,
     direction: Direction,

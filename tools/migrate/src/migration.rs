@@ -320,6 +320,7 @@ impl<'a> Migration<'a> {
         });
 
         // The source is read last, so that another step's newer copy is not undone.
+        // The target's error counts only if there is something to copy.
         let target = self.all_access(&self.new).await;
         let source = self.all_access(&self.old).await?;
         if source == Access::default() && records.is_empty() {
@@ -340,6 +341,8 @@ impl<'a> Migration<'a> {
         let plan = |progress: &Progress| {
             AccessPlan::new(&source, &target, &records, progress, &|acl| self.concerns(acl))
         };
+        // The progress only holds changes back, and takes many requests. So it is read only if there are
+        // changes.
         match plan(&Progress::default()) {
             unchanged if unchanged.intents.is_empty() => Ok(unchanged),
             _ => Ok(plan(&self.progress().await.map_err(access_finding("acls"))?)),

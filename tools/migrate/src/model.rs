@@ -124,6 +124,7 @@ impl Phase {
         let cutover = cutover.filter(|cutover| cutover.topic_id == copy.id.to_string());
         match (cutover.map(|cutover| (cutover.stage, &cutover.ends)), copy.is_closed()) {
             (Some((Stage::Returning, _)), _) => Self::Returning,
+            // A returned topic that has grown since is being copied again.
             (Some((Stage::Returned, ends)), true) if *ends == copy.ends() => Self::Returned,
             (_, true) => Self::Copying,
             (Some((Stage::Promoted, _)), false) => Self::Promoted,

@@ -118,6 +118,8 @@ impl Comparer {
                 None => live.remove(&key),
             };
         };
+        // The copy is read first, so each of its keys was in the source before that is read. A hash collision
+        // can hide a missed deletion, but not invent one.
         read(&to, target, everything.clone(), SCAN_BYTES, note).await?;
 
         let strike = |record: Record| {

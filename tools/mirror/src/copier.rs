@@ -147,6 +147,8 @@ impl Flow {
     }
 
     fn written(&mut self, written: Written) {
+        // `stop` may have emptied the queue during the write. `acknowledged` then stays too low, until the
+        // next start reads the target's end.
         for piece in self.queue.drain(..written.pieces.min(self.queue.len())) {
             self.bytes -= piece.bytes();
             self.copy.acknowledged = piece.offsets().end;
@@ -450,6 +452,7 @@ impl Copier {
             let mut keys = Vec::new();
             let mut writes = Vec::new();
             for (source_tp, flow) in own {
+                // Without given offsets, a piece that follows a failed one could land at the wrong offset.
                 let most = if flow.copy.rules.given_offsets { ROUND_REQUESTS } else { 1 };
                 let mut bytes = 0;
                 let fits = |piece: &&Piece| {

@@ -176,6 +176,8 @@ impl Shaper<'_> {
         let kind = Kind { codec: rules.codec.unwrap_or(codec), append_time: rules.append_time(batch) };
         self.bridge(header.base_offset, header.max_timestamp, kind)?;
 
+        // A batch goes on whole only if it begins at the copy's end, and the target takes it unchanged. A
+        // delete horizon is for the source's cleaner, and takes the place of the base timestamp.
         let fits = header.base_offset == self.end
             && header.base_offset >= from
             && kind.codec == codec

@@ -105,6 +105,8 @@ impl Survey {
             calls.push(self.admin.broker(*id).with_timeout(BROKER_TIMEOUT).call(&request));
         }
         let mut responses = join_all(calls).await;
+        // A broker that is down must not stop the mirror. If it is older and rejects a gap later, the session
+        // asks again.
         if responses.iter().any(Result::is_ok) {
             responses.retain(Result::is_ok);
         }

@@ -157,6 +157,8 @@ impl Topic {
         // An original that has never been this topic's copy has no origin that counts here.
         let ours = ours.filter(|ours| returning.is_none_or(|theirs| ours.reversals > theirs.reversals));
         let was_fenced = ours.is_some_and(|ours| ours.fenced == Some(true));
+        // A fenced copy takes only given offsets, so no producer can write it. Somebody has lifted that
+        // fence, and the mirror writes no more.
         if was_fenced && mode == Some(ASSIGNED) {
             return self.opened(pass, &ids, &in_target).await;
         }
@@ -171,6 +173,9 @@ impl Topic {
                 return Ok(TopicState::CameFromTarget);
             }
             self.is_returning = true;
+            // The original is fenced before anything is copied back. A later pass compares its end again,
+            // which shows a producer's write in between. Without `--reverse`, the session lifts the fence
+            // when it ends.
             if mode == Some(ASSIGNED) {
                 self.is_borrowed = !source.spec.reverse;
                 self.set_offsets(&to.admin, GIVEN).await?;

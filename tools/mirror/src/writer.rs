@@ -208,6 +208,8 @@ fn landed(write: &Write, expected: Offset, found: Offset) -> Result<(), Failure>
 
 fn failure(write: &Write, piece: &Piece, error: ClientError) -> Failure {
     let target = write.target.clone();
+    // The failed write may have been stored. A given offset or a sequence number keeps a batch from being
+    // stored twice; a marker has neither.
     let is_repeatable =
         matches!(piece, Piece::Batch(_)) && write.identity.is_none_or(|own| own.producer.is_some());
     match error.code() {

@@ -23,6 +23,7 @@ const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 impl<D: Disk> Tail<D> {
     /// Starts a log for the file at a selected path, unless the file is another log's.
     pub(super) fn start_log(&mut self, at: &FileStat, input: Arc<Input>) -> io::Result<()> {
+        // This cutoff leaves all rotated files unread. Only a log that is read from its start lowers it.
         let mut cursor = Cursor { cutoff: Some(u64::MAX), ..Cursor::default() };
         match self.claim(at, &input) {
             Claim::Taken => return Ok(()),
@@ -164,6 +165,8 @@ impl<D: Disk> Tail<D> {
             log.cursor.target = target.map(Arc::from);
         }
 
+        // The findings count only if no sibling was renamed, and the live file was neither replaced nor
+        // truncated. A blank file has no fingerprint to show that, so it must be unchanged.
         let is_stable =
             survey::agree(&siblings, &survey::siblings(&log.path, scheme, &locations, &self.inputs, disk))
                 && disk.stat(&log.path).ok().map(|at| at.id) == seen
@@ -208,6 +211,8 @@ impl<D: Disk> Tail<D> {
                 continue;
             }
 
+            // An unmounted volume leaves no directory, or an empty one on another device. Removing a log
+            // deletes only its positions, so files that return later count as new.
             let device = self.disk.device(split(&path).0);
             let is_mounted = log.owned().all(|(at, _)| Some(at.id.dev) == device);
             let retention = if is_mounted { DELETED_RETENTION } else { UNMOUNTED_RETENTION };

@@ -52,6 +52,9 @@ impl<D: Disk> Tail<D> {
             let base = split(&path).1;
             let name = split(&at.path).1;
             let is_draining = log.cursor.files.iter().any(|file| file.at.id == id);
+            // A rotated file stays with its log, which reads it before the newer ones. Without a rotated
+            // name, a file that is still being read stays if it has a successor, or if another input would
+            // send its rest by other rules.
             let is_rotated = (base != name && RotatedName::parse(base, name).is_some())
                 || (is_draining && (there.is_some() || !Arc::ptr_eq(owner_input, input)));
             if is_rotated && id.is(at.id) {
@@ -86,6 +89,7 @@ impl<D: Disk> Tail<D> {
             let (known, print) = log
                 .owned()
                 .find(|(known, _)| known.id.is(at.id) && known.is_compressed() == at.is_compressed())?;
+            // Inodes are reused, so the identity needs a second sign.
             let is_confirmed = (known.len == at.len && known.mtime == at.mtime)
                 || self.disk.stat(&log.path).is_ok_and(|there| there.id == at.id)
                 || print.matches(at, &mut self.disk);
@@ -122,6 +126,8 @@ impl<D: Disk> Tail<D> {
     /// Whether the file belongs to one of the logs from whose names its name is derived.
     fn is_rotated_copy(&mut self, at: &FileStat, held_since: Option<Duration>) -> bool {
         for (path, name) in self.origins_of(&at.path) {
+            // It may be a copy that has just begun. It has no line to miss, and is noticed again when it
+            // grows.
             let is_blank = matches!(self.disk.next_data(at, 0), Ok(None));
             self.disk.close(at.id);
             if is_blank {
@@ -141,12 +147,15 @@ impl<D: Disk> Tail<D> {
             if log.reads(at.id) || role(log) == Some(Role::Read) {
                 return true;
             }
+            // Under a name such as `app.log.1`, a copy is one for good. Under another it may be a log of its
+            // own that begins alike, so it is held only until the original should have been truncated.
             let is_copy = matches!(role(log), Some(Role::CopyOf(_)));
             if is_copy && !name.scheme.infix && name.scheme.stamp != Stamp::Other {
                 self.report(&at.path, Reason::Duplicate, format!("it is a copy of {path}"));
                 return true;
             }
 
+            // The wait begins once the log's files have been located.
             let since =
                 if log.is_stale && !log.has_failed { self.now } else { held_since.unwrap_or(self.now) };
             if (is_copy || role(log).is_none())

@@ -67,6 +67,8 @@ impl Turn<'_> {
             }
 
             let file = &self.cursor.files[index];
+            // A compressed file can't grow, so its last line is complete. In another rotated file the writer
+            // may yet end the line, and newer files wait a while for that to keep the order.
             if file.framer.is_pending() {
                 let wait = self.input.rules.newline_wait;
                 if file.at.is_compressed() || wait.is_some_and(|wait| self.now >= file.grown + wait) {
@@ -117,6 +119,7 @@ impl Turn<'_> {
 
         file.at_end = count < buffer.len();
         let mut bytes = &buffer[overlap..count];
+        // The position stays before a final run of zeros, which a writer that preallocates will overwrite.
         let data = trim_zeros(bytes).len();
         if bytes.len() - data >= ZERO_RUN {
             if data == 0 {
@@ -168,6 +171,7 @@ impl Turn<'_> {
         let mut files = self.cursor.files.iter();
         let index = files.position(|file| match file.state {
             FileState::Live => false,
+            // Its archive entry keeps the position, so lines that come later still are read from there.
             FileState::Rotated => {
                 let is_quiet = self.now >= file.moved.max(file.grown) + rotated_wait;
                 file.at_end

@@ -67,6 +67,8 @@ impl From<Draft> for Record {
 impl Assembler {
     pub fn push(&mut self, rules: &Rules, now: Duration, fragment: Fragment, out: &mut Records) {
         let Fragment { mut text, offset, ends_line } = fragment;
+        // Each file of a plain log is examined anew: the line that decided may have been the rest of a
+        // runtime's.
         let is_undecided = self.detected == Format::Auto || (offset == 0 && self.detected == Format::Plain);
         if is_undecided {
             self.detected = if text.is_empty() { Format::Auto } else { container::detect(&text) };
@@ -154,6 +156,7 @@ impl Buffer {
     }
 
     fn push(&mut self, rules: &Rules, part: Record, ends_line: bool, out: &mut Records) {
+        // The other policies drop the rest of a line that was too long.
         if self.split != Some(SplitReason::TooLong) || rules.long_lines == LongLines::Split {
             match &mut self.line {
                 Some(line) => line.text.extend_from_slice(&part.text),
@@ -204,6 +207,7 @@ impl Buffer {
     fn add_line(&mut self, rules: &Rules, mut line: Draft, out: &mut Records) {
         let continues = rules.multiline.as_ref().is_some_and(|first| !first.is_match(&line.text));
         if continues && let Some(record) = &mut self.record {
+            // The newline between them takes one byte of the limit.
             if record.text.len() + line.text.len() < rules.limit {
                 record.text.push(b'\n');
                 record.text.extend_from_slice(&line.text);

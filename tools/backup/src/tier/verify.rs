@@ -119,6 +119,8 @@ fn verify(history: &History, is_all: bool, is_quick: bool) -> Result<(Vec<Summar
         }
 
         passes += 1;
+        // An object counts as lost only if the checked snapshots are still kept. Otherwise the cluster may
+        // have collected it rightly, and the next pass checks the newer ones.
         let kept = if lost.is_empty() { chosen.clone() } else { snapshot::list(store)? };
         if passes == PASSES_MAX
             || chosen.iter().all(|one| kept.iter().any(|other| other.number == one.number))
@@ -173,6 +175,7 @@ fn reach_partition(
     }
     for head in [Some(partition.head), partition.tail.parts].into_iter().flatten() {
         head.root.iter().chain(&history.root(&head)?.producers).for_each(reach_part);
+        // `page_of` salvages a lost page, so that the walk goes on but the loss is hidden. It is noted first.
         let page = |entry: &Entry| {
             if entry.location.len > 0 {
                 note(survey, &entry.location.part.to_string(), history.page(&entry.location))?;

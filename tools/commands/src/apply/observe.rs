@@ -36,6 +36,7 @@ pub async fn state(admin: &Admin, declaration: &Declaration) -> Result<State, Cl
     if declaration.users.values().any(Option::is_some) {
         for (user, mechanisms) in admin.list_users().await? {
             let Some(Some(password)) = declaration.users.get(&user) else { continue };
+            // Applying stores a credential for every mechanism, so a user that lacks one differs.
             let comparison = if mechanisms.len() < Hash::ALL.len() {
                 Comparison::Different
             } else {

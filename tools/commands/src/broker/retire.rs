@@ -48,6 +48,8 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let balancer = Balancer::of_controller(&cluster).await?;
     let before = balancer.require_status(Query::default()).await?;
 
+    // The handover is checked before any replica moves, and made last: a removed server can't return, and
+    // until then the retirement can be cancelled.
     let mut ensemble = None;
     if !options.broker_only {
         let credentials = options.named.bootstrap.credentials();

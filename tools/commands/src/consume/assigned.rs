@@ -301,6 +301,7 @@ impl Reading {
             Err(error) => return self.recover(error),
         };
 
+        // A partition that was shorter than `--from` is read from its end, and printed from that offset on.
         let first = match self.selection.start {
             Start::At(OffsetSpec::Exactly(offset)) => offset,
             _ => Offset::ZERO,

@@ -227,6 +227,8 @@ pub async fn run(
         printed = print(&mut source, ends.as_ref(), marker, output) => printed,
         signal = signals::next() => signal.map(|_| ()).map_err(Failure::from),
     };
+    // Without `auto_commit`, neither closing nor a rebalance commits more than `print` has. Records that a
+    // signal or an error has left unwritten are read again.
     let closed = source.close().await;
     printed?;
     closed?;

@@ -224,6 +224,7 @@ pub async fn run(mut options: Options) -> Result<(), Failure> {
             bar.inc(chunk.read);
             sender.send(chunk).await?;
         }
+        // This waits for the outcome of every record. Those that have failed are counted below.
         producer.close().await
     };
     tokio::select! {

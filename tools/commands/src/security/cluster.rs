@@ -87,6 +87,7 @@ impl Target {
             Failure::Usage("give the --data-dir of a coordination server, or for an external ZooKeeper --coordinator and --coordinator-config".to_owned())
         })?;
 
+        // This policy only gives the connection its secret. The stored one replaces it, if there is one.
         let mut policy = Policy { epoch: 0, mode: Mode::Open, secret: credentials.secret().clone() };
         let options =
             TrustOptions { coordinator_config: self.coordinator_config.clone(), ..TrustOptions::default() };
@@ -171,6 +172,8 @@ impl SecuredCluster {
     /// Stores the next policy, and waits for every server that can follow it. If the policy replaces the
     /// secret, only `recipients` learn the new one.
     pub async fn change_for(&self, policy: Policy, recipients: &[Recipient]) -> Result<(), Failure> {
+        // The write is a compare-and-set that fails if the stored epoch has passed `self.policy`'s. So no
+        // command undoes a change that it has not seen.
         let policy = Policy { epoch: self.policy.epoch + 1, ..policy };
         self.registry.set_policy_for(&self.policy, &policy, recipients).await.map_err(
             |error| match error {

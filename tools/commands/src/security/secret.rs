@@ -109,6 +109,7 @@ async fn rotate(target: &Target) -> Result<(), Failure> {
         ));
     }
 
+    // The old secret stays trusted, so this locks out no server that is down. `drop_old` checks for those.
     cluster.change(Policy { secret: cluster.policy.secret.rotated(), ..cluster.policy }).await?;
 
     let next = [

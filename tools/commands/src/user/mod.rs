@@ -232,6 +232,8 @@ async fn describe(Shown { options: Named { name, bootstrap }, json }: Shown<Name
 
 async fn delete(Named { name, bootstrap }: Named) -> Result<(), Failure> {
     let admin = bootstrap.admin().await?;
+    // The credentials go first: if the command is interrupted, the login has ended, and a second run deletes
+    // the ACLs.
     let had_credentials = admin.delete_user(&name).await?;
 
     // A token or a foreign certificate may still carry the name, so ACLs that deny it something stay.

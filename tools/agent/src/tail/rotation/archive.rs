@@ -115,6 +115,9 @@ impl Search<'_> {
         }
 
         let whole = Fingerprint::take(&at, self.disk.length(&at)?, self.disk)?;
+        // A wrong match would skip this file's lines. A distinctive fingerprint of a file that was read is
+        // proof enough. Any other entry must have the same length, and a short one that was absent also the
+        // same time.
         let same = vanished.iter().position(|old| {
             let is_as_long = old.print.position() == whole.position();
             let is_plausible = match old.role {
