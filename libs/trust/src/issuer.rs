@@ -68,6 +68,8 @@ impl Issuer {
             return outcome;
         }
 
+        // Anybody can send a token with an unknown key, so these fetches are rate-limited. If the keys were
+        // replaced during the wait for the lock, another task has just fetched them.
         let mut last = self.fetching.lock().await;
         if Arc::ptr_eq(&keys, &self.keys()) && last.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
             *last = Some(Instant::now());

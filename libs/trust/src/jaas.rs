@@ -108,6 +108,7 @@ impl Scanner<'_> {
 
     fn value(&mut self) -> Result<String, JaasError> {
         self.0 = self.0.trim_start();
+        // A value may be a path, so a comment before it must begin with `/*`, or with `//` and white space.
         if self.0.starts_with("/*") || self.comment_in_word() == Some(0) && self.word_length(&[]) == 2 {
             self.skip_comments()?;
         }
@@ -115,6 +116,7 @@ impl Scanner<'_> {
         let length = self.word_length(&[';']);
         match self.comment_in_word().filter(|start| *start < length && !self.0.starts_with(['"', '\''])) {
             None => self.token(length),
+            // The comment's marker ends the word, as in `name=value// note`.
             Some(start) if start > 0 && start + 2 == self.word_length(&[]) => self.token(start),
             // Guessing would either shorten a password or leave a commented-out user in force.
             Some(_) => Err(JaasError::CommentInValue),

@@ -80,6 +80,7 @@ impl Scheme {
         match name.as_str()? {
             "ES512" => Some(Self::Es512),
             name => {
+                // The token chooses its algorithm. With HMAC, anybody could sign it with the public key.
                 let algorithm = name.parse::<Algorithm>().ok()?;
                 (algorithm.family() != AlgorithmFamily::Hmac).then_some(Self::Library(algorithm))
             }
@@ -125,6 +126,7 @@ impl KeySet {
     fn verify(&self, token: &str) -> Result<Value, TokenError> {
         let (signed, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(TokenError::Malformed)?;
+        // `crit` names extensions that a reader must understand (RFC 7515), and none is implemented.
         let header =
             decode_json(header).filter(|header| header["crit"].is_null()).ok_or(TokenError::Malformed)?;
         let scheme = Scheme::from_name(&header["alg"]).ok_or(TokenError::UnsupportedAlgorithm)?;

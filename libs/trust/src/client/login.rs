@@ -126,6 +126,7 @@ impl Exchange {
             SaslStep::ScramFinal(client) => {
                 client.verify(challenge).map(|()| None).map_err(|error| error.to_string())
             }
+            // A server accepts a token with an empty message, so any other is a rejection (RFC 7628).
             SaslStep::Bearer(source) if !challenge.is_empty() => {
                 source.rejected();
                 self.0 = SaslStep::BearerRejected;

@@ -178,6 +178,7 @@ fn join_continuation<'a>(
         let last = &value[start..];
         let begin = last.rfind("-----BEGIN ");
         let end = last.rfind("-----END ");
+        // The positions are equal only if the line has neither marker. Otherwise the later marker decides.
         if begin != end {
             in_pem = begin > end;
         }

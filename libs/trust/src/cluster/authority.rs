@@ -100,6 +100,8 @@ impl Authority {
         let keys = seeds.iter().map(key_from_seed).collect::<Result<Vec<_>, _>>()?;
 
         let pinned = secret.pinned().clone();
+        // A pinned certificate must pass the handshake, so its superseded authority becomes a root there.
+        // That admits nobody else, because `identify` checks the pin.
         let accepted_count = if pinned.is_empty() { trusted_count } else { keys.len() };
         let certificates = keys[..accepted_count].iter().map(|key| root_params(key).self_signed(key));
         let certificates = certificates.collect::<Result<Vec<_>, _>>()?;
@@ -214,6 +216,7 @@ impl Authority {
     /// The certificate that servers show each other. No wrong clock makes it invalid.
     pub(super) fn issue_identity(&self) -> Result<IssuedCertificate, TrustError> {
         let mut params = server_params(&[])?;
+        // Of the certificates with `SERVER_NAME`, only this one can log in.
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         self.issue(params)
     }

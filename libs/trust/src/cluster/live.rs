@@ -121,6 +121,8 @@ impl Trust {
             stored.mode = Mode::Open;
         }
 
+        // The stored secret wins, because a rotation outdates the supplied file. It may be replaced only
+        // while no server has come up with it, as after a first start with the wrong file.
         let is_replaceable =
             options.is_unused && stored.epoch == 0 && stored.origin == SecretOrigin::Supplied;
         let is_corrected = is_replaceable && supplied.is_some() && supplied != own;
@@ -166,6 +168,7 @@ impl Trust {
 
     /// The current mode.
     pub fn mode(&self) -> Mode {
+        // `publish` stores the discriminant, so this is the order in which `Mode` declares its variants.
         [Mode::Local, Mode::Open, Mode::Required][usize::from(self.0.mode.load(Ordering::Acquire))]
     }
 
@@ -312,6 +315,7 @@ impl Trust {
         let authority = state.credentials.as_ref().map(|own| own.authority().fingerprint());
         tracing::info!(mode = %stored.mode, peer_tls = ?stored.peer_tls, authority, "the security settings have changed");
 
+        // Locked before the state is published, so that whoever sees the new mode also gets its notice.
         let mut notices = self.0.notices.lock();
         self.publish(state);
         if notices.len() < 2 * NOTICES_MAX {

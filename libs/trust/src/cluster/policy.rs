@@ -108,6 +108,9 @@ impl Policy {
             let witness_keys = witness.secret.derived(PURPOSE);
             addressed.extend(recipients.iter().filter_map(|recipient| {
                 let keys = if recipient.is_witness { &witness_keys } else { &keys };
+                // A replacement always has two keys: the new one, and the previous one. The inner layer hides
+                // the new key from former servers; the outer one shows that its sender has the previous
+                // secret.
                 let encrypted = ExchangeKey::seal(&recipient.key, &*keys[0])?;
                 Some(BASE64.encode(sealing::seal(&keys[1], ADDRESSED, &encrypted)))
             }));

@@ -72,6 +72,8 @@ impl Response {
             _ => return None,
         };
 
+        // The proof is computed from our own nonce, count and qop. A response that was made for others fails
+        // the comparison, so those fields need no check.
         let key = hex_md5(&[password_hash, session.as_bytes()].concat());
         let proof = |method: &str| {
             let target = hex_md5(format!("{method}:{uri}").as_bytes());

@@ -300,6 +300,7 @@ impl Client {
 
         let salted = Zeroizing::new(hash.salted_password(&self.password, &salt, count));
         let credential = Credential::from_salted(hash, &salted, &salt, count);
+        // `biws` is the Base64 of `n,,`, the header that `first` has sent.
         let signed = format!("c=biws,r={nonce}");
         let transcript = format!("{},{first},{signed}", self.bare);
         let signature = hash.hmac(&credential.stored_key, transcript.as_bytes());

@@ -95,6 +95,7 @@ impl ClientVerifier {
         }
 
         let mut chain = std::iter::once(&leaf[..]).chain(intermediates.iter().map(|one| &one[..]));
+        // A certificate in the truststore is trusted without its issuer, so that issuer needs no list.
         chain.try_for_each(|certificate| match lists.check(certificate, now) {
             Err(webpki::Error::UnknownRevocationStatus)
                 if self.trusted.iter().any(|one| one[..] == *certificate) =>
@@ -128,6 +129,7 @@ impl ClientVerifier {
             };
 
         let Err(error) = validate(leaf, anchors, self.algorithms.all) else { return Ok(()) };
+        // A leaf in the truststore needs no path. The handshake still proves that the client has its key.
         if self.trusted.iter().any(|trusted| trusted == leaf) && may_log_in(leaf, now) {
             return Ok(());
         }

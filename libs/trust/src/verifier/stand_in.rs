@@ -48,6 +48,8 @@ impl<'a> StandIn<'a> {
                 return None;
             }
             let constraints = x509.get_extension_unique(&OID_X509_EXT_BASIC_CONSTRAINTS).ok()??.value;
+            // Both slices borrow from `original`, so their distance locates the extension in the copy. Its
+            // first field is the flag: a BOOLEAN (tag 1) of length 1. No length changes when it is cleared.
             let offset = constraints.as_ptr().addr().checked_sub(unversioned.as_ptr().addr())?;
             let [SEQUENCE, _, 0x01, 0x01, is_authority, ..] = fields.get_mut(offset..)? else { return None };
             *is_authority = 0;
