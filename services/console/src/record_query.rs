@@ -126,6 +126,7 @@ pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
             continue;
         };
 
+        // A negative offset means that no record is as new as `since`.
         let start = if start.raw() < 0 { end } else { start };
         let shown = after.0.get(&id.partition).copied();
         let offset = match position {

@@ -80,6 +80,7 @@ async fn dispatch(request: &Request, area: &str, method: &Method) -> Result<Resp
     let segments: Option<Vec<String>> = request.link.path.split_terminator('/').map(link::decode).collect();
     let segments = segments.ok_or_else(|| Error::invalid("the path", "it is not UTF-8"))?;
     let mut path: Vec<&str> = segments.iter().map(String::as_str).collect();
+    // `Link::group` puts a name that a path can't carry into this parameter.
     if let ["groups", name @ "-", ..] = &mut path[..]
         && let Some(given) = request.link.params.get("group")
     {

@@ -264,6 +264,9 @@ impl Guard {
 
         let subject =
             self.trust.credentials().and_then(|credentials| credentials.authority().identify(&peer.chain));
+        // `peer.chain` is empty if a broker made the handshake, and `peer.grant` then stands for the
+        // certificate. Without a broker there are no ACLs, so in a secured cluster a user's certificate opens
+        // only the metrics.
         match (self.backend(), subject) {
             (_, Some(Subject::Server)) => Ok(peer.caller_as(Principal::Server, "certificate")),
             (Backend::Broker(broker), _) => broker.admit(peer, route, login, is_required).await,
@@ -330,6 +333,7 @@ impl Broker {
         let usable_login = if needs_login || peer.is_encrypted { login } else { None };
         let caller = match (usable_login, &peer.grant) {
             (Some(login), _) => log_in(http, peer, login).await.ok_or(Rejection::NoLogin)?,
+            // A connection can outlive its certificate's validity, so each request checks the grant again.
             (None, Some(grant)) if http.withdrawal(grant).is_none() => {
                 peer.caller_with(grant.clone(), "certificate")
             }

@@ -30,6 +30,7 @@ impl SchemaValidator for Validator {
         let strategy = config.confluent_value_subject_name_strategy;
         let mut values = rule(is_on, "value", VALUE_HEADER, strategy);
 
+        // A null key or value has no schema id, and passes: tombstones must stay possible.
         Box::new(move |record: &RawRecord<'_>| {
             if let (Some(rule), Some(key)) = (&mut keys, record.key) {
                 rule.check(key, record)?;

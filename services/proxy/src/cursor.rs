@@ -40,6 +40,7 @@ impl FromStr for Cursor {
     type Err = InvalidCursor;
 
     fn from_str(text: &str) -> Result<Self, InvalidCursor> {
+        // Printing it again rejects what `parse` lets through, such as a repeated partition or mixed forms.
         parse(text).filter(|cursor| cursor.to_string() == text).ok_or(InvalidCursor)
     }
 }

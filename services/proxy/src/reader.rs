@@ -135,6 +135,8 @@ impl Reader {
             }
         }
 
+        // The cursor passes a record only once the page has it, so every early return skips nothing. The
+        // first batch may begin before the cursor.
         for (at, FetchedRaw { batches, next, readable_end, .. }) in fetched {
             let position = self.cursor.offsets.get_mut(&at.partition).expect("it was requested");
             for batch in &batches {
@@ -148,6 +150,8 @@ impl Reader {
                     }
                 }
             }
+            // The page has every fetched record. What remains before `next` is markers, aborted records or
+            // gaps.
             *position = next.max(*position);
             is_at_end &= *position >= readable_end;
         }

@@ -176,6 +176,7 @@ async fn write_partition(
             written.invalid.insert(rest[0], error.to_string());
         }
 
+        // The broker appends nothing of a batch with an invalid record, so the others can be sent again.
         let sent = written.offsets.len()..written.offsets.len() + count as usize;
         let removed = written.indexes.extract_if(sent, |index| written.invalid.contains_key(index)).count();
         if removed > 0 {
@@ -193,6 +194,8 @@ async fn write_partition(
             return Err(gone);
         }
 
+        // The batches have no producer id, so the broker can't detect a duplicate. Only a batch that was
+        // certainly not appended is retried.
         if error.outcome_unknown() {
             return Err(Error::Unavailable(format!("the records may or may not have been written: {error}")));
         }

@@ -277,6 +277,8 @@ impl Catalog {
 
     /// Whether a caller may describe a version's subject, or that of a version which needs it.
     pub fn may_read(&self, version: &Version, rights: &dyn Rights) -> bool {
+        // A schema can't be parsed without its references. Nobody gains a right by adding a referrer, because
+        // `Request::new` accepts only references that the caller may read already.
         let mut open = vec![version];
         let mut seen = BTreeSet::new();
         while let Some(one) = open.pop() {

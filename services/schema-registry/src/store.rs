@@ -170,6 +170,7 @@ impl Store {
         let mut last = None;
         let reading = Box::pin(async {
             let mut reader = self.0.reader.lock().await;
+            // Only a read that began after this call is sure to see all that was acknowledged before it.
             while reader.current_at.is_none_or(|at| at <= called) {
                 if let Err(error) = self.read(&mut reader).await {
                     self.recover(last.insert(error)).await?;
@@ -192,6 +193,8 @@ impl Store {
         let (id, end) = attempt(topic.end()).await?.unzip();
 
         let is_expired = reader.valid_at.is_some_and(|at| at.elapsed() > RELOAD_AGE);
+        // What was read may no longer be a prefix of the log, so the load starts over. Requests keep the old
+        // state until the new one is complete.
         if id != reader.loaded.topic || end.is_some_and(|end| end < reader.loaded.state.end) || is_expired {
             *reader = Reader {
                 loaded: Loaded { state: Arc::default(), topic: id },
@@ -336,6 +339,8 @@ impl Store {
                     needed.require(rights)?;
                 }
 
+                // Only a request that appends waits for its turn, and the writer before it may change the
+                // state.
                 if turn.is_none() {
                     turn = Some(self.0.writing.lock().await);
                     if self.state().end != offset {
@@ -387,7 +392,7 @@ impl Store {
         Ok(Appended::Again)
     }
 
-    /// Whether the topic is known to have the first of these records, and so their batch, at `offset`.
+    /// Whether the topic is known to have these records at `offset`.
     async fn holds(&self, offset: i64, entries: &[Entry]) -> bool {
         let Ok(topic) = self.topic() else { return false };
         let fetched = attempt(topic.fetch(offset, Duration::ZERO)).await.map(|fetched| fetched.records);
@@ -403,6 +408,8 @@ impl Store {
 
         let is_stalled = self.0.stalled.lock().is_some_and(|at| at.elapsed() < READ_TIMEOUT);
         let name = subject::split(lookup.subject).1;
+        // Ids repeat across contexts. If only another subject has this one, the requested subject may just
+        // have got it for another schema, so a short catch-up comes first.
         match self.state().resolve(lookup, rights) {
             Ok(found) if name.is_empty() || subject::split(&found.0.subject).1 == name => return Ok(found),
             Ok(found) if is_stalled => return Ok(found),

@@ -121,6 +121,8 @@ impl Topic {
             });
         }
         let mut batch = builder.build();
+        // The leader appends at exactly this offset, or responds with INVALID_RECORD. With `acks=all`,
+        // success means that the batch is committed.
         batch.header.give_offset(Offset::new(offset));
 
         match ErrorCode::new(self.0.produce_batch(&partition(), &batch, APPEND_TIMEOUT).await?.error_code) {

@@ -107,6 +107,7 @@ impl Cursor {
     /// The next match; `None` if a fetch is needed first.
     pub(super) fn pop(&mut self) -> Option<(Record, Option<Uncommitted>)> {
         let (record, mark) = match self.order {
+            // The unread rest of the window may hold newer matches.
             Order::NewestFirst if self.window.is_some() => None,
             Order::NewestFirst => self.matches.pop_back(),
             Order::OldestFirst => self.matches.pop_front(),

@@ -27,6 +27,7 @@ impl Decimal {
     }
 
     pub(super) fn compare(&self, other: &Self) -> Ordering {
+        // The digits have no leading or trailing zeros, so at equal exponents they compare as text.
         let magnitude = (self.exponent, &self.digits).cmp(&(other.exponent, &other.digits));
         match (self.sign, other.sign) {
             (1, 1) => magnitude,

@@ -136,6 +136,7 @@ impl Schemas {
             })
         });
 
+        // An integer can look like a schema id, so a failure to decode one is not shown.
         match outcome {
             Ok(decoding) => decoding,
             Err(error) if part.data(record).and_then(encoding::integer).is_none() => Decoding::Failed(error),

@@ -93,6 +93,8 @@ impl Escapes {
     pub(super) fn occur_in(&self, bytes: &[u8]) -> bool {
         memchr::memchr_iter(b'\\', bytes).any(|at| match &bytes[at + 1..] {
             [b'u', ..] if self.has_unicode => true,
+            // `\u0000` to `\u007f`, or an escape other than `\u`. Both are ASCII, so the shift can't
+            // overflow.
             [b'u', b'0', b'0', b'0'..=b'7', ..] | [..b'u' | b'v'.., ..] => {
                 escape(&bytes[at..]).is_some_and(|(character, _)| self.ascii >> u32::from(character) & 1 == 1)
             }

@@ -149,6 +149,7 @@ impl Search {
         let (_, cursor) = &self.cursors[turn.index];
         if !cursor.is_done() {
             let sign = if self.order == Order::NewestFirst { 1 } else { -1 };
+            // A partition whose time is unknown may have the next record, so it is read first.
             let rank = cursor.time().map_or(i64::MAX, |time| time.raw().saturating_mul(sign));
             self.turns.push(Turn { rank, ..turn });
         }

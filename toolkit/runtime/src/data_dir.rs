@@ -56,6 +56,8 @@ pub fn claim(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, ClaimError
         _ => ClaimError::NotWritable(dir.to_owned(), error),
     })?;
 
+    // A corrupt file is rewritten, so that a flipped bit doesn't prevent a start. A newer version's logs stay
+    // protected: its checkpoints and journal entries end the start too (docs/decisions/0058).
     match read_format(dir) {
         Some(Format { format, oldest_version }) if format > FORMAT.0 => {
             return Err(ClaimError::NewerFormat { dir: dir.to_owned(), format, oldest_version });

@@ -22,6 +22,7 @@ impl Share {
     }
 
     pub fn has(self, topic: &TopicName, partition: PartitionId) -> bool {
+        // The processes don't coordinate, so every version must compute this hash alike.
         let sum =
             topic.as_str().bytes().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
         sum.wrapping_add(partition.raw().unsigned_abs()) % self.count == self.index - 1

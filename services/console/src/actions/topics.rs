@@ -133,6 +133,8 @@ pub async fn delete(request: &Request, name: TopicName) -> Result<Plan> {
     let title = format!("Delete topic {name} with all its records");
     let run = async move { Ok(admin.delete_topic(&name).await?) };
     let plan = Plan::new(title, Link::to("topics"), run).steps(steps).warning(warning);
+    // The confirmation fails if the topic was recreated since the preview, or has grown beyond `ends`. The
+    // pin is no offset: it only tells the confirmation that its preview was open-ended.
     Ok(plan.covering(topic.id + &ends).carrying(pins).confirmed_by(topic.topic.as_str()))
 }
 
@@ -203,6 +205,7 @@ async fn ranges_before(
             let young = inspector.offsets(ids, time).await;
             for (id, log) in &mut ranges {
                 let young = *young.get(&*id).ok_or_else(unavailable)?;
+                // A negative offset means that no record is that new. A failed lookup has no entry instead.
                 log.end = if young.raw() < 0 { log.end } else { young.min(log.end) };
             }
             format!("before {before}")

@@ -290,6 +290,7 @@ fn ending(output: &Output, search: &Search, page: &Page) -> String {
 pub async fn tail(consumer: SimpleConsumer, query: Query, mut output: Output) -> Option<()> {
     let mut reader = Reader::new(consumer, query.ranges.into_iter().map(|(id, range)| (id, range.end)));
     loop {
+        // An empty comment of server-sent events. Sending it also detects a reader that has left.
         output.push(":\n\n");
         output.flush().await?;
 

@@ -102,6 +102,8 @@ async fn handle(
         is_open(operation) && all.allows(operation, resource)
     });
 
+    // This server's ACLs may lag behind a new grant, so a denial is checked again with current ones. The
+    // request can be repeated, because each append checks its right first.
     let mut outcome = respond(store, &head.method, &call, &limited).await;
     if let Err(Error::Denied(denied) | Error::SchemaDenied(_, denied)) = &outcome
         && is_open(denied.operation)

@@ -32,6 +32,7 @@ pub async fn respond(
         }
         ("POST", ["subjects", name, "versions"]) => {
             let request = request(store, call, name, shared).await?;
+            // Finding an existing version needs only Describe. `write` checks the right to add a new one.
             let version = store.write(rights, move |view| request.register(view)).await?;
 
             let stored = &version.schema;

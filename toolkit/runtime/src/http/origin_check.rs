@@ -1,5 +1,6 @@
-//! Checks `Host` and `Origin` on `/commands/*`, so that a foreign web page can't call it from a user's
-//! browser. Browsers send the host that they address and the page's origin; other clients are unaffected.
+//! Checks `Host` and `Origin` on `/commands/*`, the console and the routes for applications, so that a
+//! foreign web page can't call them from a user's browser. Browsers send the host that they address and the
+//! page's origin; other clients send no origin.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -61,6 +62,8 @@ impl Names {
 
     fn is_ours(&self, host: &str) -> bool {
         let name = name(host);
+        // A foreign site can point its own name at this server (DNS rebinding), and then has the same origin.
+        // It can't do that with an IP address or `localhost`.
         let is_local = name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok();
         is_local || is_among(&self.own, name) || is_among(&self.given, name)
     }
