@@ -208,6 +208,7 @@ impl<'a> Decoder<'a> {
     pub(super) fn append(&mut self, plain: &mut Vec<u8>, step: usize) -> Result<bool, BatchError> {
         let (block, has_more) = match &mut self.source {
             Source::Stream(reader) => {
+                // One byte more than the limit tells data that exceeds it from data that ends there.
                 let step = step.min(self.left.saturating_add(1));
                 plain.reserve(step.min(self.estimate));
                 let count =

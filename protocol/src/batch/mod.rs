@@ -3,7 +3,8 @@
 //! | file | job |
 //! |---|---|
 //! | `header` | the 61 bytes in front |
-//! | `scan` | walking many batches, and the checks that a produced one must pass |
+//! | `scan` | walking many batches |
+//! | `validate` | the checks that a produced or replicated batch must pass |
 //! | `builder` | records into one batch |
 //! | `records` | one batch into records |
 //! | `stream` | one batch into records while it is decompressed, in bounded memory |

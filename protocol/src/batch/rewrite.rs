@@ -40,6 +40,7 @@ impl<'a> RawRecord<'a> {
         let key = take_bytes(&mut fields)?;
         let value_len = usize::try_from(varint::take_i32(&mut fields)?).ok();
         let record = Self { offset, key, is_tombstone: value_len.is_none(), created, content };
+        // A tombstone passes, since `None` is less than any length.
         (value_len <= Some(fields.len() + missing)).then_some(record)
     }
 
@@ -175,6 +176,8 @@ impl Rewriter {
         let is_first = header.record_count == 0;
         header.record_count += 1;
         if is_first {
+            // The delete horizon is stored as the base timestamp. Each record keeps its time, because its
+            // delta is computed anew below.
             header.base_timestamp = self.horizon.unwrap_or(record.created);
         }
         if header.timestamp_type() == TimestampType::CreateTime

@@ -146,6 +146,8 @@ impl Batch {
         let mut offsets = offsets;
         let mut rewriter = Rewriter::new(self.header, self.header.compression()?, delete_horizon);
 
+        // Each of `offsets` must be a record's: one that is not would drop all later records. Compaction
+        // takes them from a pass over this batch.
         while let Some((next, later)) = offsets.split_first()
             && let Some(record) = stream.next_record()?
         {

@@ -61,7 +61,7 @@ pub mod op {
     pub const AUTH: i32 = 100;
     /// Register watches anew after a reconnect.
     pub const SET_WATCHES: i32 = 101;
-    /// SASL's tokens; not served.
+    /// One step of a SASL login.
     pub const SASL: i32 = 102;
     /// The session's ephemeral nodes below a prefix.
     pub const GET_EPHEMERALS: i32 = 103;

@@ -335,6 +335,7 @@ fn decode_parts(r: &mut Reader, allowed: fn(i32) -> bool) -> Result<Vec<Request>
         if done {
             return Ok(parts);
         }
+        // No multi is allowed as a part, which bounds the recursion.
         if !allowed(code) {
             return Err(JuteError::Part { op: code });
         }

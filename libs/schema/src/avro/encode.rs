@@ -91,6 +91,8 @@ impl<'a> Encoder<'a> {
                 let mut is_later = false;
                 let bytes = value.as_str().map_or(0, str::len);
                 self.out.clear();
+                // Only a branch that `union` tries before `own` can take the value: one of a lower rank, or
+                // an earlier one of equal rank. `scalar` also fails on a spent budget, hence the last check.
                 all.any(|other| {
                     is_later |= ptr::eq(other, own);
                     (rank(other, value), is_later) < (rank(own, value), true)
@@ -252,6 +254,8 @@ impl<'a> Encoder<'a> {
                         deepest = Some((path, problem));
                     }
                 }
+                // An object must fit only one branch, so the others are tried too. Each that fails truncates
+                // only its own bytes.
                 Ok(()) if spelling == Spelling::Plain && matches!(json, Value::Object(_)) => {
                     if let Some(first) = chosen.replace(of.full_name()) {
                         return Err(EncodeError::Ambiguous(first.to_owned(), of.full_name().to_owned()));

@@ -36,6 +36,7 @@ pub fn parse(text: &str, references: &[Referenced<'_>], strictness: Strictness) 
         return Err(ParseError::Unresolved(name.clone()));
     }
 
+    // Every name is defined by now, so `flatten` shifts no index.
     let types = Types { root, named: parser.named.into_iter().flatten().collect(), referenced };
     if parser.is_strict {
         check_defaults(&types, first_own)?;
@@ -213,6 +214,7 @@ impl Parser {
         let kind = match keyword {
             "enum" => self.symbols(json, &full)?,
             "fixed" => match json.get("size") {
+                // The bound is the length of Java's largest array.
                 Some(Value::Int(size @ 0..=0x7fff_fff7)) => Kind::Fixed(*size as usize),
                 _ => return invalid(format!("{full} has no valid \"size\"")),
             },

@@ -154,6 +154,8 @@ impl<'a> Check<'a> {
 
         self.depth += 1;
         let mut found = self.keywords(reader, writer)?;
+        // Each of the writer's values satisfies some branch, so a proof for every branch is one for all
+        // values.
         if !found.is_empty()
             && let Some(branches) = writer.undecided()
         {
@@ -230,6 +232,7 @@ impl<'a> Check<'a> {
         {
             let one = (writer.types & types::NUMBER == types::INTEGER).then_some(Json::from(1));
             let mut factors = writer.each().filter_map(|part| part.plain("multipleOf")).chain(one.as_ref());
+            // `compile` has rejected a divisor of 0.
             if !factors.any(|own| {
                 own == divisor || own.as_u64().zip(divisor.as_u64()).is_some_and(|(own, by)| own % by == 0)
             }) {
@@ -315,6 +318,7 @@ impl<'a> Check<'a> {
         if self.are_disjoint(writer, &other, 0)? {
             return Ok(true);
         }
+        // If all that `schema` allows satisfies a schema that the writer excludes, the writer avoids both.
         any(writer.excluded(), |excluded| self.covers(excluded, &other.only(writer.types)))
     }
 

@@ -83,6 +83,7 @@ fn measure(
     known: &mut [Option<(usize, usize)>],
 ) -> Result<(usize, usize)> {
     let (mut height, mut count) = known[at].unwrap_or((1, 1));
+    // A cycle needs no mark: it is followed until the depth exceeds the limit, and fails below.
     if known[at].is_none() && depth <= SCHEMA_DEPTH {
         let keywords = nodes[at].keywords.iter().filter(|(name, _)| IN_PLACE.contains(name));
         for child in keywords.flat_map(|(_, keyword)| keyword.children()) {

@@ -187,6 +187,7 @@ impl<'a> At<'a> {
     /// Adds this schema to `into`, with all that its `allOf` demands.
     #[expect(clippy::mutable_key_type, reason = "a schema is ordered by its address")]
     pub fn flatten(self, into: &mut BTreeSet<Self>) {
+        // `compile` has bounded the depth of `allOf`, and so this recursion.
         if into.insert(self) {
             self.many("allOf").for_each(|part| part.flatten(into));
         }

@@ -148,6 +148,8 @@ impl Check<'_> {
                 "FIELD_NAMED_TYPE_CHANGED"
             }
             _ if class(new.kind) != class(old.kind) => "FIELD_SCALAR_KIND_CHANGED",
+            // Repeated numbers may be packed, which a reader of a single number can't parse. Strings and
+            // bytes are never packed.
             _ if class(new.kind) != Type::Bytes
                 && (new.label.zip(old.label).is_some_and(|(new, old)| new != old)
                     || (old.is_repeated() && !new.is_repeated())) =>

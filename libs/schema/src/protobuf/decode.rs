@@ -127,6 +127,8 @@ impl<'a> Decoder<'a> {
             }
         }
 
+        // Setting a member of a oneof clears the others, so only the last member's final run remains. Both
+        // `count` and `since` count from 1.
         if !chosen.is_empty() {
             let mut count = 0;
             found.retain(|&(position, _)| {

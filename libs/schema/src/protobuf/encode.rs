@@ -39,6 +39,8 @@ fn message(types: &Types, at: usize, value: &Value<'_>) -> Result<Vec<u8>> {
         vec![("seconds".into(), Value::Int(seconds)), ("nanos".into(), Value::Int(nanos.into()))]
     };
 
+    // Only built-in messages are wrappers or `Json`, so their fields are known. Those of
+    // `google.protobuf.Value` are null, number, string, bool, struct and list, in this order.
     let entries = match (message.role, value) {
         (Role::Wrapper, _) => {
             field(types, &message.fields[0], value, &mut out)?;
