@@ -9,7 +9,7 @@ use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition;
 use kafka_protocol::messages::{ConsumerProtocolAssignment, ConsumerProtocolSubscription};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
-use super::guard::{GuardedBytes, REQUEST_FIELDS};
+use super::codec::decode_body;
 use crate::ids::{PartitionId, TopicName};
 
 /// The newest version of a subscription that we read; of a newer one we read what this one has.
@@ -33,8 +33,7 @@ pub struct Subscription {
 
 /// Reads a subscription; `None` where the bytes aren't one.
 pub fn subscription(bytes: &Bytes) -> Option<Subscription> {
-    let (version, mut body) = versioned(bytes, SUBSCRIPTION_MAX)?;
-    let read = ConsumerProtocolSubscription::decode(&mut body, version).ok()?;
+    let read: ConsumerProtocolSubscription = decode_versioned("a subscription", bytes, SUBSCRIPTION_MAX)?;
     let owned = read.owned_partitions.iter().map(|owned| {
         let partitions = owned.partitions.iter().copied().map(PartitionId::new).collect();
         (TopicName::new(owned.topic.0.as_str()), partitions)
@@ -48,8 +47,7 @@ pub fn subscription(bytes: &Bytes) -> Option<Subscription> {
 
 /// Reads an assignment; `None` where the bytes aren't one.
 pub fn assignment(bytes: &Bytes) -> Option<Partitions> {
-    let (version, mut body) = versioned(bytes, ASSIGNMENT_MAX)?;
-    let read = ConsumerProtocolAssignment::decode(&mut body, version).ok()?;
+    let read: ConsumerProtocolAssignment = decode_versioned("an assignment", bytes, ASSIGNMENT_MAX)?;
 
     let mut found = Partitions::new();
     for given in read.assigned_partitions {
@@ -74,10 +72,10 @@ pub fn write_assignment(partitions: &Partitions) -> Bytes {
     out.freeze()
 }
 
-fn versioned(bytes: &Bytes, newest: i16) -> Option<(i16, GuardedBytes)> {
+fn decode_versioned<T: Decodable>(what: &'static str, bytes: &Bytes, newest: i16) -> Option<T> {
     let mut bytes = bytes.clone();
     let version = bytes.try_get_i16().ok().filter(|version| *version >= 0)?;
-    Some((version.min(newest), GuardedBytes::new(bytes, false, REQUEST_FIELDS)))
+    decode_body(what, &bytes, version.min(newest), false).ok()
 }
 
 #[cfg(test)]
@@ -87,7 +85,7 @@ mod tests {
     #[test]
     fn an_assignment_is_read_as_it_was_written() {
         let given: Partitions = [
-            (TopicName::new("a"), vec![PartitionId::new(0), PartitionId::new(7)]),
+            (TopicName::new("a"), vec![PartitionId::new(0), PartitionId::new(20_000)]),
             (TopicName::new("b"), Vec::new()),
         ]
         .into();
