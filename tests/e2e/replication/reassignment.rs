@@ -97,6 +97,9 @@ fn a_throttled_reassignment_takes_its_time_and_can_be_cancelled() {
     eventually("it moves", || cluster.rows("slow").first().is_some_and(|row| row[3].split(',').count() == 3));
     load.wait_for(RECORDS_BETWEEN);
     assert!(moving.try_wait().expect("our own child").is_none(), "one byte a second takes longer");
+    let preview = loggos_ok(&["topic", "reassign", "slow", "--cancel", "--dry-run", "--bootstrap", &here]);
+    assert!(preview.contains("would be cancelled"), "{preview}");
+    // This fails if the dry run has left nothing to cancel.
     loggos_ok(&["topic", "reassign", "slow", "--cancel", "--bootstrap", &here]);
     eventually("it is where it was", || replicas(&cluster.rows("slow")) == before);
     assert!(moving.wait().expect("it ends").success(), "there is nothing left to wait for");

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use clap::Args;
+use loggos_client::Admin;
 use loggos_inspect::model::balance::replica_list;
 use loggos_inspect::reassignment::{ReassignPlan, cancel};
 use loggos_protocol::ids::TopicName;
@@ -48,7 +49,12 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let topic = &options.topic;
     if options.cancel {
         admin.describe_topic(topic).await?;
-        return match cancel(&admin, topic).await? {
+        let moving = if options.dry_run {
+            print_cancellations(&admin, topic).await?
+        } else {
+            cancel(&admin, topic).await?
+        };
+        return match moving {
             0 => Err(Failure::Usage(format!("nothing of '{topic}' is moving"))),
             _ => Ok(()),
         };
@@ -58,6 +64,15 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let plan = ReassignPlan::new(&admin, topic, &options.brokers, factor, options.throttle).await?;
     print(&plan)?;
     if options.dry_run { Ok(()) } else { plan.run(&admin).await }
+}
+
+/// Prints the reassignments that `--cancel` would end, and returns how many there are.
+async fn print_cancellations(admin: &Admin, topic: &TopicName) -> Result<usize, Failure> {
+    let moving = Vec::from_iter(admin.reassignments().await?.into_keys().filter(|id| id.topic == *topic));
+    for id in &moving {
+        writeln!(terminal::stdout(), "partition {}: its move would be cancelled", id.partition)?;
+    }
+    Ok(moving.len())
 }
 
 /// One line per partition that changes, and one for those that are moving already.
