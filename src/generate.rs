@@ -1,11 +1,12 @@
 //! `loggos generate`: the files that a package installs, for users who have only the binary.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use clap::{ArgAction, Command, Subcommand};
 use clap_complete::Shell;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::terminal;
 
 const ALERTS: &str = include_str!("../packaging/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../packaging/monitoring/dashboard.json");
@@ -71,7 +72,7 @@ pub fn run(artifact: &Artifact, mut cli: Command) -> Result<(), Failure> {
         Artifact::Alerts { console } => ALERTS.replace(DEFAULT_CONSOLE, console.trim_end_matches('/')),
         Artifact::Grafana => DASHBOARD.to_owned(),
     };
-    Ok(io::stdout().write_all(text.as_bytes())?)
+    Ok(terminal::unescaped_stdout().write_all(text.as_bytes())?)
 }
 
 /// Every value is commented out, so that an upgrade's new defaults apply.

@@ -26,7 +26,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use loggos_runtime::exit::{self, Failure};
-use loggos_runtime::signals;
+use loggos_runtime::{signals, terminal};
 
 fn main() -> ExitCode {
     address_space::limit_arenas();
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
         cli::Command::Generate(artifact) => exit::code(generate::run(&artifact, cli::definition())),
         cli::Command::Check(options, translation) => exit::code(config_check::run(&options, &translation)),
         cli::Command::Print(text) => {
-            exit::code(std::io::stdout().write_all(text.as_bytes()).map_err(Into::into))
+            exit::code(terminal::unescaped_stdout().write_all(text.as_bytes()).map_err(Into::into))
         }
         cli::Command::Console(options) => loggos_console::standalone::run(*options),
         cli::Command::Tool(cli::Tool::Client(tool)) => tool.run(),

@@ -150,10 +150,12 @@ fn tools_print_through_the_escaping_writer() {
     let direct =
         "output registry.rs dump_log ensemble recover perf/ user/delivery doctor/ security/ registry_user";
     let mut broken = lines_naming("tools/commands/src", "io::stdout");
+    broken.extend(lines_naming("tools/commands/src", "unescaped_stdout"));
     broken.retain(|line| {
         !direct.split(' ').any(|file| line.starts_with(&format!("tools/commands/src/{file}")))
     });
     broken.extend(lines_naming("tools/access/src", "io::stdout"));
+    broken.extend(lines_naming("tools/access/src", "unescaped_stdout"));
     assert!(
         broken.is_empty(),
         "use terminal::stdout, which escapes control characters:\n{}",

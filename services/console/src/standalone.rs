@@ -10,7 +10,7 @@ use loggos_client::Cluster;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::http::{self, Names};
 use loggos_runtime::options::Bootstrap;
-use loggos_runtime::{exit, signals, telemetry};
+use loggos_runtime::{exit, signals, telemetry, terminal};
 use loggos_schema_registry::Store;
 use loggos_trust::listen_address;
 
@@ -77,7 +77,7 @@ async fn serve(options: Options) -> Result<(), Failure> {
     let routes = routes(Console::new(Box::new(Remote(cluster)), policy, address, ensemble, schemas));
     let names = Names { own: Vec::new(), given: options.http_host };
 
-    writeln!(std::io::stdout(), "console at http://{address}/")?;
+    writeln!(terminal::unescaped_stdout(), "console at http://{address}/")?;
     tokio::select! {
         served = http::serve_console(listener, routes, names) => served.map_err(Failure::failed),
         () = signals::wait() => Ok(()),

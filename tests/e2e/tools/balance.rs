@@ -168,3 +168,23 @@ fn retiring_servers_hand_on_their_votes_until_three_are_left() {
     });
     expect(&servers[0], &retire(&own(&servers[0])["broker"], &servers[0]), 1, &["no spare"]);
 }
+
+#[test]
+fn a_closed_stdout_does_not_stop_a_change() {
+    let (first, _second) = Server::pair(&STEADY);
+    wait_for_brokers(&first, 2);
+    Client::connect(&first).create("moved", &[1], &[]);
+
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let status = std::process::Command::new(loggos_harness::binary())
+        .args(["topic", "reassign", "moved", "--brokers", "2", "--bootstrap", &first.bootstrap()])
+        .stdout(writer)
+        .status()
+        .expect("the binary starts");
+
+    assert!(status.success());
+    eventually("the replica has moved", || {
+        loggos_ok(&["broker", "describe", "2", "--bootstrap", &first.bootstrap()]).contains("moved-0")
+    });
+}

@@ -21,7 +21,7 @@ pub enum Failure {
     Failed(String),
     /// It didn't work, with a line for each item that failed: exit code 1.
     Listed(String, Vec<String>),
-    /// The reader closed stdout: exit code 0.
+    /// The reader of a stream closed stdout: exit code 0.
     BrokenPipe,
     /// The command has printed its findings, and ends with this exit code.
     Reported(u8),
@@ -44,11 +44,7 @@ impl From<ConsumerError> for Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        if error.kind() == io::ErrorKind::BrokenPipe {
-            Self::BrokenPipe
-        } else {
-            Self::Failed(error.to_string())
-        }
+        Self::failed(error)
     }
 }
 
@@ -61,6 +57,11 @@ impl Failure {
     /// Reports `error` with exit code 1.
     pub fn failed(error: impl Display) -> Self {
         Self::Failed(error.to_string())
+    }
+
+    /// Reports a failed write of a stream such as `consume`'s, whose work is done when its reader leaves.
+    pub fn of_stream(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::BrokenPipe { Self::BrokenPipe } else { Self::failed(error) }
     }
 
     /// Reports why a service can't start: with exit code 1 if the cause is transient, so that its unit

@@ -1,12 +1,13 @@
 //! `--json` of the commands that list and describe: one JSON value on stdout, with `null` for what isn't
 //! known.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::Args;
 use serde_json::Value;
 
 use crate::exit::Failure;
+use crate::terminal;
 
 /// A command's options, and the form of its output.
 #[derive(Args)]
@@ -21,5 +22,5 @@ pub struct Shown<T: Args> {
 }
 
 pub fn print(value: &Value) -> Result<(), Failure> {
-    Ok(writeln!(io::stdout().lock(), "{value:#}")?)
+    Ok(writeln!(terminal::unescaped_stdout(), "{value:#}")?)
 }

@@ -9,8 +9,37 @@ use loggos_protocol::printable;
 pub struct Escaping<W>(pub W);
 
 /// Standard output, for everything but payloads, files and JSON.
-pub fn stdout() -> Escaping<io::StdoutLock<'static>> {
-    Escaping(io::stdout().lock())
+pub fn stdout() -> Escaping<Stdout> {
+    Escaping(unescaped_stdout())
+}
+
+/// Standard output, for JSON and for text of several lines.
+pub fn unescaped_stdout() -> Stdout {
+    Stdout(io::stdout().lock())
+}
+
+/// Standard output that discards what follows once its reader has left. A reader such as `head` thus neither
+/// stops a command halfway nor decides its exit code.
+///
+/// Endless streams and secrets use `io::stdout` instead, since they must notice that nobody reads them.
+pub struct Stdout(io::StdoutLock<'static>);
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        ignore_broken_pipe(self.0.write_all(bytes))?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        ignore_broken_pipe(self.0.flush())
+    }
+}
+
+fn ignore_broken_pipe(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        other => other,
+    }
 }
 
 /// The error on one line, without the lines that point into the pattern.

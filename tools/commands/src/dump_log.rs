@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use loggos_protocol::batch::{Batch, BatchView, Marker, Record, records, scan};
+use loggos_runtime::terminal;
 
 use crate::Failure;
 
@@ -23,7 +24,7 @@ pub struct Options {
 
 /// Prints the files, and then fails if any is corrupt.
 pub fn run(options: &Options) -> Result<(), Failure> {
-    let mut out = loggos_runtime::terminal::Escaping(BufWriter::new(io::stdout().lock()));
+    let mut out = terminal::Escaping(BufWriter::new(terminal::unescaped_stdout()));
     let mut corruptions = 0;
     for file in &options.files {
         corruptions += dump(file, options.records, &mut out)?;

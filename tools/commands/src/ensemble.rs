@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
 use loggos_coordinator::MemberHealth;
+use loggos_runtime::terminal;
 use serde_json::Value;
 
 use crate::Failure;
@@ -102,7 +103,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 
 fn print(text: &str) -> Result<(), Failure> {
     use std::io::Write as _;
-    std::io::stdout().lock().write_all(text.as_bytes())?;
+    terminal::unescaped_stdout().write_all(text.as_bytes())?;
     Ok(())
 }
 

@@ -127,19 +127,21 @@ impl Output {
             let key = if template.has_key() { shown(key, "key", id, record) } else { None };
             let value = shown(value, "value", id, record);
             let pair = [key.as_ref().or(record.key.as_ref()), value.as_ref().or(record.value.as_ref())];
-            return Ok(template.write_pair(&mut self.out, id, record, pair, self.null)?);
+            return template
+                .write_pair(&mut self.out, id, record, pair, self.null)
+                .map_err(Failure::of_stream);
         }
 
         let line = Line::new(id.topic.as_str(), id.partition, record, mark)
             .with_decoded(key.as_ref(), value.as_ref());
         // Only the write can fail here.
-        serde_json::to_writer(&mut self.out, &line).map_err(io::Error::from)?;
-        Ok(self.out.write_all(b"\n")?)
+        serde_json::to_writer(&mut self.out, &line).map_err(|error| Failure::of_stream(error.into()))?;
+        self.out.write_all(b"\n").map_err(Failure::of_stream)
     }
 
     /// Flushes stdout, and checks that it still has a reader.
     pub fn flush(&mut self) -> Result<(), Failure> {
-        self.out.flush()?;
+        self.out.flush().map_err(Failure::of_stream)?;
         if has_reader() { Ok(()) } else { Err(Failure::BrokenPipe) }
     }
 }

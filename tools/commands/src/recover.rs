@@ -1,12 +1,13 @@
 //! `loggos coordinator recover`: shows the state of a stopped survivor, and makes a new ensemble out of it.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
 use loggos_coordinator::recovery::{PeerState, Preview, RecoveryError, Survivor};
 use loggos_inspect::model::humanize;
+use loggos_runtime::terminal;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::{Trust, TrustOptions};
 
@@ -44,7 +45,10 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     let survivor = Survivor::open(&disk, &dir).map_err(|error| invalid(&error))?;
     let mut text = describe(survivor.preview());
     if survivor.is_standalone() {
-        return Ok(writeln!(io::stdout(), "{text}\nThis server is a cell of its own already: start it.")?);
+        return Ok(writeln!(
+            terminal::unescaped_stdout(),
+            "{text}\nThis server is a cell of its own already: start it."
+        )?);
     }
 
     let names = vec!["localhost".to_owned()];
@@ -61,9 +65,7 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
         text += &format!("{:<18}{} {state}\n", format!("server {}", member.id), member.peer);
     }
 
-    // A closed pipe must not pass for a finished recovery.
-    let unprinted = |error: io::Error| Failure::Failed(format!("nothing is changed: {error}"));
-    write!(io::stdout(), "{text}{CONSEQUENCES}").map_err(unprinted)?;
+    write!(terminal::unescaped_stdout(), "{text}{CONSEQUENCES}")?;
 
     // Recovery gives up what only the other servers have, and must not leave two ensembles. So it goes on
     // only if no peer responds as a member. A peer that is merely cut off looks the same as a lost one;
@@ -87,7 +89,10 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     let ensemble =
         survivor.recover().map_err(|error| Failure::Failed(format!("{error}; run the recovery again")))?;
     let next = "Start it as before, and then the other servers or their replacements.";
-    Ok(writeln!(io::stdout(), "\nThis server is now the only member of ensemble {ensemble}.\n{next}")?)
+    Ok(writeln!(
+        terminal::unescaped_stdout(),
+        "\nThis server is now the only member of ensemble {ensemble}.\n{next}"
+    )?)
 }
 
 /// The server's own user could not open files that root creates.

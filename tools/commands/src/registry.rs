@@ -174,7 +174,7 @@ async fn get(named: &Named) -> Result<(), Failure> {
     let found = connect(named).await?.get(&named.path).await.map_err(|error| failed(&named.path, &error))?;
     let node = found.ok_or_else(|| failed(&named.path, &RegistryError::Absent))?;
 
-    let mut out = io::stdout().lock();
+    let mut out = terminal::unescaped_stdout();
     out.write_all(&node.data)?;
     if !node.data.ends_with(b"\n") {
         writeln!(out)?;
@@ -214,12 +214,10 @@ async fn follow(watch: &Watch) -> Result<(), Failure> {
         let changed = changes.changed().await.ok_or_else(|| failed(path, &RegistryError::Expired))?;
         let node = session.get(&changed).await.map_err(|error| failed(&changed, &error))?;
 
-        let mut out = terminal::stdout();
-        match node {
-            Some(node) => writeln!(out, "{} {changed}", described(&node))?,
-            None => writeln!(out, "{:>8} {changed}", "gone")?,
-        }
-        out.flush()?;
+        let mut out = terminal::Escaping(io::stdout());
+        let state = node.as_ref().map_or_else(|| "gone".to_owned(), described);
+        writeln!(out, "{state:>8} {changed}").map_err(Failure::of_stream)?;
+        out.flush().map_err(Failure::of_stream)?;
         left -= 1;
     }
     Ok(())

@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::policy_path::{self, FORMER_REGISTRY_USERS, REGISTRY_USERS};
+use loggos_runtime::terminal;
 use loggos_trust::client::properties::escape;
 use loggos_trust::password::Password;
 use loggos_trust::{Authority, IssuedCertificate, RegistryUser, write_private};
@@ -147,7 +148,7 @@ async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failur
     retire_certificate(cluster, name).await?;
     session.set(&node, &user.seal(&cluster.policy.secret, &node), None).await.map_err(Failure::failed)?;
     Ok(writeln!(
-        io::stdout(),
+        terminal::unescaped_stdout(),
         "created the registry user {name}; its client's files are in {}",
         dir.display()
     )?)
@@ -244,7 +245,7 @@ async fn list(cluster: &SecuredCluster) -> Result<(), Failure> {
         let login = if user.password_hash.is_some() { "password" } else { "certificate" };
         rows.push([name, login.to_owned(), user.write.join(","), user.read.join(",")]);
     }
-    Ok(table::print(&mut io::stdout().lock(), &rows)?)
+    Ok(table::print(&mut terminal::unescaped_stdout(), &rows)?)
 }
 
 async fn delete(cluster: &SecuredCluster, name: &str) -> Result<(), Failure> {
@@ -257,5 +258,5 @@ async fn delete(cluster: &SecuredCluster, name: &str) -> Result<(), Failure> {
     // The certificate is retired first, since that reads the user's node.
     retire_certificate(cluster, name).await?;
     session.delete(&node).await.map_err(Failure::failed)?;
-    Ok(writeln!(io::stdout(), "deleted the registry user {name}")?)
+    Ok(writeln!(terminal::unescaped_stdout(), "deleted the registry user {name}")?)
 }

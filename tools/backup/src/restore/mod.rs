@@ -171,7 +171,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     if missing.is_empty() { Ok(()) } else { Err(Failure::Listed(verdict.to_owned(), missing)) }
 }
 
-/// A closed stdout must not end a restore.
+/// A failed write to stdout must not end a restore.
 fn say(line: &str) {
     let _ = writeln!(terminal::stdout(), "{line}");
 }

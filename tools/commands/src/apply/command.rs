@@ -218,7 +218,7 @@ impl Run {
         }
     }
 
-    /// A reader that has closed stdout neither stops the changes nor decides the exit code.
+    /// A failed write neither stops the changes nor decides the exit code.
     fn print(&self, line: impl Display) {
         if !self.is_json {
             let _ = writeln!(terminal::stdout(), "{line}");

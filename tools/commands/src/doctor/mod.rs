@@ -13,12 +13,13 @@ mod cluster;
 mod machine;
 
 use std::cmp::Reverse;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::options::Bootstrap;
+use loggos_runtime::terminal;
 use serde_json::json;
 
 use self::check::{Check, Status};
@@ -84,14 +85,10 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     checks.extend(survey.iter().flat_map(Survey::checks));
     checks.sort_by_key(|check| Reverse(check.status));
 
-    let printed = if options.json {
-        super::json::print(&json!(checks))
+    if options.json {
+        super::json::print(&json!(checks))?;
     } else {
-        checks.iter().try_for_each(|check| writeln!(io::stdout(), "{check}")).map_err(Failure::from)
-    };
-    // A reader that leaves early, such as `head`, changes neither the bundle nor the exit code.
-    if !matches!(printed, Err(Failure::BrokenPipe)) {
-        printed?;
+        checks.iter().try_for_each(|check| writeln!(terminal::unescaped_stdout(), "{check}"))?;
     }
 
     if let Some(file) = &options.bundle {

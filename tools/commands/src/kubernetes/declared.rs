@@ -177,7 +177,7 @@ fn report_change(change: &Change) {
     }
 }
 
-/// A closed stdout doesn't stop the changes.
+/// A failed write doesn't stop the changes.
 fn report(line: impl Display) {
     let _ = writeln!(terminal::stdout(), "{line}");
 }

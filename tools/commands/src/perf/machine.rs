@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use loggos_runtime::signals;
+use loggos_runtime::{signals, terminal};
 use loggos_storage::space::disk_space;
 
 use super::hardware;
@@ -73,7 +73,11 @@ pub async fn run(options: Machine) -> Result<(), Failure> {
         () = signals::wait() => return Err(Failure::Failed("interrupted".to_owned())),
         report = measure(&dir.0, budget) => report?,
     };
-    if options.json { json::print(&report.to_json()) } else { Ok(write!(io::stdout(), "{report}")?) }
+    if options.json {
+        json::print(&report.to_json())
+    } else {
+        Ok(write!(terminal::unescaped_stdout(), "{report}")?)
+    }
 }
 
 async fn measure(dir: &Path, budget: Budget) -> Result<Report, Failure> {

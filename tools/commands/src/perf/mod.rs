@@ -6,7 +6,7 @@ mod report;
 mod scratch_broker;
 mod workload;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -20,7 +20,7 @@ use loggos_client::{
 };
 use loggos_protocol::ids::TopicName;
 use loggos_runtime::options::{Bootstrap, ProducerOptions, topic_name};
-use loggos_runtime::size;
+use loggos_runtime::{size, terminal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -277,7 +277,7 @@ fn report(
     latencies: Option<&Histogram<u64>>,
 ) -> Result<(), Failure> {
     let seconds = took.as_secs_f64().max(1e-6);
-    let mut out = io::stdout().lock();
+    let mut out = terminal::unescaped_stdout();
     writeln!(out, "records    {records}")?;
     writeln!(out, "seconds    {seconds:.3}")?;
     writeln!(out, "records/s  {:.0}", records as f64 / seconds)?;

@@ -12,10 +12,11 @@ mod preview;
 mod replacement;
 pub mod secret;
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::{Args, ValueEnum};
 use loggos_runtime::telemetry::complain;
+use loggos_runtime::terminal;
 use loggos_trust::{Mode, Policy};
 
 use self::cluster::{SecuredCluster, Target};
@@ -64,7 +65,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         return Err(Failure::failed(UNFINISHED));
     }
     if mode == cluster.policy.mode {
-        return Ok(writeln!(io::stdout(), "the mode is {mode} already")?);
+        return Ok(writeln!(terminal::unescaped_stdout(), "the mode is {mode} already")?);
     }
 
     let mut replacement = None;
@@ -87,7 +88,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         }
     } else {
         writeln!(
-            io::stdout(),
+            terminal::unescaped_stdout(),
             "In mode open, anybody who can connect may read, write and delete everything."
         )?;
     }
@@ -99,7 +100,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         Some(replacement) => replacement.run(cluster, &options.target).await?,
         None => cluster.change(Policy { mode, ..cluster.policy.clone() }).await?,
     }
-    Ok(writeln!(io::stdout(), "the mode is now {mode}")?)
+    Ok(writeln!(terminal::unescaped_stdout(), "the mode is now {mode}")?)
 }
 
 async fn status(cluster: &SecuredCluster) -> Result<(), Failure> {
@@ -122,5 +123,5 @@ async fn status(cluster: &SecuredCluster) -> Result<(), Failure> {
     for server in cluster.servers(&cluster.policy).await? {
         rows.push([server.name, server.problem.unwrap_or_else(|| "ready".to_owned())]);
     }
-    Ok(table::print(&mut io::stdout().lock(), &rows)?)
+    Ok(table::print(&mut terminal::unescaped_stdout(), &rows)?)
 }

@@ -4,10 +4,11 @@
 //! ends that trust. A command that fails between them is repeated, and goes on with the same secret.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
+use std::io::Write;
 
 use loggos_protocol::registry::policy_path::CERTIFICATES;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::terminal;
 use loggos_trust::{Fingerprint, Mode, Policy, Recipient, Subject};
 
 use super::cluster::{SecuredCluster, Server, Target};
@@ -77,7 +78,7 @@ impl Replacement {
             lines.collect(),
         )?;
         Ok(writeln!(
-            io::stdout(),
+            terminal::unescaped_stdout(),
             "The cluster secret will be replaced, since former servers have it. Only the servers above get the new one."
         )?)
     }
@@ -122,6 +123,6 @@ impl Replacement {
             REFRESH_CLIENTS,
             "  3. loggos secret rotate --drop-old; until then, holders of the old secret can pose as servers to those clients",
         ];
-        Ok(next.iter().try_for_each(|line| writeln!(io::stdout(), "{line}"))?)
+        Ok(next.iter().try_for_each(|line| writeln!(terminal::unescaped_stdout(), "{line}"))?)
     }
 }

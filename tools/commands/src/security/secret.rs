@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::terminal;
 use loggos_trust::{ClusterSecret, Mode, Policy, write_private};
 
 use super::cluster::Target;
@@ -118,7 +119,7 @@ async fn rotate(target: &Target) -> Result<(), Failure> {
         REFRESH_CLIENTS,
         "  3. loggos secret rotate --drop-old",
     ];
-    Ok(next.iter().try_for_each(|line| writeln!(io::stdout(), "{line}"))?)
+    Ok(next.iter().try_for_each(|line| writeln!(terminal::unescaped_stdout(), "{line}"))?)
 }
 
 async fn drop_old(target: &Target, force: bool) -> Result<(), Failure> {
@@ -130,9 +131,9 @@ async fn drop_old(target: &Target, force: bool) -> Result<(), Failure> {
     cluster.ready_servers(force).await?;
     cluster.change(Policy { secret: cluster.policy.secret.without_previous(), ..cluster.policy }).await?;
 
-    writeln!(io::stdout(), "the old secret and its certificates are no longer trusted")?;
+    writeln!(terminal::unescaped_stdout(), "the old secret and its certificates are no longer trusted")?;
     Ok(writeln!(
-        io::stdout(),
+        terminal::unescaped_stdout(),
         "a user's file that has only the old authority fails now: `loggos user refresh FILE` updates it, and keeps the password"
     )?)
 }
