@@ -255,6 +255,17 @@ pub struct Journal {
     pub key: Key,
 }
 
+impl Journal {
+    /// The key of its saved cursor, which must stay the same across releases. A cursor says nothing about
+    /// other files or about what another topic has received, so both are part of the key.
+    pub fn cursor_key(&self) -> String {
+        let mut files = Vec::from_iter(self.files.iter().map(|file| file.to_string_lossy()));
+        files.sort();
+        let directory = self.directory.as_ref().map(|directory| directory.to_string_lossy());
+        serde_json::json!([files, directory, self.topic]).to_string()
+    }
+}
+
 /// This machine's metrics.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]

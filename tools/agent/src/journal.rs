@@ -52,8 +52,10 @@ enum Mode {
 #[derive(Debug)]
 pub struct Follower {
     pub options: Journal,
-    /// The key of its saved position.
+    /// Its name in faults and in the log.
     pub input: Arc<str>,
+    /// The key of its saved position.
+    pub cursor_key: Arc<str>,
     pub topic: TopicName,
     pub host: String,
     /// Where records go: a journal can be read again, as files can.
@@ -238,7 +240,7 @@ impl Follower {
             text("PRIORITY").map(|severity| ("severity", Bytes::copy_from_slice(severity.as_bytes()))),
         );
         let sequence = text("__SEQNUM").and_then(|text| text.parse().ok()).unwrap_or(0);
-        let origin = Origin::Journal { input: Arc::clone(&self.input), cursor: entry_cursor.into() };
+        let origin = Origin::Journal { input: Arc::clone(&self.cursor_key), cursor: entry_cursor.into() };
 
         add(&self.status.bytes_read, line.len() as u64);
         for frame in framing::split(line.into(), self.limit) {

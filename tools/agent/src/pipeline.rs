@@ -57,6 +57,7 @@ impl Pipeline {
 
         let (mut positions, clean) = Positions::open(&config.state_dir)
             .map_err(|error| AgentError::OpenPositions(config.state_dir.clone(), error))?;
+        positions.import_numbered_journals(&config.journal);
         status::set(&status.unclean_start, u64::from(!clean));
         let spool = &config.spool;
         let spool =
@@ -120,11 +121,12 @@ impl InputStarter<'_> {
 
     fn journals(&mut self, positions: &Positions, to: &mpsc::Sender<ItemBatch>) {
         for (index, options) in self.config.journal.iter().enumerate() {
-            let input = format!("journal-{index}");
-            let cursor = positions.journal(&input).map(str::to_owned);
+            let cursor_key = options.cursor_key();
+            let cursor = positions.journal(&cursor_key).map(str::to_owned);
             let follower = journal::Follower {
                 options: options.clone(),
-                input: input.into(),
+                input: format!("journal-{index}").into(),
+                cursor_key: cursor_key.into(),
                 topic: self.config.topic_of(options.topic.as_ref()),
                 host: self.host.to_owned(),
                 batches: to.clone(),

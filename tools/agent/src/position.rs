@@ -10,6 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoints::{Checkpoint, Checkpoints, ReadProgress, Restored};
+use crate::config::Journal;
 use crate::file_identity::{FileId, FileStat, Fingerprint, Span};
 use crate::item::Origin;
 use crate::pattern::normalize;
@@ -74,6 +75,18 @@ impl Positions {
     /// Takes the state of files that earlier runs saved.
     pub fn take_restored(&mut self) -> Restored {
         std::mem::take(&mut self.restored)
+    }
+
+    /// Gives the cursors that earlier releases saved as `journal-N` to the sections now at those positions.
+    /// A cursor without a section is dropped, or a section that is added later would skip entries.
+    pub fn import_numbered_journals(&mut self, sections: &[Journal]) {
+        for (index, section) in sections.iter().enumerate() {
+            if let Some(cursor) = self.journals.remove(&format!("journal-{index}")) {
+                self.journals.insert(section.cursor_key(), cursor);
+            }
+        }
+        self.journals.retain(|key, _| !key.starts_with("journal-"));
+        self.dirty = true;
     }
 
     pub fn journal(&self, input: &str) -> Option<&str> {
@@ -159,5 +172,31 @@ fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: 
         checkpoints.add(Checkpoint::new(restored.version, Arc::default(), &ReadProgress::Scanned));
         restored.has_scanned = true;
         restored.logs.insert(path, log);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_journal_keeps_its_cursor_across_an_upgrade_and_a_reordering() {
+        let dir = tempfile::tempdir().unwrap();
+        let journals = (0..3).map(|index| (format!("journal-{index}"), index.to_string())).collect();
+        let released = Saved { journals, ..Saved::default() };
+        fs::write(dir.path().join(FILE), serde_json::to_vec(&released).unwrap()).unwrap();
+
+        let cursors = |sections: &[&str]| {
+            let sections: Vec<Journal> = sections.iter().map(|text| toml::from_str(text).unwrap()).collect();
+            let (mut positions, _) = Positions::open(dir.path()).unwrap();
+            positions.import_numbered_journals(&sections);
+            positions.save(true).unwrap();
+            let cursor =
+                |section: &Journal| positions.journal(&section.cursor_key()).unwrap_or("none").to_owned();
+            Vec::from_iter(sections.iter().map(cursor))
+        };
+        assert_eq!(cursors(&["", "files = ['a', 'b']"]), ["0", "1"]);
+        assert_eq!(cursors(&["files = ['b', 'a']"]), ["1"]);
+        assert_eq!(cursors(&["directory = 'a'", "", "topic = 'other'"]), ["none", "0", "none"]);
     }
 }
