@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use loggos_client::ClientError;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::terminal;
 
@@ -23,7 +24,7 @@ pub struct Destination {
     output: Option<PathBuf>,
 }
 
-/// Files that wait under temporary names, and are removed unless they are delivered.
+/// Files that wait under temporary names, and are removed if the cluster stays unchanged.
 pub struct Delivery {
     files: Vec<File>,
     to_stdout: bool,
@@ -89,23 +90,52 @@ impl Delivery {
     }
 
     /// Puts the files in place, and prints `summary` and their names.
-    pub fn deliver(self, summary: &str) -> Result<(), Failure> {
+    pub fn deliver(mut self, summary: &str) -> Result<(), Failure> {
         if self.to_stdout {
-            self.files.iter().try_for_each(|file| io::stdout().write_all(file.text.expose().as_bytes()))?;
+            self.print_files().map_err(|error| {
+                Failure::Failed(format!(
+                    "can't print the new login: {error}; `loggos user renew` makes another"
+                ))
+            })?;
             return Ok(writeln!(terminal::Escaping(io::stderr()), "{summary}")?);
         }
 
-        for file in &self.files {
-            replace(file).map_err(|error| unwritten(file, &error))?;
+        // The files may hold the only copy of a password that is now set, so `drop` must not remove them.
+        let files = std::mem::take(&mut self.files);
+        let mut failures = Vec::new();
+        for file in &files {
+            if let Err(error) = replace(file) {
+                failures.push(format!("{}: {error}", pending_rename(file)));
+            }
+        }
+        if !failures.is_empty() {
+            return Err(Failure::Listed(format!("{summary}; rename these files yourself"), failures));
         }
 
         let mut out = terminal::stdout();
         let here = std::env::current_dir().unwrap_or_default();
         writeln!(out, "{summary}")?;
-        for File { path, purpose, .. } in &self.files {
+        for File { path, purpose, .. } in &files {
             writeln!(out, "wrote {}: {purpose}", path.strip_prefix(&here).unwrap_or(path).display())?;
         }
         Ok(())
+    }
+
+    /// Reports that storing the login failed. Keeps the files if the cluster may have stored it even so.
+    pub fn fail(&mut self, error: ClientError) -> Failure {
+        if self.to_stdout || !error.outcome_unknown() {
+            return error.into();
+        }
+
+        let kept = std::mem::take(&mut self.files);
+        let message = format!("{error}; if the new login works, rename these files yourself");
+        Failure::Listed(message, kept.iter().map(pending_rename).collect())
+    }
+
+    fn print_files(&self) -> io::Result<()> {
+        let mut out = io::stdout().lock();
+        self.files.iter().try_for_each(|file| out.write_all(file.text.expose().as_bytes()))?;
+        out.flush()
     }
 
     fn on_disk(&self) -> &[File] {
@@ -116,7 +146,7 @@ impl Delivery {
 impl Drop for Delivery {
     fn drop(&mut self) {
         for file in self.on_disk() {
-            // Only the temporary name is removed, which a delivered file no longer has.
+            // `deliver` and `fail` have taken the files whose login may be in use.
             let _ = std::fs::remove_file(staged(file));
         }
     }
@@ -125,6 +155,7 @@ impl Drop for Delivery {
 /// Keeps the old file's owner and permissions, if this process is allowed to.
 fn replace(file: &File) -> io::Result<()> {
     if let Ok(old) = file.path.metadata()
+        && old.is_file()
         && chown(staged(file), Some(old.uid()), Some(old.gid())).is_ok()
     {
         std::fs::set_permissions(staged(file), old.permissions())?;
@@ -136,6 +167,32 @@ fn staged(file: &File) -> PathBuf {
     file.path.with_added_extension(format!("{}.tmp", std::process::id()))
 }
 
+fn pending_rename(file: &File) -> String {
+    format!("{} to {}", staged(file).display(), file.path.display())
+}
+
 fn unwritten(file: &File, error: &io::Error) -> Failure {
     Failure::Failed(format!("can't write {}: {error}", file.path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_rename_keeps_the_password_and_says_where() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("user.properties");
+        let file = File { path: path.clone(), text: "password".into(), purpose: "a test" };
+        let kept = staged(&file);
+        let delivery = Delivery::stage(vec![file], false).unwrap();
+        std::fs::create_dir(path).unwrap();
+
+        let Err(Failure::Listed(_, lines)) = delivery.deliver("created") else {
+            panic!("a file can't replace a directory")
+        };
+        assert!(lines[0].contains(kept.to_str().unwrap()));
+        assert_eq!(std::fs::read_to_string(&kept).unwrap(), "password");
+        assert_eq!(kept.metadata().unwrap().mode() & 0o077, 0);
+    }
 }

@@ -120,14 +120,14 @@ async fn create(Create { grants, issue: options }: Create) -> Result<(), Failure
     let acls = grants.acls(name);
     let profile = options.login.profile(name, &acls, &admin, &access).await?;
     let default_format = if grants.metrics { Format::Prometheus } else { Format::Java };
-    let delivery = options.destination.stage(&profile, default_format)?;
+    let mut delivery = options.destination.stage(&profile, default_format)?;
     delivery.check_no_overwrite()?;
 
     // The credentials come last, so that an interrupted command can be repeated.
     if !acls.is_empty() {
         admin.create_acls(&acls).await?;
     }
-    store_login(&admin, &profile, &User::default()).await?;
+    store_login(&admin, &profile, &User::default()).await.map_err(|error| delivery.fail(error))?;
 
     delivery.deliver(&grants.summary(name))?;
     issue::test_login(&profile).await;
@@ -141,8 +141,8 @@ async fn renew(options: Issue) -> Result<(), Failure> {
     let user = users(&admin).await?.remove(name).ok_or_else(|| unknown(name))?;
 
     let profile = options.login.profile(name, &user.acls, &admin, &access).await?;
-    let delivery = options.destination.stage(&profile, Format::Java)?;
-    store_login(&admin, &profile, &user).await?;
+    let mut delivery = options.destination.stage(&profile, Format::Java)?;
+    store_login(&admin, &profile, &user).await.map_err(|error| delivery.fail(error))?;
 
     let summary = match profile.login {
         Login::Password(_) => format!("User:{name} has a new password; the old one no longer works"),
