@@ -38,8 +38,10 @@ const UNKNOWN_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
 /// How long to wait for a connection before another broker is tried in parallel.
 const CONNECT_HEDGE_DELAY: Duration = Duration::from_millis(250);
-/// The most topics whose refresh times are kept.
-const REFRESH_TIMES_MAX: usize = 10_000;
+/// The most expired topics that one request refreshes.
+const REFRESH_BATCH: usize = 10_000;
+/// Beyond this many refresh times, only those of topics that exist are kept.
+const REFRESH_TIMES_SOFT_MAX: usize = 10_000;
 
 /// The purpose of a connection. Each broker has one of each, because it responds in request order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -281,17 +283,26 @@ impl Cluster {
         }
 
         let _permit = self.inner.refreshing.acquire().await.expect("the semaphore is never closed");
-        self.fetch_metadata(Some(&old), false).await?;
-        self.note_refreshed(&old);
+        for topics in old.chunks(REFRESH_BATCH) {
+            self.fetch_metadata(Some(topics), false).await?;
+            self.note_refreshed(topics);
+        }
         Ok(())
     }
 
     fn note_refreshed(&self, topics: &[TopicName]) {
         let now = Instant::now();
+        let known = self.known();
         let mut refreshed = self.inner.refreshed.lock();
-        // A topic without a time counts as old, so its next lookup here refreshes it.
-        if refreshed.len() + topics.len() > REFRESH_TIMES_MAX {
-            refreshed.clear();
+        // `refresh_expired` sees only topics with a time, so a usable topic must keep its own. Any other is
+        // refreshed by its next lookup.
+        if refreshed.len() + topics.len() > REFRESH_TIMES_SOFT_MAX {
+            refreshed.retain(|name, _| {
+                known
+                    .topics
+                    .get(name)
+                    .is_some_and(|topic| topic.error.is_none() || !topic.partitions.is_empty())
+            });
         }
         refreshed.extend(topics.iter().map(|topic| (topic.clone(), now)));
     }
@@ -615,4 +626,30 @@ fn is_withheld(response: &messages::MetadataResponse) -> bool {
     response.cluster_id.is_none()
         && response.controller_id.0 < 0
         && response.topics.iter().all(|topic| topic.error_code == denied)
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::kafka::messages::metadata_response::MetadataResponseTopic;
+
+    use super::*;
+
+    #[test]
+    fn existing_topics_keep_their_refresh_times_however_many_they_are() {
+        let names = Vec::from_iter(
+            (0..=REFRESH_TIMES_SOFT_MAX).map(|number| TopicName::from(number.to_string().as_str())),
+        );
+        let topics =
+            names.iter().map(|name| MetadataResponseTopic::default().with_name(Some(wire_name(name))));
+        let response = messages::MetadataResponse::default().with_topics(topics.collect());
+        let cluster = Cluster::new(ClusterConfig::new("127.0.0.1:0"));
+        *cluster.inner.metadata.lock() = Arc::new(Metadata::default().reported(&response, Some(&names)));
+
+        cluster.note_refreshed(&names);
+        cluster.note_refreshed(&[TopicName::from("absent")]);
+        cluster.note_refreshed(&names[..1]);
+
+        assert!(names.iter().all(|name| !cluster.is_old(name)));
+        assert!(cluster.is_old(&TopicName::from("absent")));
+    }
 }
