@@ -19,6 +19,10 @@ use crate::producers::{FileId, InlineProducer};
 pub(super) const FILE: &str = "checkpoint";
 pub(super) const TEMPORARY_FILE: &str = "checkpoint.new";
 const VERSION: u32 = 1;
+/// The version in a directory with [`SHARED_FILE`]. Only the number differs.
+const SHARED_VERSION: u32 = 2;
+/// An empty file in a directory that is or was one of several.
+const SHARED_FILE: &str = "shared";
 /// The last line: eight hexadecimal digits and a line feed.
 const CRC_LINE_BYTES: usize = 9;
 /// The file is written in pieces of about this size, so that it needs little memory.
@@ -140,13 +144,14 @@ impl Checkpoint {
         lsn: Lsn,
         logs: impl IntoIterator<Item = &'a LogRecord>,
     ) -> io::Result<()> {
+        let version = if disk.exists(&dir.join(SHARED_FILE))? { SHARED_VERSION } else { VERSION };
         let temporary = dir.join(TEMPORARY_FILE);
         let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
         let mut crc = crc32fast::Hasher::new();
         let mut position = 0;
 
         // The records are streamed into the empty list of a checkpoint without logs.
-        let mut text = serde_json::to_vec(&Self { version: VERSION, lsn, logs: Vec::new() })?;
+        let mut text = serde_json::to_vec(&Self { version, lsn, logs: Vec::new() })?;
         let closing_brackets = text.split_off(text.len() - "]}".len());
         for (at, log) in logs.into_iter().enumerate() {
             if at > 0 {
@@ -179,6 +184,14 @@ impl Checkpoint {
         disk.sync_dir(dir)
     }
 
+    /// Raises the version of the checkpoint, and of all later ones.
+    pub(super) fn mark_shared(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        disk.open(&dir.join(SHARED_FILE), OpenMode { create: true, ..OpenMode::default() })?;
+        // An empty checkpoint has the whole journal replayed, as none does.
+        let last = Self::read(disk, dir)?.unwrap_or_default();
+        Self::write(disk, dir, last.lsn, &last.logs)
+    }
+
     /// Reads the checkpoint; `None` if there is none. `InvalidData` if it is corrupt, and [`NewerVersion`]
     /// inside the error if it is intact but of a later format.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
@@ -199,8 +212,10 @@ impl Checkpoint {
         }
 
         match serde_json::from_slice::<Self>(text) {
-            Ok(checkpoint) if checkpoint.version == VERSION => Ok(Some(checkpoint)),
-            _ if serde_json::from_slice::<Versioned>(text)?.version > VERSION => {
+            Ok(checkpoint) if (VERSION..=SHARED_VERSION).contains(&checkpoint.version) => {
+                Ok(Some(checkpoint))
+            }
+            _ if serde_json::from_slice::<Versioned>(text)?.version > SHARED_VERSION => {
                 Err(io::Error::other(NewerVersion))
             }
             _ => Err(corrupt()),

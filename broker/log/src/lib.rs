@@ -27,6 +27,7 @@
 //! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
 //! | `room` | the lock order, and how a change gets room in the journal |
 //! | `dir`, `replica_dir` | the log directory, and the directories of its replicas |
+//! | `isolation` | keeps a hung disk from blocking the threads of other log directories |
 //! | `activity` | wakes the maintenance thread of an idle directory |
 //! | `recovery`, `restore`, `parallel` | recovery of the directory, and of one log; its threads |
 //! | `import` | a log directory out of Kafka's partition directories |
@@ -52,6 +53,7 @@ mod flush;
 pub mod import;
 mod index;
 mod integrity;
+mod isolation;
 mod journal_erasure;
 mod log_core;
 mod open_files;
@@ -98,11 +100,12 @@ use loggos_storage::contention::Device;
 pub use cached_part::{CachedPart, PartFiles, PartWriter};
 pub use commit::{Backpressure, JournalMode};
 pub use compaction::{Cleaned, Cleaner, CleanerResources, CleaningBounds, Compaction};
-pub use dir::{DiskStatus, LogDir, LogDirOptions, ScrubPosition};
+pub use dir::{DiskStatus, FutureLog, LogDir, LogDirOptions, ScrubPosition};
 pub use direct_read::{DirectRead, Prefetched};
 pub use epochs::Epochs;
 pub use error::LogError;
 pub use integrity::LogIntegrity;
+pub use isolation::Isolation;
 pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
 pub use open_files::RunBlocking;
 pub use policy::LocalRetention;
@@ -326,15 +329,15 @@ impl Log {
 
     /// The largest leader epoch not above `epoch` that this log knows, and where it ends (KIP-101).
     pub fn epoch_end(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        self.writer.lock().epochs.end_of(epoch, self.log_end())
+        self.inspect_writer().epochs.end_of(epoch, self.log_end())
     }
 
     pub fn epoch_of(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.writer.lock().epochs.of(offset)
+        self.inspect_writer().epochs.of(offset)
     }
 
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
-        self.writer.lock().epochs.latest()
+        self.inspect_writer().epochs.latest()
     }
 
     /// Whether the log takes no appends any more.
@@ -406,6 +409,11 @@ impl Log {
         // Flush after a partial write on a full disk too: a follower fetches no more until then.
         writer.unflushed.flush_if_due(self, &config);
         written
+    }
+
+    /// Locks the writer for a caller that may be a network thread.
+    fn inspect_writer(&self) -> room::CheckpointGuard<'_, Writer> {
+        self.lock_isolated(|| self.writer.try_lock(), || self.writer.lock())
     }
 
     /// A copy of the leader epochs, for checks that wait for the disk.

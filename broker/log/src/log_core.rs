@@ -31,6 +31,7 @@ pub(super) struct Core {
     pub(super) listener: OnceLock<Arc<dyn LogListener>>,
     failed: Mutex<Option<LogError>>,
     closed: AtomicBool,
+    frozen: AtomicBool,
 }
 
 impl Core {
@@ -48,6 +49,7 @@ impl Core {
             listener: OnceLock::new(),
             failed: Mutex::new(None),
             closed: AtomicBool::new(false),
+            frozen: AtomicBool::new(false),
         }
     }
 
@@ -161,7 +163,15 @@ impl Core {
         self.closed.load(Ordering::Acquire)
     }
 
+    /// A frozen log rejects changes like a closed one, while another log directory takes it over.
+    pub(super) fn set_frozen(&self, is_frozen: bool) {
+        self.frozen.store(is_frozen, Ordering::Release);
+    }
+
     pub(super) fn check(&self) -> Result<(), LogError> {
-        if self.is_closed() { Err(LogError::Closed) } else { self.failure().map_or(Ok(()), Err) }
+        if self.is_closed() || self.frozen.load(Ordering::Acquire) {
+            return Err(LogError::Closed);
+        }
+        self.failure().map_or(Ok(()), Err)
     }
 }

@@ -21,6 +21,7 @@ use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full, is_out_of_descript
 use loggos_storage::write_behind::WriteBehind;
 use loggos_sync::Mutex;
 
+use crate::Isolation;
 use crate::file_system_sync::FileSystemSync;
 use crate::throughput::ByteCount;
 
@@ -44,6 +45,7 @@ pub(super) struct OpenFiles {
     /// Files that have left the queue, and stay open until their sync returns.
     closing: AtomicUsize,
     run_blocking: OnceLock<RunBlocking>,
+    pub isolation: Isolation,
 }
 
 pub(super) struct SegmentFile {
@@ -89,6 +91,7 @@ impl OpenFiles {
             queue: Mutex::default(),
             closing: AtomicUsize::new(0),
             run_blocking: OnceLock::new(),
+            isolation: Isolation::default(),
         })
     }
 

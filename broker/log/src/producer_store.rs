@@ -27,7 +27,7 @@ pub(super) const SNAPSHOT_SUFFIX: &str = ".producers";
 pub(super) const ABORTED_SUFFIX: &str = ".aborted";
 
 /// What a checkpoint records of a log's producers: their inline form, or a snapshot.
-type Stored = (Vec<(ProducerId, InlineProducer)>, Option<FileId>);
+pub(super) type Stored = (Vec<(ProducerId, InlineProducer)>, Option<FileId>);
 
 /// A log's files as of the running checkpoint, or else the last one.
 #[derive(Default)]
@@ -304,16 +304,38 @@ impl ProducerStore {
         Err(LogError::io("read", &path, io::ErrorKind::InvalidData.into()))
     }
 
-    fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        let disk = self.core.disk();
-        let path = self.core.dir.join(name);
-        let file = disk.open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        let written = file.write_all_at(&[IoSlice::new(content)], 0).and_then(|()| file.sync_data());
-        if written.is_err() {
-            let _ = disk.remove_file(&path);
+    /// Writes the state's files to a future log's directory, and returns the snapshot.
+    pub(super) fn copy_to(&self, disk: &dyn Disk, dir: &Path) -> Result<FileId, LogError> {
+        let write = |id, suffix, content: &[u8]| {
+            let path = dir.join(file_name(id, suffix));
+            write_file(disk, &path, content).map_err(|error| LogError::io("write", &path, error))
+        };
+
+        let producers = self.lock().clone();
+        let mut files = ProducerFiles::default();
+        for file in &producers.aborted_index().files {
+            write(file.id, ABORTED_SUFFIX, &producers::encode_aborted(&self.read_aborted_file(file.id)?))?;
+            files.last_number = file.id.number;
         }
-        written
+
+        let content = producers.into_snapshot();
+        let snapshot = files.next_id(&content);
+        write(snapshot, SNAPSHOT_SUFFIX, &content)?;
+        Ok(snapshot)
     }
+
+    fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        write_file(self.core.disk(), &self.core.dir.join(name), content)
+    }
+}
+
+fn write_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
+    let file = disk.open(path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+    let written = file.write_all_at(&[IoSlice::new(content)], 0).and_then(|()| file.sync_data());
+    if written.is_err() {
+        let _ = disk.remove_file(path);
+    }
+    written
 }
 
 /// Writes the files of a new log, without a sync.

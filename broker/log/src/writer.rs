@@ -133,6 +133,15 @@ impl Writer {
 
     /// The log's checkpoint record; the caller must sync everything before its end.
     pub(super) fn record(&self, log: &Log) -> Recorded {
+        Recorded { record: self.describe(log, log.producers.record()), changes: self.changes }
+    }
+
+    /// The log's state, with its producers in this form.
+    pub(super) fn describe(
+        &self,
+        log: &Log,
+        (producers, producer_snapshot): producer_store::Stored,
+    ) -> LogRecord {
         debug_assert!(log.log_start() <= log.flushed_end(), "deleted records count as flushed");
         debug_assert!(log.flushed_end() <= log.log_end(), "a truncation lowers the flushed end");
 
@@ -143,7 +152,6 @@ impl Writer {
         debug_assert!(facts.is_sorted_by_key(|facts| facts.base), "segments are ordered by offset");
 
         let id = &log.core.id;
-        let (producers, producer_snapshot) = log.producers.record();
         let record = LogRecord {
             topic: id.topic.as_str().to_owned(),
             topic_id: id.topic_id.to_string(),
@@ -181,7 +189,7 @@ impl Writer {
             "{}: the log start or the active segment is after the log end",
             log.id()
         );
-        Recorded { record, changes: self.changes }
+        record
     }
 
     /// Rebuilds the producer state from the segments. The log fails if the disk does.

@@ -16,7 +16,7 @@ fn a_newer_format_ends_the_start_and_a_corrupt_record_of_it_does_not() {
         ("format", r#"{"format":99,"oldest_version":"7.1.0","more":1}"#, "needs Loggos 7.1.0 or later"),
         (
             "broker/checkpoint",
-            r#"{"version":2,"logs":"different"}"#,
+            r#"{"version":3,"logs":"different"}"#,
             "checkpoint was written by a newer version",
         ),
     ] {

@@ -107,6 +107,11 @@ impl Compaction {
         self.state.lock().progress
     }
 
+    /// Differs after each truncation.
+    pub(super) fn truncated_at(&self) -> u64 {
+        self.state.lock().truncated_at
+    }
+
     pub(super) fn restore(&self, progress: Progress) {
         self.state.lock().progress = progress;
     }

@@ -6,12 +6,14 @@
 //! <dir>/journal/      storage::journal's files and the replay fence, or a file that says where they are
 //! <dir>/checkpoint    up to where the journal isn't needed, and every log as it was
 //! <dir>/reserve       space for deletions, checkpoints and a start on a full disk
+//! <dir>/future/       copies of the logs that move here
 //! <dir>/cache/        copies of the tier's parts; removed at a start
 //! <dir>/<topic>-<partition>/replica.json, <base offset>.log, <base offset>.index
 //! ```
 
 mod checkpointing;
 mod deferred;
+mod future;
 mod journal_location;
 mod maintenance;
 mod probing;
@@ -45,6 +47,7 @@ use crate::recovery::{Found, Recovered, Recovery};
 use crate::room::CheckpointLock;
 use crate::segment::is_corruption;
 use crate::{Log, LogError, Recorded, replay_fence};
+pub use future::FutureLog;
 use journal_location::{JOURNAL, JournalLocation, LOCK_FILE, NEW_JOURNAL};
 pub use probing::DiskStatus;
 pub use suspicion::ScrubPosition;
@@ -275,6 +278,20 @@ impl LogDir {
     /// roll a segment, or for a direct write in flight.
     pub fn run_blocking_with(&self, run: RunBlocking) {
         self.inner.files.run_blocking_with(run);
+    }
+
+    #[inline]
+    pub fn isolation(&self) -> &crate::Isolation {
+        &self.inner.files.isolation
+    }
+
+    /// Marks the directory as one of several, for good. Versions that would take it for all of its broker's
+    /// data then refuse it. Waits for the disk.
+    pub fn mark_shared(&self) -> Result<(), LogError> {
+        let Inner { disk, path, commit, checkpointing, .. } = &*self.inner;
+        let _checkpointing = checkpointing.lock();
+        let marked = commit.reserve.spend_on(|| Checkpoint::mark_shared(disk.as_ref(), path));
+        marked.map_err(|error| LogError::io("write a checkpoint in", path, error))
     }
 
     pub fn path(&self) -> &Path {

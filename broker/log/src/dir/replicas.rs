@@ -29,6 +29,25 @@ impl LogDir {
         self.inner.deferred.replicas.read().is_empty() && self.inner.logs.read().is_empty()
     }
 
+    /// The topic partitions of all its logs, deferred or not.
+    pub fn partitions(&self) -> BTreeSet<(TopicId, PartitionId)> {
+        let mut all = BTreeSet::from_iter(self.deferred());
+        all.extend(self.inner.logs.read().keys().map(|replica| (replica.topic_id, replica.partition)));
+        all
+    }
+
+    /// Whether it has a log of this topic partition, be it deferred, or closed and yet to be deleted.
+    pub fn holds(&self, topic_id: TopicId, partition: PartitionId) -> bool {
+        self.is_deferred(topic_id, partition)
+            || self.inner.logs.read().range(Replica::all_of(topic_id, partition)).next().is_some()
+    }
+
+    /// Whether `log` is or was one of its logs.
+    #[inline]
+    pub fn owns(&self, log: &Log) -> bool {
+        Arc::ptr_eq(&self.inner.files, &log.core.files)
+    }
+
     /// The open log of a topic partition, unless it is deferred.
     pub fn log(&self, topic_id: TopicId, partition: PartitionId) -> Option<Arc<Log>> {
         if self.is_deferred(topic_id, partition) {
@@ -70,13 +89,7 @@ impl LogDir {
         let mut made = Vec::with_capacity(requested.len());
         let mut entries = Vec::with_capacity(requested.len());
         let mut failure = None;
-        let closed: BTreeSet<PathBuf> = inner
-            .logs
-            .read()
-            .values()
-            .filter(|log| log.is_closed())
-            .map(|log| log.core.dir.clone())
-            .collect();
+        let closed = inner.closed_paths();
 
         for (topic_id, topic, partition) in requested {
             *incarnation += 1;
@@ -133,18 +146,26 @@ impl LogDir {
     /// `Full`, after which the call can be repeated, and errors that take the directory offline. The logs are
     /// closed then.
     pub fn delete(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
+        self.inner.delete(logs)
+    }
+}
+
+impl Inner {
+    pub(super) fn delete(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
         for log in logs {
             log.core.close();
         }
 
         for logs in logs.chunks(DELETED_AT_ONCE) {
-            self.inner.commit.with_room(Claim::Reserve, |room| self.inner.try_delete(room, logs))?;
+            self.commit.with_room(Claim::Reserve, |room| self.try_delete(room, logs))?;
         }
         Ok(())
     }
-}
 
-impl Inner {
+    pub(super) fn closed_paths(&self) -> BTreeSet<PathBuf> {
+        self.logs.read().values().filter(|log| log.is_closed()).map(|log| log.core.dir.clone()).collect()
+    }
+
     fn try_delete(&self, room: &Room<'_>, logs: &[Arc<Log>]) -> Result<(), LogError> {
         let _structure = self.structure.lock();
         // The path of a log that an earlier call has deleted may belong to a new topic by now.
@@ -190,7 +211,7 @@ impl Inner {
 
     /// Removes what an older topic of this name left at a new log's path. The paths of `closed` logs are yet
     /// to be moved or removed, with whatever lies there.
-    fn clear(&self, id: &LogId, closed: &BTreeSet<PathBuf>) -> Result<(), LogError> {
+    pub(super) fn clear(&self, id: &LogId, closed: &BTreeSet<PathBuf>) -> Result<(), LogError> {
         let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
         if self.is_reserved(id) || closed.contains(&path) {
             let why = "the log of an earlier topic of this name is yet to be recovered or set aside";

@@ -80,6 +80,11 @@ impl Producers {
         Some(out)
     }
 
+    pub(crate) fn into_snapshot(mut self) -> Vec<u8> {
+        self.is_saved = false;
+        self.take_snapshot().expect("the state is unsaved")
+    }
+
     pub(crate) fn from_snapshot(bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes.strip_prefix(SNAPSHOT_MAGIC)?;
         let states =

@@ -1,5 +1,6 @@
 //! Logs on the simulated disk.
 
 mod log_crash;
+mod log_moves;
 mod log_restart;
 mod log_times;

@@ -1,0 +1,336 @@
+//! Future logs: the copies by which replicas move here from another log directory (docs/decisions/0078).
+//!
+//! A copy has its source's segments, batch for batch, and at the end takes over its checkpoint record and its
+//! producer state. So it also keeps what no batch shows: the progress of compaction, and the producers and
+//! transactions whose records only the tier has.
+//!
+//! | Step | A start after a crash finds |
+//! |---|---|
+//! | Copy into `future/<name>/<name>/` | A partial copy, which it removes |
+//! | Freeze the source, complete the copy, and rename it to `<name>/` | A directory that no log owns, named by `future/<name>/`; it removes both |
+//! | Write a checkpoint with the new log | Two logs that both have every flushed record |
+//! | Delete the source, and only then append to the new log | The new log |
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId};
+
+use super::{Inner, LogDir};
+use crate::checkpoint::LogRecord;
+use crate::replica_dir::{self, ReplicaFile};
+use crate::segment::{Piece, Scanner, Segment};
+use crate::segment_list::corrupt;
+use crate::{Log, LogError, LogId, recovery};
+
+const FUTURE: &str = "future";
+/// A copy is synced after so many bytes, so that no long sync delays the journal or the frozen source.
+const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
+
+/// A partial copy of a log. Every method waits for the disks. After an error it can only be discarded.
+pub struct FutureLog {
+    target: Arc<Inner>,
+    source: Arc<Log>,
+    id: LogId,
+    dir: PathBuf,
+    segments: BTreeMap<Offset, SegmentCopy>,
+    /// The source's last truncation before these segments were read.
+    truncated_at: u64,
+    /// The offset after the batch that was copied last.
+    end: Offset,
+}
+
+struct SegmentCopy {
+    original: Arc<Segment>,
+    copy: Segment,
+    is_sealed: bool,
+}
+
+impl LogDir {
+    /// Begins a copy of a log of another directory. Waits for the disk.
+    pub fn create_future(&self, source: &Arc<Log>) -> Result<FutureLog, LogError> {
+        let inner = &self.inner;
+        inner.commit.check_space()?;
+
+        // The higher incarnation tells the copy from a source that a restored snapshot brings back.
+        let incarnation = {
+            let mut newest = inner.structure.lock();
+            let now = (inner.clock)().raw().unsigned_abs();
+            *newest = (*newest).max(now).max(source.id().incarnation) + 1;
+            *newest
+        };
+        let id = LogId { incarnation, ..source.id().clone() };
+
+        let marker = inner.marker_of(&id);
+        let create = || {
+            inner.remove_future(&marker)?;
+            inner.disk.create_dir_durably(&marker)?;
+            replica_dir::create(inner.disk.as_ref(), &marker, &id)
+        };
+        Ok(FutureLog {
+            dir: create().map_err(|error| LogError::io("make", &marker, error))?,
+            target: Arc::clone(inner),
+            source: Arc::clone(source),
+            id,
+            segments: BTreeMap::new(),
+            truncated_at: source.compaction.truncated_at(),
+            end: source.log_start(),
+        })
+    }
+
+    /// Removes the future logs of an earlier process, and returns the partitions that it was still copying.
+    /// Waits for the disk.
+    pub fn discard_futures(&self) -> Result<Vec<(TopicId, PartitionId)>, LogError> {
+        let disk = self.inner.disk.as_ref();
+        let all = self.path().join(FUTURE);
+        let entries = match disk.list(&all) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            listed => listed.map_err(|error| LogError::io("list", &all, error))?,
+        };
+
+        let mut unfinished = Vec::new();
+        for entry in entries.iter().filter(|entry| entry.is_dir) {
+            let marker = all.join(&entry.name);
+            let replica = [marker.as_path(), self.path()]
+                .into_iter()
+                .find_map(|parent| ReplicaFile::read(disk, &parent.join(&entry.name)).ok()??.replica());
+            unfinished.extend(replica.map(|replica| (replica.topic_id, replica.partition)));
+            self.inner.remove_future(&marker).map_err(|error| LogError::io("remove", &marker, error))?;
+        }
+        Ok(unfinished)
+    }
+}
+
+impl Inner {
+    fn marker_of(&self, id: &LogId) -> PathBuf {
+        replica_dir::path_of(&self.path.join(FUTURE), id.topic.as_str(), id.partition)
+    }
+
+    /// Removes a future log, also one that was renamed but has become no log of this directory. No record is
+    /// only there, because a source is deleted after the checkpoint that has its copy.
+    fn remove_future(&self, marker: &Path) -> io::Result<()> {
+        if !self.disk.exists(marker)? {
+            return Ok(());
+        }
+
+        let structure = self.structure.lock();
+        let renamed = self.path.join(marker.file_name().unwrap_or_default());
+        let replica = ReplicaFile::read(self.disk.as_ref(), &renamed)?.and_then(|file| file.replica());
+        if replica.is_some_and(|one| !self.deferred.contains(&one) && !self.logs.read().contains_key(&one)) {
+            replica_dir::remove(self.disk.as_ref(), &renamed)?;
+            self.disk.sync_dir(&self.path)?;
+        }
+        drop(structure);
+
+        self.disk.remove_dir_all(marker)
+    }
+}
+
+impl FutureLog {
+    pub fn size(&self) -> u64 {
+        self.segments.values().map(|segment| segment.copy.len()).sum()
+    }
+
+    /// How many offsets the copy is behind its source.
+    pub fn lag(&self) -> i64 {
+        (self.source.log_end().raw() - self.end.raw()).max(0)
+    }
+
+    /// Copies about `max_bytes`, and returns how many it did. Fewer mean that the copy has caught up.
+    pub fn copy(&mut self, max_bytes: usize) -> Result<usize, LogError> {
+        self.target.commit.check_space()?;
+        let originals = self.remove_outdated()?;
+
+        let mut copied = 0;
+        for (at, original) in originals.iter().enumerate() {
+            let is_closed = at + 1 < originals.len();
+            match self.copy_segment(original, is_closed, max_bytes - copied) {
+                Ok(bytes) => copied += bytes,
+                // Retention or a truncation came between, which the next call finds.
+                Err(_) if self.is_truncated() || !self.source.segments.contains(original) => {
+                    return Ok(max_bytes);
+                }
+                Err(error) => {
+                    self.source.integrity.report(&error);
+                    return Err(error);
+                }
+            }
+            if copied >= max_bytes {
+                break;
+            }
+        }
+        Ok(copied)
+    }
+
+    fn is_truncated(&self) -> bool {
+        self.source.compaction.truncated_at() != self.truncated_at
+    }
+
+    /// Removes the copies of segments that were deleted, replaced or truncated. Returns the source's
+    /// segments.
+    fn remove_outdated(&mut self) -> Result<Vec<Arc<Segment>>, LogError> {
+        // The lock keeps out a truncation that is counted already, and has yet to change the files.
+        let writer = self.source.writer.lock();
+        let is_truncated = self.is_truncated();
+        self.truncated_at = self.source.compaction.truncated_at();
+        let originals = self.source.segments.read().clone();
+        drop(writer);
+
+        let is_outdated = |base: &Offset, known: &mut SegmentCopy| {
+            let at = originals.binary_search_by_key(base, |original| original.base);
+            is_truncated || !at.is_ok_and(|at| Arc::ptr_eq(&originals[at], &known.original))
+        };
+        for (_, SegmentCopy { copy, .. }) in self.segments.extract_if(.., is_outdated) {
+            copy.remove().map_err(|error| LogError::io("remove", copy.path(), error))?;
+        }
+        Ok(originals)
+    }
+
+    fn copy_segment(
+        &mut self,
+        original: &Arc<Segment>,
+        is_closed: bool,
+        max_bytes: usize,
+    ) -> Result<usize, LogError> {
+        let failed = |error| LogError::io("copy a segment to", &self.dir, error);
+        let SegmentCopy { copy, is_sealed, .. } = match self.segments.entry(original.base) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let copy = Segment::create(&self.target.files, &self.dir, original.base).map_err(failed)?;
+                new.insert(SegmentCopy { original: Arc::clone(original), copy, is_sealed: false })
+            }
+        };
+        if *is_sealed {
+            return Ok(0);
+        }
+
+        let config = self.source.config();
+        let now = (self.target.clock)();
+        let len = original.len();
+        let mut scanner = Scanner::new(original, len);
+        let mut copied = 0;
+        while copy.len() < len && copied < max_bytes {
+            let read =
+                scanner.batch_at(copy.len()).map_err(|error| LogError::io("read", original.path(), error));
+            let batch = read?.ok_or_else(|| corrupt(original, copy.len()))?;
+            let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
+            let piece = Piece { batch: &batch, is_direct: false, time, segment_bytes: config.segment_bytes };
+            copy.append(piece, now, config.index_interval_bytes).map_err(failed)?;
+            copied += batch.len();
+            self.end = batch.header.next_offset();
+        }
+
+        if is_closed && copy.len() == len {
+            copy.seal().map_err(failed)?;
+            *is_sealed = true;
+        }
+        if *is_sealed || copy.len() - copy.synced_len() >= UNSYNCED_BYTES_MAX {
+            copy.sync().map_err(failed)?;
+        }
+        Ok(copied)
+    }
+
+    /// Freezes the source, and makes the copy a durable log of its directory. The caller deletes the source
+    /// before it appends to the result, or else calls [`FutureLog::discard`].
+    pub fn complete(&mut self) -> Result<Arc<Log>, LogError> {
+        self.source.core.set_frozen(true);
+        let record = loop {
+            self.copy(usize::MAX)?;
+            if let Some(record) = self.record_if_equal()? {
+                break record;
+            }
+        };
+
+        let disk = self.target.disk.as_ref();
+        let sync = || {
+            for SegmentCopy { copy, .. } in self.segments.values().filter(|segment| !segment.is_sealed) {
+                copy.write_out()?;
+                copy.sync()?;
+            }
+            replica_dir::sync_identity(disk, &self.dir, &self.id, || true)?;
+            disk.sync_dir(&self.dir)
+        };
+        sync().map_err(|error| LogError::io("sync", &self.dir, error))?;
+        self.segments.clear();
+
+        let log = self.adopt(record)?;
+        self.target.checkpoint()?;
+        // The next start removes a marker that stays, and spares the log.
+        let _ = disk.remove_dir_all(&self.target.marker_of(&self.id));
+        Ok(log)
+    }
+
+    /// Copies the producer state and returns the copy's record, unless a change that began before the freeze
+    /// has yet to be copied.
+    fn record_if_equal(&self) -> Result<Option<LogRecord>, LogError> {
+        let source = &self.source;
+        let writer = source.writer.lock();
+        let files = source.segments.lock_files()?;
+        if source.is_closed() {
+            return Err(LogError::Closed);
+        }
+
+        let originals = source.segments.read().clone();
+        let copies = self.segments.values().map(|one| (Arc::as_ptr(&one.original), one.copy.len()));
+        if self.is_truncated() || !copies.eq(originals.iter().map(|one| (Arc::as_ptr(one), one.len()))) {
+            return Ok(None);
+        }
+        let record = writer.describe(source, (Vec::new(), None));
+        // The source's checkpoints need these locks, and must not wait for the target's disk.
+        drop((files, writer));
+
+        let snapshot = source.producers.copy_to(self.target.disk.as_ref(), &self.dir)?;
+        Ok(Some(LogRecord {
+            incarnation: self.id.incarnation,
+            since: self.target.commit.journal().durable_end(),
+            producer_snapshot: Some(snapshot),
+            ..record
+        }))
+    }
+
+    /// Gives the copy its final name, and opens it as a start would.
+    fn adopt(&self, record: LogRecord) -> Result<Arc<Log>, LogError> {
+        let target = &self.target;
+        let path = replica_dir::path_of(&target.path, self.id.topic.as_str(), self.id.partition);
+        let _structure = target.structure.lock();
+        target.clear(&self.id, &target.closed_paths())?;
+
+        // Both parents are synced, so that removing the marker can't reach the renamed directory.
+        let rename = || {
+            target.disk.rename(&self.dir, &path)?;
+            target.disk.sync_dir(&target.path)?;
+            target.disk.sync_dir(&target.marker_of(&self.id))
+        };
+        rename().map_err(|error| LogError::io("rename", &self.dir, error))?;
+
+        let end = record.end;
+        let (recovered, _) = recovery::recover(&target.files, &target.path, record, (target.clock)())?;
+        if recovered.end != end || !recovered.integrity.is_sound() {
+            return Err(LogError::Corrupt { path, position: 0 });
+        }
+
+        let log = recovered.into_log(&target.files, &target.commit);
+        target.logs.write().insert(self.id.replica(), Arc::clone(&log));
+        Ok(log)
+    }
+
+    /// Gives the move up, and lets the source take appends again.
+    ///
+    /// # Errors
+    /// If the copy may have become durable, and can't be deleted. The source then stays frozen, because a
+    /// start would prefer the copy. The call can be repeated.
+    pub fn discard(&mut self) -> Result<(), LogError> {
+        let adopted = self.target.logs.read().get(&self.id.replica()).cloned();
+        self.target.delete(adopted.as_slice())?;
+        self.source.core.set_frozen(false);
+
+        self.segments.clear();
+        if let Err(error) = self.target.remove_future(&self.target.marker_of(&self.id)) {
+            tracing::warn!(%error, dir = %self.dir.display(), "can't remove a future log; retrying at the next start");
+        }
+        Ok(())
+    }
+}
