@@ -75,6 +75,16 @@ pub struct ServeOptions {
     #[arg(long, env = "LOGGOS_RACK", value_name = "NAME", default_value = "")]
     pub rack: String,
 
+    /// The directories for the logs, one on each disk; by default `broker` in the data directory
+    #[arg(long, env = "LOGGOS_LOG_DIRS", value_name = "DIR,…", value_delimiter = ',')]
+    #[serde(default)]
+    pub log_dirs: Vec<String>,
+
+    /// A directory on a volume of its own for the commit journals; empty keeps each in its log directory
+    #[arg(long, env = "LOGGOS_JOURNAL_DIR", value_name = "DIR", default_value = "")]
+    #[serde(default)]
+    pub journal_dir: String,
+
     /// The store of tiered topics, the same for all brokers: s3://BUCKET/PREFIX, gs://…, az://… or a
     /// directory. New topics are then tiered by default
     #[arg(long, env = "LOGGOS_TIER", value_name = "URL", default_value = "", hide_env_values = true)]

@@ -173,7 +173,9 @@ fn fit_to_data(translation: &mut Translation, own_dir: &Path, role: Role) {
     if of_variable(translation, "data-dir").is_some_and(|theirs| !foreign_data::is_ours(theirs.as_ref()))
         && foreign_data::is_ours(own_dir)
     {
-        translation.overrule("data-dir", &format!("{} holds this server's data", own_dir.display()));
+        for flag in ["data-dir", "log-dirs"] {
+            translation.overrule(flag, &format!("{} holds this server's data", own_dir.display()));
+        }
     }
 
     let is_theirs = translation.option("data-dir").is_some();

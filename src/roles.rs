@@ -415,6 +415,14 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
     let tier = (!options.tier.is_empty()).then(|| loggos_tier::store::open(&options.tier));
     let mut broker = BrokerOptions {
         data_dir: options.common.data_dir.join("broker"),
+        log_dirs: options
+            .log_dirs
+            .iter()
+            .map(|dir| dir.trim())
+            .filter(|dir| !dir.is_empty())
+            .map(Into::into)
+            .collect(),
+        journal_dir: (!options.journal_dir.is_empty()).then(|| options.journal_dir.clone().into()),
         listen,
         advertise,
         host: None,

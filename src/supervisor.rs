@@ -109,6 +109,8 @@ pub struct BrokerPart {
     policy: Policy,
     console: Option<Embedded>,
     reloading: Option<JoinHandle<()>>,
+    /// The log directory for whose sake it restarts.
+    failed_dir: PathBuf,
     restart: Restart,
 }
 
@@ -124,6 +126,7 @@ impl BrokerPart {
             policy,
             console: None,
             reloading: None,
+            failed_dir: PathBuf::new(),
             restart: Restart::default(),
         }
     }
@@ -340,12 +343,17 @@ impl Parts {
     /// Returns whether the broker has restarted.
     async fn restart_broker(&mut self) -> bool {
         let Some(part) = &mut self.broker else { return false };
-        if part.restart.not_before.is_none()
-            && let Some(failure) = part.handle.as_ref().and_then(BrokerHandle::disk_failure)
-        {
-            part.restart.failed(failure.failed_path());
+        if let Some(broker) = &part.handle {
+            let Some((dir, file)) = broker.disk_failure() else { return false };
+            if part.restart.not_before.is_none() {
+                part.restart.failed(file.as_deref());
+            }
+            part.failed_dir = dir;
+        } else if part.options.log_dirs.len() > 1 {
+            // The broker can start without that directory, should it have failed again.
+            part.failed_dir.clone_from(&self.data_dir);
         }
-        if !part.restart.is_due(&part.options.data_dir).await {
+        if !part.restart.is_due(&part.failed_dir).await {
             return false;
         }
 

@@ -2,19 +2,20 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use loggos_control::quarantine::Quarantine;
+use loggos_limits::TokenBucket;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::kafka::disk_health::DiskHealth;
 use loggos_registry::{Registry, clock};
-use loggos_storage::disk::FsDisk;
 use loggos_tier::catalog::Purpose;
 use loggos_tier::store::Store;
 use loggos_trust::Trust;
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
@@ -31,13 +32,16 @@ use crate::facts::Collector;
 use crate::features::Feature;
 use crate::group::ownership::table::Groups;
 use crate::health::{self, ReplicaSync};
-use crate::lifecycle::identity::{Identity, IdentityFiles};
+use crate::lifecycle::directories::{self, Opened};
+use crate::lifecycle::identity::Identity;
 use crate::lifecycle::join::{self, Joined, Startup};
 use crate::lifecycle::registration::{LeaseRenewer, Registration};
 use crate::lifecycle::{controlled_shutdown, deferred_logs};
 use crate::listeners::ListenerSpec;
-use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
+use crate::log::{JournalMode, LogDirOptions};
+use crate::log_dirs::Directory;
 use crate::metadata::{Metadata, View};
+use crate::mover::Mover;
 use crate::offsets_topic::OffsetsTopic;
 use crate::options::BrokerOptions;
 use crate::partition::{Table, follower, isr};
@@ -69,10 +73,12 @@ pub struct BrokerHandle {
     /// Dropped first, so that a task which sees another field go is no failure.
     tasks: Tasks,
     context: Arc<Context>,
-    identity: Identity,
+    /// For each open log directory, like the watchdogs.
+    identities: Vec<Identity>,
     authentication: Arc<Authentication>,
-    dir: Arc<LogDir>,
-    watchdog: Watchdog,
+    watchdogs: Vec<Watchdog>,
+    /// A directory of several that works again.
+    repaired: Arc<OnceLock<PathBuf>>,
     replica_sync: watch::Receiver<ReplicaSync>,
     stop: watch::Sender<bool>,
     /// Resolves when the last connection is closed.
@@ -107,20 +113,20 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let descriptors = Descriptors::of_process(&options);
 
     // Recovery and the connection to the ensemble run concurrently.
-    let opening = open_logs(options.data_dir.clone(), log_options(&configs, descriptors));
+    let opening =
+        directories::open(&options, log_options(&configs, descriptors), configs.loggos_disk_timeout);
     let connecting = cluster_policy::connect(&options, &trust);
-    let (dir, registry) = join::connect_during(opening, connecting).await;
-    let dir = Arc::new(dir?);
+    let (opened, registry) = join::connect_during(opening, connecting).await;
+    let Opened { dirs, unfinished_moves } = opened?;
     let registry = registry?;
 
     let token_digest = credentials.token_digest();
     let startup =
-        Startup { options: &options, trust: &trust, listeners: &listeners, token_digest, dir: &dir };
-    let Joined { registration, epoch, session, metadata, balance_default } =
+        Startup { options: &options, trust: &trust, listeners: &listeners, token_digest, dirs: &dirs };
+    let Joined { registration, identities, epoch, session, metadata, balance_default } =
         join::join(&startup, &registry).await?;
     let configs = balance_default.apply_to(configs);
-    let identity = registration.identity.clone();
-    let me = identity.broker_id;
+    let me = registration.identity.broker_id;
     let cluster_id = metadata.view().cluster_id.clone();
 
     let (security, securing) =
@@ -137,15 +143,19 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
         balance_default,
     ));
 
-    let table = Arc::new(Table::new(me, Arc::clone(&dir), configs, epoch));
-    dir.run_blocking_with(block_in_place_if_possible);
-    let (watchdog, connections) = start_watchdog(&table)?;
+    let table = Arc::new(Table::new(me, dirs, configs, epoch));
+    for (dir, moves) in table.dirs().open.iter().zip(unfinished_moves) {
+        dir.run_blocking_with(block_in_place_if_possible);
+        moves.into_iter().for_each(|key| table.request_move(key, dir));
+    }
+    let (watchdogs, connections) = start_watchdogs(&table)?;
     let wiring = Wiring { me, trust, registry, metadata, admin, balancer, dialer, security, table };
 
     let controlling = wiring.start_membership(&mut tasks, registration, session);
     tasks.spawn("security", securing);
     let authentication = wiring.start_authentication(&mut tasks, settings, &options);
-    wiring.start_disk_health(&mut tasks, &watchdog);
+    wiring.start_disk_health(&mut tasks, &watchdogs);
+    let repaired = wiring.await_repairs(&mut tasks, &options);
     wiring.start_replicas(&mut tasks);
     let tier = wiring.start_tier(&mut tasks, store, &options);
     tokio::join!(await_ready(&wiring.metadata, &wiring.table, me, epoch), clock_survey::await_first());
@@ -161,10 +171,10 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     Ok(BrokerHandle {
         tasks,
         context,
-        identity,
+        identities,
         authentication,
-        dir,
-        watchdog,
+        watchdogs,
+        repaired,
         replica_sync,
         stop,
         served,
@@ -199,12 +209,15 @@ fn read_authentication(
     Ok((settings, credentials))
 }
 
-/// Starts the disk's watchdog, and returns it with the connections that it may close.
-fn start_watchdog(table: &Arc<Table>) -> Result<(Watchdog, Arc<OpenConnections>), BrokerError> {
+/// Starts each disk's watchdog, and returns them with the connections that they may close.
+fn start_watchdogs(table: &Arc<Table>) -> Result<(Vec<Watchdog>, Arc<OpenConnections>), BrokerError> {
     let connections = Arc::new(OpenConnections::default());
-    let to_close = Arc::clone(&connections);
-    let watchdog = Watchdog::start(table, Box::new(move || to_close.close_all()));
-    Ok((watchdog.map_err(|_| BrokerError::Interrupted)?, connections))
+    let start = |dir| {
+        let to_close = Arc::clone(&connections);
+        Watchdog::start(table, dir, Box::new(move || to_close.close_all()))
+            .map_err(|_| BrokerError::Interrupted)
+    };
+    Ok((table.dirs().open.iter().map(start).collect::<Result<_, _>>()?, connections))
 }
 
 /// The handles that a registered broker's tasks share.
@@ -260,31 +273,68 @@ impl Wiring {
         authentication
     }
 
-    fn start_disk_health(&self, tasks: &mut Tasks, watchdog: &Watchdog) {
-        let Self { metadata, admin, table, .. } = self.clone();
-        let peers = Arc::new(self.peers());
-        let shared = watchdog.shared.clone();
-        let watching = disk_health::canary::run(table.clone(), Handle::current());
+    fn start_disk_health(&self, tasks: &mut Tasks, watchdogs: &[Watchdog]) {
+        let watching = disk_health::canary::run(self.table.clone(), Handle::current());
         tasks.spawn("canary", loggos_scheduler::on_coordination_thread(watching.boxed()));
-        tasks.spawn("log-starts", disk_health::follow_log_starts(table.clone(), peers.clone()));
-        tasks.spawn("deleted-strays", disk_health::free_deleted_strays(table.clone(), admin.clone()));
-        tasks.spawn("disk-health", SteppingAside { table, metadata, admin, peers, shared }.run());
+
+        for (dir, watchdog) in self.table.dirs().open.iter().cloned().zip(watchdogs) {
+            let Self { metadata, admin, table, .. } = self.clone();
+            let peers = Arc::new(self.peers());
+            let shared = watchdog.shared.clone();
+            tasks.spawn(
+                "log-starts",
+                disk_health::follow_log_starts(table.clone(), dir.clone(), peers.clone()),
+            );
+            tasks.spawn(
+                "deleted-strays",
+                disk_health::free_deleted_strays(table.clone(), dir.clone(), admin.clone()),
+            );
+            tasks.spawn("disk-health", SteppingAside { table, dir, metadata, admin, peers, shared }.run());
+        }
+    }
+
+    fn await_repairs(&self, tasks: &mut Tasks, options: &BrokerOptions) -> Arc<OnceLock<PathBuf>> {
+        let repaired = Arc::new(OnceLock::new());
+        if options.log_dirs.len() > 1 {
+            let table = self.table.clone();
+            let state_dir = options.state_dir().to_owned();
+            let owner = (self.metadata.view().cluster_id.clone(), self.me);
+            let repaired = repaired.clone();
+            tasks.spawn_finite("disk-repairs", async move {
+                directories::await_repair(table.dirs(), &state_dir, &owner, &repaired).await;
+            });
+        }
+        repaired
     }
 
     /// Starts the tasks that keep this broker's replicas current, intact and within their retention.
     fn start_replicas(&self, tasks: &mut Tasks) {
-        let Self { me, registry, metadata, admin, dialer, table, .. } = self.clone();
-        tasks.spawn("leader-changes", follow(metadata.clone(), table.clone()));
-        tasks.spawn_finite("log-recovery", deferred_logs::run(table.clone()));
+        let Self { me, registry, metadata, dialer, table, .. } = self.clone();
+        let throttle = Arc::new(Mutex::new(TokenBucket::paced(0.0, Instant::now())));
+        for dir in &table.dirs().open {
+            self.start_directory(tasks, dir.clone(), throttle.clone());
+        }
+
         tasks.spawn("offline-replicas", table.clone().report_offline(registry.clone(), metadata.clone()));
-        tasks.spawn("retention", expiry::expire_records(table.clone(), registry.clone()));
-        tasks.spawn("producer-expiry", expiry::expire_producers(table.clone()));
-        tasks.spawn("scrubber", crate::scrubber::run(table.clone()));
         tasks.spawn("producer-limit", crate::producer_limit::run(table.clone()));
-        tasks.spawn("replica-fetchers", follower::run(me, metadata.clone(), table.clone(), dialer.clone()));
-        tasks.spawn("isr", isr::run(registry.clone(), metadata.clone(), table.clone()));
-        tasks.spawn("log-cleaner", cleaner::run(admin, table.clone()));
-        tasks.spawn("repair", Repairer { me, registry, metadata, table, dialer }.run());
+        tasks.spawn("replica-fetchers", follower::run(me, metadata.clone(), table.clone(), dialer));
+        tasks.spawn("isr", isr::run(registry, metadata, table));
+    }
+
+    /// Each log directory has its own of the tasks that wait for a disk.
+    fn start_directory(&self, tasks: &mut Tasks, dir: Arc<Directory>, throttle: Arc<Mutex<TokenBucket>>) {
+        let Self { me, registry, metadata, admin, dialer, table, .. } = self.clone();
+        tasks.spawn("leader-changes", follow(metadata.clone(), table.clone(), dir.clone()));
+        tasks.spawn_finite("log-recovery", deferred_logs::run(table.clone(), dir.clone()));
+        tasks.spawn("retention", expiry::expire_records(table.clone(), dir.clone(), registry.clone()));
+        tasks.spawn("producer-expiry", expiry::expire_producers(table.clone(), dir.clone()));
+        tasks.spawn("scrubber", crate::scrubber::run(table.clone(), dir.clone()));
+        tasks.spawn("log-cleaner", cleaner::run(admin.clone(), table.clone(), dir.clone()));
+        if table.dirs().are_several() {
+            tasks.spawn("disk-space", crate::gauges::measure_space(dir.clone()));
+            tasks.spawn("mover", Mover { table: table.clone(), target: dir.clone(), admin, throttle }.run());
+        }
+        tasks.spawn("repair", Repairer { me, registry, metadata, table, dir, dialer }.run());
     }
 
     fn start_tier(&self, tasks: &mut Tasks, store: Arc<dyn Store>, options: &BrokerOptions) -> Arc<Tier> {
@@ -365,8 +415,6 @@ impl Wiring {
             tier_reporter: Reporter::new(tier.clone(), options.store_url(), options.tier.is_none()),
             tier,
             facts: Arc::new(facts),
-            backpressure: table.dir().backpressure(),
-            disk_queue: Default::default(),
             groups,
             shares,
             offsets_topic: Arc::new(offsets_topic),
@@ -444,9 +492,19 @@ impl BrokerHandle {
         StopCheck { me: self.context.me, metadata: self.context.metadata.clone(), dialer: self.dialer() }
     }
 
-    /// Why the log directory is offline. Only a new start recovers it.
-    pub fn disk_failure(&self) -> Option<LogError> {
-        self.dir.failure()
+    /// An offline log directory that a restart recovers if its disk works, and the file on which it failed.
+    pub fn disk_failure(&self) -> Option<(PathBuf, Option<PathBuf>)> {
+        let dirs = self.context.table.dirs();
+        if let ([only], []) = (&dirs.open[..], &dirs.offline[..]) {
+            let failure = only.failure()?;
+            return Some((only.path().to_owned(), failure.failed_path().map(PathBuf::from)));
+        }
+
+        // The threads that a hung disk holds would keep all directories locked against the next start.
+        if dirs.open.iter().any(|dir| dir.isolation().is_hung()) {
+            return None;
+        }
+        Some((self.repaired.get()?.clone(), None))
     }
 
     /// Whether the coordinator has recently confirmed its session.
@@ -486,7 +544,13 @@ impl BrokerHandle {
         }
 
         // Ending the tasks drops their handles on the session.
-        self.tasks.shutdown().await;
+        let ending = self.tasks.shutdown();
+        if table.dirs().are_several() {
+            // A task can't be aborted while it waits for a hung disk.
+            let _ = tokio::time::timeout(STOP_DEADLINE, ending).await;
+        } else {
+            ending.await;
+        }
         shares.report();
 
         if let Err(error) = registry.resign().await {
@@ -497,32 +561,12 @@ impl BrokerHandle {
         }
 
         let registry = registry.clone();
+        let table = Arc::clone(table);
         drop((self.authentication, self.context));
         registry.end(CLOSE_SESSION_DEADLINE).await;
 
-        let dir = self.dir;
-        let identity = self.identity;
-        let watchdog = self.watchdog;
-        let closed = tasks::spawn_blocking(move || {
-            watchdog.stop();
-            close(&dir, &identity);
-        });
-        if closed.await.is_err() {
-            tracing::error!("closing the logs failed; the next start recovers them from the journal");
-        }
-    }
-}
-
-/// Flushes everything and marks a clean shutdown: later copies of the directory are complete.
-fn close(dir: &LogDir, identity: &Identity) {
-    dir.close();
-    if dir.failure().is_some() {
-        return;
-    }
-
-    // The identity file is in the log directory.
-    if let Err(error) = IdentityFiles::new(dir.path()).complete(identity) {
-        tracing::warn!(%error, "can't record the clean shutdown; copies of this data directory will count as incomplete");
+        let stops = self.watchdogs.into_iter().map(|watchdog| move || watchdog.stop()).collect();
+        directories::close(table.dirs(), self.identities, stops, table.configs().loggos_disk_timeout).await;
     }
 }
 
@@ -551,35 +595,15 @@ fn log_options(configs: &BrokerConfig, descriptors: Descriptors) -> LogDirOption
     }
 }
 
-async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, BrokerError> {
-    let began = Instant::now();
-    let open = move || {
-        // A directory without its logs must not pass for the one that was in sync. Opening it ends its blank
-        // state, so the incarnations go first.
-        if LogDir::is_blank(&FsDisk, &path) {
-            IdentityFiles::new(&path).clear_incarnations()?;
-        }
-        LogDir::open(Arc::new(FsDisk), &path, options, clock::now).map_err(BrokerError::from)
-    };
-    let dir = tasks::spawn_blocking(open).await.map_err(|_| BrokerError::Interrupted)??;
-
-    tracing::info!(
-        logs = dir.logs().len(),
-        deferred = dir.deferred_count(),
-        elapsed_ms = began.elapsed().as_millis() as u64,
-        "logs recovered"
-    );
-    Ok(dir)
-}
-
-/// Applies the latest metadata to the partition table, whenever it changes.
-async fn follow(metadata: Metadata, table: Arc<Table>) {
+/// Applies the latest metadata to the partitions of `dir`, whenever it or the broker epoch changes.
+async fn follow(metadata: Metadata, table: Arc<Table>, dir: Arc<Directory>) {
     let mut views = metadata.changes();
+    let mut epochs = table.epochs();
     loop {
         let view = Arc::clone(&views.borrow_and_update());
         let table_for_task = Arc::clone(&table);
-        let applied = Arc::clone(&view);
-        let done = tasks::spawn_blocking(move || table_for_task.apply(&applied)).await;
+        let own = Arc::clone(&dir);
+        let done = tasks::spawn_blocking(move || table_for_task.apply_in(&own, &view)).await;
         match done {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -588,14 +612,18 @@ async fn follow(metadata: Metadata, table: Arc<Table>) {
                 } else {
                     tracing::warn!(%error, "can't create or delete partitions; retrying");
                 }
-                tokio::time::sleep(RETRY_PAUSE).await;
-                continue;
+                // Only a restart recovers a failed directory, which until then just follows the roles.
+                if dir.failure().is_none() {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
+                }
             }
             Err(_) => return,
         }
 
-        if views.changed().await.is_err() {
-            return;
+        tokio::select! {
+            changed = views.changed() => if changed.is_err() { return },
+            _ = epochs.changed() => {}
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The log cleaner: compacts this broker's replicas, the most urgent first, on one thread of low priority. It
-//! also erases deleted records from the segments that have them.
+//! The log cleaner: compacts a log directory's replicas, the most urgent first, on one thread of low
+//! priority. It also erases deleted records from the segments that have them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use crate::config::BrokerConfig;
 use crate::controller::{Admin, FeatureError};
 use crate::features::Feature;
 use crate::log::{CleanerResources, LogError};
+use crate::log_dirs::Directory;
 use crate::partition::{Partition, Table};
 use crate::tasks;
 
@@ -63,7 +64,7 @@ impl PartlyDeleted {
 }
 
 /// Runs a round every `log.cleaner.backoff.ms`.
-pub async fn run(admin: Admin, table: Arc<Table>) {
+pub async fn run(admin: Admin, table: Arc<Table>, dir: Arc<Directory>) {
     let mut has_backlog = false;
     let mut partly_deleted = PartlyDeleted::default();
     let mut is_supported: Option<bool> = None;
@@ -72,7 +73,13 @@ pub async fn run(admin: Admin, table: Arc<Table>) {
             tokio::time::sleep(table.configs().log_cleaner_backoff.max(BACKOFF_MIN)).await;
         }
 
-        let mut partitions = table.all();
+        if dir.isolation().is_hung() {
+            continue;
+        }
+
+        let mut partitions = table.all_in(&dir);
+        // A move would have to copy each rewritten segment again.
+        partitions.retain(|partition| !table.is_moving(partition.key()));
         let erased = partly_deleted.due(&partitions, table.configs().loggos_checkpoint_interval / 2);
         partitions.retain(|partition| partition.config().cleanup_policy.compact);
         if partitions.is_empty() && erased.is_empty() {
@@ -130,7 +137,7 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
             thread::sleep(CHECKPOINT_POLL);
         }
         has_backlog |= partition.cleaner.clean(CleanerResources {
-            offset_map_bytes: table.configs().log_cleaner_dedupe_buffer_size,
+            offset_map_bytes: table.configs().log_cleaner_dedupe_buffer_size / table.dirs().open.len(),
             hash_secret: rand::random(),
             throttle: &mut throttle(table, partition),
         });
@@ -165,7 +172,7 @@ fn throttle(table: &Table, partition: &Partition) -> impl FnMut(usize) {
     let mut last_read = Instant::now();
     move |bytes| {
         COMPACTION_READ_BYTES_TOTAL.increment(bytes as u64);
-        let limit = table.configs().log_cleaner_io_max_bytes_per_second;
+        let limit = table.configs().log_cleaner_io_max_bytes_per_second / table.dirs().open.len() as f64;
         loggos_scheduler::sleep_after(device, last_read.elapsed(), bytes, Some(limit));
         last_read = Instant::now();
     }

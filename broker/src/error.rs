@@ -50,6 +50,12 @@ pub enum BrokerError {
     StorePolicy(#[source] TrustError),
     #[error("--data-dir: {0}")]
     Log(#[from] LogError),
+    #[error("--log-dirs: {0}")]
+    Directory(#[from] DirectoryError),
+    #[error("--log-dirs: {} is a log directory of Apache Kafka; run `loggos import kafka`, or name another", .0.display())]
+    KafkasLogDir(PathBuf),
+    #[error("--log-dirs: {dir} is a data directory; name its log directory, {dir}/broker", dir = .0.display())]
+    DataDirAsLogDir(PathBuf),
     #[error("--tier: {0}")]
     Tier(#[from] loggos_tier::store::StoreError),
     #[error("--coordinator: {0}")]
@@ -94,4 +100,33 @@ pub enum IdentityError {
          another --data-dir"
     )]
     OtherId { stored: BrokerId, requested: BrokerId },
+}
+
+/// Why one log directory is offline, or why the list of them is refused.
+#[derive(Debug, Error)]
+pub enum DirectoryError {
+    #[error("{} is or lies in {}; list each directory once, and none inside another", inner.display(), outer.display())]
+    Overlap { outer: PathBuf, inner: PathBuf },
+    #[error("{} and {} are copies of one log directory; list only the one that was used last", .0[0], .0[1])]
+    Clones([String; 2]),
+    #[error("{} has this broker's logs, and is not listed; add it, or move it to a listed path", .0.display())]
+    DefaultUnlisted(PathBuf),
+    #[error(
+        "they belong to different brokers or clusters, as each broker.json says; check the mounts, or give --broker-id"
+    )]
+    MixedOwners,
+    #[error("can't set aside the outdated copy of {log} in {dir}; free space there, or start without it")]
+    Duplicate { dir: String, log: String },
+    #[error("{} is offline, and no other directory has this broker's id; repair it, or give --broker-id", .0.display())]
+    UnknownId(PathBuf),
+    #[error("none can be used: {}", .0.join("; "))]
+    NoneLeft(Vec<String>),
+    #[error("{} belongs to broker {broker} of cluster {cluster}", path.display())]
+    Foreign { path: PathBuf, cluster: String, broker: BrokerId },
+    #[error("the disk of {} is not mounted", .0.display())]
+    Unmounted(PathBuf),
+    #[error("a write to {} does not return", .0.display())]
+    Hung(PathBuf),
+    #[error("can't write to {}: {source}", path.display())]
+    Unusable { path: PathBuf, source: std::io::Error },
 }

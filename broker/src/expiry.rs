@@ -4,26 +4,29 @@ use std::sync::Arc;
 
 use loggos_registry::Registry;
 
+use crate::log_dirs::Directory;
 use crate::partition::Table;
 use crate::{share_delivery, tasks};
 
-pub(crate) async fn expire_records(table: Arc<Table>, registry: Registry) {
+pub(crate) async fn expire_records(table: Arc<Table>, dir: Arc<Directory>, registry: Registry) {
     loop {
         tokio::time::sleep(table.configs().log_retention_check_interval).await;
-        let partitions = table.all();
+        let partitions = table.all_in(&dir);
         // Only these partitions expire: one that is added meanwhile doesn't know its holds yet.
         share_delivery::holds::refresh(&registry, &table, &partitions).await;
         let table = Arc::clone(&table);
-        let _ = tasks::spawn_blocking(move || table.expire(partitions)).await;
+        let dir = Arc::clone(&dir);
+        let _ = tasks::spawn_blocking(move || table.expire(&dir, partitions)).await;
     }
 }
 
-pub(crate) async fn expire_producers(table: Arc<Table>) {
+pub(crate) async fn expire_producers(table: Arc<Table>, dir: Arc<Directory>) {
     loop {
         let configs = table.configs();
         let interval = configs.producer_id_expiration_check_interval;
         tokio::time::sleep(interval.min(configs.log_retention_check_interval)).await;
         let table = Arc::clone(&table);
-        let _ = tasks::spawn_blocking(move || table.expire_producers()).await;
+        let dir = Arc::clone(&dir);
+        let _ = tasks::spawn_blocking(move || table.expire_producers(&dir)).await;
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use loggos_control::quarantine::Quarantine;
 use loggos_storage::disk::direct_write_fallbacks;
 
+use crate::log_dirs::Directory;
 use crate::partition::Table;
 use crate::{cleaner, tasks};
 
@@ -13,6 +14,11 @@ loggos_metrics::declare! {
     PARTITIONS: Gauge(Count) = "loggos_broker_partitions", "Partitions of which this broker keeps a replica";
     PARTITIONS_LED: Gauge(Count) = "loggos_broker_partitions_led", "Partitions that this broker leads";
     LOG_BYTES: Gauge(Bytes) = "loggos_broker_log_bytes", "Bytes of all logs that this broker keeps";
+    DIR_PARTITIONS: Gauge(Count) = "loggos_log_dir_partitions", "Replicas in this log directory";
+    DIR_LOG_BYTES: Gauge(Bytes) = "loggos_log_dir_log_bytes", "Bytes of the logs in this log directory";
+    DIR_TOTAL_BYTES: Gauge(Bytes) = "loggos_log_dir_capacity_bytes", "The size of this log directory's disk";
+    DIR_AVAILABLE_BYTES: Gauge(Bytes) = "loggos_log_dir_available_bytes",
+        "Free bytes on this log directory's disk";
     REPLICA_LAG_RECORDS: Gauge(Count) = "loggos_replica_lag_records",
         "Records that the slowest follower lacks, summed over the partitions led here";
     JOURNAL_USED_RATIO: Gauge(Number) = "loggos_journal_used_ratio",
@@ -23,6 +29,7 @@ loggos_metrics::declare! {
         "Direct writes that had to go through the page cache";
 }
 
+const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The interval per partition while no log and no role changes, and its limit.
 const IDLE_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
@@ -31,8 +38,9 @@ pub(crate) async fn run(table: Arc<Table>, quarantine: Arc<Quarantine>) {
     let mut seen = None;
     let mut due = Instant::now();
     loop {
-        let state = (table.dir().disk_status().journal_end, *table.applied().borrow());
-        if seen.replace(state) != Some(state) || Instant::now() >= due {
+        let ends: Vec<_> = table.dirs().open.iter().map(|dir| dir.disk_status().journal_end).collect();
+        let state = (ends, *table.applied().borrow());
+        if seen.replace(state.clone()) != Some(state) || Instant::now() >= due {
             let table = Arc::clone(&table);
             // It visits every partition and segment.
             due = Instant::now()
@@ -40,6 +48,15 @@ pub(crate) async fn run(table: Arc<Table>, quarantine: Arc<Quarantine>) {
         }
         quarantine.set_metrics(Instant::now());
         tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Keeps the space of one of several directories current, so that nothing else has to wait for its disk.
+pub(crate) async fn measure_space(dir: Arc<Directory>) {
+    loop {
+        tokio::time::sleep(SPACE_INTERVAL).await;
+        let dir = Arc::clone(&dir);
+        let _ = tasks::spawn_blocking(move || dir.measure_space()).await;
     }
 }
 
@@ -51,11 +68,22 @@ fn set_gauges(table: &Table) -> Duration {
     PARTITIONS.set(partitions.len() as f64);
     PARTITIONS_LED.set(leading as f64);
     LOG_BYTES.set(bytes as f64);
-    cleaner::set_gauges(&partitions);
+    cleaner::set_gauges(&table.responsive());
+
+    for dir in &table.dirs().open {
+        let label = || [("dir", dir.name.clone())];
+        let logs = || partitions.iter().map(|partition| partition.log()).filter(|log| dir.owns(log));
+        DIR_PARTITIONS.with(label()).set(logs().count() as f64);
+        DIR_LOG_BYTES.with(label()).set(logs().map(|log| log.size()).sum::<u64>() as f64);
+        if let Some(space) = dir.space() {
+            DIR_TOTAL_BYTES.with(label()).set(space.total as f64);
+            DIR_AVAILABLE_BYTES.with(label()).set(space.available as f64);
+        }
+    }
 
     let lag: i64 = partitions.iter().map(|partition| partition.leader.replica_lag()).sum();
     REPLICA_LAG_RECORDS.set(lag as f64);
-    JOURNAL_USED_RATIO.set(table.dir().journal_used());
+    JOURNAL_USED_RATIO.set(table.dirs().open.iter().map(|dir| dir.journal_used()).fold(0.0, f64::max));
     BACKGROUND_PAUSES_TOTAL.set(loggos_scheduler::pauses());
     DIRECT_WRITE_FALLBACKS_TOTAL.set(direct_write_fallbacks());
 

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use crate::config::TopicConfig;
 use crate::facts::Collector;
+use crate::log_dirs::LogDirs;
 use crate::metadata::{Metadata, PartitionView, TopicView, View};
 use crate::partition::Table;
 
@@ -205,7 +206,7 @@ pub async fn run(
         let pause = (began.elapsed() * REST_FACTOR).clamp(DEBOUNCE, INTERVAL / 2);
 
         set_gauges(&states, &view, facts.has_quorum());
-        let deferred = table.dir().deferred_count();
+        let deferred = table.dirs().deferred_count();
         PARTITIONS.with([("state", "recovering")]).set(deferred as f64);
         let recovering =
             (deferred > 0).then(|| format!("broker {me} has yet to recover {deferred} of its logs"));
@@ -217,14 +218,12 @@ pub async fn run(
         });
 
         let leaderless = leaderless_message(&states.no_leader);
-        let disk = table.disk_health().borrow().clone();
-        let slow = (disk.state == DiskState::Slow)
-            .then(|| format!("the disk of broker {me} is slow: {}", disk.cause));
+        let disks = disk_problems(me, table.dirs());
         let shared = shared_address(&view, me);
         if let Some(message) = shared.as_ref().filter(|message| !PROBLEMS.lock().contains(message)) {
             tracing::warn!("{message}");
         }
-        *PROBLEMS.lock() = leaderless.iter().cloned().chain(slow).chain(shared).chain(recovering).collect();
+        *PROBLEMS.lock() = leaderless.iter().cloned().chain(disks).chain(shared).chain(recovering).collect();
 
         // Elections take time, so only a problem that lasts for two checks is logged.
         if leaderless == before && leaderless != logged {
@@ -267,6 +266,21 @@ fn set_gauges(states: &States, view: &View, has_quorum: bool) {
     let absent = view.replica_counts.keys().filter(|id| !view.brokers.contains_key(id)).count();
     BROKERS_LIVE.set(if_current(view.brokers.len()));
     BROKERS_EXPECTED.set(if_current(view.brokers.len() + absent));
+}
+
+/// What is wrong with the disks of a broker that is ready nonetheless.
+fn disk_problems(me: BrokerId, dirs: &LogDirs) -> Vec<String> {
+    let mut problems = Vec::new();
+    for dir in &dirs.open {
+        let health = dir.health.borrow();
+        if health.state == DiskState::Slow {
+            problems.push(format!("the disk of broker {me} is slow: {}", health.cause));
+        } else if health.state.is_sick() && dirs.are_several() {
+            problems.push(format!("a log directory of broker {me} is {}", health.state.name()));
+        }
+    }
+    problems.extend(dirs.offline.iter().map(|_| format!("a log directory of broker {me} is offline")));
+    problems
 }
 
 #[cfg(test)]

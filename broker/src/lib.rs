@@ -4,6 +4,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`partition`] | a replica's log, role and waiting requests |
+//! | [`log_dirs`], `mover` | the log directories, and the moves of replicas between them |
 //! | [`api`] | one handler per API key |
 //! | `server` | sockets, framing and response order |
 //! | [`delegation`] | requests that a broker sends for a user of its console |
@@ -41,6 +42,8 @@ pub mod facts;
 mod gauges;
 mod health;
 pub mod lifecycle;
+pub mod log_dirs;
+mod mover;
 mod offsets_topic;
 mod options;
 mod orphans;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,8 +19,12 @@ const LOCAL_RETENTION: [(&str, &str); 2] =
 
 #[derive(Clone, Debug)]
 pub struct BrokerOptions {
-    /// Where the broker's logs are kept.
+    /// The default log directory, inside the server's data directory.
     pub data_dir: PathBuf,
+    /// The log directories; empty for `data_dir` alone.
+    pub log_dirs: Vec<PathBuf>,
+    /// The volume for the log directories' journals; `None` keeps each in its own directory.
+    pub journal_dir: Option<PathBuf>,
     /// Where clients connect; port 0 takes a free one.
     pub listen: SocketAddr,
     /// The address advertised to clients. `None` is the listen address or, on a wildcard, `host`. A lone
@@ -59,6 +63,8 @@ impl Default for BrokerOptions {
     fn default() -> Self {
         Self {
             data_dir: PathBuf::from("./loggos-data/broker"),
+            log_dirs: Vec::new(),
+            journal_dir: None,
             listen: SocketAddr::from(([127, 0, 0, 1], 9092)),
             advertise: None,
             host: None,
@@ -80,6 +86,14 @@ impl Default for BrokerOptions {
 }
 
 impl BrokerOptions {
+    /// The place of the broker's files that must not depend on one of several log directories.
+    pub(crate) fn state_dir(&self) -> &Path {
+        match self.data_dir.parent() {
+            Some(parent) if !self.log_dirs.is_empty() => parent,
+            _ => &self.data_dir,
+        }
+    }
+
     pub(crate) fn store(&self) -> Result<Arc<dyn Store>, StoreError> {
         self.tier.clone().map_or_else(|| store::open_directory(&self.data_dir.with_file_name("tier")), Ok)
     }

@@ -60,7 +60,7 @@ pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
 
 fn opened_before(table: &Table, time: Timestamp) -> Vec<Overdue> {
     let mut overdue = Vec::new();
-    for partition in table.all().iter().filter(|partition| partition.leads()) {
+    for partition in table.responsive().iter().filter(|partition| partition.leads()) {
         let producers = partition.log().producers();
         let old =
             producers.states().filter(|(_, state)| state.transaction.is_some_and(|open| open.since < time));

@@ -23,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 pub(crate) async fn run(table: Arc<Table>) {
-    let growth = table.dir().producer_growth();
+    let growths: Vec<_> = table.dirs().open.iter().map(|dir| dir.producer_growth()).collect();
     let mut warned_at = None::<Instant>;
     loop {
         let limit = table.configs().loggos_producer_states_max;
@@ -41,7 +41,9 @@ pub(crate) async fn run(table: Arc<Table>) {
             );
         }
 
-        let _ = tokio::time::timeout(INTERVAL, growth.wait(limit.div_ceil(STEPS))).await;
+        let step = limit.div_ceil(STEPS * growths.len());
+        let grown = futures::future::select_all(growths.iter().map(|growth| Box::pin(growth.wait(step))));
+        let _ = tokio::time::timeout(INTERVAL, grown).await;
     }
 }
 
@@ -50,6 +52,6 @@ fn evict(table: &Table, limit: usize) -> ProducerCensus {
         high_watermark: one.high_watermark(),
         is_in_sync: one.replica.is_in_sync(),
     };
-    let logs: Vec<_> = table.all().iter().map(|one| (Arc::clone(one.log()), progress(one))).collect();
+    let logs: Vec<_> = table.responsive().iter().map(|one| (Arc::clone(one.log()), progress(one))).collect();
     limit_producers(&logs, limit, clock::now())
 }

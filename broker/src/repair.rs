@@ -5,6 +5,7 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::dialer::Dialer;
 use crate::lifecycle::replaced_directory::{self, Distrusted};
 use crate::log::LogError;
+use crate::log_dirs::Directory;
 use crate::metadata::Metadata;
 use crate::partition::{Partition, RepairResponse, Table};
 use crate::tasks::spawn_blocking;
@@ -49,6 +51,7 @@ pub struct Repairer {
     pub registry: Registry,
     pub metadata: Metadata,
     pub table: Arc<Table>,
+    pub dir: Arc<Directory>,
     pub dialer: Dialer,
 }
 
@@ -63,18 +66,19 @@ impl Repairer {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if tried.elapsed() >= RETRY_PAUSE {
                 let table = Arc::clone(&self.table);
-                let _ = spawn_blocking(move || table.retry()).await;
+                let dir = Arc::clone(&self.dir);
+                let _ = spawn_blocking(move || table.retry(&dir)).await;
                 tried = Instant::now();
             }
 
             let logs = self
-                .table
-                .dir()
+                .dir
                 .logs_to_repair()
                 .into_iter()
                 .filter(|log| log.failure().is_none() && !log.is_closed());
             let mut partitions: Vec<_> =
                 logs.filter_map(|log| self.table.get_by_id(log.id().topic_id, log.id().partition)).collect();
+            partitions.retain(|partition| self.dir.owns(partition.log()));
             // Leaving comes first, because a repair truncates no replica that could still be elected.
             self.leave_isr(&partitions).await;
 
@@ -88,7 +92,9 @@ impl Repairer {
             }
 
             partitions.retain(|partition| !partition.log().integrity().holes().is_empty());
-            CORRUPT_PARTITIONS.set(partitions.len() as f64);
+            self.dir.corrupt_logs.store(partitions.len(), Ordering::Relaxed);
+            let counts = self.table.dirs().open.iter().map(|dir| dir.corrupt_logs.load(Ordering::Relaxed));
+            CORRUPT_PARTITIONS.set(counts.sum::<usize>() as f64);
             if !partitions.is_empty() && Instant::now() >= report_at {
                 partitions.iter().for_each(|partition| report(partition));
                 report_at = Instant::now() + REPORT_INTERVAL;
@@ -115,10 +121,10 @@ impl Repairer {
     async fn repair(&self, partition: &Arc<Partition>, connections: &mut Connections) {
         let (requests, mut requested) = mpsc::channel(1);
         let me = self.me;
-        let table = Arc::clone(&self.table);
+        let dir = Arc::clone(&self.dir);
         let shared = Arc::clone(partition);
         let repaired = spawn_blocking(move || {
-            shared.repair(me, table.dir(), &mut |source, offset| {
+            shared.repair(me, &dir, &mut |source, offset| {
                 let (respond, response) = oneshot::channel();
                 let _ = requests.blocking_send((source, offset, respond));
                 response.blocking_recv().unwrap_or(RepairResponse::failed(ErrorCode::NETWORK_EXCEPTION))

@@ -1,7 +1,6 @@
 //! Finds corruption in data that nobody reads: rereads all logs from the disk after each start, and then
 //! every few hours. `repair` handles what it finds.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use loggos_protocol::ids::Offset;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::log::{LogError, ScrubPosition, Scrubbed};
+use crate::log_dirs::Directory;
 use crate::partition::Table;
 use crate::tasks::{spawn_blocking, spawn_in_background};
 
@@ -28,8 +28,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until it is aborted.
-pub async fn run(table: Arc<Table>) {
-    let mut scrubber = Scrubber { table, saved_at: Instant::now() };
+pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
+    let mut scrubber = Scrubber { table, dir, saved_at: Instant::now() };
     scrubber.pause(START_DELAY).await;
     loop {
         scrubber.pass().await;
@@ -39,6 +39,7 @@ pub async fn run(table: Arc<Table>) {
 
 struct Scrubber {
     table: Arc<Table>,
+    dir: Arc<Directory>,
     saved_at: Instant,
 }
 
@@ -64,10 +65,9 @@ impl Scrubber {
 
     async fn pass(&mut self) {
         self.rate().await;
-        let table = Arc::clone(&self.table);
-        let interrupted = spawn_blocking(move || table.dir().scrub_position()).await.ok().flatten();
-        let mut logs = BTreeSet::from_iter(self.table.dir().deferred());
-        logs.extend(self.table.dir().logs().iter().map(|log| (log.id().topic_id, log.id().partition)));
+        let dir = Arc::clone(&self.dir);
+        let interrupted = spawn_blocking(move || dir.scrub_position()).await.ok().flatten();
+        let logs = self.dir.partitions();
         let starts = logs.into_iter().map(|(topic, partition)| (topic, partition, Offset::ZERO)).collect();
 
         self.saved_at = Instant::now();
@@ -93,10 +93,10 @@ impl Scrubber {
         let mut surveyed = None;
         loop {
             let rate = self.rate().await;
-            if self.table.dir().is_deferred(topic_id, partition) {
+            if self.dir.is_deferred(topic_id, partition) {
                 return Some((topic_id, partition, at));
             }
-            let log = self.table.dir().log(topic_id, partition)?;
+            let log = self.dir.log(topic_id, partition)?;
             // A log can grow faster than it is scrubbed.
             if at.max(log.log_start()) >= *end.get_or_insert(log.flushed_end()) {
                 return None;
@@ -136,8 +136,8 @@ impl Scrubber {
     }
 
     async fn save(&mut self, position: Option<ScrubPosition>) {
-        let table = Arc::clone(&self.table);
-        let _ = spawn_blocking(move || table.dir().set_scrub_position(position)).await;
+        let dir = Arc::clone(&self.dir);
+        let _ = spawn_blocking(move || dir.set_scrub_position(position)).await;
         self.saved_at = Instant::now();
     }
 }

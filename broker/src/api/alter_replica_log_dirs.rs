@@ -1,10 +1,8 @@
-//! AlterReplicaLogDirs (KIP-113). A broker has one log directory, so no replica ever moves.
-
-use std::path::Path;
+//! AlterReplicaLogDirs (KIP-113): requests moves between log directories, which `mover` carries out.
 
 use loggos_protocol::acl::Operation::Alter;
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::PartitionId;
+use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_replica_log_dirs_response::AlterReplicaLogDirTopicResult;
 use loggos_protocol::kafka::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
@@ -14,6 +12,10 @@ use super::guard::{Check, Verdict};
 use super::replicas::Topic;
 use super::results::WithPartitions;
 use super::{RequestContext, names};
+use crate::log_dirs::{Directory, is_named};
+
+/// No topic can have a longer name, so no preference is kept for one.
+const TOPIC_NAME_BYTES_MAX: usize = 249;
 
 pub(super) fn guard(
     request: &AlterReplicaLogDirsRequest,
@@ -46,23 +48,61 @@ pub(super) fn handle(
 ) -> AlterReplicaLogDirsResponse {
     let mut results = Vec::new();
     for dir in request.dirs {
-        let is_ours = Path::new(dir.path.as_str()) == context.log_dir();
+        let target = find(context, dir.path.as_str());
         for topic in dir.topics {
             let name = names::topic(&topic.name);
             let partitions = topic.partitions.iter().map(|index| {
-                let replica = context.replica(Topic::Name(&name), PartitionId::new(*index));
-                let code = match replica.map_err(ErrorCode::from) {
-                    _ if !is_ours => ErrorCode::LOG_DIR_NOT_FOUND,
-                    _ if context.table.dir().failure().is_some() => ErrorCode::KAFKA_STORAGE_ERROR,
-                    Ok(_) => ErrorCode::NONE,
-                    // The reassignment tool retries until the replica has arrived.
-                    Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => ErrorCode::REPLICA_NOT_AVAILABLE,
-                    Err(code) => code,
-                };
+                let moved =
+                    target.and_then(|target| request_move(context, &name, PartitionId::new(*index), target));
+                let code = moved.err().unwrap_or(ErrorCode::NONE);
                 AlterReplicaLogDirTopicResult::partition(*index, code)
             });
             results.push(AlterReplicaLogDirTopicResult::new(&topic.name, partitions));
         }
     }
     AlterReplicaLogDirsResponse::default().with_results(results)
+}
+
+fn find<'a>(context: &'a RequestContext, name: &str) -> Result<&'a Directory, ErrorCode> {
+    let dirs = context.table.dirs();
+    match dirs.open.iter().find(|dir| is_named(dir.name.as_ref(), name)) {
+        Some(dir) if dir.failure().is_none() => Ok(dir),
+        None if !dirs.offline.iter().any(|dir| is_named(&dir.path, name)) => {
+            Err(ErrorCode::LOG_DIR_NOT_FOUND)
+        }
+        _ => Err(ErrorCode::KAFKA_STORAGE_ERROR),
+    }
+}
+
+fn request_move(
+    context: &RequestContext,
+    topic: &TopicName,
+    id: PartitionId,
+    target: &Directory,
+) -> Result<(), ErrorCode> {
+    let table = &context.table;
+    let replica = context.replica(Topic::Name(topic), id);
+    // Naming a replica's own directory cancels its move, which is always allowed.
+    let stays = replica.as_ref().is_ok_and(|partition| target.owns(partition.log()));
+    if !stays && target.is_cordoned(&table.configs()) {
+        return Err(ErrorCode::INVALID_REPLICA_ASSIGNMENT);
+    }
+
+    let partition = match replica {
+        Ok(partition) => partition,
+        Err(absent) => {
+            if topic.as_str().len() <= TOPIC_NAME_BYTES_MAX {
+                table.prefer(TopicName::new(topic.as_str()), id, target);
+            }
+            // The reassignment tool retries until the replica has arrived.
+            let is_elsewhere = absent.code == ErrorCode::NOT_LEADER_OR_FOLLOWER;
+            return Err(if is_elsewhere { ErrorCode::REPLICA_NOT_AVAILABLE } else { absent.code });
+        }
+    };
+    if !stays && (target.state().is_sick() || table.dirs().of(partition.log()).failure().is_some()) {
+        return Err(ErrorCode::KAFKA_STORAGE_ERROR);
+    }
+
+    table.request_move(partition.key(), target);
+    Ok(())
 }

@@ -1,7 +1,6 @@
 //! What handlers work with: the broker's shared state, and the context of one request.
 
 use std::ops::Deref;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -19,7 +18,6 @@ use crate::dialer::Dialer;
 use crate::facts::Collector;
 use crate::group::ownership::table::Groups;
 use crate::listeners::ListenerSpec;
-use crate::log::Backpressure;
 use crate::metadata::Metadata;
 use crate::offsets_topic::{self, OffsetsTopic};
 use crate::partition::{Partition, Table};
@@ -47,10 +45,6 @@ pub struct Context {
     pub tier: Arc<Tier>,
     pub tier_reporter: Reporter,
     pub facts: Arc<Collector>,
-    /// Delays producers while the disk lags.
-    pub backpressure: Backpressure,
-    /// The order in which delayed producers go on.
-    pub disk_queue: tokio::sync::Mutex<()>,
     pub groups: Arc<Groups>,
     pub shares: Arc<Shares>,
     pub(crate) offsets_topic: Arc<OffsetsTopic>,
@@ -64,12 +58,6 @@ pub struct Context {
 }
 
 impl Context {
-    /// The log directory's absolute path, by which tools name it.
-    pub(super) fn log_dir(&self) -> PathBuf {
-        let path = self.table.dir().path();
-        std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
-    }
-
     pub(super) fn has_rack(&self) -> bool {
         self.metadata.view().brokers.get(&self.me).is_some_and(|broker| broker.rack.is_some())
     }

@@ -242,7 +242,7 @@ fn identity(context: &RequestContext) -> Configs {
     let mut set = |name: &str, value: String| identity.insert(name.to_owned(), value);
     set("broker.id", context.me.to_string());
     set("node.id", context.me.to_string());
-    set("log.dirs", context.log_dir().display().to_string());
+    set("log.dirs", context.table.dirs().names().join(","));
 
     let list = |entry: fn(&ListenerSpec) -> Option<String>| {
         context.listeners.iter().filter_map(entry).collect::<Vec<_>>().join(",")

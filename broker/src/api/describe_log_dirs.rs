@@ -1,5 +1,6 @@
-//! DescribeLogDirs: replica sizes, compaction status and missing offsets, and the disk's space and health.
+//! DescribeLogDirs: replica sizes, compaction status and missing offsets, and each disk's space and health.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use loggos_control::balancer::DiskCondition;
@@ -7,32 +8,65 @@ use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::compaction::STATUS_TAG;
 use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
-use loggos_protocol::kafka::disk_health::HEALTH_TAG;
+use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState, HEALTH_TAG};
 use loggos_protocol::kafka::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-use loggos_storage::space::disk_space;
 
 use super::{Context, RequestContext, names};
+use crate::log_dirs::{Directory, name_of, severity};
 
 pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+    let dirs = context.table.dirs();
+    let mut described = Vec::new();
+    for dir in &dirs.open {
+        let condition =
+            DiskCondition { health: dir.health.borrow().clone(), refuses_writes: dir.disk_status().is_full };
+        described.push((describe(context, &request, dir), condition));
+    }
+    for dir in &dirs.offline {
+        let result = DescribeLogDirsResult::default()
+            .with_error_code(ErrorCode::KAFKA_STORAGE_ERROR.raw())
+            .with_log_dir(names::text(&name_of(&dir.path)));
+        let health = DiskHealth { state: DiskState::Failed, cause: dir.cause.clone() };
+        described.push((result, DiskCondition { health, refuses_writes: false }));
+    }
+
+    // Older brokers and tools read only the first result, so it is the sickest, and has all missing offsets.
+    described.sort_by_key(|(_, condition)| Reverse(severity(condition.health.state)));
+    let mut results = Vec::new();
+    for (mut result, condition) in described {
+        let tags = &mut result.unknown_tagged_fields;
+        if request.unknown_tagged_fields.contains_key(&HEALTH_TAG) {
+            tags.insert(HEALTH_TAG, condition.to_bytes().into());
+        }
+        if request.unknown_tagged_fields.contains_key(&MISSING_TAG) && results.is_empty() {
+            tags.insert(MISSING_TAG, MissingOffsets::encode(&missing_offsets(context)).into());
+        }
+        results.push(result);
+    }
+    DescribeLogDirsResponse::default().with_results(results)
+}
+
+fn describe(context: &Context, request: &DescribeLogDirsRequest, dir: &Directory) -> DescribeLogDirsResult {
     let is_requested = |name: &TopicName, partition: PartitionId| match &request.topics {
         None => true,
         Some(topics) => topics
             .iter()
             .any(|topic| names::topic(&topic.topic) == *name && topic.partitions.contains(&partition.raw())),
     };
-    let with_compaction = request.unknown_tagged_fields.contains_key(&STATUS_TAG);
+    let with_compaction =
+        request.unknown_tagged_fields.contains_key(&STATUS_TAG) && !dir.isolation().is_hung();
 
     let mut topics: BTreeMap<TopicName, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
     let selects_none = request.topics.as_ref().is_some_and(Vec::is_empty);
-    for partition in if selects_none { Vec::new() } else { context.table.all() } {
+    for partition in if selects_none { Vec::new() } else { context.table.all_in(dir) } {
         if !is_requested(partition.topic(), partition.id()) {
             continue;
         }
 
-        let size = i64::try_from(partition.log().size()).unwrap_or(i64::MAX);
+        let size = signed(partition.log().size());
         let status = if with_compaction { partition.cleaner.status() } else { None };
         let tagged = status.map(|status| (STATUS_TAG, status.to_bytes().into()));
         topics.entry(partition.topic().clone()).or_default().push(
@@ -44,38 +78,46 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
         );
     }
 
-    let dir = context.table.dir();
-    let (total, usable) = space(dir.path());
+    let view = context.table.view();
+    // Tools expect a current log throughout a move, also while the table has neither replica.
+    for (topic, id) in context.table.switching_from(dir) {
+        if let Some(name) = view.names.get(&topic).filter(|name| is_requested(name, id)) {
+            let listed = topics.entry(name.clone()).or_default();
+            if listed.iter().all(|one| one.partition_index != id.raw()) {
+                listed.push(DescribeLogDirsPartition::default().with_partition_index(id.raw()));
+            }
+        }
+    }
+
+    for ((topic, id), progress) in context.table.moves_to(dir) {
+        if let Some(name) = view.names.get(&topic).filter(|name| is_requested(name, id)) {
+            let future = DescribeLogDirsPartition::default()
+                .with_partition_index(id.raw())
+                .with_partition_size(signed(progress.size))
+                .with_offset_lag(progress.lag)
+                .with_is_future_key(true);
+            topics.entry(name.clone()).or_default().push(future);
+        }
+    }
+
+    let (total, usable) = dir.space().map_or((-1, -1), |disk| (signed(disk.total), signed(disk.available)));
     let failed = dir.failure().is_some();
     let code = if failed { ErrorCode::KAFKA_STORAGE_ERROR } else { ErrorCode::NONE };
     let topics = topics.into_iter().map(|(name, partitions)| {
         DescribeLogDirsTopic::default().with_name(names::wire_topic(&name)).with_partitions(partitions)
     });
-    let with_health = request.unknown_tagged_fields.contains_key(&HEALTH_TAG);
-    let health = with_health.then(|| {
-        let health = context.table.disk_health().borrow().clone();
-        let condition = DiskCondition { health, refuses_writes: dir.disk_status().is_full };
-        (HEALTH_TAG, condition.to_bytes().into())
-    });
 
-    let mut result = DescribeLogDirsResult::default()
+    DescribeLogDirsResult::default()
         .with_error_code(code.raw())
-        .with_log_dir(names::text(&context.log_dir().display().to_string()))
+        .with_log_dir(names::text(&dir.name))
         .with_topics(topics.collect())
         .with_total_bytes(total)
         .with_usable_bytes(usable)
-        .with_unknown_tagged_fields(health.into_iter().collect());
-    if request.unknown_tagged_fields.contains_key(&MISSING_TAG) {
-        result
-            .unknown_tagged_fields
-            .insert(MISSING_TAG, MissingOffsets::encode(&missing_offsets(context)).into());
-    }
-    DescribeLogDirsResponse::default().with_results(vec![result])
 }
 
 fn missing_offsets(context: &Context) -> Vec<MissingOffsets> {
     let mut missing = Vec::new();
-    for partition in context.table.all() {
+    for partition in context.table.responsive() {
         let holes = partition.log().integrity().holes().into_iter();
         missing
             .extend(holes.map(|hole| MissingOffsets::new(partition.topic().clone(), partition.id(), hole)));
@@ -83,8 +125,6 @@ fn missing_offsets(context: &Context) -> Vec<MissingOffsets> {
     missing
 }
 
-/// The file system's total and usable bytes; -1 if unknown.
-fn space(path: &std::path::Path) -> (i64, i64) {
-    let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
-    disk_space(path).map_or((-1, -1), |disk| (signed(disk.total), signed(disk.available)))
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
 }

@@ -28,9 +28,9 @@ pub struct FarFollowers(AtomicU64);
 impl FarFollowers {
     fn set(&self, follower: BrokerId, is_far: bool) {
         let bit = 1_u64 << follower.raw().rem_euclid(64);
-        if (self.0.load(Ordering::Relaxed) & bit != 0) != is_far {
-            self.0.fetch_xor(bit, Ordering::Relaxed);
-        }
+        // Several connections of one follower may do this at once.
+        let next = |all: u64| ((all & bit != 0) != is_far).then_some(all ^ bit);
+        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     /// The bytes that far followers add to a connection's requests in flight. Flushed records take no memory.

@@ -21,6 +21,7 @@ use super::produce_checks::{Candidate, CheckStage, Checks, Requested, Unserved};
 use super::produce_response::{Accepted, Appended, respond};
 use super::produce_transaction::Transaction;
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, replicas};
+use crate::log_dirs::Directory;
 use crate::offsets_topic;
 use crate::partition::append_policy::{AppendPolicy, Rejection};
 use crate::partition::{Acks, Partition};
@@ -49,19 +50,43 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
         return Err(EarlyExit::MayLead(candidates));
     }
 
-    blocking_if_wide(checks.batches.len(), || checks.begin());
-    if checks.is_complete() {
+    blocking_if(checks.batches.len() > INLINE_PARTITIONS, || checks.begin());
+    let must_wait = context.table.dirs().open.iter().any(|dir| is_delayed_by(dir, &checks));
+    if checks.is_complete() && !must_wait {
         return Ok(append_all(context, &terms, checks));
     }
 
     let context = context.clone();
     Err(EarlyExit::Paused(Box::pin(async move {
-        let Some(mut checks) = checks.finish(&context).await else {
-            return Progress::Complete(Outcome::Close("its records could not be checked".to_owned()));
-        };
+        wait_for_disks(&context, &mut checks).await;
+        if !checks.is_complete() {
+            let Some(finished) = checks.finish(&context).await else {
+                return Progress::Complete(Outcome::Close("its records could not be checked".to_owned()));
+            };
+            checks = finished;
+        }
         checks.now = clock::now();
         append_all(&context, &terms, checks)
     })))
+}
+
+fn is_delayed_by(dir: &Directory, checks: &Checks) -> bool {
+    !dir.has_capacity() && checks.candidates().any(|batch| dir.owns(batch.partition.log()))
+}
+
+/// Waits for the request's own log directories, and rejects the batches of those that don't admit it.
+async fn wait_for_disks(context: &RequestContext, checks: &mut Checks) {
+    let bytes = checks.batches.iter().map(|batch| batch.records.len()).sum();
+    for dir in &context.table.dirs().open {
+        if !is_delayed_by(dir, checks) || dir.admit(bytes).await {
+            continue;
+        }
+
+        let candidates = checks.batches.iter_mut().flat_map(|batch| &mut batch.candidate);
+        for candidate in candidates.filter(|candidate| dir.owns(candidate.partition.log())) {
+            candidate.state = CheckStage::Checked(Err(ErrorCode::KAFKA_STORAGE_ERROR.into()));
+        }
+    }
 }
 
 /// The request's batches in their order, each with its replica if the client may write to it.
@@ -125,7 +150,9 @@ fn append_all(context: &RequestContext, terms: &Terms, checks: Checks) -> Progre
     let appender = Appender { context, terms, now: checks.now };
     // The records are freed once they are written, and not only with the response.
     let mut appended = Vec::with_capacity(checks.batches.len());
-    blocking_if_wide(checks.batches.len(), || {
+    // Each append may open or create a file, and thousands of them must not delay other connections. With
+    // several directories each append would leave the thread by itself, which costs more than doing so once.
+    blocking_if(checks.batches.len() > INLINE_PARTITIONS || context.table.dirs().are_several(), || {
         appended.extend(checks.batches.into_iter().map(|one| appender.take(one)))
     });
 
@@ -141,9 +168,8 @@ fn append_all(context: &RequestContext, terms: &Terms, checks: Checks) -> Progre
     Progress::Pending(respond(context.clone(), appended, Instant::now() + terms.timeout))
 }
 
-/// Each append may open or create a file. Thousands of them must not delay other connections.
-fn blocking_if_wide<T>(partitions: usize, work: impl FnOnce() -> T) -> T {
-    if partitions > INLINE_PARTITIONS && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+fn blocking_if<T>(may_block: bool, work: impl FnOnce() -> T) -> T {
+    if may_block && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
         tokio::task::block_in_place(work)
     } else {
         work()
@@ -189,6 +215,7 @@ impl Appender<'_> {
         let acks = self.terms.acks;
         let transaction = terms.transaction.as_ref().map_err(|code| *code)?.as_ref();
         let mut batch = state.into_batch(partition)?;
+        partition.replica.check_responsive()?;
         policy.imply_offset(&mut batch.header, || context.connection.client.software());
         let records = batch.header.record_count;
         let bytes = batch.len();

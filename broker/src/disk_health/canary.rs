@@ -32,8 +32,8 @@ pub(crate) async fn run(table: Arc<Table>, network: Handle) {
             }
 
             // Each wait identifies an operation in flight, so an equal one has lasted since the last check.
-            let waits = table.dir().disk_status().waits;
-            let mut pairs = before.replace(waits).into_iter().flatten().zip(waits);
+            let waits: Vec<_> = table.dirs().open.iter().flat_map(|dir| dir.disk_status().waits).collect();
+            let mut pairs = before.replace(waits.clone()).into_iter().flatten().zip(waits);
             stalled = if pairs.any(|(before, now)| now.is_some() && now == before) { stalled + 1 } else { 0 };
             if stalled >= CHECKS_WITH_STALL || check >= CHECKS_MAX {
                 let _ = has_run.recv();

@@ -11,6 +11,7 @@ use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartitio
 use loggos_protocol::kafka::messages::{self, ListOffsetsRequest};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
+use crate::log_dirs::Directory;
 use crate::partition::{Partition, Table};
 use crate::tasks;
 use crate::transaction::Peers;
@@ -24,11 +25,11 @@ const EARLIEST: i64 = -2;
 type Followed = BTreeMap<TopicName, BTreeMap<PartitionId, Arc<Partition>>>;
 
 /// Deletes what the leaders have deleted, whenever the disk is full.
-pub(crate) async fn follow_log_starts(table: Arc<Table>, peers: Arc<Peers>) {
-    let mut health = table.disk_health();
+pub(crate) async fn follow_log_starts(table: Arc<Table>, dir: Arc<Directory>, peers: Arc<Peers>) {
+    let mut health = dir.health.subscribe();
     while health.wait_for(|health| health.state == DiskState::Full).await.is_ok() {
         let mut by_leader: BTreeMap<BrokerId, Followed> = BTreeMap::new();
-        for partition in table.all().into_iter().filter(|partition| !partition.replica.is_in_sync()) {
+        for partition in table.all_in(&dir).into_iter().filter(|partition| !partition.replica.is_in_sync()) {
             let topic =
                 by_leader.entry(partition.replica.leader().0).or_default().entry(partition.topic().clone());
             topic.or_default().insert(partition.id(), partition);

@@ -1,5 +1,5 @@
 //! A broker whose disk has failed, is full or hangs gives up its leaderships and leaves the ISRs, and returns
-//! when the disk works again (docs/decisions/0029).
+//! when the disk works again (docs/decisions/0029). Each log directory does so for its own replicas.
 //!
 //! | File | Job |
 //! |---|---|
@@ -22,11 +22,11 @@ mod watchdog;
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::disk_health::DiskState;
-use loggos_storage::space::disk_space;
 
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::controller::TopicPartition;
 use crate::controller::election::{self, Elected};
+use crate::log_dirs::Directory;
 use crate::metadata::{PartitionView, View};
 pub(crate) use log_starts::follow_log_starts;
 pub use monitor::{Backoff, Diagnosis, Monitor};
@@ -38,8 +38,8 @@ pub(crate) use watchdog::Watchdog;
 pub(crate) const UNKNOWN_DISK: (f64, u64) = (0.0, u64::MAX);
 
 /// The used share of a disk, and its bytes.
-pub(crate) fn usage(directory: &std::path::Path) -> (f64, u64) {
-    let Some(disk) = disk_space(directory).ok().filter(|disk| disk.total > 0) else {
+pub(crate) fn usage(dir: &Directory) -> (f64, u64) {
+    let Some(disk) = dir.space().filter(|disk| disk.total > 0) else {
         return UNKNOWN_DISK;
     };
     (disk.used as f64 / disk.used.saturating_add(disk.available).max(1) as f64, disk.total)

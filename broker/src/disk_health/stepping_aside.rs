@@ -13,6 +13,7 @@ use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use super::departures;
 use super::watchdog::Shared;
 use crate::controller::Admin;
+use crate::log_dirs::Directory;
 use crate::metadata::Metadata;
 use crate::partition::Table;
 use crate::tasks;
@@ -25,6 +26,7 @@ const VERSION: i16 = 2;
 
 pub(crate) struct SteppingAside {
     pub table: Arc<Table>,
+    pub dir: Arc<Directory>,
     pub metadata: Metadata,
     pub admin: Admin,
     pub peers: Arc<Peers>,
@@ -38,7 +40,7 @@ impl SteppingAside {
         let mut handled = None;
         let mut has_disconnected = false;
         while samples.changed().await.is_ok() {
-            let state = self.table.disk_health().borrow().state;
+            let state = self.dir.state();
             let healthy = if matches!(state, DiskState::Slow | DiskState::Hung) {
                 self.healthy_peers().await
             } else {
@@ -59,8 +61,9 @@ impl SteppingAside {
             handled = situation;
 
             // Requests can be stuck in a write, or behind the journal's backpressure.
-            let is_stuck = (fault == DiskState::Hung && !healthy.is_empty())
-                || (self.table.dir().disk_status().waits_for_space && self.metadata.view().brokers.len() > 1);
+            let is_stuck = (fault == DiskState::Hung
+                && (!healthy.is_empty() || self.table.dirs().are_several()))
+                || (self.dir.disk_status().waits_for_space && self.metadata.view().brokers.len() > 1);
             if is_stuck && !has_disconnected {
                 has_disconnected = true;
                 (self.shared.disconnect)();
@@ -72,7 +75,8 @@ impl SteppingAside {
     async fn leave(&self, fault: DiskState, healthy: &BTreeSet<BrokerId>) -> bool {
         let view = self.metadata.view();
         let configs = self.table.configs();
-        let due = departures(self.table.me(), fault, &view, &configs, |broker| healthy.contains(&broker));
+        let mut due = departures(self.table.me(), fault, &view, &configs, |broker| healthy.contains(&broker));
+        due.retain(|((topic, id), _)| self.table.depends_on(&self.dir, (view.topics[topic].id, *id)));
         if due.is_empty() {
             return true;
         }
@@ -97,7 +101,7 @@ impl SteppingAside {
         false
     }
 
-    /// The other brokers that report a healthy disk.
+    /// The other brokers that report a healthy disk, and none that stalls.
     async fn healthy_peers(&self) -> BTreeSet<BrokerId> {
         let view = self.metadata.view();
         let request = &DiskHealth::request().with_topics(Some(Vec::new()));
@@ -106,15 +110,14 @@ impl SteppingAside {
             let response = tokio::time::timeout(PEER_TIMEOUT, self.peers.call(broker, request, VERSION))
                 .await
                 .ok()??;
-            Some((broker, DiskHealth::of(response.results.first()?).state))
+            let has = |state| response.results.iter().any(|dir| DiskHealth::of(dir).state == state);
+            // The replicas of a failed or full directory leave the ISRs, and so take nothing over.
+            Some((broker, has(DiskState::Healthy) && !has(DiskState::Slow) && !has(DiskState::Hung)))
         });
         let states: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
 
-        let healthy: BTreeSet<_> = states
-            .iter()
-            .filter(|(_, state)| *state == DiskState::Healthy)
-            .map(|(broker, _)| *broker)
-            .collect();
+        let healthy: BTreeSet<_> =
+            states.iter().filter(|(_, is_healthy)| *is_healthy).map(|(broker, _)| *broker).collect();
         self.shared.others_are_slow.store(healthy.is_empty() && !states.is_empty(), Ordering::Relaxed);
         healthy
     }

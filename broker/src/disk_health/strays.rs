@@ -6,6 +6,7 @@ use std::time::Duration;
 use loggos_protocol::kafka::disk_health::DiskState;
 
 use crate::controller::Admin;
+use crate::log_dirs::Directory;
 use crate::partition::Table;
 use crate::tasks;
 
@@ -13,13 +14,14 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Strays are normally kept, in case the registry has lost their topics. These can go, because the registry
 /// lists their topic ids as deleted by a user, and a new topic of the same name has another id.
-pub(crate) async fn free_deleted_strays(table: Arc<Table>, admin: Admin) {
-    let mut health = table.disk_health();
+pub(crate) async fn free_deleted_strays(table: Arc<Table>, dir: Arc<Directory>, admin: Admin) {
+    let mut health = dir.health.subscribe();
     while health.wait_for(|health| health.state == DiskState::Full).await.is_ok() {
         match admin.deleted_topics().await {
             Ok(deleted) => {
                 let table = Arc::clone(&table);
-                let _ = tasks::spawn_blocking(move || table.delete_strays_of(&deleted)).await;
+                let dir = Arc::clone(&dir);
+                let _ = tasks::spawn_blocking(move || table.delete_strays_of(&dir, &deleted)).await;
             }
             Err(error) => tracing::debug!(%error, "can't read the deleted topics; retrying"),
         }

@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::clock;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::Monitor;
+use crate::log_dirs::{Directory, LogDirs, name_of};
 use crate::partition::Table;
 
 loggos_metrics::declare! {
@@ -20,6 +22,8 @@ loggos_metrics::declare! {
         "1 while the disk of this role is slow, hung, full or failed";
     LOG_DIR_OFFLINE: Gauge(Number) = "loggos_broker_log_dir_offline",
         "1 when the disk has failed and nothing is written until it works again";
+    LOG_DIR_FAULT: Gauge(Number) = "loggos_log_dir_fault",
+        "1 while the disk of this log directory is slow, hung, full or failed";
 }
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
@@ -46,19 +50,27 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    pub fn start(table: &Arc<Table>, disconnect: Box<dyn Fn() + Send + Sync>) -> io::Result<Self> {
+    pub fn start(
+        table: &Arc<Table>,
+        dir: &Arc<Directory>,
+        disconnect: Box<dyn Fn() + Send + Sync>,
+    ) -> io::Result<Self> {
         let fault = watch::Sender::new(None);
         let shared = Arc::new(Shared { fault, others_are_slow: AtomicBool::new(false), disconnect });
         let (stop, stopped) = mpsc::channel();
         let (probe, probes) = mpsc::sync_channel(1);
 
-        let probed = Arc::clone(table);
+        let probed = Arc::clone(dir);
         let prober = thread::Builder::new()
             .name("disk-probe".to_owned())
-            .spawn(move || probes.iter().for_each(|()| probed.dir().probe()))?;
+            .spawn(move || probes.iter().for_each(|()| probed.probe()))?;
 
-        let sampler =
-            Sampler { table: Arc::clone(table), shared: Arc::clone(&shared), runtime: Handle::current() };
+        let sampler = Sampler {
+            table: Arc::clone(table),
+            dir: Arc::clone(dir),
+            shared: Arc::clone(&shared),
+            runtime: Handle::current(),
+        };
         let sampler = thread::Builder::new()
             .name("disk-watchdog".to_owned())
             .spawn(move || sampler.run(&stopped, &probe))?;
@@ -76,6 +88,7 @@ impl Watchdog {
 
 struct Sampler {
     table: Arc<Table>,
+    dir: Arc<Directory>,
     shared: Arc<Shared>,
     runtime: Handle,
 }
@@ -84,7 +97,7 @@ impl Sampler {
     fn run(self, stopped: &mpsc::Receiver<()>, probe: &mpsc::SyncSender<()>) {
         let mut monitor = Monitor::new(clock::moment());
         let mut canary: Option<(tokio::task::JoinHandle<()>, u32)> = None;
-        set_gauges(DiskState::Healthy);
+        set_gauges(self.table.dirs());
         let mut journal_end = None;
         let mut idle_samples = 0u32;
         let mut pause = SAMPLE_EVERY;
@@ -92,7 +105,7 @@ impl Sampler {
         while stopped.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
             let timeout = self.table.configs().loggos_disk_timeout;
             let others_are_slow = self.shared.others_are_slow.load(Ordering::Relaxed);
-            let status = self.table.dir().disk_status();
+            let status = self.dir.disk_status();
             let seen = monitor.observe(&status, others_are_slow, timeout, clock::moment());
 
             let previous_end = journal_end.replace(status.journal_end);
@@ -105,7 +118,8 @@ impl Sampler {
             if seen.wants_probe {
                 let _ = probe.try_send(());
             }
-            let before = self.table.set_disk_health(seen.health.clone()).state;
+            self.dir.isolation().set_hung(seen.fault == Some(DiskState::Hung));
+            let before = self.table.set_disk_health(&self.dir, seen.health.clone()).state;
             if (before, seen.health.state) != (DiskState::Healthy, DiskState::Healthy) {
                 self.shared.fault.send_replace(seen.fault);
             }
@@ -125,7 +139,7 @@ impl Sampler {
 
             // Last, because the log may be on the same disk.
             if before != seen.health.state {
-                set_gauges(seen.health.state);
+                set_gauges(self.table.dirs());
                 self.log(before, &seen.health);
             }
         }
@@ -133,7 +147,7 @@ impl Sampler {
 
     fn log(&self, before: DiskState, DiskHealth { state, cause }: &DiskHealth) {
         let broker = self.table.me();
-        let path = self.table.dir().path().display();
+        let path = self.dir.path().display();
         match state {
             DiskState::Failed => tracing::error!(
                 %broker, %path, cause,
@@ -151,9 +165,22 @@ impl Sampler {
     }
 }
 
-fn set_gauges(now: DiskState) {
-    for state in [DiskState::Slow, DiskState::Hung, DiskState::Full, DiskState::Failed] {
-        DISK_FAULT.with([("role", "broker"), ("cause", state.name())]).set(u8::from(state == now));
+fn set_gauges(dirs: &LogDirs) {
+    // One watchdog at a time, so that the last to write has seen all states.
+    static SETTING: Mutex<()> = Mutex::new(());
+    let _setting = SETTING.lock();
+
+    let offline = dirs.offline.iter().map(|dir| (name_of(&dir.path), DiskState::Failed));
+    let states: Vec<_> = dirs.open.iter().map(|dir| (dir.name.clone(), dir.state())).chain(offline).collect();
+    let has = |fault| f64::from(states.iter().any(|(_, state)| *state == fault));
+
+    for fault in [DiskState::Slow, DiskState::Hung, DiskState::Full, DiskState::Failed] {
+        DISK_FAULT.with([("role", "broker"), ("cause", fault.name())]).set(has(fault));
+        for (dir, state) in &states {
+            LOG_DIR_FAULT
+                .with([("dir", dir.clone()), ("cause", fault.name().to_owned())])
+                .set(u8::from(*state == fault));
+        }
     }
-    LOG_DIR_OFFLINE.set(f64::from(now == DiskState::Failed));
+    LOG_DIR_OFFLINE.set(has(DiskState::Failed));
 }

@@ -28,7 +28,6 @@ use loggos_boxed::boxed;
 use loggos_protocol::facts::{ClientFacts, Points, Rates, Series};
 use loggos_protocol::ids::{BrokerId, GroupId, Timestamp, TopicName, TopicPartition};
 use loggos_registry::{Registry, clock};
-use loggos_storage::space::disk_space;
 use parking_lot::Mutex;
 
 use self::clients::Clients;
@@ -153,8 +152,11 @@ impl Collector {
 
         let mut sample = self.sample_traffic();
         sample.extend(self.sample_lags(at, lags));
-        if let Ok(disk) = disk_space(self.table.dir().path()) {
-            sample.insert(Series::DiskUsed, disk.total.saturating_sub(disk.available) as f64);
+        let disks = self.table.dirs().open.iter().filter_map(|dir| dir.space());
+        if let Some(used) =
+            disks.map(|disk| disk.total.saturating_sub(disk.available)).reduce(u64::saturating_add)
+        {
+            sample.insert(Series::DiskUsed, used as f64);
         }
 
         if let Some(dir) = self.history_dir.get()

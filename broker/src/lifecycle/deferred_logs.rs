@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 
 use crate::log::{LogDir, LogError};
+use crate::log_dirs::Directory;
 use crate::metadata::{PartitionView, View};
 use crate::partition::Table;
 use crate::tasks;
@@ -52,17 +53,17 @@ pub(super) fn must_stay_candidate(dir: &LogDir, view: &View, me: BrokerId) -> bo
 }
 
 /// Returns when no log is deferred any more.
-pub async fn run(table: Arc<Table>) {
+pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
     let began = Instant::now();
-    let logs = table.dir().deferred_count();
+    let logs = dir.deferred_count();
     if logs == 0 {
         return;
     }
 
     // Before the first view, the table would take every recovered log for unassigned.
     let _ = table.applied().wait_for(|version| *version > 0).await;
-    while let Err(error) = recover_all(&table).await {
-        let logs = table.dir().deferred_count();
+    while let Err(error) = recover_all(&table, &dir).await {
+        let logs = dir.deferred_count();
         tracing::error!(%error, logs, "can't recover some logs, which are offline; retrying");
         tokio::time::sleep(RETRY_PAUSE).await;
     }
@@ -70,14 +71,15 @@ pub async fn run(table: Arc<Table>) {
 }
 
 /// A log that fails holds back no other.
-async fn recover_all(table: &Arc<Table>) -> Result<(), LogError> {
+async fn recover_all(table: &Arc<Table>, dir: &Arc<Directory>) -> Result<(), LogError> {
     let mut outcome = Ok(());
-    for partitions in table.dir().deferred().chunks(RECOVERED_AT_ONCE) {
+    for partitions in dir.deferred().chunks(RECOVERED_AT_ONCE) {
         let table = Arc::clone(table);
+        let dir = Arc::clone(dir);
         let partitions = partitions.to_vec();
-        let recover = move || match table.dir().recover(&partitions) {
+        let recover = move || match dir.recover(&partitions) {
             Err(LogError::Closed) => Err(LogError::Closed),
-            recovered => recovered.and(table.add_recovered(&partitions)),
+            recovered => recovered.and(table.add_recovered(&dir, &partitions)),
         };
         let recovered = tasks::spawn_blocking(recover).await.unwrap_or(Err(LogError::Closed));
         outcome = outcome.and(recovered);

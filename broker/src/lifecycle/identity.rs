@@ -1,4 +1,4 @@
-//! The file in the data directory that says who this broker is, and which incarnations the directory holds.
+//! The file in each log directory that says who this broker is, and which incarnations the directory holds.
 //! It is valid only after a registration: until then it has a temporary name and isn't trusted.
 //!
 //! ```text
@@ -34,6 +34,9 @@ pub struct Identity {
     pub cluster_id: String,
     #[serde(flatten)]
     pub incarnations: Incarnations,
+    /// A random id, once the directory is one of several. It shows that two paths are copies of one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory_id: Option<String>,
     /// Identifies the file itself, which a copy does not preserve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     file: Option<FileId>,
@@ -79,6 +82,12 @@ pub struct Found {
     pub next: Option<Identity>,
     /// The last rejection for a duplicate id.
     pub rejection: Option<Rejection>,
+}
+
+impl Found {
+    pub fn directory_id(&self) -> Option<String> {
+        self.known.iter().chain(&self.next).find_map(|identity| identity.directory_id.clone())
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -247,7 +256,7 @@ impl IdentityFiles {
 
 impl Identity {
     pub const fn new(broker_id: BrokerId, cluster_id: String, incarnations: Incarnations) -> Self {
-        Self { broker_id, cluster_id, incarnations, file: None, crc: None }
+        Self { broker_id, cluster_id, incarnations, directory_id: None, file: None, crc: None }
     }
 
     fn checksum(&self) -> u32 {

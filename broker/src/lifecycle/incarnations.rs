@@ -18,6 +18,16 @@ pub struct Incarnations {
     complete: Option<String>,
 }
 
+/// The name of an incarnation on so many log directories. Other brokers only compare names.
+pub fn name(random: &str, directories: usize) -> String {
+    if directories == 1 { random.to_owned() } else { format!("{random}+{directories}") }
+}
+
+/// How many log directories the incarnation with this name had.
+pub fn directories_of(name: &str) -> usize {
+    name.rsplit_once('+').and_then(|(_, count)| count.parse().ok()).unwrap_or(1)
+}
+
 fn unnamed() -> Vec<String> {
     vec![String::new()]
 }

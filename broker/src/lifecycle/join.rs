@@ -1,6 +1,7 @@
 //! Joins the cluster at startup: finds the broker's id in its options, its data directory or the registry,
 //! and registers it.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,18 +14,19 @@ use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::custody::Custody;
 use super::deferred_logs;
 use super::duplicate_id;
 use super::identity::{Found, Identity, IdentityFiles, Rejection};
-use super::incarnations::Incarnations;
 use super::previous_session::PreviousSession;
 use super::registration::Registration;
-use super::replaced_directory::Distrusted;
+use super::replaced_directory::{self, Distrusted};
 use super::server_names::ServerNames;
+use super::succession::Succession;
 use crate::balancer::DefaultMode;
-use crate::error::{BrokerError, IdentityError};
+use crate::error::{BrokerError, DirectoryError, IdentityError};
 use crate::listeners::ListenerSpec;
-use crate::log::LogDir;
+use crate::log_dirs::{Directory, LogDirs};
 use crate::metadata::{BrokerStates, Metadata, View};
 use crate::options::BrokerOptions;
 use crate::tasks;
@@ -40,6 +42,8 @@ const KAFKAS_NODES: [&str; 3] = ["/feature", "/log_dir_event_notification", "/mi
 
 pub struct Joined {
     pub registration: Registration,
+    /// That of each open log directory.
+    pub identities: Vec<Identity>,
     pub epoch: BrokerEpoch,
     /// The session of its registration.
     pub session: i64,
@@ -53,7 +57,7 @@ pub struct Startup<'a> {
     pub listeners: &'a [ListenerSpec],
     pub token_digest: String,
     pub trust: &'a Trust,
-    pub dir: &'a Arc<LogDir>,
+    pub dirs: &'a LogDirs,
 }
 
 /// Connects while the logs are recovered, and keeps the session until then: a broker's lasts for less than a
@@ -118,10 +122,13 @@ async fn try_join(
 ) -> Result<Joined, BrokerError> {
     let options = start.options;
     reject_kafkas_tree(registry).await?;
-    let files = IdentityFiles::new(&options.data_dir);
+    let dirs = &start.dirs.open;
+    let files: Vec<_> = dirs.iter().map(|dir| IdentityFiles::new(dir.path())).collect();
 
     // A registry that has lost its data must get another id, or it would look as if all topics were deleted.
-    let may_choose = options.local_coordinator.is_some() && start.dir.is_empty();
+    let may_choose = options.local_coordinator.is_some()
+        && start.dirs.offline.is_empty()
+        && dirs.iter().all(|dir| dir.is_empty());
     let chosen = if may_choose { options.cluster_id.clone() } else { None };
     let fresh = chosen.unwrap_or_else(|| TopicId::new(uuid::Uuid::new_v4()).to_string());
     let cluster_id = registry.ensure_roots(&fresh).await?;
@@ -138,57 +145,57 @@ async fn try_join(
     let is_alone =
         options.local_coordinator.as_ref().is_some_and(|local| local.address == options.coordinator)
             && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
-    let mut found = files.load(is_alone)?;
-    promote(&mut found, registry).await?;
+    let mut found = Vec::new();
+    let mut known = options.broker_id;
+    for (dir, files) in dirs.iter().zip(&files) {
+        let mut own = files.load(is_alone)?;
+        promote(&mut own, registry).await?;
+        known = known_id(dir.path(), known, own.known.as_ref(), &cluster_id)?;
+        found.push(own);
+    }
+
     let server = options.local_coordinator.as_ref();
     let server_names = ServerNames::read(registry).await?;
     let inherited = server.and_then(|server| server_names.inherited_by(server));
-    let id = match known_id(options, found.known.as_ref(), &cluster_id)?.or(*assigned).or(inherited) {
+    let id = match known.or(*assigned).or(inherited) {
         Some(id) => id,
+        // The broker's id may be in a directory that is offline.
+        None if let Some(offline) = start.dirs.offline.first() => {
+            return Err(DirectoryError::UnknownId(offline.path.clone()).into());
+        }
         None => *assigned.insert(registry.next_broker_id().await?),
     };
 
-    let name = uuid::Uuid::new_v4().simple().to_string();
-    let (incarnations, is_newcomer) =
-        incarnations(&found, id, !start.dir.is_empty(), *assigned == Some(id), name);
+    let mut succession = Succession::plan(start.dirs, &found, id, &cluster_id, *assigned == Some(id))?;
     // A directory that never had this id yields to the broker that has it.
-    if is_newcomer && found.rejection.is_some_and(|rejection| rejection.broker_id == id) {
+    if succession.is_newcomer && found.iter().any(|one| one.rejection == Some(Rejection { broker_id: id })) {
         duplicate_id::give_precedence(registry, start.trust, id).await?;
     }
 
-    // The directory learns the incarnation's name before the registry does. Otherwise a crash in between
-    // would make it look like a replaced directory.
-    let identity = Identity::new(id, cluster_id.clone(), incarnations);
-    let mut registration = registration(start, identity.clone());
+    // The directories learn the incarnation's name before the registry does. Otherwise a crash in between
+    // would make them look replaced.
+    renewing(registry, succession.remove_duplicates(start.dirs, registry)).await?;
+    let mut registration = registration(start, succession.identities[0].clone(), succession.custody.clone());
     registration.end_previous(registry).await?;
-    files.prepare(&identity)?;
-    registration.ignores_case = files.ignores_case();
+    succession.prepare(start.dirs, &found)?;
+    registration.ignores_case = files.iter().any(IdentityFiles::ignores_case);
+    let Succession { identities, custody, is_newcomer } = succession;
 
     // Only the metadata shows which deferred logs must be recovered before the registration.
     let read_metadata = || Metadata::start(registry.clone(), cluster_id.clone(), &options.configs);
     let mut early_metadata = None;
-    if start.dir.deferred_count() > 0 {
-        let dir = Arc::clone(start.dir);
-        let view = early_metadata.insert(read_metadata().await?).view();
-        let recovering = tasks::spawn_blocking(move || deferred_logs::recover_contested(&dir, &view, id));
-        if let Err(error) = renewing(registry, recovering).await.map_err(|_| BrokerError::Interrupted)? {
-            let view = early_metadata.as_ref().map(Metadata::view);
-            if view.is_some_and(|view| deferred_logs::must_stay_candidate(start.dir, &view, id)) {
-                return Err(error.into());
-            }
-            tracing::error!(%error, "can't recover some logs; other replicas lead them where possible");
-        }
+    if start.dirs.deferred_count() > 0 {
+        early_metadata = Some(read_metadata().await?);
     }
 
-    let mut corrupt = Distrusted::at_start(start.dir);
-    if let Some(view) = early_metadata.as_ref().map(Metadata::view) {
-        // A log that is still deferred may prove corrupt, and must not be a candidate by then.
-        for (topic, partition) in deferred_logs::contested(start.dir, &view, id) {
-            corrupt.insert(view.names[&topic].clone(), topic, partition);
+    let mut corrupt = Distrusted::default();
+    for dir in dirs {
+        if let Some(metadata) = &early_metadata {
+            renewing(registry, recover_contested(dir, metadata, id, &mut corrupt)).await?;
         }
+        corrupt.add_directory(dir, dirs.iter().map(|dir| &***dir));
     }
-    if early_metadata.is_some()
-        && !(corrupt.is_empty() && identity.incarnations.contains(&registry.number(id).await?.life))
+    if early_metadata.is_some() && !(corrupt.is_empty() && custody.is_whole(&registry.number(id).await?.life))
     {
         // The registration changes partition states, which the first view must show.
         early_metadata = None;
@@ -196,12 +203,12 @@ async fn try_join(
 
     let registered = registration.register(registry, &corrupt).await;
     if let Err(BrokerError::DuplicateId { .. }) = &registered {
-        files.record_rejection(Rejection { broker_id: id });
+        files.iter().for_each(|files| files.record_rejection(Rejection { broker_id: id }));
     }
     let (epoch, session) = registered?;
 
     BrokerStates::note_start(registry, id, is_newcomer).await?;
-    files.commit()?;
+    files.iter().try_for_each(IdentityFiles::commit)?;
     server_names.record(registry, id, server).await?;
 
     let is_registered = |view: &View| view.brokers.get(&id).is_some_and(|me| me.epoch == epoch);
@@ -214,8 +221,38 @@ async fn try_join(
         _ => read_metadata().await?,
     };
     // The registration has left the ISRs. A crash before this only makes the next start do that again.
-    start.dir.clear_suspicion()?;
-    Ok(Joined { registration, epoch, session, metadata, balance_default })
+    dirs.iter().try_for_each(|dir| dir.clear_suspicion())?;
+
+    let incarnation = identities[0].incarnations.last();
+    replaced_directory::reclaim(registry, &metadata.view(), id, incarnation, &custody).await?;
+    // A later registration finds this incarnation whole, or one that no directory here knows.
+    registration.custody.holdings.iter_mut().for_each(|holding| holding.partitions.clear());
+    Ok(Joined { registration, identities, epoch, session, metadata, balance_default })
+}
+
+/// Recovers the deferred logs that could be elected, and adds those that stay deferred to `corrupt`.
+async fn recover_contested(
+    dir: &Arc<Directory>,
+    metadata: &Metadata,
+    id: BrokerId,
+    corrupt: &mut Distrusted,
+) -> Result<(), BrokerError> {
+    let own = Arc::clone(dir);
+    let view = metadata.view();
+    let recovering = tasks::spawn_blocking(move || deferred_logs::recover_contested(&own, &view, id));
+    if let Err(error) = recovering.await.map_err(|_| BrokerError::Interrupted)? {
+        if deferred_logs::must_stay_candidate(dir, &metadata.view(), id) {
+            return Err(error.into());
+        }
+        tracing::error!(%error, "can't recover some logs; other replicas lead them where possible");
+    }
+
+    // A log that is still deferred may prove corrupt, and must not be a candidate by then.
+    let view = metadata.view();
+    for (topic, partition) in deferred_logs::contested(dir, &view, id) {
+        corrupt.insert(view.names[&topic].clone(), topic, partition);
+    }
+    Ok(())
 }
 
 /// Refuses a tree that Apache Kafka has used and no Loggos broker has. A broker that registered there would
@@ -244,64 +281,30 @@ async fn promote(found: &mut Found, registry: &Registry) -> Result<(), BrokerErr
     Ok(())
 }
 
-/// The id from the options or the data directory; `None` if a new one must be assigned.
+/// The `requested` id or that of the log directory at `path`; `None` if a new one must be assigned.
 fn known_id(
-    options: &BrokerOptions,
+    path: &Path,
+    requested: Option<BrokerId>,
     known: Option<&Identity>,
     cluster_id: &str,
 ) -> Result<Option<BrokerId>, BrokerError> {
-    let Some(known) = known else { return Ok(options.broker_id) };
+    let Some(known) = known else { return Ok(requested) };
     if known.cluster_id != cluster_id {
         let theirs = known.cluster_id.clone();
         let ours = cluster_id.to_owned();
-        return Err(BrokerError::OtherCluster { path: options.data_dir.clone(), theirs, ours });
+        return Err(BrokerError::OtherCluster { path: path.to_owned(), theirs, ours });
     }
 
-    match options.broker_id {
+    match requested {
         Some(requested) if requested != known.broker_id => {
             let source = IdentityError::OtherId { stored: known.broker_id, requested };
-            Err(BrokerError::Identity { path: IdentityFiles::new(&options.data_dir).file(), source })
+            Err(BrokerError::Identity { path: IdentityFiles::new(path).file(), source })
         }
         _ => Ok(Some(known.broker_id)),
     }
 }
 
-/// The incarnations of broker `id` that a directory holds, including the new one called `name`; and whether
-/// the directory was never registered, or is a copy of one that was.
-fn incarnations(
-    found: &Found,
-    id: BrokerId,
-    has_logs: bool,
-    is_new: bool,
-    name: String,
-) -> (Incarnations, bool) {
-    let of = |identity: &Option<Identity>| {
-        let own = identity.as_ref().filter(|identity| identity.broker_id == id);
-        own.map_or_else(Incarnations::none, |identity| identity.incarnations.clone())
-    };
-    let mut known = of(&found.known);
-    let next = of(&found.next);
-
-    // Before incarnations had names, the file was written before the registration, so without a log it proves
-    // nothing.
-    if !has_logs && known.is_unnamed() {
-        known = Incarnations::none();
-    }
-
-    let is_newcomer = known.is_empty();
-    if next.is_begun() {
-        // It was prepared, and the registration may have succeeded.
-        return (next, is_newcomer);
-    }
-
-    if is_newcomer && is_new {
-        known = Incarnations::of_new_id();
-    }
-    known.begin(name);
-    (known, is_newcomer)
-}
-
-fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
+fn registration(start: &Startup<'_>, identity: Identity, custody: Custody) -> Registration {
     let options = start.options;
     let endpoint = |listener: &ListenerSpec| {
         let (host, port) = options.advertised(listener);
@@ -317,50 +320,18 @@ fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
 
     let replication = options.replication_advertise.clone();
     let rack = options.rack.clone();
-    let session_file = PreviousSession::open(&options.data_dir).map(|file| Arc::new(Mutex::new(file)));
+    let session_file = PreviousSession::open(options.state_dir()).map(|file| Arc::new(Mutex::new(file)));
     let local_coordinator = options.local_coordinator.as_ref().map(|local| local.server);
     Registration {
         has_tier_store: options.tier.is_some(),
         ignores_case: false,
         identity,
+        custody,
         endpoints,
         trust: start.trust.clone(),
         replication,
         rack,
         session_file,
         local_coordinator,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn identity(id: i32, names: &[&str]) -> Option<Identity> {
-        let mut incarnations = Incarnations::none();
-        names.iter().for_each(|name| incarnations.begin((*name).to_owned()));
-        Some(Identity::new(BrokerId::new(id), "cluster".to_owned(), incarnations))
-    }
-
-    #[test]
-    fn a_directory_holds_the_incarnations_that_it_was_registered_with() {
-        let of = |known, next, has_logs| {
-            let found = Found { known, next, rejection: None };
-            let (incarnations, is_newcomer) =
-                incarnations(&found, BrokerId::new(1), has_logs, false, "new".to_owned());
-            (incarnations.names().join(","), is_newcomer)
-        };
-        let expected = |text: &str, is_newcomer| (text.to_owned(), is_newcomer);
-        assert_eq!(of(None, None, false), expected("new", true));
-        assert_eq!(of(None, identity(1, &["a"]), false), expected("a", true), "prepared, and back");
-        assert_eq!(of(identity(1, &["a"]), identity(1, &["a", "b"]), true), expected("a,b", false));
-        assert_eq!(of(identity(1, &["a"]), None, false), expected("a,new", false));
-        assert_eq!(of(identity(1, &["a"]), identity(2, &["b"]), false), expected("a,new", false));
-        assert_eq!(of(identity(1, &[""]), None, true), expected(",new", false));
-        assert_eq!(
-            of(identity(1, &[""]), None, false),
-            expected("new", true),
-            "it was written and then rejected"
-        );
     }
 }

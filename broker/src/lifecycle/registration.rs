@@ -13,6 +13,7 @@ use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::custody::Custody;
 use super::duplicate_id;
 use super::identity::Identity;
 use super::previous_session::PreviousSession;
@@ -32,8 +33,9 @@ const DUPLICATE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub struct Registration {
-    /// The broker's id, and the incarnations that its data directory holds; the last is the current one.
+    /// The broker's id, and the incarnations that its first directory holds; the last is the current one.
     pub identity: Identity,
+    pub(super) custody: Custody,
     pub endpoints: Endpoints,
     /// The broker's credentials, for probing another broker that has its id.
     pub trust: Trust,
@@ -108,13 +110,12 @@ impl Registration {
             Some(holder) => (holder.session == session).then_some(holder.epoch),
             None => {
                 let is_replaced =
-                    !incarnations.contains(&number.life) && !Bug::TrustsAnyDirectory.is_planted();
-                let count = if is_replaced {
-                    replaced_directory::disown(registry, id, &number).await?
-                } else if corrupt.is_empty() {
-                    Some(number.lives)
+                    !self.custody.is_whole(&number.life) && !Bug::TrustsAnyDirectory.is_planted();
+                let count = if is_replaced || !corrupt.is_empty() {
+                    let remaining = is_replaced.then_some(&self.custody);
+                    replaced_directory::withdraw(registry, id, &number, remaining, corrupt).await?
                 } else {
-                    replaced_directory::distrust(registry, id, &number, corrupt).await?
+                    Some(number.lives)
                 };
                 let Some(count) = count else { return Ok(None) };
                 registry.begin_life(id, &self.record(), (incarnations.last(), count)).await?
@@ -134,7 +135,7 @@ impl Registration {
             .with_features(crate::features::SUPPORTED)
             .with_features(self.has_tier_store.then_some((crate::features::TIER_STORE, 1)).as_slice())
             .with_features(self.ignores_case.then_some((crate::features::IGNORES_CASE, 1)).as_slice())
-            .with_lives(self.identity.incarnations.names());
+            .with_lives(&self.custody.whole_incarnations());
         match &self.replication {
             Some((host, port)) => record.with_replication(host, *port),
             None => record,
@@ -193,6 +194,11 @@ impl LeaseRenewer {
         let mut is_logged = false;
         loop {
             match self.registration.try_to_register(&self.registry, &Distrusted::default()).await {
+                // A hung disk must not keep the lease from the others, so each directory follows by itself.
+                Ok(Some((epoch, session))) if self.table.dirs().are_several() => {
+                    self.table.set_epoch(epoch);
+                    return session;
+                }
                 Ok(Some((epoch, session))) => {
                     let table = Arc::clone(&self.table);
                     let view = self.metadata.clone();

@@ -1,6 +1,7 @@
 //! Handles a broker id on a different data directory: an empty one, an old copy or another broker's. The id's
 //! in-sync data is in the old directory, so the broker leaves all ISRs before it registers and could be
 //! elected. A partition whose last in-sync replica it was has no leader until the old directory returns.
+//! With several log directories, this concerns only the replicas that none of them vouches for.
 //!
 //! A directory with corrupt logs leaves in the same way, but stays where it is the last candidate
 //! (docs/decisions/0028).
@@ -27,8 +28,10 @@ use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::record::PartitionState;
 use loggos_registry::{BrokerNumber, NewState, Op, Registry, RegistryError, StoredTopic};
 
+use super::custody::Custody;
 use crate::controller::election;
 use crate::log::{Log, LogDir};
+use crate::metadata::View;
 
 /// The most partition states in one write.
 const STATES_MAX: usize = 400;
@@ -40,15 +43,27 @@ const LOGGED_MAX: usize = 20;
 pub struct Distrusted {
     /// Whether the whole directory is suspect, and not only the listed partitions.
     is_all: bool,
+    /// The replicas that are not suspect even so, because they are in other directories.
+    elsewhere: BTreeSet<(TopicId, PartitionId)>,
     partitions: BTreeMap<TopicName, BTreeSet<(TopicId, PartitionId)>>,
 }
 
 impl Distrusted {
     /// The distrusted replicas of a directory that has just been recovered.
     pub fn at_start(dir: &LogDir) -> Self {
-        Self {
-            is_all: dir.is_suspect(),
-            ..Self::of(dir.logs().iter().filter(|log| log.integrity().is_corrupt()))
+        let mut distrusted = Self::default();
+        distrusted.add_directory(dir, std::iter::empty());
+        distrusted
+    }
+
+    /// Adds the distrusted replicas of `dir`, which is one of `all`.
+    pub(super) fn add_directory<'a>(&mut self, dir: &LogDir, all: impl Iterator<Item = &'a LogDir>) {
+        if dir.is_suspect() {
+            self.is_all = true;
+            self.elsewhere = all.filter(|other| !other.is_suspect()).flat_map(LogDir::partitions).collect();
+        }
+        for log in dir.logs().iter().filter(|log| log.integrity().is_corrupt()) {
+            self.insert(log.id().topic.clone(), log.id().topic_id, log.id().partition);
         }
     }
 
@@ -57,7 +72,7 @@ impl Distrusted {
         for id in logs.map(|log| log.id()) {
             partitions.entry(id.topic.clone()).or_default().insert((id.topic_id, id.partition));
         }
-        Self { is_all: false, partitions }
+        Self { partitions, ..Self::default() }
     }
 
     pub(super) fn insert(&mut self, name: TopicName, topic: TopicId, partition: PartitionId) {
@@ -69,24 +84,89 @@ impl Distrusted {
     }
 
     pub fn contains(&self, name: &TopicName, topic: TopicId, partition: PartitionId) -> bool {
-        self.is_all || self.partitions.get(name).is_some_and(|known| known.contains(&(topic, partition)))
+        (self.is_all && !self.elsewhere.contains(&(topic, partition)))
+            || self.partitions.get(name).is_some_and(|known| known.contains(&(topic, partition)))
     }
 }
 
-/// Removes the `corrupt` replicas of `me` from their ISRs before it registers; the result is that of
-/// [`disown`].
-pub(crate) async fn distrust(
+/// Removes `me` from ISRs and ELRs while the id is vacant: where its replica is `corrupt`, and, if a
+/// directory of the last incarnation is gone, where the `remaining` ones don't vouch for it. Returns the
+/// incarnation count, or `None` if another registration came first and the caller must start again.
+pub(super) async fn withdraw(
     registry: &Registry,
     me: BrokerId,
     number: &BrokerNumber,
+    remaining: Option<&Custody>,
     corrupt: &Distrusted,
 ) -> Result<Option<i32>, RegistryError> {
+    debug_assert!(number.holder.is_none(), "a registered broker is disowned");
+
+    // Fence first: an ISR change that a leader requested for the previous incarnation must not apply after
+    // these writes.
     let Some(count) = registry.fence_lives(me, number).await? else { return Ok(None) };
-    let is_done = leave(registry, me, corrupt, &Registry::check_vacant(me, count), |state, me, is_alive| {
-        election::distrust(state, me, is_alive)
-    })
-    .await?;
+    let vacant = Registry::check_vacant(me, count);
+
+    if let Some(remaining) = remaining
+        && !disown(registry, me, &number.life, remaining, &vacant).await?
+    {
+        return Ok(None);
+    }
+    let is_done =
+        leave(registry, me, corrupt, &vacant, |state, me, is_alive| election::distrust(state, me, is_alive))
+            .await?;
     Ok(is_done.then_some(count))
+}
+
+/// Lets partitions await the registered `incarnation` in place of an earlier one that isn't whole, if their
+/// own directory is back. The controller then elects them.
+///
+/// That is safe because the directory has the awaited records, and knows the new incarnation too.
+pub(super) async fn reclaim(
+    registry: &Registry,
+    view: &View,
+    me: BrokerId,
+    incarnation: &str,
+    custody: &Custody,
+) -> Result<(), RegistryError> {
+    let is_back = |awaited: Option<&String>, key| {
+        awaited.is_some_and(|awaited| !custody.is_whole(awaited) && custody.vouches(awaited, key))
+    };
+
+    for known in view.topics.values() {
+        if !known
+            .partitions
+            .iter()
+            .any(|(id, partition)| is_back(partition.awaited.get(&me), (known.id, *id)))
+        {
+            continue;
+        }
+
+        // After a conflict the topic is read again, until it is written or deleted.
+        while let Some(topic) = registry.topic(&known.name).await? {
+            let mut states = Vec::new();
+            for (&partition, stored) in &topic.partitions {
+                if let Some(stored) = &stored.state
+                    && stored.state.leader == BrokerId::NONE
+                    && is_back(stored.state.awaited.get(&me), (topic.id, partition))
+                {
+                    let mut state = stored.state.clone();
+                    state.awaited.insert(me, incarnation.to_owned());
+                    state.leader_epoch = state.leader_epoch.next();
+                    states.push(NewState {
+                        topic: known.name.clone(),
+                        topic_id: topic.id,
+                        partition,
+                        state,
+                        version: stored.version,
+                    });
+                }
+            }
+            if !matches!(write(registry, &states, &[]).await?, Written::Conflict) {
+                break;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Removes the `corrupt` replicas of a registered broker from their ISRs. The broker keeps leading where no
@@ -174,31 +254,27 @@ async fn leave(
     Ok(true)
 }
 
-/// Removes `me` from all ISRs and ELRs while the id is vacant. Returns its incarnation count, or `None` if
-/// another registration came first and the caller must start again.
-pub(crate) async fn disown(
+/// Removes `me` from the ISRs and ELRs of the replicas that the `remaining` directories don't vouch for;
+/// false if the id is no longer `vacant`.
+async fn disown(
     registry: &Registry,
     me: BrokerId,
-    number: &BrokerNumber,
-) -> Result<Option<i32>, RegistryError> {
-    debug_assert!(number.holder.is_none(), "a registered broker is disowned");
-
-    // Fence first: an ISR change that a leader requested for the previous incarnation must not apply after
-    // these writes.
-    let Some(count) = registry.fence_lives(me, number).await? else { return Ok(None) };
-    let vacant = Registry::check_vacant(me, count);
-
+    last_incarnation: &str,
+    remaining: &Custody,
+    vacant: &[Op],
+) -> Result<bool, RegistryError> {
     let mut left = 0;
     let mut awaited = BTreeMap::new();
     for name in registry.topic_names().await? {
         // After a conflict the topic is read again, until it is written or deleted.
         loop {
             let Some(topic) = registry.topic(&name).await? else { break };
-            let states = disowned_states(registry, me, &number.life, &name, &topic).await?;
-            match write(registry, &states, &vacant).await? {
+            let mut states = disowned_states(registry, me, last_incarnation, &name, &topic).await?;
+            states.retain(|new| !remaining.vouches(last_incarnation, (new.topic_id, new.partition)));
+            match write(registry, &states, vacant).await? {
                 Written::All => {}
                 Written::Conflict => continue,
-                Written::IdInUse => return Ok(None),
+                Written::IdInUse => return Ok(false),
             }
 
             left += states.len();
@@ -211,7 +287,7 @@ pub(crate) async fn disown(
     }
 
     log_departures(me, left, &awaited);
-    Ok(Some(count))
+    Ok(true)
 }
 
 /// The new states of the topic's partitions that have `me` in their ISR or ELR. Those without another live

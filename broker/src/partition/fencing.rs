@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_registry::lease::{Lease, Moment};
 use parking_lot::Mutex;
 
@@ -17,6 +18,8 @@ const REDIRECT_MS: i64 = 3_000;
 #[derive(Debug, Default)]
 pub struct Fencing {
     lease: Arc<Lease>,
+    /// The lease covers no role from before this broker epoch.
+    required_epoch: AtomicI64,
     /// When each follower's last two fetches arrived, the older first.
     fetches: Mutex<BTreeMap<BrokerId, [Moment; 2]>>,
     /// When a client was first redirected since the lease ended.
@@ -26,6 +29,16 @@ pub struct Fencing {
 impl Fencing {
     pub const fn lease(&self) -> &Arc<Lease> {
         &self.lease
+    }
+
+    pub(super) fn require(&self, epoch: BrokerEpoch) {
+        self.required_epoch.store(epoch.raw(), Ordering::Release);
+    }
+
+    /// Whether the lease holds for a role that was applied in the broker epoch `applied_in`.
+    pub(super) fn covers(&self, applied_in: BrokerEpoch, now: Moment) -> bool {
+        // In this order, because a new epoch is required before its lease begins.
+        self.lease.holds(now) && applied_in.raw() >= self.required_epoch.load(Ordering::Acquire)
     }
 
     /// Notes the arrival of a follower's fetch request.
@@ -40,7 +53,11 @@ impl Fencing {
     /// Notes that a follower with pipelined requests has fetched again after a response that was sent `at`.
     pub fn follower_confirmed(&self, follower: BrokerId, at: Moment) {
         self.end_redirection_if_leased(at);
-        self.fetches.lock().insert(follower, [at; 2]);
+
+        // Another of the follower's connections may have confirmed a later response.
+        let mut fetches = self.fetches.lock();
+        let times = fetches.entry(follower).or_insert([at; 2]);
+        *times = [times[0].max(at); 2];
     }
 
     /// Lets the next loss of the lease redirect clients for the full time again.

@@ -1,4 +1,4 @@
-//! Replicates partitions that other brokers lead, with one fetcher per leader and one fetch session per
+//! Replicates partitions that other brokers lead, with some fetchers per leader and a fetch session per
 //! connection. A fetcher appends while it flushes, but its fetch offset is the flushed end, so nothing counts
 //! as replicated before it is on this disk.
 
@@ -20,8 +20,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::divergence::Verdict;
+use super::fetcher_share::FetcherShare;
 use super::follower_session::{FollowerSession, Outcome, Part};
 use super::{Partition, Table};
+use crate::config::keys;
 use crate::dialer::Dialer;
 use crate::features;
 use crate::log::{Log, LogError};
@@ -40,6 +42,8 @@ const UNREACHABLE_EVERY: Duration = Duration::from_secs(60);
 const INLINE_BYTES: usize = 256 << 10;
 /// The most partitions that are appended on the network thread, as each may have to open or create a file.
 const INLINE_PARTITIONS: usize = 256;
+/// The windows of all fetchers take at most one part in so many of the memory limit.
+const MEMORY_DIVISOR: u64 = 32;
 /// The Fetch version with topic ids and the follower's broker epoch.
 const VERSION: i16 = 17;
 
@@ -57,21 +61,30 @@ enum FetchError {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// Runs one fetcher for each broker that leads one of our replicas, until the task is aborted.
+/// Runs the fetchers for each broker that leads one of our replicas, until the task is aborted.
 pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Dialer) {
     let mut applied = table.applied();
-    let mut fetchers: BTreeMap<(BrokerId, BrokerEpoch), FetcherTask> = BTreeMap::new();
+    let mut fetchers: BTreeMap<(BrokerId, BrokerEpoch, FetcherShare), FetcherTask> = BTreeMap::new();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut peers = 1;
     loop {
         let view = metadata.view();
-        let leaders = table.leaders();
-        let needed: BTreeMap<(BrokerId, BrokerEpoch), String> = leaders
-            .into_iter()
-            .filter(|leader| *leader != me)
-            .filter_map(|leader| {
-                let broker = view.brokers.get(&leader)?;
-                Some(((leader, broker.epoch), broker.replication.clone()))
-            })
-            .collect();
+        let configs = table.configs();
+        let is_set = configs.sources().is_set(&keys::broker::num_replica_fetchers);
+        // It never falls, or a broker's failure would resize and so restart the fetchers of the others.
+        peers = view.brokers.len().saturating_sub(1).max(peers);
+        let memory_bytes = loggos_budget::fitted(usize::MAX, MEMORY_DIVISOR) / peers;
+        let configured = is_set.then_some(configs.num_replica_fetchers);
+        let shares = FetcherShare::divide(table.dirs().open.len(), configured, cores, memory_bytes);
+
+        let mut needed = BTreeMap::new();
+        for leader in table.leaders().into_iter().filter(|leader| *leader != me) {
+            let Some(broker) = view.brokers.get(&leader) else { continue };
+            // Without pipelining, a leader takes any two requests for proof that its response has arrived.
+            let is_pipelined = !view.lacks(leader, features::PIPELINED_FETCH);
+            let shares = if is_pipelined { &shares[..] } else { &[FetcherShare::ALL] };
+            needed.extend(shares.iter().map(|share| ((leader, broker.epoch, *share), &broker.replication)));
+        }
 
         fetchers.retain(|leader, _| needed.contains_key(leader));
         for (key, address) in needed {
@@ -79,7 +92,8 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
                 let fetcher = ReplicaFetcher {
                     me,
                     leader: key.0,
-                    address,
+                    share: key.2,
+                    address: address.clone(),
                     is_pipelined: !view.lacks(key.0, features::PIPELINED_FETCH),
                     table: Arc::clone(&table),
                     dialer: dialer.clone(),
@@ -106,6 +120,7 @@ impl Drop for FetcherTask {
 struct ReplicaFetcher {
     me: BrokerId,
     leader: BrokerId,
+    share: FetcherShare,
     address: String,
     is_pipelined: bool,
     table: Arc<Table>,
@@ -140,7 +155,7 @@ impl ReplicaFetcher {
 
     /// Fetches until the connection breaks.
     async fn copy(&self, connection: &Connection) -> Result<(), FetchError> {
-        let mut session = FollowerSession::new(self.me, self.leader, self.is_pipelined);
+        let mut session = FollowerSession::of_share(self.me, self.leader, self.is_pipelined, self.share);
         let mut applied = self.table.applied();
         let changes = self.table.subscribe();
         let mut in_flight = VecDeque::new();
@@ -190,11 +205,13 @@ impl ReplicaFetcher {
             part.partition.log().device().note_append(records_len(part));
         }
 
-        let outcomes = if is_small(&parts) {
+        // Beside other directories, a disk that hangs must not take a network thread with it.
+        let dirs = self.table.dirs();
+        let outcomes = if parts.is_empty() || (is_small(&parts) && !dirs.are_several()) {
             take(parts)
         } else {
             // The session doesn't count records that are exposed before their flush.
-            self.table.dir().backpressure().wait().await;
+            dirs.of(parts[0].partition.log()).backpressure().wait().await;
             // Blocking or slow work stays off the network threads.
             tasks::spawn_blocking(move || take(parts)).await?
         };

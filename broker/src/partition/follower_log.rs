@@ -189,7 +189,7 @@ impl FollowerLog {
     /// Whether this replica may fetch from the leader of `epoch`, or has to be repaired first.
     pub(super) fn may_fetch_in(&self, epoch: LeaderEpoch) -> bool {
         // A repair that is under way must not truncate once the leader counts on this replica.
-        let _turn = self.replica.turn.read();
+        let _turn = self.replica.shared_turn();
         let may_fetch = !self.log.integrity().is_corrupt() || self.replica.is_in_sync();
         if may_fetch {
             self.fetched_in.fetch_max(epoch.raw(), Ordering::AcqRel);

@@ -39,7 +39,8 @@ use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use super::catch_up::{CatchUp, Position};
 use super::changes::PartitionSet;
 use super::divergence::FetchOffset;
-use super::follower_window::{News, RESPONSE_BYTES, Window};
+use super::fetcher_share::FetcherShare;
+use super::follower_window::{News, Window};
 use super::{Partition, Table, pipelining};
 
 /// How long a partition is held back for a flush or by the throttle, before it is looked at again.
@@ -138,6 +139,7 @@ pub struct FollowerSession {
     session_id: i32,
     /// The session epoch of the next request.
     session_epoch: i32,
+    share: FetcherShare,
     window: Window,
     members: BTreeMap<Key, Member>,
     /// Members whose flushed end may have changed.
@@ -155,13 +157,18 @@ pub struct FollowerSession {
 impl FollowerSession {
     /// A session of broker `me` with `leader`, on a new connection. Older leaders don't support pipelining.
     pub fn new(me: BrokerId, leader: BrokerId, is_pipelined: bool) -> Self {
+        Self::of_share(me, leader, is_pipelined, FetcherShare::ALL)
+    }
+
+    pub(super) fn of_share(me: BrokerId, leader: BrokerId, is_pipelined: bool, share: FetcherShare) -> Self {
         Self {
             me,
             broker_epoch: BrokerEpoch::new(-1),
             leader,
             session_id: 0,
             session_epoch: 0,
-            window: Window::new(is_pipelined),
+            share,
+            window: Window::new(is_pipelined, share.window_bytes),
             members: BTreeMap::new(),
             to_report: BTreeSet::new(),
             starting: VecDeque::new(),
@@ -191,7 +198,9 @@ impl FollowerSession {
             let (leader, epoch) = partition.replica.leader();
             let is_blocked =
                 || partition.log().failure().is_some() || !partition.follower.may_fetch_in(epoch);
-            let follows = leader == self.leader && table.follows(&partition) && !is_blocked();
+            let is_ours =
+                leader == self.leader && self.share.contains(table.dirs().of(partition.log()).index, key);
+            let follows = is_ours && table.follows(&partition) && !is_blocked();
 
             // A stream continues only for the same replica, in the same leader epoch and at the same pace.
             let known = self.members.remove(&key);
@@ -521,7 +530,7 @@ impl Member {
             .with_log_start_offset(log_start.raw())
             .with_partition_max_bytes(match stream.pace {
                 // A response may make up for what the last one left unused.
-                Pace::ReadAhead => 2 * RESPONSE_BYTES,
+                Pace::ReadAhead => 2 * PARTITION_BYTES,
                 Pace::Once => PARTITION_BYTES,
                 Pace::Yielding | Pace::Throttled => THROTTLED_BYTES,
             })

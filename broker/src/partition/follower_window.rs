@@ -9,14 +9,12 @@ use super::pipelining::{Header, IN_FLIGHT_MAX};
 /// The maximum wait of a fetch. It is short because partitions that an older leader takes over meanwhile join
 /// only the next fetch, and because a leader without a lease needs to hear from its followers.
 pub(super) const FETCH_WAIT: Duration = Duration::from_millis(50);
-/// The bytes that a pipelined request allows.
-pub(super) const RESPONSE_BYTES: i32 = 1 << 20;
+/// A pipelined request allows one part in so many of the window.
+const RESPONSES_PER_WINDOW: usize = 4;
 /// The bytes that the only request to an older leader allows.
 const UNPIPELINED_BYTES: i32 = 16 << 20;
 /// How long that request waits for the flush of the last response, without whose partitions it then goes.
 const UNPIPELINED_FLUSH_TIMEOUT: Duration = Duration::from_millis(20);
-/// Requests allow no records while so many bytes wait for the disk.
-const UNFLUSHED_BYTES_MAX: usize = 4 << 20;
 /// The bounds of the depth: the requests for records that are kept in flight.
 const DEPTH_MIN: usize = 2;
 const DEPTH_MAX: usize = 12;
@@ -56,6 +54,8 @@ struct InFlight {
 
 #[derive(Debug)]
 pub(super) struct Window {
+    /// Requests allow no records while so many bytes wait for the disk.
+    bytes: usize,
     is_pipelined: bool,
     in_flight: VecDeque<InFlight>,
     received: u64,
@@ -67,8 +67,9 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub const fn new(is_pipelined: bool) -> Self {
+    pub const fn new(is_pipelined: bool, bytes: usize) -> Self {
         Self {
+            bytes,
             is_pipelined,
             in_flight: VecDeque::new(),
             received: 0,
@@ -80,6 +81,10 @@ impl Window {
 
     pub const fn is_pipelined(&self) -> bool {
         self.is_pipelined
+    }
+
+    pub const fn response_bytes(&self) -> i32 {
+        (self.bytes / RESPONSES_PER_WINDOW) as i32
     }
 
     pub fn is_far(&self) -> bool {
@@ -134,7 +139,7 @@ impl Window {
         };
 
         let allowing = self.in_flight.iter().filter(|request| request.allows_records).count();
-        let allows_records = allowing < limit && self.unflushed_bytes < UNFLUSHED_BYTES_MAX;
+        let allows_records = allowing < limit && self.unflushed_bytes < self.bytes;
         if !allows_records && news == News::None {
             return None;
         }
@@ -147,14 +152,14 @@ impl Window {
             (1, Duration::ZERO)
         } else if is_far {
             // All waits together are shorter than the round trip, so that an overestimate corrects itself.
-            (RESPONSE_BYTES, FETCH_WAIT.min(round_trip / (depth + 2 * SPARE_REQUESTS) as u32))
+            (self.response_bytes(), FETCH_WAIT.min(round_trip / (depth + 2 * SPARE_REQUESTS) as u32))
         } else {
             (1, FETCH_WAIT)
         };
 
         Some(Terms {
             header: Some(Header { received: self.received, is_urgent, is_far }),
-            max_bytes: if allows_records { RESPONSE_BYTES } else { 0 },
+            max_bytes: if allows_records { self.response_bytes() } else { 0 },
             min_bytes,
             max_wait,
         })
@@ -195,7 +200,7 @@ mod tests {
     }
 
     fn after_round_trip(is_pipelined: bool, ms: u64) -> (Window, Instant) {
-        let mut window = Window::new(is_pipelined);
+        let mut window = Window::new(is_pipelined, 4 << 20);
         let began = Instant::now();
         assert_eq!(fill(&mut window, News::Starts, began), (1, 1));
         let now = began + Duration::from_millis(ms);
@@ -215,7 +220,7 @@ mod tests {
     #[test]
     fn a_slow_disk_stops_the_records_but_not_the_reports() {
         let (mut window, now) = after_round_trip(true, 0);
-        window.appended(UNFLUSHED_BYTES_MAX, now);
+        window.appended(window.bytes, now);
         assert_eq!(fill(&mut window, News::None, now), (0, 0));
         assert_eq!(window.send(News::Reports, now).map(|terms| terms.max_bytes), Some(0));
         window.flushed(1);

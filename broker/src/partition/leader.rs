@@ -82,6 +82,7 @@ impl Leader {
     }
 
     fn check_role(&self, current_epoch: LeaderEpoch, may_act: bool) -> Result<LeaderEpoch, ErrorCode> {
+        self.replica.check_responsive()?;
         let (leads, epoch) = {
             let replication = self.replica.replication();
             (replication.leads(), replication.role().leader_epoch)

@@ -29,6 +29,7 @@
 //! | `table`, `changes` | All partitions of this broker; which of them a new view changes |
 //! | `creation` | Opens or creates the logs of new replicas |
 //! | `follower`, `follower_session` | The replica fetchers and their fetch sessions |
+//! | `fetcher_share` | Which partitions each of a leader's fetchers copies (pure) |
 //! | `catch_up` | When a replica that is behind copies in steps (pure) |
 //! | `follower_window`, `pipelining` | Pipelined fetches, on the follower and on the leader (pure) |
 //! | `repair` | Repair of a corrupt replica |
@@ -48,6 +49,7 @@ mod creation;
 pub mod divergence;
 mod errors;
 pub mod fencing;
+mod fetcher_share;
 pub mod follower;
 mod follower_log;
 pub mod follower_session;
@@ -67,8 +69,8 @@ pub mod table;
 pub mod traffic;
 pub mod waiters;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
@@ -105,6 +107,8 @@ pub struct Partition {
     pub(crate) traffic: traffic::TrafficCounters,
     /// The log start with which this leader has checked the share groups' states, or -1.
     pub(crate) swept_start: AtomicI64,
+    /// The leader epoch in which the replica came from another log directory.
+    moved_in: OnceLock<LeaderEpoch>,
     is_closed: AtomicBool,
 }
 
@@ -120,6 +124,7 @@ impl Partition {
             cleaner: Cleaner::new(replica.clone(), remote.clone()),
             traffic: traffic::TrafficCounters::default(),
             swept_start: AtomicI64::new(-1),
+            moved_in: OnceLock::new(),
             is_closed: AtomicBool::new(false),
             log,
             replica,
@@ -141,6 +146,10 @@ impl Partition {
 
     pub fn id(&self) -> PartitionId {
         self.log.id().partition
+    }
+
+    pub fn key(&self) -> (TopicId, PartitionId) {
+        (self.topic_id(), self.id())
     }
 
     pub const fn log(&self) -> &Arc<Log> {

@@ -110,8 +110,9 @@ impl Ends for Log {
 impl Partition {
     /// Reads for a consumer or a follower.
     pub fn read(&self, request: ReadRequest, current_epoch: LeaderEpoch) -> Result<Read, ErrorCode> {
+        self.replica.check_responsive()?;
         // The lock keeps role changes and truncations out until the result is complete.
-        let _turn = self.replica.turn.read();
+        let _turn = self.replica.shared_turn();
         let leads = match request.origin {
             FetchOrigin::Repairer => return self.read_flushed(request),
             FetchOrigin::RackConsumer => self.check_replica(current_epoch)?,

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use loggos_registry::lease::Moment;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::oneshot;
 
 use super::fencing::Fencing;
@@ -29,6 +30,8 @@ pub struct Replica {
 pub(super) struct Progress {
     replication: Mutex<Replication>,
     pub fencing: Arc<Fencing>,
+    /// The broker epoch in which the role was last compared with a view.
+    role_epoch: AtomicI64,
     /// Whether the topic allows unclean elections, after which only the lease stops the old leader.
     pub needs_lease: AtomicBool,
     /// A copy for lock-free reads.
@@ -38,6 +41,14 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    pub fn confirm_role(&self, epoch: BrokerEpoch) {
+        self.role_epoch.fetch_max(epoch.raw(), Ordering::AcqRel);
+    }
+
+    pub fn has_lease(&self, now: Moment) -> bool {
+        self.fencing.covers(BrokerEpoch::new(self.role_epoch.load(Ordering::Acquire)), now)
+    }
+
     /// Runs `change` and wakes the producers and fetches that it satisfies.
     pub fn change<T>(&self, change: impl FnOnce(&mut Replication) -> T) -> T {
         let (result, reached, moved) = {
@@ -61,7 +72,7 @@ impl Progress {
     fn verdict(&self, goal: Goal, reached: replication::Progress) -> Acknowledgement {
         // Every possible successor has a committed record, so that needs no lease.
         let needs_lease = goal == Goal::Flushed || self.needs_lease.load(Ordering::Relaxed);
-        if needs_lease && (reached.is_resigning || !self.fencing.lease().holds(clock::moment())) {
+        if needs_lease && (reached.is_resigning || !self.has_lease(clock::moment())) {
             // Another broker may lead already, so the producer has to refresh its metadata.
             Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
         } else if goal == Goal::Committed && !reached.enough {
@@ -99,6 +110,7 @@ impl Replica {
         let progress = Arc::new(Progress {
             replication: Mutex::new(replication),
             fencing,
+            role_epoch: AtomicI64::new(0),
             needs_lease: AtomicBool::new(false),
             high_watermark: AtomicI64::new(0),
             flushed: AtomicI64::new(log.flushed_end().raw()),
@@ -116,6 +128,16 @@ impl Replica {
         self.progress.needs_lease.store(config.unclean_leader_election_enable, Ordering::Relaxed);
         *self.config.write() = config;
         self.progress.change(|replication| replication.set_policy(policy));
+    }
+
+    /// Takes the turn beside other readers and appends, for a caller that may be a network thread.
+    pub(super) fn shared_turn(&self) -> RwLockReadGuard<'_, ()> {
+        self.log.lock_isolated(|| self.turn.try_read(), || self.turn.read())
+    }
+
+    /// Rejects a request for a hung disk, which would block the requests for other disks on its connection.
+    pub(crate) fn check_responsive(&self) -> Result<(), ErrorCode> {
+        if self.log.isolation().is_hung() { Err(ErrorCode::KAFKA_STORAGE_ERROR) } else { Ok(()) }
     }
 
     /// Locks the state. Whatever can advance the high watermark goes through [`Progress::change`] instead.
@@ -149,7 +171,7 @@ impl Replica {
     }
 
     pub(super) fn has_lease(&self) -> bool {
-        self.progress.fencing.lease().holds(clock::moment())
+        self.progress.has_lease(clock::moment())
     }
 
     /// Checks a client's current leader epoch (KIP-320), in any role.

@@ -164,7 +164,7 @@ impl Acceptor {
                 Some(_) = self.connections.join_next() => open.decrement(1),
                 () = port.stopped() => break,
             }
-            self.port.context.table.dir().limit_open_files(self.descriptors.segments(self.limits.open()));
+            self.port.context.table.dirs().limit_open_files(self.descriptors.segments(self.limits.open()));
         }
 
         drop(socket);

@@ -163,8 +163,8 @@ impl Reader<'_, '_> {
         received: &mut FrameReader,
         len: usize,
     ) -> Result<bool, End> {
-        let Context { backpressure, far_followers, .. } = self.context.as_ref();
-        let bytes_max = backpressure.connection_bytes_max() + far_followers.connection_bytes();
+        let Context { table, far_followers, .. } = self.context.as_ref();
+        let bytes_max = table.dirs().connection_bytes_max() + far_followers.connection_bytes();
         let slot = self.window.reserve(len, bytes_max).await;
         self.gate.reserve(PREFIX_LEN + len).await;
 
@@ -217,10 +217,6 @@ impl Reader<'_, '_> {
             request.header.client_id = request.header.client_id.as_ref().map(api::detached);
         }
 
-        if key == ApiKey::Produce && !self.context.backpressure.has_capacity() {
-            Box::pin(wait_for_disk(self.context)).await;
-        }
-
         let stats = Some((key, bytes, Instant::now()));
         let mut progress = api::begin(self.context, self.connection, request, &mut permit).await;
         if bytes < HELD_BYTES {
@@ -260,12 +256,6 @@ impl Reader<'_, '_> {
         self.window.push(InFlight { progress, stats: None }, slot);
         stays_open
     }
-}
-
-/// One request at a time, so that each sees the appends of those before it.
-async fn wait_for_disk(context: &Context) {
-    let _turn = context.disk_queue.lock().await;
-    context.backpressure.wait().await;
 }
 
 fn unfinished(error: io::Error) -> End {

@@ -29,12 +29,16 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
     let holders: Vec<GroupId> = holders.map(|(group, _)| group.clone()).collect();
 
     let mut local = ByTopic::new();
-    let mut is_disk_filling = false;
+    let mut filling = Vec::new();
     if !holders.is_empty() {
         partitions.iter().for_each(|one| local.entry(one.topic_id()).or_default().push(one.id()));
-        let directory = table.dir().path().to_owned();
-        let used = tasks::spawn_blocking(move || usage(&directory).0).await.unwrap_or(0.0);
-        is_disk_filling = used * 100.0 >= broker.loggos_share_retention_hold_disk_percent.into();
+        let mut dirs = table.dirs().open.clone();
+        let percent = f64::from(broker.loggos_share_retention_hold_disk_percent);
+        let measure = move || {
+            dirs.retain(|dir| usage(dir).0 * 100.0 >= percent);
+            dirs
+        };
+        filling = tasks::spawn_blocking(measure).await.unwrap_or_default();
     }
 
     let mut holds: BTreeMap<PartitionKey, Vec<Hold>> = BTreeMap::new();
@@ -66,7 +70,7 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
                 start,
                 max_ms: config.loggos_share_retention_hold_ms,
                 max_bytes: config.loggos_share_retention_hold_bytes,
-                is_disk_filling,
+                is_disk_filling: filling.iter().any(|dir| dir.holds(key.0, key.1)),
             });
         }
     }

@@ -58,9 +58,10 @@ pub struct SessionGuard {
 impl Drop for SessionGuard {
     fn drop(&mut self) {
         // A broker that stops, or whose disk has failed or hangs, closes its connections itself.
-        let disk = self.shares.table.disk_health().borrow().state;
+        let dirs = &self.shares.table.dirs().open;
         let is_own_doing = self.shares.is_stopping.load(Ordering::Acquire)
-            || matches!(disk, DiskState::Failed | DiskState::Hung);
+            || dirs.iter().any(|dir| dir.state() == DiskState::Hung)
+            || dirs.iter().all(|dir| dir.state() == DiskState::Failed);
         self.session.close(&self.shares.sessions, !is_own_doing);
     }
 }

@@ -1,12 +1,11 @@
 //! Runs the downloads that cold reads have requested. It sleeps while the cache is empty.
 
-use std::path::Path;
 use std::sync::Arc;
 
-use loggos_storage::space::disk_space;
 use tokio::task::JoinSet;
 
 use super::Tier;
+use crate::log_dirs::Directory;
 use crate::partition::remote_log::cold::{CacheLimits, REQUESTS_MAX};
 use crate::tasks;
 
@@ -28,7 +27,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
         if running.len() < THREADS_MAX {
             let configs = tier.table.configs();
             let limits = CacheLimits {
-                bytes: configs.loggos_tier_cache_bytes.min(share_of_disk(tier.table.dir().path())),
+                bytes: configs.loggos_tier_cache_bytes.min(share_of_disk(tier.table.dir())),
                 bytes_per_second: configs.remote_log_manager_fetch_max_bytes_per_second as f64,
             };
             for job in cold.plan(limits) {
@@ -39,6 +38,6 @@ pub(super) async fn run(tier: Arc<Tier>) {
 }
 
 /// A tenth of the disk, and less on one that is nearly full, since the logs come first.
-fn share_of_disk(directory: &Path) -> u64 {
-    disk_space(directory).map_or(u64::MAX, |disk| (disk.total / 10).min(disk.available / 2))
+fn share_of_disk(dir: &Directory) -> u64 {
+    dir.space().map_or(u64::MAX, |disk| (disk.total / 10).min(disk.available / 2))
 }

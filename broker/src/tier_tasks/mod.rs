@@ -149,7 +149,7 @@ impl Tier {
     async fn next_round(&self, pause: Duration) -> Vec<Arc<Partition>> {
         tokio::time::sleep(pause).await;
         let _ = self.is_used.subscribe().wait_for(|is_used| *is_used).await;
-        self.partitions()
+        self.partitions().into_iter().filter(|partition| !partition.log().isolation().is_hung()).collect()
     }
 
     /// The owner's generation, if this cluster may write to the store.

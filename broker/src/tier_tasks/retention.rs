@@ -12,6 +12,7 @@ use loggos_tier::{Head, History};
 
 use super::{TaskError, Tier, blocking, report, settling};
 use crate::disk_health::{UNKNOWN_DISK, usage};
+use crate::log_dirs::Directory;
 use crate::partition::Partition;
 use crate::partition::remote_log::TieringError;
 use crate::partition::retention::expiry_time;
@@ -22,18 +23,23 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_MAX: usize = 8;
 
 pub(super) async fn run(tier: Arc<Tier>) {
+    let dirs = tier.table.dirs().open.iter();
+    futures::future::join_all(dirs.map(|dir| run_in(Arc::clone(&tier), Arc::clone(dir)))).await;
+}
+
+async fn run_in(tier: Arc<Tier>, dir: Arc<Directory>) {
     let evict_all = async {
         loop {
-            let partitions = tier.next_round(EVICTION_INTERVAL).await;
+            let partitions = tier.next_round_in(&dir, EVICTION_INTERVAL).await;
             // Deleting the history of a topic that is no longer tiered can't wait for a retention check.
             let disabled = partitions.iter().filter(|partition| !partition.config().remote_storage_enable);
             let disabled = disabled.filter(|partition| partition.remote.is_tiered());
             tier.expire(disabled.cloned().collect(), locally).await;
 
-            let table = Arc::clone(&tier.table);
+            let measured = Arc::clone(&dir);
             let is_owner = tier.generation().is_some();
             let (used, disk_bytes) =
-                tasks::spawn_blocking(move || usage(table.dir().path())).await.unwrap_or(UNKNOWN_DISK);
+                tasks::spawn_blocking(move || usage(&measured)).await.unwrap_or(UNKNOWN_DISK);
             let is_short = used * 100.0 >= tier.table.configs().loggos_tier_eviction_disk_percent.into();
             if is_short {
                 // Followers now evict too, but only as far as the head that they know.
@@ -66,7 +72,8 @@ pub(super) async fn run(tier: Arc<Tier>) {
 
     let expire_all = async |rule: Rule| {
         loop {
-            let partitions = tier.next_round(tier.table.configs().log_retention_check_interval).await;
+            let partitions =
+                tier.next_round_in(&dir, tier.table.configs().log_retention_check_interval).await;
             crate::share_delivery::holds::refresh(&tier.registry, &tier.table, &partitions).await;
             tier.expire(partitions, rule).await;
             tier.table.log_starts.notify_one();
@@ -75,7 +82,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
 
     let inherit_all = async {
         loop {
-            let partitions = tier.next_round(EVICTION_INTERVAL).await.into_iter();
+            let partitions = tier.next_round_in(&dir, EVICTION_INTERVAL).await.into_iter();
             let lacking: Vec<_> =
                 partitions.filter(|partition| partition.remote.may_inherit_producers()).collect();
             let inherit = |partition| tier.inherit_producers(partition);
@@ -99,6 +106,12 @@ fn by_parts(partition: &Partition, head: Head, history: &History) -> Result<Opti
 }
 
 impl Tier {
+    async fn next_round_in(&self, dir: &Directory, pause: Duration) -> Vec<Arc<Partition>> {
+        let mut partitions = self.next_round(pause).await;
+        partitions.retain(|partition| dir.owns(partition.log()));
+        partitions
+    }
+
     async fn expire(&self, partitions: Vec<Arc<Partition>>, rule: Rule) {
         let checks =
             futures::stream::iter(partitions).for_each_concurrent(CHECKS_MAX, |partition| async move {

@@ -45,7 +45,7 @@ impl World {
             table.dir().probe();
         }
         let state = seen.health.state;
-        if table.set_disk_health(seen.health).state != state {
+        if table.set_disk_health(table.dir(), seen.health).state != state {
             self.trace(format_args!("the disk of broker {broker} is {state:?}"));
         }
         let Some(fault) = seen.fault.filter(|_| self.bug != Some(Bug::StaysWithSickDisk)) else { return };

@@ -202,7 +202,7 @@ impl World {
         let table = &self.process(broker).table;
         if let Some(&next) = table.dir().deferred().first() {
             // After an error, the next tick tries again.
-            let _ = table.dir().recover(&[next]).and_then(|()| table.add_recovered(&[next]));
+            let _ = table.dir().recover(&[next]).and_then(|()| table.add_recovered(table.dir(), &[next]));
         }
         self.request(broker, None);
         self.watch_disk(broker, &view);
@@ -330,7 +330,7 @@ impl World {
     fn maintain(&mut self, broker: BrokerId) {
         let table = Arc::clone(&self.process(broker).table);
         let partitions = self.process(broker).partitions();
-        table.retry();
+        table.retry(table.dir());
         if self.plan.has_transient_topics {
             self.tend_transient_logs(broker);
         }

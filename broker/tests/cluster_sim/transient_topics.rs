@@ -49,7 +49,7 @@ impl World {
         let process = self.running.get_mut(&broker).unwrap();
         let dir = process.table.dir();
         if dir.disk_status().is_full {
-            process.table.delete_strays_of(&self.registry.deleted_topics);
+            process.table.delete_strays_of(dir, &self.registry.deleted_topics);
         }
 
         let view = process.view.as_ref().unwrap();

@@ -133,6 +133,10 @@ impl Budget {
         &BUDGET
     }
 
+    pub fn limit(&self) -> usize {
+        self.state.lock().limit
+    }
+
     pub fn set_limit(&'static self, bytes: usize) {
         let mut state = self.state.lock();
         state.limit = bytes;

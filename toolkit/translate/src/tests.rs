@@ -134,7 +134,13 @@ fn variables_override_the_file_and_ours_override_both() {
                KAFKA_MIN_INSYNC_REPLICAS=2\nset min.insync.replicas=3\n--broker-id=9";
     assert_eq!(
         applied(&file, own),
-        ["--data-dir /a", "listeners=PLAINTEXT://:9092", "log.retention.hours=1", "num.partitions=3"]
+        [
+            "--data-dir /a",
+            "--log-dirs /a/broker,/b/broker",
+            "listeners=PLAINTEXT://:9092",
+            "log.retention.hours=1",
+            "num.partitions=3"
+        ]
     );
     assert_eq!(applied(&[], "KAFKA_NUM_PARTITIONS=2\nCLUSTER_ID=c"), ["--cluster-id c", "num.partitions=2"]);
 }

@@ -32,6 +32,7 @@ pub const OPTIONS: &[&str] = &[
     "join",
     "jute-maxbuffer",
     "listen",
+    "log-dirs",
     "peer-listen",
     "rack",
     "read-only-mode",

@@ -26,6 +26,8 @@ configs! {
         auto_leader_rebalance_enable: bool = ("auto.leader.rebalance.enable", Boolean, "true");
         /// How long an idle connection is kept; less than 0 is unlimited.
         connections_max_idle: Duration = ("connections.max.idle.ms", Long(ANY), "600000");
+        /// The log directories that get no new replicas while another works; `*` means all.
+        cordoned_log_dirs: Vec<String> = ("cordoned.log.dirs", List(&[]), "");
         /// Default number of replicas of a new topic. If not set, it is 3 in a cluster of three or more
         /// brokers.
         default_replication_factor: i32 = ("default.replication.factor", Int(at_least(1)), "1");
@@ -155,6 +157,8 @@ configs! {
             ("max.connections.per.ip.overrides", HostCounts, "");
         /// Default number of partitions of a new topic.
         num_partitions: i32 = ("num.partitions", Int(at_least(1)), "1");
+        /// Fetchers for each leader and log directory, up to 64. If not set, it follows the cores.
+        num_replica_fetchers: usize = ("num.replica.fetchers", Int(at_least(1)), "1");
         /// Maximum metadata size of a committed offset.
         offset_metadata_max_bytes: usize = ("offset.metadata.max.bytes", Int(at_least(0)), "4096");
         /// How often expired offsets are looked for.
@@ -179,6 +183,9 @@ configs! {
         /// Bytes per second that this broker downloads from the tier for consumers.
         remote_log_manager_fetch_max_bytes_per_second: i64 =
             ("remote.log.manager.fetch.max.bytes.per.second", Long(at_least(1)), "9223372036854775807");
+        /// Bytes per second that this broker copies between its log directories.
+        replica_alter_log_dirs_io_max_bytes_per_second: i64 =
+            ("replica.alter.log.dirs.io.max.bytes.per.second", Long(at_least(0)), "9223372036854775807");
         /// How long a follower may lag and be in sync.
         replica_lag_time_max: Duration = ("replica.lag.time.max.ms", Long(at_least(1)), "30000");
         /// Stored only; each request carries its own timeout.

@@ -15,7 +15,6 @@ const SHARES: &str = "Stored only; the state of share groups is in the registry,
 const BUFFERS: &str = "Stored only; memory is allocated on demand.";
 const REPLICATION: &str = "Stored only; followers use built-in limits.";
 const CHECKPOINTS: &str = "Stored only; the commit journal takes the place of such checkpoints.";
-const MOVES: &str = "Stored only; there is one log directory.";
 const STOP: &str = "Stored only; a stop always transfers leadership.";
 const PURGATORY: &str = "Stored only; there is no purgatory to purge.";
 const VERSIONS: &str = "Stored only; there is one format, and ApiVersions says what is served.";
@@ -28,7 +27,6 @@ const LOGINS: &str = "Stored only; brokers need no token from an identity provid
 pub const IGNORED_KEYS: &[Key] = &[
     Key::new("background.threads", Int(at_least(1)), THREADS),
     Key::new("controlled.shutdown.enable", Boolean, STOP),
-    Key::new("cordoned.log.dirs", List(&[]), MOVES),
     Key::new("delete.records.purgatory.purge.interval.requests", Int(ANY), PURGATORY),
     Key::new("fetch.purgatory.purge.interval.requests", Int(ANY), PURGATORY),
     Key::new("follower.fetch.last.tiered.offset.enable", Boolean, TIERS),
@@ -51,7 +49,6 @@ pub const IGNORED_KEYS: &[Key] = &[
     Key::new("num.network.threads", Int(at_least(1)), THREADS),
     Key::new("num.recovery.threads.per.data.dir", Int(at_least(1)), THREADS),
     Key::new("num.replica.alter.log.dirs.threads", Int(ANY), THREADS),
-    Key::new("num.replica.fetchers", Int(at_least(1)), THREADS),
     Key::new("offsets.commit.timeout.ms", Int(at_least(1)), OFFSETS),
     Key::new("offsets.load.buffer.size", Int(at_least(1)), OFFSETS),
     Key::new("offsets.topic.compression.codec", Int(ANY), OFFSETS),
@@ -67,7 +64,6 @@ pub const IGNORED_KEYS: &[Key] = &[
     Key::new("remote.log.manager.expiration.thread.pool.size", Int(at_least(1)), TIERS),
     Key::new("remote.log.manager.follower.thread.pool.size", Int(at_least(1)), TIERS),
     Key::new("remote.log.reader.threads", Int(at_least(1)), TIERS),
-    Key::new("replica.alter.log.dirs.io.max.bytes.per.second", Long(at_least(0)), MOVES),
     Key::new("replica.fetch.backoff.ms", Int(at_least(0)), REPLICATION),
     Key::new("replica.fetch.max.bytes", Int(at_least(0)), REPLICATION),
     Key::new("replica.fetch.min.bytes", Int(ANY), REPLICATION),

@@ -16,7 +16,7 @@ const ID: &str = "This broker's id.";
 pub const OPTION_KEYS: &[Key] = &[
     option("broker.id", Kind::Int(at_least(0)), "--broker-id", ID),
     option("broker.rack", Kind::Text, "--rack", "The rack or zone of this machine."),
-    option("log.dirs", Kind::List(&[]), "--data-dir", "Where the logs are."),
+    option("log.dirs", Kind::List(&[]), "--log-dirs", "Where the logs are."),
     option("node.id", Kind::Int(at_least(0)), "--broker-id", ID),
     option("zookeeper.connect", Kind::Text, "--coordinator", "The coordination servers."),
     option(

@@ -12,7 +12,7 @@ use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -103,6 +103,10 @@ impl Appender {
         *self.policy.write() = AppendPolicy::new(self.log.id().topic.as_str(), config);
     }
 
+    fn parked(&self) -> MutexGuard<'_, Parked<transactions::Pending>> {
+        self.log.lock_isolated(|| self.parked.try_lock(), || self.parked.lock())
+    }
+
     pub(crate) fn policy(&self) -> AppendPolicy {
         *self.policy.read()
     }
@@ -159,14 +163,15 @@ impl Appender {
             batch.restamp_append_time(now);
         }
 
-        let turn = self.replica.turn.read();
+        self.replica.check_responsive().map_err(AppendError::Other)?;
+        let turn = self.replica.shared_turn();
         let epoch = self.leader.check_writable(epoch).map_err(AppendError::Other)?;
         if self.remote.may_repeat_evicted(&header) {
             return Err(AppendError::Other(ErrorCode::NOT_LEADER_OR_FOLLOWER));
         }
 
         // Without a lease, only the followers can prove that a record will outlast this leader.
-        let is_leased = self.replica.progress.fencing.lease().holds(moment);
+        let is_leased = self.replica.progress.has_lease(moment);
         let acks = if acks == Acks::Leader && !is_leased { Acks::All } else { acks };
         if acks == Acks::All && !self.replica.has_enough_in_sync() {
             return Err(AppendError::Other(ErrorCode::NOT_ENOUGH_REPLICAS));
@@ -180,7 +185,8 @@ impl Appender {
             self.check_order(order, &header, epoch).map_err(refusal)?;
         }
 
-        let appended = self.log.append_as_leader(batch, epoch, now).map_err(|error| match error {
+        let appended = self.log.write_isolated(|| self.log.append_as_leader(batch, epoch, now));
+        let appended = appended.map_err(|error| match error {
             LogError::OffsetNotGiven => AppendError::Fenced(code_of(&error)),
             _ => AppendError::Other(code_of(&error)),
         })?;

@@ -63,7 +63,7 @@ impl Appender {
         let (reply, result) = oneshot::channel();
         let pending = Pending { request, deadline: Instant::now() + VERIFICATION_TIMEOUT, reply };
 
-        let mut parked = self.parked.lock();
+        let mut parked = self.parked();
         if parked.is_blocked(header.producer_id) {
             if let Some(excess) = parked.push(header.producer_id, pending) {
                 let _ = excess.reply.send(Err(self.reject(&excess.request, RETRY_BATCH)));
@@ -96,7 +96,7 @@ impl Appender {
             };
 
             // This precedes the response, so that a retry is not parked as a successor of the rejected batch.
-            next = self.parked.lock().next(header.producer_id);
+            next = self.parked().next(header.producer_id);
             let _ = reply.send(result);
         }
     }
@@ -105,7 +105,7 @@ impl Appender {
         let mut verified = None;
         loop {
             let attempt = {
-                let _parked = self.parked.lock();
+                let _parked = self.parked();
                 self.attempt(request, verified)
             };
             match attempt {
@@ -166,7 +166,8 @@ impl Appender {
         source: MarkerSource,
         now: Timestamp,
     ) -> Result<Ticket, ErrorCode> {
-        let _parked = self.parked.lock();
+        self.replica.check_responsive()?;
+        let _parked = self.parked();
         self.write_marker(marker, source, now)
     }
 
@@ -180,7 +181,8 @@ impl Appender {
         state: &ProducerState,
         committed: bool,
     ) -> Result<(), ErrorCode> {
-        let _parked = self.parked.lock();
+        self.replica.check_responsive()?;
+        let _parked = self.parked();
         if self.log.producers().state(producer_id) != Some(state) {
             return Err(ErrorCode::INVALID_TXN_STATE);
         }
@@ -196,14 +198,15 @@ impl Appender {
         source: MarkerSource,
         now: Timestamp,
     ) -> Result<Ticket, ErrorCode> {
-        let turn = self.replica.turn.read();
+        let turn = self.replica.shared_turn();
         let epoch = self.leader.check_writable(LeaderEpoch::NONE)?;
         if !self.replica.has_enough_in_sync() {
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
         }
 
         self.log.producer_store().replicated(self.replica.high_watermark());
-        let appended = self.log.append_marker(marker, source, epoch, now).map_err(|error| code_of(&error))?;
+        let appended = self.log.write_isolated(|| self.log.append_marker(marker, source, epoch, now));
+        let appended = appended.map_err(|error| code_of(&error))?;
         self.replica.progress.change(|replication| replication.appended(appended.end, clock::moment()));
 
         self.replica.progress.waiters.appended();

@@ -1,16 +1,19 @@
-//! All partitions of this broker. `views` keeps them in line with the metadata, and `offline` reports those
-//! without a log.
+//! All partitions of this broker. `layout` gives each a log directory, `views` keeps each directory in line
+//! with the metadata, `moves` changes a replica's directory, and `offline` reports those without a log.
 
+mod layout;
+mod moves;
 mod offline;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use loggos_limits::TokenBucket;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::NewState;
 use loggos_registry::clock;
@@ -24,43 +27,64 @@ use super::fencing::Fencing;
 use super::replication::Role;
 use super::retention::expiry_time;
 use crate::config::BrokerConfig;
-use crate::log::{Log, LogDir};
+use crate::log::Log;
+use crate::log_dirs::{Directory, LogDirs, severity};
 use crate::metadata::View;
+use layout::Layout;
+pub use moves::Move;
 
 /// A timestamp further ahead than this is a mistake of its producer.
 const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
 
+/// The table's state for one log directory, so that a hung disk delays only its own replicas' changes.
+#[derive(Default)]
+struct Shelf {
+    /// Whoever adds or removes the directory's replicas holds this lock.
+    applying: Mutex<Applied>,
+    applied_version: AtomicU64,
+    /// Topics with a log that could not be created yet.
+    uncreated: Mutex<BTreeSet<TopicId>>,
+    /// The logs of deleted replicas, until the journal has had room for their deletion.
+    undeleted: Mutex<Vec<Arc<Log>>>,
+    /// Stray replicas that could not be set aside yet.
+    strays: Mutex<Vec<Arc<Log>>>,
+}
+
+/// What a directory has last applied completely.
+#[derive(Default)]
+struct Applied {
+    view: Arc<View>,
+    /// `None` if the next view can't be applied as a difference, as after an error.
+    configs: Option<Arc<BrokerConfig>>,
+    epoch: Option<BrokerEpoch>,
+}
+
 /// This broker's replicas, as in Kafka's `ReplicaManager`.
 pub struct Table {
     me: BrokerId,
-    dir: Arc<LogDir>,
+    dirs: LogDirs,
+    /// By the directories' indexes.
+    shelves: Vec<Shelf>,
+    /// Locked after a shelf's `applying`, and never during I/O.
+    layout: Mutex<Layout>,
+    pub(crate) move_requests: watch::Sender<()>,
     topics: RwLock<HashMap<TopicId, OfTopic, ahash::RandomState>>,
     names: RwLock<HashMap<TopicName, TopicId, ahash::RandomState>>,
     configs: RwLock<Arc<BrokerConfig>>,
-    epoch: Mutex<BrokerEpoch>,
+    epoch: watch::Sender<BrokerEpoch>,
     fencing: Arc<Fencing>,
     /// The replication throttles (KIP-73). Only replicas that are not in sync count, so that a reassignment
     /// shrinks no ISR.
     leader_throttle: Mutex<TokenBucket>,
     follower_throttle: Mutex<TokenBucket>,
-    /// The last view that was applied completely. Whoever adds or removes replicas holds this lock.
-    applying: Mutex<Arc<View>>,
     view: RwLock<Arc<View>>,
     /// Notified when a leader's log start may have moved.
     pub(crate) log_starts: Notify,
-    /// Topics with a log that could not be created yet.
-    uncreated: Mutex<BTreeSet<TopicId>>,
-    /// The logs of deleted replicas, until the journal has had room for their deletion.
-    undeleted: Mutex<Vec<Arc<Log>>>,
     /// The assigned replicas whose logs could not be created or recovered.
     offline: watch::Sender<BTreeSet<(TopicId, PartitionId)>>,
-    /// Stray replicas that could not be set aside yet.
-    strays: Mutex<Vec<Arc<Log>>>,
     applied: watch::Sender<u64>,
-    /// Whether the last view was applied only in part, so that the next can't be applied as a difference.
-    is_interrupted: AtomicBool,
     is_retiring: AtomicBool,
     disk_health: watch::Sender<DiskHealth>,
     /// How many of the replicas here each broker leads.
@@ -69,26 +93,25 @@ pub struct Table {
 }
 
 impl Table {
-    pub fn new(me: BrokerId, dir: Arc<LogDir>, configs: BrokerConfig, epoch: BrokerEpoch) -> Self {
+    pub fn new(me: BrokerId, dirs: impl Into<LogDirs>, configs: BrokerConfig, epoch: BrokerEpoch) -> Self {
+        let dirs: LogDirs = dirs.into();
         Self {
             me,
-            dir,
+            shelves: dirs.open.iter().map(|_| Shelf::default()).collect(),
+            layout: Mutex::new(Layout::new(&dirs)),
+            move_requests: watch::Sender::default(),
+            dirs,
             topics: RwLock::default(),
             names: RwLock::default(),
             configs: RwLock::new(Arc::new(configs)),
-            epoch: Mutex::new(epoch),
+            epoch: watch::Sender::new(epoch),
             fencing: Arc::default(),
             leader_throttle: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
             follower_throttle: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
-            applying: Mutex::new(Arc::new(View::default())),
             view: RwLock::default(),
             log_starts: Notify::new(),
-            uncreated: Mutex::default(),
-            undeleted: Mutex::default(),
             offline: watch::Sender::default(),
-            strays: Mutex::default(),
             applied: watch::Sender::new(0),
-            is_interrupted: AtomicBool::new(false),
             is_retiring: AtomicBool::new(false),
             disk_health: watch::Sender::default(),
             leaders: Mutex::default(),
@@ -114,6 +137,15 @@ impl Table {
         self.topics.read().values().flat_map(BTreeMap::values).cloned().collect()
     }
 
+    pub fn all_in(&self, dir: &Directory) -> Vec<Arc<Partition>> {
+        self.all().into_iter().filter(|partition| dir.owns(partition.log())).collect()
+    }
+
+    /// The partitions that a task which serves all directories may touch: those of no hung one.
+    pub(crate) fn responsive(&self) -> Vec<Arc<Partition>> {
+        self.all().into_iter().filter(|partition| !partition.log().isolation().is_hung()).collect()
+    }
+
     pub fn configs(&self) -> Arc<BrokerConfig> {
         Arc::clone(&self.configs.read())
     }
@@ -123,8 +155,24 @@ impl Table {
         Arc::clone(&self.view.read())
     }
 
-    pub fn dir(&self) -> &LogDir {
-        &self.dir
+    pub const fn dirs(&self) -> &LogDirs {
+        &self.dirs
+    }
+
+    /// The first open log directory, which also has the tier's cache.
+    pub fn dir(&self) -> &Directory {
+        &self.dirs.open[0]
+    }
+
+    /// Publishes how far the directories have applied the views. Nobody waits for a sick one beside others.
+    fn publish_applied(&self) {
+        self.applied.send_modify(|applied| {
+            let version =
+                |dir: &Arc<Directory>| self.shelves[dir.index].applied_version.load(Ordering::Acquire);
+            let working = self.dirs.open.iter().filter(|dir| !dir.state().is_sick()).map(version).min();
+            let reached = working.or_else(|| self.dirs.open.iter().map(version).max());
+            *applied = reached.unwrap_or(0).max(*applied);
+        });
     }
 
     /// The version of the view that was applied last.
@@ -162,7 +210,7 @@ impl Table {
     /// Whether this broker is to replicate a partition that another leads. One that stops or has a sick disk
     /// doesn't catch up, and so joins no ISR; but a hung disk may be better than too few replicas.
     pub fn follows(&self, partition: &Partition) -> bool {
-        let disk = self.disk_health.borrow().state;
+        let disk = self.dirs.of(partition.log()).state();
         let is_fit = !disk.is_sick() || (disk == DiskState::Hung && !partition.replica.has_enough_in_sync());
         (is_fit && !self.is_retiring.load(Ordering::Acquire)) || partition.replica.is_in_sync()
     }
@@ -171,36 +219,43 @@ impl Table {
         self.me
     }
 
+    /// The health of the healthiest directory: the broker is of use while one works.
     pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
         self.disk_health.subscribe()
     }
 
-    /// Sets the disk's health and returns the previous one. Never waits for the disk.
-    pub fn set_disk_health(&self, health: DiskHealth) -> DiskHealth {
-        let before = self.disk_health.borrow().clone();
+    /// Sets a directory's health and returns the previous one. Never waits for the disk.
+    pub fn set_disk_health(&self, dir: &Directory, health: DiskHealth) -> DiskHealth {
+        let before = dir.health.borrow().clone();
         let state = health.state;
         if before != health {
-            self.disk_health.send_replace(health);
+            dir.health.send_replace(health);
+            self.disk_health.send_modify(|best| {
+                let all = self.dirs.open.iter().map(|dir| dir.health.borrow().clone());
+                *best = all.min_by_key(|health| severity(health.state)).unwrap_or_default();
+            });
         }
 
         if before.state != state && (before.state.is_sick() || state.is_sick()) {
-            self.notify_all();
+            self.subscribers.publish(&self.all_in(dir));
+            self.publish_applied();
         }
         before
     }
 
-    /// Begins a new broker epoch, in which the leaderships of the previous one are void.
+    /// Begins a new broker epoch, in which the leaderships of the previous one are void. The next view
+    /// re-evaluates every role, and until then the lease covers none. Never waits for the disk.
     pub fn set_epoch(&self, epoch: BrokerEpoch) {
-        *self.epoch.lock() = epoch;
-
-        // The next view re-evaluates every role.
-        let mut last = self.applying.lock();
-        let version = last.version;
-        *last = Arc::new(View { version, ..View::default() });
+        self.fencing.require(epoch);
+        self.epoch.send_replace(epoch);
     }
 
     pub fn epoch(&self) -> BrokerEpoch {
-        *self.epoch.lock()
+        *self.epoch.borrow()
+    }
+
+    pub(crate) fn epochs(&self) -> watch::Receiver<BrokerEpoch> {
+        self.epoch.subscribe()
     }
 
     /// The lease under which this broker acts as a leader.
@@ -250,6 +305,12 @@ impl Table {
     pub fn learn(&self, states: &[NewState]) {
         for new in states {
             let Some(partition) = self.get_by_id(new.topic_id, new.partition) else { continue };
+            if partition.log().isolation().is_hung() {
+                // A hung append would hold up the change of role, and with it those of other directories.
+                partition.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+                continue;
+            }
+
             // They are void once the leadership has ended, as it does with a broker epoch.
             partition.change_role(|replication| {
                 replication.leads().then(|| Role {
@@ -267,9 +328,9 @@ impl Table {
     }
 
     /// Applies retention to partitions whose holds are known. Waits for the disk.
-    pub fn expire(&self, partitions: Vec<Arc<Partition>>) {
+    pub fn expire(&self, dir: &Directory, partitions: Vec<Arc<Partition>>) {
         let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
-        self.dir.expire_strays(expiry_time());
+        dir.expire_strays(expiry_time());
 
         let mut blocked = Vec::new();
         for partition in partitions.into_iter().filter(|partition| !partition.is_closed()) {
@@ -290,7 +351,9 @@ impl Table {
         }
     }
 
-    pub fn expire_producers(&self) {
-        self.all().iter().for_each(|partition| partition.log().retention().expire_producers(expiry_time()));
+    pub fn expire_producers(&self, dir: &Directory) {
+        self.all_in(dir)
+            .iter()
+            .for_each(|partition| partition.log().retention().expire_producers(expiry_time()));
     }
 }

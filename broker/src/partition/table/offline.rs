@@ -15,17 +15,16 @@ const WRITE_PAUSE: Duration = Duration::from_millis(200);
 impl Table {
     /// Notes an attempt to open these replicas. Each is offline until it is in the table or unassigned.
     pub(super) fn update_offline(&self, attempted: &[(TopicId, PartitionId)]) {
-        let view = self.view();
-        let is_offline = |&(topic, partition): &(TopicId, PartitionId)| {
-            self.get_by_id(topic, partition).is_none() && self.is_assigned(&view, topic, partition)
-        };
+        self.offline.send_if_modified(|offline| {
+            let view = self.view();
+            let is_offline = |&(topic, partition): &(TopicId, PartitionId)| {
+                self.get_by_id(topic, partition).is_none() && self.is_assigned(&view, topic, partition)
+            };
 
-        // The callers hold `applying`, so no other update comes in between.
-        let before = self.offline.borrow().clone();
-        let offline = before.iter().chain(attempted).copied().filter(is_offline).collect();
-        if before != offline {
-            self.offline.send_replace(offline);
-        }
+            let before = std::mem::take(offline);
+            *offline = before.iter().chain(attempted).copied().filter(is_offline).collect();
+            before != *offline
+        });
     }
 
     /// Keeps this broker's list in the registry current, until the broker stops.
@@ -35,7 +34,7 @@ impl Table {
         let mut offline = self.offline.subscribe();
         loop {
             let view = metadata.view();
-            let epoch = *self.epoch.lock();
+            let epoch = self.epoch();
             let list = OfflineReplicas::new(epoch, &offline.borrow_and_update());
             // In another broker epoch, the id and its list may be another process's.
             let is_registered = view.brokers.get(&self.me).is_some_and(|me| me.epoch == epoch);

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
 
-use super::Table;
+use super::{Applied, Table};
 use crate::config::{BrokerConfig, ThrottledReplicas, TopicConfig};
 use crate::log::{Log, LogError, LogId};
+use crate::log_dirs::Directory;
 use crate::metadata::{PartitionView, TopicView, View};
 use crate::partition::Partition;
 use crate::partition::changes::{ChangedTopic, changed_topics};
@@ -18,74 +19,81 @@ use crate::partition::creation::open_or_create;
 use crate::partition::replication::Role;
 
 impl Table {
-    /// Applies `view` to this broker's partitions. A replica whose directory can't be created blocks no
+    /// Applies `view` to one log directory after the other.
+    pub fn apply(&self, view: &Arc<View>) -> Result<(), LogError> {
+        self.dirs.open.iter().try_for_each(|dir| self.apply_in(dir, view))
+    }
+
+    /// Applies `view` to the partitions of `dir`. A replica whose directory can't be created blocks no
     /// other, and is left to [`Table::retry`]. Waits for the disk.
     ///
     /// # Errors
     ///
     /// An error that takes the log directory offline, or a full disk; the caller retries.
-    pub fn apply(&self, view: &Arc<View>) -> Result<(), LogError> {
-        let mut last = self.applying.lock();
-        if view.version < last.version {
-            // A newer view was applied already.
-            return Ok(());
-        }
+    pub fn apply_in(&self, dir: &Directory, view: &Arc<View>) -> Result<(), LogError> {
+        let shelf = &self.shelves[dir.index];
+        let mut applied = shelf.applying.lock();
+        let (view, configs) = self.admit(view);
+        let view = &view;
 
-        let was_interrupted = self.is_interrupted.swap(true, Ordering::AcqRel);
-        let has_new_configs = self.take_configs(view);
-        let is_whole = has_new_configs || was_interrupted || !is_continuous(&last, view);
-        *self.view.write() = Arc::clone(view);
+        let epoch = Some(self.epoch());
+        let last = if applied.epoch == epoch { Arc::clone(&applied.view) } else { Arc::default() };
+        let has_same_configs = applied.configs.take().is_some_and(|known| Arc::ptr_eq(&known, &configs));
+        let is_whole = !has_same_configs || !is_continuous(&last, view);
         let (replaced, changed) = if is_whole {
             (Vec::new(), view.topics.values().map(ChangedTopic::whole).collect())
         } else {
             (changed_topics(view, &last), changed_topics(&last, view))
         };
 
-        let unassigned = self.close_unassigned((!is_whole).then_some(&replaced[..]), view);
+        let unassigned = self.close_unassigned(dir, (!is_whole).then_some(&replaced[..]), view);
         // Roles go first, so that a failover doesn't wait for the disk.
-        self.count_leaders(is_whole, &replaced, &changed);
-        self.update(&changed);
+        self.update(dir, &changed);
 
         // Deletions precede creations, because a new topic of the same name uses the same directories.
-        self.delete(unassigned, &last, view)?;
-        self.dir.set_aside(&mut self.strays.lock())?;
-        self.create_missing(changed)?;
+        self.delete(dir, unassigned, &last, view)?;
+        dir.set_aside(&mut shelf.strays.lock())?;
+        self.create_missing(dir, changed)?;
+        self.release_deleted(dir);
         self.update_offline(&[]);
 
-        *last = Arc::clone(view);
-        self.is_interrupted.store(false, Ordering::Release);
-        drop(last);
-        self.applied.send_replace(view.version);
+        *applied = Applied { view: Arc::clone(view), configs: Some(configs), epoch };
+        shelf.applied_version.store(view.version, Ordering::Release);
+        drop(applied);
+        self.publish_applied();
         Ok(())
     }
 
     /// Retries the logs that could not be created. Waits for the disk.
-    pub fn retry(&self) {
-        let last = self.applying.lock();
-        let uncreated = std::mem::take(&mut *self.uncreated.lock());
+    pub fn retry(&self, dir: &Directory) {
+        let shelf = &self.shelves[dir.index];
+        let applied = shelf.applying.lock();
+        let last = &applied.view;
+        let uncreated = std::mem::take(&mut *shelf.uncreated.lock());
         let topics: Vec<_> =
             uncreated.iter().filter_map(|id| last.topic_by_id(*id)).map(ChangedTopic::whole).collect();
         if topics.is_empty() {
             return;
         }
 
-        let freed = self.dir.set_aside(&mut self.strays.lock());
-        if let Err(error) = freed.and_then(|()| self.create_missing(topics)) {
+        let freed = dir.set_aside(&mut shelf.strays.lock());
+        if let Err(error) = freed.and_then(|()| self.create_missing(dir, topics)) {
             tracing::warn!(%error, "can't create partition logs; retrying");
-            self.uncreated.lock().extend(uncreated);
+            shelf.uncreated.lock().extend(uncreated);
         }
     }
 
     /// Deletes the strays of topics that users have deleted, also those that a full disk has kept from being
     /// set aside. Waits for the disk.
-    pub fn delete_strays_of(&self, deleted: &[TopicId]) {
-        let _applying = self.applying.lock();
-        self.dir.delete_strays_of(deleted);
+    pub fn delete_strays_of(&self, dir: &Directory, deleted: &[TopicId]) {
+        let shelf = &self.shelves[dir.index];
+        let _applying = shelf.applying.lock();
+        dir.delete_strays_of(deleted);
 
-        let mut strays = self.strays.lock();
+        let mut strays = shelf.strays.lock();
         let is_deleted = |log: &Arc<Log>| deleted.contains(&log.id().topic_id);
         let logs: Vec<_> = strays.iter().filter(|log| is_deleted(log)).cloned().collect();
-        match self.dir.delete(&logs) {
+        match dir.delete(&logs) {
             Ok(()) => strays.retain(|log| !is_deleted(log)),
             Err(error) => {
                 tracing::warn!(%error, "can't delete the stray replicas of deleted topics; retrying")
@@ -95,71 +103,105 @@ impl Table {
 
     /// Adds replicas whose logs were deferred, or sets them aside if they are unassigned. Those that are
     /// still deferred become offline. Waits for the disk.
-    pub fn add_recovered(&self, recovered: &[(TopicId, PartitionId)]) -> Result<(), LogError> {
-        let _applying = self.applying.lock();
+    pub fn add_recovered(
+        &self,
+        dir: &Directory,
+        recovered: &[(TopicId, PartitionId)],
+    ) -> Result<(), LogError> {
+        let shelf = &self.shelves[dir.index];
+        let _applying = shelf.applying.lock();
         let view = self.view();
         let mut topics = Vec::new();
         let mut unassigned = Vec::new();
         for of_topic in recovered.chunk_by(|a, b| a.0 == b.0) {
             let lost = of_topic.iter().filter(|(topic, id)| !self.is_assigned(&view, *topic, *id));
-            unassigned.extend(lost.filter_map(|(topic, id)| self.dir.log(*topic, *id)));
+            unassigned.extend(lost.filter_map(|(topic, id)| dir.log(*topic, *id)));
             if let Some(topic) = view.topic_by_id(of_topic[0].0) {
                 let partitions = of_topic.iter().filter_map(|(_, id)| topic.partitions.get_key_value(id));
                 topics.push(ChangedTopic { topic, partitions: partitions.collect() });
             }
         }
 
-        self.create_missing(topics)?;
+        self.create_missing(dir, topics)?;
         self.update_offline(recovered);
-        self.delete(unassigned, &view, &view)?;
-        self.dir.set_aside(&mut self.strays.lock())
+        self.delete(dir, unassigned, &view, &view)?;
+        dir.set_aside(&mut shelf.strays.lock())
     }
 
-    fn count_leaders(&self, is_whole: bool, replaced: &[ChangedTopic<'_>], changed: &[ChangedTopic<'_>]) {
-        let mut leaders = self.leaders.lock();
-        if is_whole {
-            leaders.clear();
+    /// Serves a log that has moved to `dir`, and whose last replica had a role in the epoch `ended`.
+    pub(super) fn add_moved(
+        &self,
+        dir: &Directory,
+        applied: &mut Applied,
+        log: &Arc<Log>,
+        ended: LeaderEpoch,
+    ) {
+        let view = self.view();
+        let LogId { topic_id, partition: id, .. } = log.id();
+        if !Arc::ptr_eq(&applied.view, &view) {
+            // The directory's last view may not have this replica, so no difference would show its deletion.
+            applied.configs = None;
         }
-        for (topics, step) in [(changed, 1), (replaced, -1)] {
-            let partitions = topics.iter().flat_map(|topic| &topic.partitions);
-            for (_, partition) in partitions.filter(|(_, partition)| self.is_mine(partition)) {
-                let count = leaders.entry(partition.leader).or_default();
-                *count = count.checked_add_signed(step).expect("the last view was counted");
-            }
-        }
-        leaders.retain(|_, count| *count > 0);
+
+        let Some(topic) = view.topic_by_id(*topic_id) else { return self.set_aside_moved(dir, log) };
+        let Some(state) = topic.partitions.get(id).filter(|state| self.is_mine(state)) else {
+            return self.set_aside_moved(dir, log);
+        };
+
+        let config = topic_config(topic, &self.configs());
+        let partition = Partition::new(self.me, Arc::clone(log), config, Arc::clone(&self.fencing));
+        partition.moved_in.get_or_init(|| ended);
+        self.insert(partition);
+        self.update(dir, &[ChangedTopic { topic, partitions: vec![(id, state)] }]);
+        self.update_offline(&[]);
     }
 
-    /// Applies the view's dynamic broker configs; returns whether they have changed.
-    fn take_configs(&self, view: &View) -> bool {
-        let broker = view.dynamic_configs(Some(self.me));
-        let cluster_default = view.dynamic_configs(None);
-        let mut configs = self.configs.write();
-        if configs.sources().broker == broker && configs.sources().cluster_default == cluster_default {
-            return false;
-        }
-
-        *configs = Arc::new(view.broker_config(self.me, &configs.sources().startup));
-        true
+    /// For a replica that was unassigned during its switch. The next view retries what fails.
+    fn set_aside_moved(&self, dir: &Directory, log: &Arc<Log>) {
+        let mut strays = self.shelves[dir.index].strays.lock();
+        strays.push(Arc::clone(log));
+        let _ = dir.set_aside(&mut strays);
     }
 
-    fn is_mine(&self, partition: &PartitionView) -> bool {
+    pub(super) fn is_mine(&self, partition: &PartitionView) -> bool {
         partition.replicas.contains(&self.me)
     }
 
-    pub(super) fn is_assigned(&self, view: &View, topic: TopicId, partition: PartitionId) -> bool {
+    pub(crate) fn is_assigned(&self, view: &View, topic: TopicId, partition: PartitionId) -> bool {
         let found = view.topic_by_id(topic).and_then(|topic| topic.partitions.get(&partition));
         found.is_some_and(|found| self.is_mine(found))
     }
 
+    /// Whether `dir` is to open or create the log of an assigned replica now.
+    fn may_open(
+        &self,
+        dir: &Directory,
+        key @ (topic, id): (TopicId, PartitionId),
+        state: &PartitionView,
+    ) -> bool {
+        // In this order, because a switch ends by changing the replica's home.
+        if self.is_switching(key) {
+            self.shelves[dir.index].uncreated.lock().insert(topic);
+            return false;
+        }
+        if !self.is_home(dir, key) || dir.is_deferred(topic, id) {
+            return false;
+        }
+
+        // The directory may know the awaited incarnation, and would then vouch for an empty log.
+        let is_awaited = self.dirs.is_shared && state.awaited.contains_key(&self.me);
+        !is_awaited || dir.holds(topic, id)
+    }
+
     /// Opens or creates the missing replicas of `topics`, and notes the topics for which that failed.
-    fn create_missing(&self, mut topics: Vec<ChangedTopic<'_>>) -> Result<(), LogError> {
+    fn create_missing(&self, dir: &Directory, mut topics: Vec<ChangedTopic<'_>>) -> Result<(), LogError> {
+        let shelf = &self.shelves[dir.index];
         let mut missing = Vec::new();
         topics.retain_mut(|ChangedTopic { topic, partitions }| {
             partitions.retain(|(id, one)| {
                 self.is_mine(one)
                     && self.get_by_id(topic.id, **id).is_none()
-                    && !self.dir.is_deferred(topic.id, **id)
+                    && self.may_open(dir, (topic.id, **id), one)
             });
             missing.extend(partitions.iter().map(|(id, _)| (topic.id, topic.name.clone(), **id)));
             !partitions.is_empty()
@@ -168,8 +210,8 @@ impl Table {
             return Ok(());
         }
 
-        let (logs, failed) = open_or_create(&self.dir, missing)?;
-        self.uncreated.lock().extend(failed.iter().map(|(topic, _)| *topic));
+        let (logs, failed) = open_or_create(dir, missing)?;
+        shelf.uncreated.lock().extend(failed.iter().map(|(topic, _)| *topic));
 
         let configs = self.configs();
         let of_topics: HashMap<TopicId, Arc<TopicConfig>> = topics
@@ -178,23 +220,21 @@ impl Table {
             .collect();
         for log in logs {
             let config = Arc::clone(&of_topics[&log.id().topic_id]);
-            let partition = Partition::new(self.me, log, config, Arc::clone(&self.fencing));
-            self.names.write().insert(partition.topic().clone(), partition.topic_id());
-            self.topics.write().entry(partition.topic_id()).or_default().insert(partition.id(), partition);
+            self.insert(Partition::new(self.me, log, config, Arc::clone(&self.fencing)));
         }
 
-        self.update(&topics);
+        self.update(dir, &topics);
         self.update_offline(&failed);
         Ok(())
     }
 
     /// Applies configs and roles to the replicas that exist, and wakes the tasks that follow them.
-    fn update(&self, topics: &[ChangedTopic<'_>]) {
+    fn update(&self, dir: &Directory, topics: &[ChangedTopic<'_>]) {
         let began = Instant::now();
         let mut taken = 0;
         let mut given = 0;
         for topic in topics.iter().filter(|changed| self.topics.read().contains_key(&changed.topic.id)) {
-            let (gained, lost) = self.update_topic(topic);
+            let (gained, lost) = self.update_topic(dir, topic);
             taken += gained;
             given += lost;
         }
@@ -207,21 +247,29 @@ impl Table {
     }
 
     /// Applies a topic's configs and roles; returns how many leaderships this broker has gained and lost.
-    fn update_topic(&self, ChangedTopic { topic, partitions }: &ChangedTopic<'_>) -> (usize, usize) {
+    fn update_topic(
+        &self,
+        dir: &Directory,
+        ChangedTopic { topic, partitions }: &ChangedTopic<'_>,
+    ) -> (usize, usize) {
         let config = topic_config(topic, &self.configs());
-        let epoch = *self.epoch.lock();
+        let epoch = self.epoch();
         let mut taken = 0;
         let mut given = 0;
         let mut changed = Vec::new();
         for &(id, view) in partitions {
-            let Some(partition) = self.get_by_id(topic.id, *id) else { continue };
+            let Some(partition) = self.get_by_id(topic.id, *id).filter(|one| dir.owns(one.log())) else {
+                continue;
+            };
             if *partition.config() != *config {
                 partition.set_config(Arc::clone(&config));
             }
 
             // A leader that was elected in an earlier broker epoch waits for a new leader epoch
-            // (docs/decisions/0005).
-            let stale = view.leader == self.me && view.is_older_than(epoch);
+            // (docs/decisions/0005). So does one that has moved, as it has forgotten the ISR changes in
+            // flight.
+            let has_moved = partition.moved_in.get().is_some_and(|ended| view.leader_epoch <= *ended);
+            let stale = view.leader == self.me && (view.is_older_than(epoch) || has_moved);
             let led = partition.leads();
             partition.set_role(Role {
                 leader: if stale { BrokerId::NONE } else { view.leader },
@@ -232,6 +280,7 @@ impl Table {
                 replication_factor: view.replication_factor(),
                 version: view.state_version.unwrap_or(-1),
             });
+            partition.replica.progress.confirm_role(epoch);
 
             taken += usize::from(!led && partition.leads());
             given += usize::from(led && !partition.leads());
@@ -244,24 +293,31 @@ impl Table {
 
     /// Closes the replicas that are no longer this broker's, among those that `view` has `replaced` or else
     /// among all, and returns their logs.
-    fn close_unassigned(&self, replaced: Option<&[ChangedTopic<'_>]>, view: &View) -> Vec<Arc<Log>> {
-        let mut lost = if replaced.is_some() { Vec::new() } else { self.dir.deferred() };
+    fn close_unassigned(
+        &self,
+        dir: &Directory,
+        replaced: Option<&[ChangedTopic<'_>]>,
+        view: &View,
+    ) -> Vec<Arc<Log>> {
+        let mut lost = if replaced.is_some() { Vec::new() } else { dir.deferred() };
         for ChangedTopic { topic, partitions } in replaced.unwrap_or_default() {
             lost.extend(
                 partitions.iter().filter(|(_, one)| self.is_mine(one)).map(|(id, _)| (topic.id, **id)),
             );
         }
         lost.retain(|(topic, id)| !self.is_assigned(view, *topic, *id));
-        if lost.iter().any(|(topic, id)| self.dir.is_deferred(*topic, *id)) {
+        if lost.iter().any(|(topic, id)| dir.is_deferred(*topic, *id)) {
             // The task that recovers them reports an error, and sets these aside once it succeeds.
-            let _ = self.dir.recover(&lost);
+            let _ = dir.recover(&lost);
         }
 
         let mut logs = match replaced {
-            Some(_) => lost.iter().filter_map(|(topic, id)| self.dir.log(*topic, *id)).collect(),
-            None => self.dir.logs(),
+            Some(_) => lost.iter().filter_map(|(topic, id)| dir.log(*topic, *id)).collect(),
+            None => dir.logs(),
         };
         logs.retain(|log| !log.is_closed() && !self.is_assigned(view, log.id().topic_id, log.id().partition));
+        // The copy of a replica that is switching to this directory is left to its mover.
+        logs.retain(|log| self.is_home(dir, (log.id().topic_id, log.id().partition)));
 
         let closed: Vec<_> = logs.iter().filter_map(|log| self.take(log.id())).collect();
         closed.iter().for_each(|partition| partition.close());
@@ -274,8 +330,9 @@ impl Table {
     /// Records are deleted only where this broker has seen the replica go, between two views of one
     /// connection. A replica that is merely absent from a view proves nothing, since the registry may have
     /// lost data. Its log becomes a stray, unless it is empty.
-    fn delete(&self, logs: Vec<Arc<Log>>, last: &View, view: &View) -> Result<(), LogError> {
-        debug_assert!(self.applying.is_locked(), "replicas are deleted while another view can be applied");
+    fn delete(&self, dir: &Directory, logs: Vec<Arc<Log>>, last: &View, view: &View) -> Result<(), LogError> {
+        let shelf = &self.shelves[dir.index];
+        debug_assert!(shelf.applying.is_locked(), "replicas are deleted while another view can be applied");
         debug_assert!(
             logs.iter().all(|log| !self.is_assigned(view, log.id().topic_id, log.id().partition)),
             "an assigned replica is deleted"
@@ -285,25 +342,36 @@ impl Table {
         let (deleted, strays): (Vec<_>, Vec<_>) = logs.into_iter().partition(|log| {
             (is_watched && self.is_assigned(last, log.id().topic_id, log.id().partition)) || log.size() == 0
         });
-        self.strays.lock().extend(strays);
+        shelf.strays.lock().extend(strays);
         for LogId { topic, topic_id, partition, .. } in deleted.iter().map(|log| log.id()) {
             tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
         }
 
-        let mut undeleted = self.undeleted.lock();
+        let mut undeleted = shelf.undeleted.lock();
         undeleted.extend(deleted);
-        self.dir.delete(&undeleted)?;
+        dir.delete(&undeleted)?;
         undeleted.clear();
         Ok(())
     }
 
-    fn take(&self, id: &LogId) -> Option<Arc<Partition>> {
+    fn insert(&self, partition: Arc<Partition>) {
+        let mut topics = self.topics.write();
+        // A directory that lags may still create a topic whose name a newer one has taken.
+        if self.view().topics.get(partition.topic()).is_none_or(|named| named.id == partition.topic_id()) {
+            self.names.write().insert(partition.topic().clone(), partition.topic_id());
+        }
+        topics.entry(partition.topic_id()).or_default().insert(partition.id(), partition);
+    }
+
+    pub(super) fn take(&self, id: &LogId) -> Option<Arc<Partition>> {
         let mut topics = self.topics.write();
         let partitions = topics.get_mut(&id.topic_id)?;
         let taken = partitions.remove(&id.partition);
         if partitions.is_empty() {
             topics.remove(&id.topic_id);
-            self.names.write().remove(&id.topic);
+            if self.topic_id(&id.topic) == Some(id.topic_id) {
+                self.names.write().remove(&id.topic);
+            }
         }
         taken
     }
@@ -405,12 +473,12 @@ mod tests {
         table.apply(&view(2, &[("b", 4), (&endless, 2)])).expect("the next view, too");
         assert!(has(&table, "b") && !has(&table, "a") && !has(&table, "z"));
         assert!(!dir.path().join("a-0").exists());
-        table.retry();
-        assert_eq!(table.uncreated.lock().len(), 1);
+        table.retry(table.dir());
+        assert_eq!(table.shelves[0].uncreated.lock().len(), 1);
         assert_eq!(table.offline.borrow().len(), 1);
         table.apply(&view(3, &[("b", 4)])).expect("given up");
         assert!(table.offline.borrow().is_empty());
-        table.retry();
+        table.retry(table.dir());
         assert!(has(&table, "b"));
     }
 
@@ -440,10 +508,10 @@ mod tests {
         let recreated = View { read_whole_at: 2, ..View::clone(&view(2, &[("a", 2)])) };
         table.apply(&Arc::new(recreated)).expect("applied");
         std::fs::remove_dir_all(dir.path().join("a-0")).expect("an operator removes it");
-        table.retry();
+        table.retry(table.dir());
         assert!(!has(&table, "a"), "the next attempt would set the new directory aside");
         std::fs::remove_file(obstacle).expect("a file");
-        table.retry();
+        table.retry(table.dir());
         assert!(has(&table, "a") && dir.path().join("a-0").exists());
     }
 
@@ -489,7 +557,7 @@ mod tests {
         state.state_version = Some(1);
         std::thread::scope(|scope| {
             // The deletion needs this lock.
-            let (_blocked, applied) = (table.strays.lock(), table.applied());
+            let (_blocked, applied) = (table.shelves[0].strays.lock(), table.applied());
             scope.spawn(|| table.apply(&Arc::new(elected)).expect("applied"));
             let deadline = Instant::now() + std::time::Duration::from_secs(60);
             while !applied.has_changed().expect("the table exists") {

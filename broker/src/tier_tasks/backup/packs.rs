@@ -65,7 +65,9 @@ impl Backup {
             let led = self.led(&self.metadata.view());
             let ready = led.iter().filter_map(|(topic_id, id)| self.tier.table.get_by_id(*topic_id, *id));
             let ready: Vec<_> = ready.filter(|partition| partition.remote.can_pack()).collect();
-            if led.iter().any(|(topic_id, id)| self.tier.table.dir().is_deferred(*topic_id, *id)) {
+            if led.iter().any(|(topic_id, id)| {
+                self.tier.table.dirs().open.iter().any(|dir| dir.is_deferred(*topic_id, *id))
+            }) {
                 ready_by = (began.elapsed() + READY_DEADLINE).min(PACKING_MAX / 2);
             }
             if ready.len() == led.len() || began.elapsed() >= ready_by {

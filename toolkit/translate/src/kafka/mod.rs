@@ -17,6 +17,8 @@ mod providers;
 mod quorum;
 pub(crate) mod table;
 
+use std::path::Path;
+
 use loggos_config::keys::broker::authorizer_class_name;
 use loggos_config::{BROKER_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, broker_key};
 
@@ -137,10 +139,28 @@ fn directories(translator: &mut Translator<'_>) {
         return;
     };
 
-    translator.option(&setting.origin, "data-dir", first);
-    if setting.items().count() > 1 && translator.given("data-dir").is_none() {
-        translator.warn(&setting.origin, "Loggos has one data directory, and uses only the first");
+    // A server leaves its lock file in the data directory, which so stays the same if the list is reordered.
+    let has = |dir: &str, file: &str| translator.read(&Path::new(dir).join(file)).is_ok();
+    let data_dir = setting.items().find(|dir| has(dir, "lock")).unwrap_or(first);
+    // Kafka would not start again beside a directory that it doesn't know.
+    let (kafkas, ours): (Vec<_>, Vec<_>) = setting
+        .items()
+        .partition(|dir| *dir != data_dir && has(dir, "meta.properties") && !has(dir, "broker/broker.json"));
+
+    translator.option(&setting.origin, "data-dir", data_dir);
+    // With a data directory elsewhere, as after an import, the list is still Kafka's.
+    let is_listed = |given: &str| ours.iter().any(|dir| Path::new(dir) == Path::new(given));
+    if translator.given("data-dir").is_none_or(is_listed) {
+        if ours.len() > 1 {
+            let log_dirs: Vec<_> =
+                ours.iter().map(|dir| Path::new(dir).join("broker").display().to_string()).collect();
+            translator.option(&setting.origin, "log-dirs", log_dirs.join(","));
+        }
+        for dir in kafkas {
+            translator.warn(&setting.origin, format!("{dir} is not used while it holds Kafka's files"));
+        }
     }
+
     let all = setting.items().map(|dir| (setting.origin.clone(), dir.to_owned()));
     translator.translation.directories.extend(all);
 }

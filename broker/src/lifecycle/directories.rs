@@ -1,0 +1,347 @@
+//! Opens and closes the log directories. Of several, one that is missing, hung, failed or another broker's is
+//! left offline, and delays neither the start nor the shutdown for long.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use loggos_protocol::ids::BrokerId;
+use loggos_registry::clock;
+use loggos_storage::disk::{Disk, FsDisk, is_full};
+use loggos_storage::probe::check_recovered;
+use tokio::time::timeout;
+
+use super::custody::most_common;
+use super::identity::{Identity, IdentityFiles};
+use super::mounts::Mounts;
+use crate::error::{BrokerError, DirectoryError};
+use crate::log::{LogDir, LogDirOptions, LogError};
+use crate::log_dirs::{LogDirs, OfflineDirectory, PartitionKey, name_of};
+use crate::options::BrokerOptions;
+use crate::tasks;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A start or a shutdown goes on without a disk whose write takes so many times `loggos.disk.timeout.ms`.
+const TIMEOUTS_MAX: u32 = 5;
+
+/// A cluster id and a broker id.
+type Owner = (String, BrokerId);
+
+/// What a look at a directory finds, before anything in it is recovered.
+struct Inspected {
+    real_path: PathBuf,
+    owner: Option<Owner>,
+}
+
+struct Recovered {
+    logs: Arc<LogDir>,
+    is_shared: bool,
+    unfinished_moves: Vec<PartitionKey>,
+}
+
+pub(crate) struct Opened {
+    pub dirs: LogDirs,
+    /// For each open directory, the replicas that the last process was moving to it.
+    pub unfinished_moves: Vec<Vec<PartitionKey>>,
+}
+
+/// Recovers all directories at once. Fails if none can be used, or if the options are wrong.
+pub(crate) async fn open(
+    options: &BrokerOptions,
+    log_options: LogDirOptions,
+    disk_timeout: Duration,
+) -> Result<Opened, BrokerError> {
+    let began = Instant::now();
+    let (recovered, offline) = if options.log_dirs.is_empty() {
+        let path = options.data_dir.clone();
+        let journal_dir = options.journal_dir.clone();
+        let only = tasks::spawn_blocking(move || recover(&path, journal_dir.as_deref(), log_options));
+        (vec![only.await.map_err(|_| BrokerError::Interrupted)??], Vec::new())
+    } else {
+        recover_listed(options, log_options, disk_timeout * TIMEOUTS_MAX).await?
+    };
+
+    let is_shared = options.log_dirs.len() > 1 || recovered.iter().any(|one| one.is_shared);
+    let (open, unfinished_moves) = recovered.into_iter().map(|one| (one.logs, one.unfinished_moves)).unzip();
+    let dirs = LogDirs::new(open, offline, is_shared);
+    tracing::info!(
+        logs = dirs.open.iter().map(|dir| dir.logs().len()).sum::<usize>(),
+        deferred = dirs.deferred_count(),
+        elapsed_ms = began.elapsed().as_millis() as u64,
+        "logs recovered"
+    );
+    Ok(Opened { dirs, unfinished_moves })
+}
+
+async fn recover_listed(
+    options: &BrokerOptions,
+    mut log_options: LogDirOptions,
+    patience: Duration,
+) -> Result<(Vec<Recovered>, Vec<OfflineDirectory>), BrokerError> {
+    let paths: Vec<PathBuf> = options.log_dirs.iter().map(|path| name_of(path).into()).collect();
+    check_apart(paths.iter())?;
+    let mounts = Mounts::read(options.state_dir());
+    let inspected = inspect_all(options, &paths, &mounts, patience).await?;
+
+    log_options.open_files /= paths.len();
+    let recovering = paths.iter().zip(inspected).map(|(path, inspected)| async move {
+        inspected?;
+        let own_path = path.clone();
+        let journal_dir = options.journal_dir.clone();
+        unless_hung(path, patience, move || recover(&own_path, journal_dir.as_deref(), log_options)).await?
+    });
+
+    let mut recovered = Vec::new();
+    let mut offline = Vec::new();
+    for (path, outcome) in paths.iter().zip(join_all(recovering).await) {
+        // A probe can't tell that a failed recovery would succeed, and each restart disturbs the other disks.
+        let (cause, is_awaited) = match outcome {
+            Ok(one) => {
+                recovered.push(one);
+                continue;
+            }
+            Err(BrokerError::Directory(error)) => (error.to_string(), true),
+            Err(BrokerError::Log(error)) if !refuses_start(&error) => (error.to_string(), false),
+            Err(BrokerError::Identity { path, source }) => {
+                (format!("can't use {}: {source}", path.display()), false)
+            }
+            Err(error) => return Err(error),
+        };
+        tracing::error!(path = %path.display(), cause, "a log directory is offline, with its replicas; repair or replace its disk, or take it off --log-dirs");
+        offline.push(OfflineDirectory { path: path.clone(), cause, is_awaited });
+    }
+
+    if recovered.is_empty() {
+        return Err(DirectoryError::NoneLeft(offline.into_iter().map(|dir| dir.cause).collect()).into());
+    }
+    if let Err(error) =
+        mounts.update(options.state_dir(), &paths, recovered.iter().map(|one| one.logs.path()))
+    {
+        tracing::warn!(%error, "can't record the log directories' mount points; an unmounted disk would count as replaced");
+    }
+    Ok((recovered, offline))
+}
+
+/// Whether an error shows a mistake of the operator, and no fault of one disk.
+fn refuses_start(error: &LogError) -> bool {
+    match error {
+        LogError::Io { source, .. } => source.kind() == io::ErrorKind::WouldBlock,
+        LogError::Full { .. } | LogError::Journal(_) | LogError::Corrupt { .. } => false,
+        _ => true,
+    }
+}
+
+/// For each path, why it can't be opened, if so.
+async fn inspect_all(
+    options: &BrokerOptions,
+    paths: &[PathBuf],
+    mounts: &Mounts,
+    patience: Duration,
+) -> Result<Vec<Result<(), BrokerError>>, BrokerError> {
+    let inspecting = paths.iter().map(|path| {
+        let own_path = path.clone();
+        let mounts = mounts.clone();
+        within(path, patience, move || inspect(&own_path, &mounts))
+    });
+    let mut inspected = Vec::new();
+    for outcome in join_all(inspecting).await {
+        match outcome.flatten() {
+            Err(error @ (BrokerError::KafkasLogDir(_) | BrokerError::DataDirAsLogDir(_))) => {
+                return Err(error);
+            }
+            outcome => inspected.push(outcome),
+        }
+    }
+    check_apart(inspected.iter().flatten().map(|one| &one.real_path))?;
+
+    let mut owners: Vec<_> = inspected.iter().flatten().filter_map(|one| one.owner.clone()).collect();
+    if owners.is_empty()
+        && inspected.iter().all(Result::is_ok)
+        && IdentityFiles::new(&options.data_dir).file().exists()
+    {
+        return Err(DirectoryError::DefaultUnlisted(options.data_dir.clone()).into());
+    }
+    if owners.iter().any(|(_, id)| Some(*id) == options.broker_id) {
+        owners.retain(|(_, id)| Some(*id) == options.broker_id);
+    }
+    let ours = most_common(owners.iter());
+    if ours.is_none() && !owners.is_empty() {
+        return Err(DirectoryError::MixedOwners.into());
+    }
+
+    let check_owner = |(path, inspected): (&PathBuf, Result<Inspected, BrokerError>)| match inspected?
+        .owner
+        .filter(|owner| Some(owner) != ours)
+    {
+        Some((cluster, broker)) => {
+            Err(DirectoryError::Foreign { path: path.clone(), cluster, broker }.into())
+        }
+        None => Ok(()),
+    };
+    Ok(paths.iter().zip(inspected).map(check_owner).collect())
+}
+
+fn check_apart<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Result<(), DirectoryError> {
+    let mut paths: Vec<_> = paths.collect();
+    paths.sort();
+    match paths.windows(2).find(|pair| pair[1].starts_with(pair[0])) {
+        Some(pair) => Err(DirectoryError::Overlap { outer: pair[0].clone(), inner: pair[1].clone() }),
+        None => Ok(()),
+    }
+}
+
+/// Creates the directory if it is new, and checks that it takes writes. Waits for the disk.
+fn inspect(path: &Path, mounts: &Mounts) -> Result<Inspected, BrokerError> {
+    if LogDir::is_blank(&FsDisk, path) && mounts.is_unmounted(path) {
+        return Err(DirectoryError::Unmounted(path.to_owned()).into());
+    }
+
+    // Recovery would take Kafka's segments for leftovers, and would not find those of a data directory.
+    if !IdentityFiles::new(path).file().exists() && path.join("meta.properties").exists() {
+        return Err(BrokerError::KafkasLogDir(path.to_owned()));
+    }
+    if ["broker/broker.json", "coordinator"].iter().any(|name| path.join(name).exists()) {
+        return Err(BrokerError::DataDirAsLogDir(path.to_owned()));
+    }
+
+    let unusable = |source| DirectoryError::Unusable { path: path.to_owned(), source };
+    FsDisk.create_dir_durably(path).and_then(|()| probe(path)).map_err(unusable)?;
+    let real_path = fs::canonicalize(path).map_err(unusable)?;
+
+    let known = IdentityFiles::new(path).load(false)?.known;
+    Ok(Inspected { real_path, owner: known.map(|known| (known.cluster_id, known.broker_id)) })
+}
+
+/// Writes a byte durably. A full disk passes, because it serves reads and deletions.
+fn probe(dir: &Path) -> io::Result<()> {
+    let path = dir.join("start-probe");
+    let written = File::create(&path).and_then(|mut file| {
+        // An overlapping probe may have removed it.
+        let _ = fs::remove_file(&path);
+        file.write_all(&[1])?;
+        file.sync_data()
+    });
+    match written {
+        Err(error) if is_full(&error) => Ok(()),
+        written => written,
+    }
+}
+
+fn recover(
+    path: &Path,
+    journal_dir: Option<&Path>,
+    options: LogDirOptions,
+) -> Result<Recovered, BrokerError> {
+    // A directory without its logs must not pass for the one that was in sync. Opening it ends its blank
+    // state, so the incarnations go first.
+    let files = IdentityFiles::new(path);
+    if LogDir::is_blank(&FsDisk, path) {
+        files.clear_incarnations()?;
+    }
+
+    let logs = Arc::new(LogDir::open_with_journal(Arc::new(FsDisk), path, journal_dir, options, clock::now)?);
+    let is_shared = files.load(false)?.directory_id().is_some();
+    let unfinished_moves = if is_shared { logs.discard_futures()? } else { Vec::new() };
+    Ok(Recovered { logs, is_shared, unfinished_moves })
+}
+
+/// Runs short work on the disk of `path`, and abandons it after `patience`.
+async fn within<T: Send + 'static>(
+    path: &Path,
+    patience: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, BrokerError> {
+    let done = timeout(patience, tasks::spawn_blocking(work)).await;
+    done.map_err(|_| DirectoryError::Hung(path.to_owned()))?.map_err(|_| BrokerError::Interrupted)
+}
+
+/// Runs work that may take any time, and abandons it once a probe of its disk outlasts `patience`.
+async fn unless_hung<T: Send + 'static>(
+    path: &Path,
+    patience: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, BrokerError> {
+    let mut working = tasks::spawn_blocking(work);
+    loop {
+        if let Ok(done) = timeout(PROBE_INTERVAL, &mut working).await {
+            return done.map_err(|_| BrokerError::Interrupted);
+        }
+        let probed = path.to_owned();
+        within(path, patience, move || drop(probe(&probed))).await?;
+    }
+}
+
+/// Flushes everything and marks a clean shutdown: later copies of each directory are complete. Each of
+/// `stops` ends the threads that still use its directory.
+pub(crate) async fn close(
+    dirs: &LogDirs,
+    identities: Vec<Identity>,
+    stops: Vec<impl FnOnce() + Send + 'static>,
+    disk_timeout: Duration,
+) {
+    let closing = dirs.open.iter().zip(identities).zip(stops).map(|((dir, identity), stop)| async move {
+        let own = Arc::clone(dir);
+        let close = move || {
+            stop();
+            own.close();
+            if own.failure().is_none()
+                && let Err(error) = IdentityFiles::new(own.path()).complete(&identity)
+            {
+                tracing::warn!(%error, "can't record the clean shutdown; copies of this data directory will count as incomplete");
+            }
+        };
+
+        let is_closed = if dirs.are_several() {
+            unless_hung(dir.path(), disk_timeout * TIMEOUTS_MAX, close).await.is_ok()
+        } else {
+            tasks::spawn_blocking(close).await.is_ok()
+        };
+        if !is_closed {
+            tracing::error!(path = dir.name, "closing the logs failed; the next start recovers them from the journal");
+        }
+    });
+    join_all(closing).await;
+}
+
+/// Sets `repaired` to the first failed or offline directory that a restart would bring back.
+pub(crate) async fn await_repair(
+    dirs: &LogDirs,
+    state_dir: &Path,
+    owner: &Owner,
+    repaired: &OnceLock<PathBuf>,
+) {
+    let mounts = &Mounts::read(state_dir);
+    let open = dirs.open.iter().map(|dir| (dir.path(), Some(dir)));
+    let awaited = dirs.offline.iter().filter(|dir| dir.is_awaited).map(|dir| (dir.path.as_path(), None));
+
+    let mut watches = Vec::new();
+    for (path, open) in open.chain(awaited) {
+        watches.push(async move {
+            while repaired.get().is_none() {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+                let failure = open.and_then(|dir| dir.failure());
+                if open.is_some() && failure.is_none() {
+                    continue;
+                }
+
+                let own_path = path.to_owned();
+                let mounts = mounts.clone();
+                let check = move || {
+                    let inspected = inspect(&own_path, &mounts).ok()?;
+                    check_recovered(&FsDisk, &own_path, failure.as_ref().and_then(LogError::failed_path))
+                        .ok()?;
+                    Some(inspected)
+                };
+                if let Ok(Some(inspected)) = tasks::spawn_blocking(check).await
+                    && inspected.owner.is_none_or(|theirs| theirs == *owner)
+                {
+                    repaired.get_or_init(|| path.to_owned());
+                }
+            }
+        });
+    }
+    join_all(watches).await;
+}

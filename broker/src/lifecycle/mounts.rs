@@ -1,0 +1,59 @@
+//! Remembers the mount point of each log directory. A disk that failed to mount leaves an empty path, which
+//! must not pass for a new disk and fill the file system below it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+const FILE: &str = "log-dirs.json";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Mounts(BTreeMap<PathBuf, PathBuf>);
+
+impl Mounts {
+    /// Without the file an unmounted disk counts as replaced, which loses nothing.
+    pub fn read(dir: &Path) -> Self {
+        fs::read(dir.join(FILE))
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default()
+    }
+
+    /// Whether the disk that `path` was on is gone from it. Waits for the disk.
+    pub fn is_unmounted(&self, path: &Path) -> bool {
+        let Some(before) = self.0.get(path) else { return false };
+        path.parent().is_some_and(|parent| !parent.exists()) || !mount_point(path).starts_with(before)
+    }
+
+    /// Records the `open` directories, and forgets those that are no longer `listed`. Waits for the disks.
+    pub fn update<'a>(
+        &self,
+        dir: &Path,
+        listed: &[PathBuf],
+        open: impl Iterator<Item = &'a Path>,
+    ) -> io::Result<()> {
+        let mut next = self.clone();
+        next.0.retain(|path, _| listed.contains(path));
+        next.0.extend(open.map(|path| (path.to_owned(), mount_point(path).to_owned())));
+        if next == *self {
+            return Ok(());
+        }
+
+        let temporary = dir.join(FILE).with_extension("new");
+        let mut file = File::create(&temporary)?;
+        file.write_all(&serde_json::to_vec_pretty(&next)?)?;
+        file.sync_all()?;
+        fs::rename(temporary, dir.join(FILE))
+    }
+}
+
+/// The highest ancestor on the device that `path` is on, or would be created on.
+fn mount_point(path: &Path) -> &Path {
+    let mut existing = path.ancestors().filter_map(|one| Some((one, fs::metadata(one).ok()?.dev())));
+    let Some((nearest, device)) = existing.next() else { return path };
+    existing.take_while(|(_, other)| *other == device).last().map_or(nearest, |(highest, _)| highest)
+}

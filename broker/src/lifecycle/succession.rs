@@ -1,0 +1,214 @@
+//! Carries the log directories from the broker's earlier incarnations into a new one, as `custody` decides.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use loggos_protocol::ids::BrokerId;
+use loggos_registry::Registry;
+
+use super::custody::{Custody, Holding};
+use super::identity::{Found, Identity, IdentityFiles};
+use super::incarnations::{self, Incarnations};
+use crate::error::{BrokerError, DirectoryError};
+use crate::log_dirs::LogDirs;
+use crate::tasks;
+
+/// The identity that each open directory is about to get, and what they hold.
+pub(super) struct Succession {
+    pub identities: Vec<Identity>,
+    pub custody: Custody,
+    /// Whether no directory was ever registered, other than as the original of a copy.
+    pub is_newcomer: bool,
+}
+
+impl Succession {
+    /// `is_new` says that the registry has just assigned the id.
+    pub fn plan(
+        dirs: &LogDirs,
+        found: &[Found],
+        id: BrokerId,
+        cluster_id: &str,
+        is_new: bool,
+    ) -> Result<Self, BrokerError> {
+        let random = || uuid::Uuid::new_v4().simple().to_string();
+        let has_logs = dirs.open.iter().any(|dir| !dir.is_empty());
+        let (all, is_newcomer) = next_incarnations(found, id, has_logs, is_new, &random());
+        let clones = |pair: [usize; 2]| DirectoryError::Clones(pair.map(|dir| dirs.open[dir].name.clone()));
+
+        let mut identities = Vec::<Identity>::new();
+        let mut holdings = Vec::new();
+        for (dir, incarnations) in dirs.open.iter().zip(all) {
+            let mut identity = Identity::new(id, cluster_id.to_owned(), incarnations.clone());
+            identity.directory_id = found[dir.index].directory_id().or_else(|| dirs.is_shared.then(random));
+            if let Some(twin) =
+                identities.iter().position(|other| other.directory_id == identity.directory_id)
+            {
+                return Err(clones([twin, dir.index]).into());
+            }
+            identities.push(identity);
+            holdings.push(Holding { incarnations, partitions: dir.partitions() });
+        }
+
+        let custody = Custody { holdings, listed: dirs.open.len() + dirs.offline.len() };
+        if let Some(pair) = custody.clones() {
+            return Err(clones(pair).into());
+        }
+        Ok(Self { identities, custody, is_newcomer })
+    }
+
+    /// Leaves one copy of each partition, and sets the others aside as strays.
+    pub async fn remove_duplicates(
+        &mut self,
+        dirs: &LogDirs,
+        registry: &Registry,
+    ) -> Result<(), BrokerError> {
+        if !dirs.are_several() {
+            return Ok(());
+        }
+
+        let duplicates = self.custody.duplicates();
+        for dir in dirs.open.iter().cloned() {
+            let keys = Vec::from_iter(duplicates.keys().copied());
+            blocking(move || Ok(dir.recover(&keys)?)).await?;
+        }
+
+        let me = self.identities[0].broker_id;
+        let last = registry.number(me).await?.life;
+        let mut topics = BTreeMap::new();
+        let mut strays = vec![Vec::new(); dirs.open.len()];
+        for (key @ (topic_id, partition), holders) in duplicates {
+            let log_in = |dir: usize| Some((dir, dirs.open[dir].log(topic_id, partition)?));
+            let logs: BTreeMap<_, _> = holders.into_iter().filter_map(log_in).collect();
+            let Some(name) = logs.values().next().map(|log| &log.id().topic) else { continue };
+            if !topics.contains_key(name) {
+                topics.insert(name.clone(), registry.topic(name).await?);
+            }
+
+            let topic = topics[name].as_ref().filter(|topic| topic.id == topic_id);
+            let stored = topic.and_then(|topic| topic.partitions.get(&partition)?.state.as_ref());
+            let needed = stored.and_then(|stored| stored.state.awaited.get(&me)).unwrap_or(&last);
+            let copies = logs.iter().map(|(dir, log)| (*dir, log.id().incarnation)).collect();
+            for dir in self.custody.keep_one(key, copies, needed) {
+                tracing::warn!(log = %logs[&dir].id(), dir = dirs.open[dir].name, "another log directory has the current copy of a replica");
+                strays[dir].push(Arc::clone(&logs[&dir]));
+            }
+        }
+
+        for (dir, mut strays) in dirs.open.iter().cloned().zip(strays) {
+            let set_aside = move || {
+                dir.set_aside(&mut strays)?;
+                // The directory must not learn of the new incarnation, or it would vouch for this copy.
+                let Some(left) = strays.first() else { return Ok(()) };
+                Err(DirectoryError::Duplicate { dir: dir.name.clone(), log: left.id().to_string() }.into())
+            };
+            blocking(set_aside).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the identities that are about to be registered. Waits for the disks.
+    pub fn prepare(&self, dirs: &LogDirs, found: &[Found]) -> Result<(), BrokerError> {
+        for (dir, identity) in dirs.open.iter().zip(&self.identities) {
+            if identity.directory_id != found[dir.index].directory_id() {
+                dir.mark_shared()?;
+            }
+            IdentityFiles::new(dir.path()).prepare(identity)?;
+        }
+        Ok(())
+    }
+}
+
+async fn blocking(
+    work: impl FnOnce() -> Result<(), BrokerError> + Send + 'static,
+) -> Result<(), BrokerError> {
+    tasks::spawn_blocking(work).await.map_err(|_| BrokerError::Interrupted)?
+}
+
+/// The incarnations of broker `id` that each directory holds, including the new one; and whether all are
+/// newcomers.
+fn next_incarnations(
+    found: &[Found],
+    id: BrokerId,
+    has_logs: bool,
+    is_new: bool,
+    random: &str,
+) -> (Vec<Incarnations>, bool) {
+    let of = |identity: &Option<Identity>| {
+        let own = identity.as_ref().filter(|identity| identity.broker_id == id);
+        own.map_or_else(Incarnations::none, |identity| identity.incarnations.clone())
+    };
+    // Before incarnations had names, the file was written before the registration, so without a log it proves
+    // nothing.
+    let known = |found: &Found| match of(&found.known) {
+        known if !has_logs && known.is_unnamed() => Incarnations::none(),
+        known => known,
+    };
+    let is_newcomer = found.iter().all(|found| known(found).is_empty());
+
+    // The registration of a prepared incarnation may have succeeded. Only the same directories continue it.
+    let mut all: Vec<_> = found.iter().map(|found| of(&found.next)).collect();
+    let prepared = all[0].last();
+    if incarnations::directories_of(prepared) == all.len()
+        && all.iter().all(|next| next.is_begun() && next.last() == prepared)
+    {
+        return (all, is_newcomer);
+    }
+
+    let name = incarnations::name(random, found.len());
+    for (next, found) in all.iter_mut().zip(found) {
+        if !next.is_begun() {
+            *next = if is_newcomer && is_new { Incarnations::of_new_id() } else { known(found) };
+        }
+        next.begin(name.clone());
+    }
+    (all, is_newcomer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn identity(id: i32, names: &[&str]) -> Option<Identity> {
+        let mut incarnations = Incarnations::none();
+        names.iter().for_each(|name| incarnations.begin((*name).to_owned()));
+        Some(Identity::new(BrokerId::new(id), "cluster".to_owned(), incarnations))
+    }
+
+    #[test]
+    fn a_prepared_incarnation_continues_only_on_the_same_directories() {
+        let after = |prepared: &[bool]| {
+            let found = |is_prepared: &bool| {
+                let next = if *is_prepared { identity(1, &["a+2", "b+2"]) } else { None };
+                Found { known: identity(1, &["a+2"]), next, rejection: None }
+            };
+            let found: Vec<_> = prepared.iter().map(found).collect();
+            let (all, _) = next_incarnations(&found, BrokerId::new(1), true, false, "c");
+            Vec::from_iter(all.iter().map(|one| one.names().join(" ")))
+        };
+        assert_eq!(after(&[true, true]), ["a+2 b+2", "a+2 b+2"]);
+        assert_eq!(after(&[true, false]), ["a+2 b+2 c+2", "a+2 c+2"]);
+        assert_eq!(after(&[true]), ["a+2 b+2 c"]);
+    }
+
+    #[test]
+    fn a_directory_holds_the_incarnations_that_it_was_registered_with() {
+        let of = |known, next, has_logs| {
+            let found = Found { known, next, rejection: None };
+            let (incarnations, is_newcomer) =
+                next_incarnations(&[found], BrokerId::new(1), has_logs, false, "new");
+            (incarnations[0].names().join(","), is_newcomer)
+        };
+        let expected = |text: &str, is_newcomer| (text.to_owned(), is_newcomer);
+        assert_eq!(of(None, None, false), expected("new", true));
+        assert_eq!(of(None, identity(1, &["a"]), false), expected("a", true), "prepared, and back");
+        assert_eq!(of(identity(1, &["a"]), identity(1, &["a", "b"]), true), expected("a,b", false));
+        assert_eq!(of(identity(1, &["a"]), None, false), expected("a,new", false));
+        assert_eq!(of(identity(1, &["a"]), identity(2, &["b"]), false), expected("a,new", false));
+        assert_eq!(of(identity(1, &[""]), None, true), expected(",new", false));
+        assert_eq!(
+            of(identity(1, &[""]), None, false),
+            expected("new", true),
+            "it was written and then rejected"
+        );
+    }
+}

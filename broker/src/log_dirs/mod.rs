@@ -1,0 +1,230 @@
+//! A running broker's log directories, each with its own health and backpressure (docs/decisions/0078).
+//! `placement` decides which of them has a replica.
+
+pub(crate) mod placement;
+
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use loggos_budget::Budget;
+use loggos_protocol::ids::{PartitionId, TopicId};
+use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
+use loggos_storage::space::{DiskSpace, disk_space};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::config::BrokerConfig;
+use crate::log::{Backpressure, Log, LogDir};
+
+pub type PartitionKey = (TopicId, PartitionId);
+
+/// How often a delayed producer checks whether its disk hangs.
+const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const CROWDED_PAUSE: Duration = Duration::from_millis(1);
+
+/// An open log directory. It dereferences to its logs.
+pub struct Directory {
+    /// Its position among the open directories, which means nothing after a restart.
+    pub index: usize,
+    /// The absolute path, by which tools and metrics name it.
+    pub name: String,
+    logs: Arc<LogDir>,
+    pub(crate) health: watch::Sender<DiskHealth>,
+    /// How many of its logs have holes that their last repair has left.
+    pub(crate) corrupt_logs: AtomicUsize,
+    space: Mutex<Option<DiskSpace>>,
+    backpressure: Backpressure,
+    /// The order in which delayed producers go on, and the bytes of their requests.
+    queue: tokio::sync::Mutex<()>,
+    queued_bytes: AtomicUsize,
+}
+
+/// A listed directory that the broker has started without.
+#[derive(Clone, Debug)]
+pub struct OfflineDirectory {
+    pub path: PathBuf,
+    pub cause: String,
+    /// Whether the broker restarts once the disk is there and takes writes.
+    pub is_awaited: bool,
+}
+
+pub struct LogDirs {
+    /// At least one.
+    pub open: Vec<Arc<Directory>>,
+    pub offline: Vec<OfflineDirectory>,
+    /// Whether a directory is or was one of several, and so may lack replicas of an incarnation that it
+    /// knows.
+    pub is_shared: bool,
+}
+
+impl Deref for Directory {
+    type Target = LogDir;
+
+    fn deref(&self) -> &LogDir {
+        &self.logs
+    }
+}
+
+impl Directory {
+    pub fn state(&self) -> DiskState {
+        self.health.borrow().state
+    }
+
+    /// The file system's space. With several directories it is the last measurement, which can't hang.
+    pub fn space(&self) -> Option<DiskSpace> {
+        if self.isolation().is_enabled() { *self.space.lock() } else { disk_space(self.path()).ok() }
+    }
+
+    /// Waits for the disk.
+    pub(crate) fn measure_space(&self) {
+        let space = disk_space(self.path()).ok();
+        *self.space.lock() = space;
+    }
+
+    pub fn is_cordoned(&self, configs: &BrokerConfig) -> bool {
+        configs.cordoned_log_dirs.iter().any(|name| name == "*" || is_named(self.name.as_ref(), name))
+    }
+
+    /// Whether an append needn't wait.
+    #[inline]
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.backpressure.has_capacity() && !self.isolation().is_crowded()
+    }
+
+    /// Delays a request of `bytes` while the disk lags. False if its batches for this directory are to be
+    /// rejected, so that it keeps neither its connection nor the request budget from the other directories.
+    pub(crate) async fn admit(&self, bytes: usize) -> bool {
+        // One request at a time, so that each sees the appends of those before it.
+        let mut waiting = pin!(async {
+            let _turn = self.queue.lock().await;
+            self.backpressure.wait().await;
+            while self.isolation().is_crowded() {
+                tokio::time::sleep(CROWDED_PAUSE).await;
+            }
+        });
+        if !self.isolation().is_enabled() {
+            waiting.await;
+            return true;
+        }
+
+        self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let _queued = Queued { total: &self.queued_bytes, bytes };
+        loop {
+            // A disk that is merely saturated drains its queue, and only delays its producers.
+            let takes_too_much = self.state() != DiskState::Healthy
+                && self.queued_bytes.load(Ordering::Relaxed) > Budget::of_process().limit() / 2;
+            if self.isolation().is_hung() || takes_too_much {
+                return false;
+            }
+            if tokio::time::timeout(HANG_CHECK_INTERVAL, &mut waiting).await.is_ok() {
+                return true;
+            }
+        }
+    }
+}
+
+struct Queued<'a> {
+    total: &'a AtomicUsize,
+    bytes: usize,
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl LogDirs {
+    pub fn new(open: Vec<Arc<LogDir>>, offline: Vec<OfflineDirectory>, is_shared: bool) -> Self {
+        assert!(!open.is_empty(), "a broker has a log directory");
+        let directory = |(index, logs): (usize, Arc<LogDir>)| Directory {
+            index,
+            name: name_of(logs.path()),
+            health: watch::Sender::default(),
+            corrupt_logs: AtomicUsize::new(0),
+            space: Mutex::default(),
+            backpressure: logs.backpressure(),
+            queue: tokio::sync::Mutex::default(),
+            queued_bytes: AtomicUsize::new(0),
+            logs,
+        };
+
+        let dirs = Self {
+            open: open.into_iter().enumerate().map(directory).map(Arc::new).collect(),
+            offline,
+            is_shared,
+        };
+        if dirs.are_several() {
+            for dir in &dirs.open {
+                dir.isolation().enable();
+                dir.measure_space();
+            }
+        }
+        dirs
+    }
+
+    /// Whether more than one is open.
+    #[inline]
+    pub const fn are_several(&self) -> bool {
+        self.open.len() > 1
+    }
+
+    pub fn of(&self, log: &Log) -> &Arc<Directory> {
+        self.open.iter().find(|dir| dir.owns(log)).expect("each log is in an open directory")
+    }
+
+    /// The names of all listed directories.
+    pub fn names(&self) -> Vec<String> {
+        let offline = self.offline.iter().map(|dir| name_of(&dir.path));
+        self.open.iter().map(|dir| dir.name.clone()).chain(offline).collect()
+    }
+
+    pub fn deferred_count(&self) -> usize {
+        self.open.iter().map(|dir| dir.deferred_count()).sum()
+    }
+
+    /// The most bytes of requests that a connection may have in flight: enough to keep each disk busy.
+    #[inline]
+    pub(crate) fn connection_bytes_max(&self) -> usize {
+        self.open.iter().map(|dir| dir.backpressure.connection_bytes_max()).sum()
+    }
+
+    /// Divides a limit of open segment files among the directories.
+    pub(crate) fn limit_open_files(&self, limit: usize) {
+        // Closing a file may wait for its disk.
+        for dir in self.open.iter().filter(|dir| !self.are_several() || dir.state() == DiskState::Healthy) {
+            dir.limit_open_files(limit / self.open.len());
+        }
+    }
+}
+
+impl From<Arc<LogDir>> for LogDirs {
+    fn from(only: Arc<LogDir>) -> Self {
+        Self::new(vec![only], Vec::new(), false)
+    }
+}
+
+pub(crate) fn name_of(path: &Path) -> String {
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    absolute.components().collect::<PathBuf>().display().to_string()
+}
+
+/// Whether a user's `name` means the directory at `path`. An entry of Kafka's `log.dirs` means its `broker/`.
+pub(crate) fn is_named(path: &Path, name: &str) -> bool {
+    path == Path::new(name) || path == Path::new(name).join("broker")
+}
+
+/// Orders states from the healthiest to the sickest.
+pub(crate) const fn severity(state: DiskState) -> u8 {
+    match state {
+        DiskState::Healthy => 0,
+        DiskState::Slow => 1,
+        DiskState::Full => 2,
+        DiskState::Hung => 3,
+        _ => 4,
+    }
+}

@@ -1,0 +1,120 @@
+//! Which log directory has each replica, and which gets a new one. Pure.
+//!
+//! A replica keeps its directory until it has moved or its deletion is durable, even if its creation fails.
+//! So no two directories of one incarnation have different copies of a partition.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+
+use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
+use loggos_storage::space::DiskSpace;
+
+use super::PartitionKey;
+
+/// The most preferences for replicas that don't exist yet.
+const PREFERENCES_MAX: usize = 100_000;
+
+/// A directory that may get a new replica.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Candidate {
+    pub is_sick: bool,
+    pub is_cordoned: bool,
+    pub space: Option<DiskSpace>,
+}
+
+/// Directories are named by their index.
+#[derive(Debug, Default)]
+pub struct Placement {
+    homes: HashMap<PartitionKey, usize>,
+    /// The number of replicas in each directory, and of those of each topic.
+    counts: HashMap<usize, u64>,
+    topic_counts: HashMap<(usize, TopicId), u64>,
+    preferences: BTreeMap<(TopicName, PartitionId), usize>,
+}
+
+impl Placement {
+    pub fn home(&self, key: PartitionKey) -> Option<usize> {
+        self.homes.get(&key).copied()
+    }
+
+    pub fn insert(&mut self, key: PartitionKey, dir: usize) {
+        self.remove(key);
+        self.homes.insert(key, dir);
+        *self.counts.entry(dir).or_default() += 1;
+        *self.topic_counts.entry((dir, key.0)).or_default() += 1;
+    }
+
+    pub fn remove(&mut self, key: PartitionKey) {
+        let Some(dir) = self.homes.remove(&key) else { return };
+        *self.counts.entry(dir).or_default() -= 1;
+
+        let of_topic = self.topic_counts.entry((dir, key.0)).or_default();
+        *of_topic -= 1;
+        if *of_topic == 0 {
+            self.topic_counts.remove(&(dir, key.0));
+        }
+    }
+
+    /// Notes where a replica is to be created.
+    pub fn prefer(&mut self, topic: TopicName, partition: PartitionId, dir: usize) {
+        if self.preferences.len() >= PREFERENCES_MAX {
+            self.preferences.pop_first();
+        }
+        self.preferences.insert((topic, partition), dir);
+    }
+
+    /// Gives a replica a directory, unless it has one. An unfit directory is still better than none.
+    pub fn place(&mut self, key: PartitionKey, topic: &TopicName, candidates: &[Candidate]) {
+        if self.homes.contains_key(&key) {
+            return;
+        }
+
+        let preferred = self.preferences.remove(&(topic.clone(), key.1));
+        let rank = |dir: &usize| {
+            let Candidate { is_sick, is_cordoned, space } = candidates[*dir];
+            let is_nearly_full = space.is_some_and(|space| space.available < space.used / 9);
+            let of_topic = self.topic_counts.get(&(*dir, key.0)).copied().unwrap_or(0);
+            let replicas = self.counts.get(dir).copied().unwrap_or(0);
+            // New replicas are empty, so by free bytes alone one disk would get all topics of one partition.
+            let room = space.map_or(0, |space| space.available) / (replicas + 1);
+            (is_sick, is_cordoned, preferred != Some(*dir), is_nearly_full, of_topic, Reverse(room), replicas)
+        };
+        let best = (0..candidates.len()).min_by_key(rank).expect("a broker has a log directory");
+        self.insert(key, best);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn free(available: u64) -> Candidate {
+        let space = DiskSpace { total: 1000, used: 1000 - available, available };
+        Candidate { space: Some(space), ..Candidate::default() }
+    }
+
+    fn counts(topics: u8, partitions: i32, candidates: [Candidate; 3]) -> [u64; 3] {
+        let mut placement = Placement::default();
+        for topic in 0..topics {
+            for partition in 0..partitions {
+                let key = (TopicId::from_bytes([topic; 16]), PartitionId::new(partition));
+                placement.place(key, &TopicName::new("t"), &candidates);
+            }
+        }
+        [0, 1, 2].map(|dir| placement.counts.get(&dir).copied().unwrap_or(0))
+    }
+
+    #[test]
+    fn a_topic_is_spread_evenly_and_small_topics_by_free_space() {
+        assert_eq!(counts(1, 12, [800, 400, 400].map(free)), [4, 4, 4]);
+        assert_eq!(counts(12, 1, [800, 400, 400].map(free)), [6, 3, 3]);
+    }
+
+    #[test]
+    fn an_unfit_directory_is_the_last_resort() {
+        let sick = Candidate { is_sick: true, ..free(900) };
+        let cordoned = Candidate { is_cordoned: true, ..free(900) };
+        assert_eq!(counts(1, 4, [free(90), cordoned, free(200)]), [0, 0, 4]);
+        assert_eq!(counts(1, 4, [sick, cordoned, sick]), [0, 4, 0]);
+    }
+}

@@ -1,0 +1,73 @@
+//! Divides the partitions of one leader among its replica fetchers, and the memory among all fetchers. Pure.
+
+use crate::log_dirs::PartitionKey;
+
+/// A fetcher's window where memory is plenty, and the least that it gets.
+const WINDOW_BYTES: usize = 4 << 20;
+const WINDOW_BYTES_MIN: usize = 256 << 10;
+/// By default a leader gets a fetcher for so many cores, up to a maximum.
+const CORES_PER_FETCHER: usize = 4;
+const DEFAULT_FETCHERS_MAX: usize = 8;
+/// Each fetcher is a connection, so a mistyped config must not ask for thousands.
+const FETCHERS_MAX: usize = 64;
+
+/// What one fetcher copies of its leader's partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct FetcherShare {
+    /// The index of its log directory; `None` for all.
+    dir: Option<usize>,
+    number: usize,
+    count: usize,
+    /// The bytes that may wait for the disk.
+    pub window_bytes: usize,
+}
+
+impl FetcherShare {
+    pub const ALL: Self = Self { dir: None, number: 0, count: 1, window_bytes: WINDOW_BYTES };
+
+    /// The shares of one leader's fetchers, whose windows may take `memory_bytes` together. Each directory
+    /// has its own, or the slowest disk would pace all.
+    pub fn divide(dirs: usize, configured: Option<usize>, cores: usize, memory_bytes: usize) -> Vec<Self> {
+        let by_cores = (cores / CORES_PER_FETCHER).min(DEFAULT_FETCHERS_MAX);
+        let by_default = by_cores.min(memory_bytes / WINDOW_BYTES).div_ceil(dirs);
+        let count = configured.unwrap_or(by_default).clamp(1, FETCHERS_MAX);
+        let window_bytes = (memory_bytes / (dirs * count)).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES);
+
+        let of_dir = |dir| (0..count).map(move |number| Self { dir: Some(dir), number, count, window_bytes });
+        (0..dirs).flat_map(of_dir).collect()
+    }
+
+    pub fn contains(self, dir: usize, (topic, partition): PartitionKey) -> bool {
+        // A leader has every n-th partition of a topic, which a plain remainder could give to one fetcher.
+        let sum = (u128::from_be_bytes(topic.to_bytes()) as u32).wrapping_add_signed(partition.raw());
+        let hash = u64::from(sum.wrapping_mul(0x9e37_79b9));
+        self.dir.is_none_or(|own| own == dir) && (hash * self.count as u64) >> 32 == self.number as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::{PartitionId, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn each_partition_has_one_fetcher_and_each_fetcher_has_partitions() {
+        let shares = FetcherShare::divide(2, Some(3), 2, usize::MAX);
+        let keys = || (0..12).map(|at| (TopicId::from_bytes([7; 16]), PartitionId::new(3 * at)));
+        assert!(keys().all(|key| shares.iter().filter(|share| share.contains(1, key)).count() == 1));
+        assert!(shares[..3].iter().all(|share| keys().any(|key| share.contains(0, key))));
+    }
+
+    #[test]
+    fn the_default_follows_the_cores_and_the_windows_the_memory() {
+        let windows = |configured, cores, mib: usize| {
+            let shares = FetcherShare::divide(1, configured, cores, mib << 20);
+            Vec::from_iter(shares.iter().map(|share| share.window_bytes >> 20))
+        };
+        assert_eq!(windows(None, 2, 1000), [4]);
+        assert_eq!(windows(None, 16, 1000), [4; 4]);
+        assert_eq!(windows(None, 16, 4), [4]);
+        assert_eq!(windows(Some(4), 2, 4), [1; 4]);
+    }
+}

@@ -1,0 +1,161 @@
+//! The part of a view that concerns all log directories: the configs, the leaders, and where new replicas go.
+//! Nothing here waits for a disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::Table;
+use super::moves::Move;
+use crate::config::BrokerConfig;
+use crate::log_dirs::placement::{Candidate, Placement};
+use crate::log_dirs::{Directory, LogDirs, PartitionKey};
+use crate::metadata::{PartitionView, View};
+use crate::partition::changes::{ChangedTopic, changed_topics};
+
+#[derive(Default)]
+pub(super) struct Layout {
+    /// Empty on a broker with one directory.
+    pub placement: Placement,
+    /// Unassigned replicas, which keep their directories until their logs are gone.
+    leaving: BTreeSet<PartitionKey>,
+    /// The replicas that an offline directory may have; `None` before the first view.
+    withheld: Option<BTreeSet<PartitionKey>>,
+    pub moves: BTreeMap<PartitionKey, Move>,
+    /// The replicas that may be in two directories, each with its target.
+    pub switching: BTreeMap<PartitionKey, usize>,
+}
+
+impl Layout {
+    pub fn new(dirs: &LogDirs) -> Self {
+        let mut layout = Self::default();
+        if dirs.are_several() {
+            for dir in &dirs.open {
+                for key in dir.partitions() {
+                    assert!(layout.placement.home(key).is_none(), "a start leaves one copy of a replica");
+                    layout.placement.insert(key, dir.index);
+                    layout.leaving.insert(key);
+                }
+            }
+        }
+        layout
+    }
+
+    fn withholds(&self, key: PartitionKey) -> bool {
+        self.withheld.as_ref().is_some_and(|withheld| withheld.contains(&key))
+    }
+}
+
+impl Table {
+    /// Takes `view` in, unless a newer one is known. Returns the newest view, with its configs.
+    pub(super) fn admit(&self, view: &Arc<View>) -> (Arc<View>, Arc<BrokerConfig>) {
+        let mut layout = self.layout.lock();
+        let last = self.view();
+        if view.version < last.version || Arc::ptr_eq(view, &last) {
+            return (last, self.configs());
+        }
+
+        let replaced = changed_topics(view, &last);
+        let changed = changed_topics(&last, view);
+        self.take_configs(view);
+        self.count_leaders(&replaced, &changed);
+        *self.view.write() = Arc::clone(view);
+
+        if !self.dirs.offline.is_empty() {
+            // Refilling a whole disk's replicas could fill the other disks, and it may be back soon
+            // (KIP-112).
+            let is_absent = |key: &PartitionKey| !self.dirs.open.iter().any(|dir| dir.holds(key.0, key.1));
+            let absent = || self.mine(&changed).map(|(key, _)| key).filter(is_absent).collect();
+            let withheld = layout.withheld.get_or_insert_with(absent);
+            withheld.retain(|key| self.is_assigned(view, key.0, key.1));
+            self.update_offline(&Vec::from_iter(withheld.iter().copied()));
+        }
+
+        if self.dirs.are_several() {
+            layout.leaving.extend(self.mine(&replaced).map(|(key, _)| key));
+            layout.leaving.retain(|key| !self.is_assigned(view, key.0, key.1));
+
+            let candidates = self.candidates();
+            for (key, _) in self.mine(&changed) {
+                if !layout.withholds(key) {
+                    layout.placement.place(key, &view.names[&key.0], &candidates);
+                }
+            }
+        }
+        (Arc::clone(view), self.configs())
+    }
+
+    fn mine<'a>(
+        &self,
+        topics: &'a [ChangedTopic<'a>],
+    ) -> impl Iterator<Item = (PartitionKey, &'a PartitionView)> {
+        let all = topics
+            .iter()
+            .flat_map(|one| one.partitions.iter().map(|(id, view)| ((one.topic.id, **id), *view)));
+        all.filter(|(_, partition)| self.is_mine(partition))
+    }
+
+    fn candidates(&self) -> Vec<Candidate> {
+        let configs = self.configs();
+        let candidate = |dir: &Arc<Directory>| Candidate {
+            is_sick: dir.state().is_sick(),
+            is_cordoned: dir.is_cordoned(&configs),
+            space: dir.space(),
+        };
+        self.dirs.open.iter().map(candidate).collect()
+    }
+
+    fn count_leaders(&self, replaced: &[ChangedTopic<'_>], changed: &[ChangedTopic<'_>]) {
+        let mut leaders = self.leaders.lock();
+        for (topics, step) in [(changed, 1), (replaced, -1)] {
+            for (_, partition) in self.mine(topics) {
+                let count = leaders.entry(partition.leader).or_default();
+                *count = count.checked_add_signed(step).expect("the last view was counted");
+            }
+        }
+        leaders.retain(|_, count| *count > 0);
+    }
+
+    /// Applies the view's dynamic broker configs.
+    fn take_configs(&self, view: &View) {
+        let broker = view.dynamic_configs(Some(self.me));
+        let cluster_default = view.dynamic_configs(None);
+        let mut configs = self.configs.write();
+        if configs.sources().broker != broker || configs.sources().cluster_default != cluster_default {
+            *configs = Arc::new(view.broker_config(self.me, &configs.sources().startup));
+        }
+    }
+
+    /// Whether it is up to `dir` to create, serve and delete this replica.
+    pub(super) fn is_home(&self, dir: &Directory, key: PartitionKey) -> bool {
+        let layout = self.layout.lock();
+        if self.dirs.are_several() {
+            layout.placement.home(key) == Some(dir.index)
+        } else {
+            !layout.withholds(key)
+        }
+    }
+
+    /// Whether a fault of `dir` stops this replica.
+    pub(crate) fn depends_on(&self, dir: &Directory, key: PartitionKey) -> bool {
+        self.is_home(dir, key) || self.layout.lock().switching.get(&key) == Some(&dir.index)
+    }
+
+    /// Frees the unassigned replicas whose logs `dir` has deleted. The caller holds its `applying`.
+    pub(super) fn release_deleted(&self, dir: &Directory) {
+        // The journal of a failed directory may have the creation of a log that this process doesn't know.
+        if dir.failure().is_some() {
+            return;
+        }
+
+        let Layout { placement, leaving, switching, .. } = &mut *self.layout.lock();
+        leaving.retain(|key| {
+            if placement.home(*key) == Some(dir.index)
+                && !dir.holds(key.0, key.1)
+                && !switching.contains_key(key)
+            {
+                placement.remove(*key);
+            }
+            placement.home(*key).is_some()
+        });
+    }
+}

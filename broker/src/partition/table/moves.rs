@@ -1,0 +1,140 @@
+//! The moves of replicas between log directories (KIP-113): which are requested, and the switch from a
+//! replica's log to its complete copy.
+
+use std::sync::Arc;
+
+use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicName};
+
+use super::Table;
+use crate::log::{Log, LogError};
+use crate::log_dirs::{Directory, PartitionKey};
+use crate::partition::Partition;
+
+/// A requested move, and how far its future log is.
+#[derive(Clone, Copy, Debug)]
+pub struct Move {
+    /// The index of the directory.
+    pub target: usize,
+    pub size: u64,
+    pub lag: i64,
+}
+
+impl Table {
+    /// Has a replica moved to `target`, in place of any earlier request.
+    pub(crate) fn request_move(&self, key: PartitionKey, target: &Directory) {
+        let lag = self.get_by_id(key.0, key.1).map_or(0, |partition| partition.log().log_end().raw());
+        let mut layout = self.layout.lock();
+        let Some(home) = layout.placement.home(key) else { return };
+
+        if home == target.index && !layout.switching.contains_key(&key) {
+            layout.moves.remove(&key);
+        } else if layout.moves.get(&key).is_none_or(|known| known.target != target.index) {
+            layout.moves.insert(key, Move { target: target.index, size: 0, lag });
+        }
+        self.move_requests.send_replace(());
+    }
+
+    /// Has a replica that doesn't exist yet created in `target`.
+    pub(crate) fn prefer(&self, topic: TopicName, partition: PartitionId, target: &Directory) {
+        if self.dirs.are_several() {
+            self.layout.lock().placement.prefer(topic, partition, target.index);
+        }
+    }
+
+    pub(crate) fn moves_to(&self, target: &Directory) -> Vec<(PartitionKey, Move)> {
+        let layout = self.layout.lock();
+        layout
+            .moves
+            .iter()
+            .filter(|(_, one)| one.target == target.index)
+            .map(|(key, one)| (*key, *one))
+            .collect()
+    }
+
+    pub(crate) fn is_moving(&self, key: PartitionKey) -> bool {
+        self.layout.lock().moves.contains_key(&key)
+    }
+
+    pub(crate) fn is_switching(&self, key: PartitionKey) -> bool {
+        self.layout.lock().switching.contains_key(&key)
+    }
+
+    pub(crate) fn switching_from(&self, source: &Directory) -> Vec<PartitionKey> {
+        let layout = self.layout.lock();
+        layout
+            .switching
+            .keys()
+            .copied()
+            .filter(|key| layout.placement.home(*key) == Some(source.index))
+            .collect()
+    }
+
+    /// Notes a move's progress, or with `None` its end, unless a later request has replaced it.
+    pub(crate) fn update_move(&self, key: PartitionKey, target: &Directory, progress: Option<Move>) {
+        let moves = &mut self.layout.lock().moves;
+        if moves.get(&key).is_some_and(|known| known.target == target.index) {
+            moves.remove(&key);
+            moves.extend(progress.map(|progress| (key, progress)));
+        }
+    }
+
+    /// Reserves a replica for its switch to `target`. Until that ends, no other log of it is created.
+    pub(crate) fn begin_switch(&self, partition: &Partition, target: &Directory) -> bool {
+        let key = partition.key();
+        let mut layout = self.layout.lock();
+        let is_wanted = layout.moves.get(&key).is_some_and(|known| known.target == target.index);
+        if !is_wanted || partition.is_closed() || layout.switching.contains_key(&key) {
+            return false;
+        }
+        layout.switching.insert(key, target.index);
+        true
+    }
+
+    /// Ends a switch whose copy is deleted.
+    pub(crate) fn cancel_switch(&self, key: PartitionKey) {
+        self.layout.lock().switching.remove(&key);
+    }
+
+    /// Closes a switching replica; false if a view has done so first. Waits for its disk.
+    pub(crate) fn close_for_switch(&self, partition: &Arc<Partition>) -> bool {
+        let _applying = self.shelves[self.dirs.of(partition.log()).index].applying.lock();
+        if partition.is_closed() {
+            return false;
+        }
+
+        self.take(partition.log().id());
+        partition.close();
+        self.notify(std::slice::from_ref(partition));
+        true
+    }
+
+    /// Deletes the log of a replica that is closed for its switch, and serves `copy` in its place. Returns
+    /// the last leader epoch in which the new replica may not lead. Waits for both disks, one after the
+    /// other.
+    ///
+    /// The deletion is safe because the copy is durable and has all records. It comes first, so that no start
+    /// can find a source that lacks later records.
+    ///
+    /// # Errors
+    /// That of the deletion. The replica is offline until a further call succeeds.
+    pub(crate) fn finish_switch(&self, closed: &Partition, copy: &Arc<Log>) -> Result<LeaderEpoch, LogError> {
+        let key = closed.key();
+        let source = self.dirs.of(closed.log());
+        if let Err(error) = source.delete(std::slice::from_ref(closed.log())) {
+            self.update_offline(&[key]);
+            return Err(error);
+        }
+
+        let target = self.dirs.of(copy);
+        let mut applying = self.shelves[target.index].applying.lock();
+        self.update_move(key, target, None);
+        let mut layout = self.layout.lock();
+        layout.placement.insert(key, target.index);
+        layout.switching.remove(&key);
+        drop(layout);
+
+        let epoch = closed.replica.leader().1;
+        self.add_moved(target, &mut applying, copy, epoch);
+        Ok(epoch)
+    }
+}
