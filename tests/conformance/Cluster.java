@@ -160,19 +160,27 @@ final class Cluster {
         return listener.getLocalPort();
     }
 
+    String logDirs(int broker, int count) {
+        StringJoiner all = new StringJoiner(",");
+        for (int disk = 0; disk < count; disk++) all.add(directory.resolve("broker" + broker + "-disk" + disk).toAbsolutePath().toString());
+        return all.toString();
+    }
+
     private static void background(Callable<Object> work) { new Thread(new FutureTask<>(work)).start(); }
 
     final class Broker {
         final int id;
         final Map<String, Integer> ports = new LinkedHashMap<>();
         private final Properties settings = new Properties();
+        final List<String> logDirs;
         private final boolean login;
         private volatile Process process;
 
-        /** From Kafka's settings of this broker. Only the addresses, the directory and the controller's keys are replaced. */
+        /** From Kafka's settings of this broker. Only the addresses, a single directory and the controller's keys are replaced. */
         Broker(Map<String, ?> kafkas) throws IOException {
             kafkas.forEach((key, value) -> settings.put(key, String.valueOf(value)));
             id = Integer.parseInt(settings.getProperty("node.id"));
+            logDirs = List.of(settings.getProperty("log.dirs", "").split(","));
             settings.keySet().removeIf(key -> ((String) key).matches("process.roles|controller\\..*|(metadata.)?log.dirs?|unstable\\..*"));
             boolean byListener = settings.getProperty("principal.builder.class", "").contains("AbstractAuthorizerIntegrationTest");
             if (byListener) settings.remove("principal.builder.class");
@@ -218,7 +226,9 @@ final class Cluster {
             coordinate();
             Path file = directory.resolve(id + ".properties");
             try (OutputStream out = new FileOutputStream(file.toFile())) { settings.store(out, null); }
-            process = spawn("broker" + id, "serve", "--config", file.toString(), "--coordinator", "127.0.0.1:" + coordinator);
+            List<String> line = new ArrayList<>(List.of("serve", "--config", file.toString(), "--coordinator", "127.0.0.1:" + coordinator));
+            if (logDirs.size() > 1) line.addAll(List.of("--log-dirs", String.join(",", logDirs)));
+            process = spawn("broker" + id, line.toArray(String[]::new));
         }
 
         void start() throws Exception {

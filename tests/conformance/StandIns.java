@@ -90,7 +90,7 @@ final class StandIns {
             case "start" -> {
                 if (config.metadataVersion().isLessThan(MetadataVersion.IBP_4_0_IV0)
                     || config.features().entrySet().stream().anyMatch(f -> f.getValue() < f.getKey().latestProduction())) throw cluster.run.needs("a lower feature level");
-                for (int id = brokers.size(); id < config.numBrokers(); id++) brokers.put(id, broker(cluster, settings(config, id), null));
+                for (int id = brokers.size(); id < config.numBrokers(); id++) brokers.put(id, broker(cluster, settings(cluster, config, id), null));
                 for (Cluster.Broker broker : cluster.brokers.values()) broker.launch();
                 for (Cluster.Broker broker : cluster.brokers.values()) broker.start();
                 cluster.settle();
@@ -100,11 +100,11 @@ final class StandIns {
         });
     }
 
-    private static Map<String, String> settings(ClusterConfig config, int id) {
+    private static Map<String, String> settings(Cluster cluster, ClusterConfig config, int id) {
         String listener = config.brokerListenerName().value(), protocol = config.brokerSecurityProtocol().name;
         Map<String, String> all = new HashMap<>(Map.of("node.id", "" + id, "process.roles", "broker", "controller.listener.names", "CONTROLLER",
             "controller.quorum.voters", "3000@localhost:0", "listeners", listener + "://localhost:0", "inter.broker.listener.name", listener,
-            "listener.security.protocol.map", listener + ":" + protocol + ",CONTROLLER:PLAINTEXT", "log.dirs", System.getProperty("java.io.tmpdir") + "/none"));
+            "listener.security.protocol.map", listener + ":" + protocol + ",CONTROLLER:PLAINTEXT", "log.dirs", cluster.logDirs(id, config.numDisksPerBroker())));
         if (protocol.startsWith("SASL")) {
             all.putAll(Map.of("sasl.enabled.mechanisms", "PLAIN", "sasl.mechanism.inter.broker.protocol", "PLAIN", "super.users", "User:plain-admin",
                 "authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"));
@@ -173,12 +173,14 @@ final class StandIns {
     private static <T> Option<T> replica(Cluster cluster, Cluster.Broker broker, TopicPartition at, Class<T> kind) throws Exception {
         if (!broker.runs()) return Option.empty();
         DescribeLogDirsResponseData dirs = broker.request(new DescribeLogDirsRequestData().setTopics(null), 2);
-        if (dirs.results().stream().flatMap(d -> d.topics().stream()).filter(t -> t.name().equals(at.topic()))
-            .flatMap(t -> t.partitions().stream()).noneMatch(p -> p.partitionIndex() == at.partition())) return Option.empty();
+        var home = dirs.results().stream().filter(d -> d.topics().stream().filter(t -> t.name().equals(at.topic()))
+            .flatMap(t -> t.partitions().stream()).anyMatch(p -> p.partitionIndex() == at.partition() && !p.isFutureKey())).findAny();
+        if (home.isEmpty()) return Option.empty();
         return Option.apply(standIn(cluster, kind, (method, a) -> {
             var state = broker.partition(at.topic(), at.partition());
             boolean leads = state.filter(p -> p.leaderId() == broker.id).isPresent();
             return switch (method) {
+                case "dir" -> broker.logDirs.size() > 1 ? new java.io.File(home.get().logDir(), at.toString()) : UNKNOWN;
                 case "isLeader" -> leads;
                 case "getLeaderEpoch" -> state.get().leaderEpoch();
                 case "leaderReplicaIdOpt" -> Option.apply(state.map(p -> p.leaderId()).filter(id -> id >= 0).orElse(null));

@@ -15,6 +15,8 @@ mod eligible_replicas;
 #[cfg(feature = "librdkafka-tests")]
 mod in_sync_replicas;
 #[cfg(feature = "librdkafka-tests")]
+mod log_dirs;
+#[cfg(feature = "librdkafka-tests")]
 mod metadata_consistency;
 mod paused_leader;
 #[cfg(feature = "librdkafka-tests")]

@@ -142,10 +142,10 @@ impl Cluster {
 }
 
 /// Thaws its file system also if the test fails, because a process that waits for it can't be killed.
-struct Frozen<'a>(&'a Image);
+pub(super) struct Frozen<'a>(&'a Image);
 
 impl<'a> Frozen<'a> {
-    fn new(image: &'a Image) -> Self {
+    pub(super) fn new(image: &'a Image) -> Self {
         image.freeze();
         Self(image)
     }
