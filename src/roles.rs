@@ -61,6 +61,7 @@ pub fn serve(mut options: ServeOptions) -> Result<ExitCode, StartError> {
 
     let declared = Declared::read(&options)?;
     check_data(&options.common)?;
+    loggos_import::kafka::check_log_dirs(&options.common.data_dir, &broker_options.log_dirs)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
     banner::warn_of_misnamed_variable();
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use loggos_harness::schemas::Schemas;
@@ -272,6 +273,91 @@ fn the_guide_works_in_place_and_a_rehearsal_does_not_start() {
         fs::rename(scratch.path("a").join(part), scratch.path(part)).expect("the way back");
     }
     scratch.run(serve, 2, &["a log directory of Apache Kafka"]);
+}
+
+/// [`single_broker`] with the topic `other` in b, which Kafka was moving to a.
+fn two_disks(scratch: &Scratch) -> Log {
+    let mut kafka = single_broker(scratch);
+    kafka.metadata.topic("other", &[7], &[7]);
+    kafka.metadata.write(&scratch.path("m"), METADATA, 0);
+
+    let mut other = Log::default();
+    for value in ["one", "two", "three"] {
+        other.append(b"k", value.as_bytes(), None, clock::now());
+    }
+    other.write(&scratch.path("b"), "other", 0);
+    for checkpoint in ["replication", "recovery-point"] {
+        scratch.write(&format!("b/{checkpoint}-offset-checkpoint"), "0\n1\nother 0 3\n");
+    }
+
+    other.write(&scratch.path("a"), "other", 2);
+    fs::rename(scratch.path("a/other-0"), scratch.path("a/other-0.0123abcd-future")).expect("renamed");
+    other
+}
+
+const SERVE: &str =
+    "serve --coordinator-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --http-listen 127.0.0.1:0";
+
+#[test]
+fn each_disk_is_imported_in_place_and_the_first_start_needs_all() {
+    let scratch = Scratch::new();
+    two_disks(&scratch);
+    let address = loggos_harness::free_address();
+    let settings = format!("node.id=7\nlog.dirs=a,b\nmetadata.log.dir=m\nlisteners=PLAINTEXT://{address}");
+    scratch.write("server.properties", settings);
+
+    scratch.run(
+        "import kafka --config server.properties --data-dir a",
+        0,
+        &["-future", "--log-dirs", "b/broker"],
+    );
+    let inode = |dir: &str| {
+        scratch.path(&format!("{dir}/other-0/{:020}.log", 0)).metadata().expect("a segment").ino()
+    };
+    assert_eq!(inode("b/broker"), inode("b"));
+    assert!(!scratch.path("a/broker/other-0").exists() && !scratch.path("m/broker").exists());
+
+    let serve = format!("{SERVE} --config server.properties");
+    scratch.run(&format!("{serve} --log-dirs a/broker"), 2, &["needs all imported log directories"]);
+    let server = scratch.start(&serve);
+    eventually("it is up", || server.log().contains(" is up"));
+    assert_eq!(values(&records(&address.to_string(), "other", 3)), ["one", "two", "three"]);
+}
+
+#[test]
+fn an_import_into_named_log_directories_counts_whole_or_not_at_all() {
+    let scratch = Scratch::new();
+    let other = two_disks(&scratch);
+    let import = |dirs: &str, code, said: &str| {
+        scratch.run(&format!("import kafka a b m --data-dir new --log-dirs {dirs}"), code, &[said]);
+    };
+    import("x,y --dry-run", 0, "Space needed");
+    import("x,x/y", 1, "overlaps");
+    import("x,b", 1, "must stay unchanged");
+
+    other.write(&scratch.path("a"), "other", 0);
+    import("x,y", 1, "both have other-0");
+    fs::remove_dir_all(scratch.path("a/other-0")).expect("removed");
+
+    scratch.write(&format!("b/other-0/{:020}.log", 1), [0xff; 100]);
+    import("x,y", 1, "00001.log");
+    assert!(["new", "x", "y"].iter().all(|name| !scratch.path(name).exists()));
+    other.write(&scratch.path("b"), "other", 0);
+
+    // A crash before the last rename leaves the log directories without the data directory.
+    import("x,y", 0, "--log-dirs");
+    fs::rename(scratch.path("new"), scratch.path(".new.import-in-progress")).expect("renamed");
+    scratch.run(
+        &format!("{SERVE} --listen 127.0.0.1:0 --data-dir new --log-dirs x,y"),
+        2,
+        &["has not finished"],
+    );
+    import("x,y", 0, "--log-dirs");
+
+    let dirs = format!("{},{}", scratch.path("y").display(), scratch.path("x").display());
+    let server = Server::start_in(&scratch.path("new"), &["--log-dirs", &dirs]);
+    assert_eq!(values(&records(&server.bootstrap(), "other", 3)), ["one", "two", "three"]);
+    eventually("the other directory is served", || committed(&server) == "old\nprepared\n");
 }
 
 #[test]

@@ -189,7 +189,7 @@ fn sync_all(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 /// The absolute path without symbolic links. Its last components need not exist.
-fn resolve(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn resolve(path: &Path) -> io::Result<PathBuf> {
     let path = std::path::absolute(path)?;
     match (path.canonicalize(), path.parent().zip(path.file_name())) {
         (Err(error), Some((parent, name))) if error.kind() == io::ErrorKind::NotFound => {

@@ -19,6 +19,13 @@ pub enum StartRefusal {
          to all, or start broker {0} first and give --join or --coordinator here"
     )]
     Alone(BrokerId),
+    #[error("the first start needs all imported log directories: mount their disks, and give --log-dirs {0}")]
+    MissingLogDirs(String),
+    #[error(
+        "--log-dirs: {} belongs to an import into {}; name that as --data-dir, or run `loggos import` again if \
+         it has not finished", dir.display(), data_dir.display()
+    )]
+    OtherImport { dir: PathBuf, data_dir: PathBuf },
     #[error(
         "{} has changed since the import, which lacks what was written there: import again, or remove {} to go \
          on without that", changed.display(), file.display()

@@ -1,6 +1,6 @@
 //! `--dry-run`: the obstacles to an import and the space that it needs, while Kafka may still run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use loggos_storage::space::disk_space;
 use rustix::fs::{Access, access};
 
 use super::error::Error;
+use super::layout::{Layout, existing_ancestor};
 use super::plan::{Plan, Problem, is_internal};
 use super::sources::Sources;
 use super::{Options, own_id, target};
@@ -30,11 +31,8 @@ struct DryRun {
 /// Prints what an import would meet. `obstacles` are those already found in the settings.
 pub fn run(options: &Options, paths: &[PathBuf], obstacles: Vec<String>) -> Result<(), Failure> {
     let mut found = DryRun { obstacles, ..DryRun::default() };
-    let partitions = found.partitions(options, paths);
-    if let Some(partitions) = found.unless_failed(partitions) {
-        let space = found.space(options, &partitions);
-        found.unless_failed(space);
-    }
+    let examined = found.examine(options, paths);
+    found.unless_failed(examined);
 
     let mut out = terminal::stdout();
     found.notes.iter().try_for_each(|note| writeln!(out, "{note}"))?;
@@ -55,20 +53,40 @@ impl DryRun {
         }
     }
 
-    fn partitions(&mut self, options: &Options, paths: &[PathBuf]) -> Result<Vec<KafkaPartition>, Error> {
+    fn examine(&mut self, options: &Options, paths: &[PathBuf]) -> Result<(), Error> {
         self.unless_failed(Staging::check(&options.data_dir, paths));
         let sources = retrying(|| Sources::read(paths, options.zookeeper_log_dir.as_deref(), true))?;
         let me = own_id(&sources, options.broker_id.map(BrokerId::new))?;
 
+        let partitions = self.partitions(options, &sources, me);
+        let layout = options.layout(&sources, me)?;
+
+        for dir in BTreeSet::from_iter(
+            layout.log_dirs.iter().chain([&layout.data_dir]).map(|dir| existing_ancestor(dir)),
+        ) {
+            let writable = access(dir, Access::WRITE_OK);
+            self.unless_failed(writable.map_err(|error| Error::Io(dir.to_owned(), error.into())));
+        }
+
+        let mounts = by_mount(&layout, &partitions);
+        for (dir, partitions) in &mounts {
+            let space = self.space(options, dir, partitions)?;
+            let place = if mounts.len() > 1 { format!(" in {}", dir.display()) } else { String::new() };
+            self.notes.insert(format!("Space needed{place}: {space}"));
+        }
+        Ok(())
+    }
+
+    fn partitions(&mut self, options: &Options, sources: &Sources, me: BrokerId) -> Vec<KafkaPartition> {
         match Plan::new(&sources.summary, &options.gone()) {
             Ok(plan) => {
                 let mut left = self
                     .unless_failed(target::registry(&plan))
                     .map(|all| all.left_behind)
                     .unwrap_or_default();
-                let own = target::own_partitions(&sources, &plan, me, &mut left);
+                let own = target::own_partitions(sources, &plan, me, &mut left);
                 self.notes.extend(left.iter().map(|what| format!("Left behind: {what}")));
-                Ok(own.into_iter().map(|(_, partition)| partition).collect())
+                own.into_iter().map(|(_, partition)| partition).collect()
             }
             Err(problems) => {
                 for problem in problems {
@@ -80,20 +98,23 @@ impl DryRun {
                         _ => self.obstacles.push(problem.to_string()),
                     }
                 }
-                Ok(sources.local[&me]
+                sources.local[&me]
                     .partitions
                     .iter()
                     .filter(|one| !is_internal(one.topic.as_str()))
                     .cloned()
-                    .collect())
+                    .collect()
             }
         }
     }
 
-    fn space(&mut self, options: &Options, partitions: &[KafkaPartition]) -> Result<(), Error> {
-        let whole = std::path::absolute(&options.data_dir).map_err(Error::io(&options.data_dir))?;
-        let dir = whole.ancestors().find(|dir| dir.exists()).unwrap_or(&whole);
-
+    /// Describes the space that `partitions` need on the file system of `dir`.
+    fn space(
+        &mut self,
+        options: &Options,
+        dir: &Path,
+        partitions: &[&KafkaPartition],
+    ) -> Result<String, Error> {
         let mut linked = 0;
         let mut copied = 0;
         for partition in partitions {
@@ -116,10 +137,24 @@ impl DryRun {
         }
 
         let [linked, copied, free] = [linked, copied, free].map(|bytes| bytes.div_ceil(1 << 20));
-        self.notes
-            .insert(format!("Space needed: {copied} MiB of {free} MiB free; {linked} MiB are hard-linked"));
-        access(dir, Access::WRITE_OK).map_err(|error| Error::Io(dir.to_owned(), error.into()))
+        Ok(format!("{copied} MiB of {free} MiB free; {linked} MiB are hard-linked"))
     }
+}
+
+/// For each mount with log directories, a directory that exists on it and the partitions that it gets.
+fn by_mount<'a>(
+    layout: &'a Layout,
+    partitions: &'a [KafkaPartition],
+) -> Vec<(&'a Path, Vec<&'a KafkaPartition>)> {
+    let homes = layout.place(partitions.iter());
+    let mut mounts = BTreeMap::new();
+    for (index, dir) in layout.log_dirs.iter().enumerate() {
+        let dir = existing_ancestor(dir);
+        let own = partitions.iter().zip(&homes).filter(|(_, home)| **home == index);
+        let (_, on_mount) = mounts.entry(mount_id(dir)).or_insert((dir, Vec::new()));
+        on_mount.extend(own.map(|(partition, _)| partition));
+    }
+    mounts.into_values().collect()
 }
 
 /// Tries three times, because a running Kafka deletes and replaces files.
@@ -129,7 +164,10 @@ fn retrying<T, E>(read: impl Fn() -> Result<T, E>) -> Result<T, E> {
 
 fn link_hindrance(partition: &Path, target: &Path) -> Option<&'static str> {
     if mount_id(partition) != mount_id(target) {
-        return Some("--data-dir is on another mount; name one of log.dirs itself for an in-place import");
+        return Some(
+            "the target is on another mount; name one of log.dirs as --data-dir for an in-place import, or a \
+             directory on each disk with --log-dirs",
+        );
     }
     let file = std::fs::read_dir(partition).ok()?.next()?.ok()?.path();
     let may_link = file.metadata().ok()?.uid() == rustix::process::geteuid().as_raw()

@@ -35,6 +35,15 @@ pub enum Error {
     ZooKeeperLogDir,
     #[error("{} must stay unchanged; write the summary elsewhere", .0.display())]
     InsideOriginal(PathBuf),
+    #[error("--log-dirs: {} overlaps {}; name separate directories", .0.display(), .1.display())]
+    Overlap(PathBuf, PathBuf),
+    #[error(
+        "--log-dirs: {} overlaps {}, which must stay unchanged; for an in-place import, name `broker` in one of \
+         Kafka's log.dirs", .0.display(), .1.display()
+    )]
+    LogDirInOriginal(PathBuf, PathBuf),
+    #[error("the log directory {} is not empty (it has {}); move it away, or name others with --log-dirs", .0.display(), .1)]
+    LogDirNotEmpty(PathBuf, String),
     #[error(
         "the directories are those of the nodes {0}; choose one with --broker-id, and import each in turn"
     )]

@@ -9,6 +9,8 @@
 //! | `summary` | all that the other machines need of one machine |
 //! | `plan` | chooses among the copies, and finds what is missing |
 //! | `registry` | the plan as the registry's nodes |
+//! | `layout` | the log directories to write, and each replica's |
+//! | `parts` | makes several log directories count whole or not at all |
 //! | `target`, `report` | write the data directory, and tell what came along |
 //! | `dry_run` | the obstacles, and the space needed |
 //! | `first_start` | what a server checks on an imported directory |
@@ -17,8 +19,10 @@ mod dry_run;
 mod error;
 mod first_start;
 mod kraft;
+mod layout;
 mod metadata;
 mod offsets;
+mod parts;
 mod plan;
 mod reader;
 mod registry;
@@ -44,6 +48,8 @@ use loggos_runtime::terminal;
 
 use error::Error;
 pub use first_start::{Start, check_start, is_imported};
+use layout::Layout;
+pub use parts::check_log_dirs;
 use plan::Plan;
 use sources::Sources;
 
@@ -74,6 +80,11 @@ pub struct Options {
     #[arg(long, env = "LOGGOS_DATA_DIR", value_name = "DIR", default_value = "./loggos-data")]
     data_dir: PathBuf,
 
+    /// The new log directories, one on each of Kafka's disks [default: `broker` in the data directory, and in
+    /// an in-place import in each of log.dirs]
+    #[arg(long, value_name = "DIR,…", value_delimiter = ',', conflicts_with = "summarize")]
+    log_dirs: Vec<PathBuf>,
+
     /// Import nothing, but write what the cluster's other machines need to know to this new file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["broker_id", "without", "copy"])]
     summarize: Option<PathBuf>,
@@ -96,6 +107,10 @@ pub struct Options {
 }
 
 impl Options {
+    fn layout(&self, sources: &Sources, me: BrokerId) -> Result<Layout, Error> {
+        Layout::new(&self.data_dir, &self.log_dirs, &sources.local[&me].log_dirs, &sources.dirs)
+    }
+
     fn gone(&self) -> Vec<BrokerId> {
         self.without.iter().copied().map(BrokerId::new).collect()
     }
@@ -136,7 +151,8 @@ pub fn run(options: &Options, read_settings: ReadSettings) -> Result<(), Failure
     }
 
     let plan = Plan::new(&sources.summary, &gone).map_err(Error::Problems)?;
-    let written = target::write(&options.data_dir, options.copy, &sources, &plan, me)?;
+    let layout = options.layout(&sources, me)?;
+    let written = target::write(layout, options.copy, &sources, &plan, me)?;
     Ok(report::print(&options.data_dir, &plan, me, &written)?)
 }
 

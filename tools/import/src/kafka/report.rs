@@ -8,11 +8,12 @@ use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::internal::SCHEMAS_TOPIC;
 use loggos_runtime::terminal;
 
+use super::parts::flag_value;
 use super::plan::{Plan, listed};
 use super::target::Written;
 
 pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> io::Result<()> {
-    let Written { logs, registry, findings } = written;
+    let Written { logs, registry, findings, .. } = written;
     let mebibytes =
         |bytes: fn(&Imported) -> u64| logs.iter().map(bytes).sum::<u64>() as f64 / f64::from(1 << 20);
     let linked = mebibytes(|log| log.linked_bytes);
@@ -62,12 +63,22 @@ fn print_next_steps(
     let is_cluster = plan.brokers().iter().chain(controllers).any(|node| *node != me);
     // KRaft's file names the ensemble's servers.
     let servers = if is_cluster && controllers.is_empty() { " --servers HOST,HOST,HOST" } else { "" };
+    let layout = &written.layout;
+    let log_dirs = if layout.is_default() {
+        String::new()
+    } else {
+        format!(" --log-dirs {}", flag_value(&layout.log_dirs))
+    };
 
     writeln!(
         out,
         "Kafka's directories don't hold its listeners, authorizer or default retention. Start with its file:"
     )?;
-    writeln!(out, "  loggos serve --config server.properties --data-dir {}{servers}", data_dir.display())?;
+    writeln!(
+        out,
+        "  loggos serve --config server.properties --data-dir {}{log_dirs}{servers}",
+        data_dir.display()
+    )?;
     if is_cluster {
         writeln!(
             out,
@@ -75,7 +86,8 @@ fn print_next_steps(
         )?;
     }
 
-    if data_dir.join("meta.properties").exists() {
+    let has_logs_in_place = layout.log_dirs.iter().any(|dir| dir.with_file_name("meta.properties").exists());
+    if has_logs_in_place || data_dir.join("meta.properties").exists() {
         writeln!(out, "Kafka starts here again only after you have moved the directories of Loggos away.")?;
     }
     if findings.acls > 0 {

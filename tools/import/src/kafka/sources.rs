@@ -38,6 +38,8 @@ pub struct Sources {
 pub struct LocalNode {
     /// Without KRaft's log.
     pub partitions: Vec<KafkaPartition>,
+    /// Its `log.dirs`: all its directories except one with only KRaft's log.
+    pub log_dirs: Vec<PathBuf>,
     /// Directories that are no replicas.
     pub skipped: Vec<PathBuf>,
     /// The directory of each partition by its name, and of KRaft's log.
@@ -129,6 +131,10 @@ impl Sources {
 
         let listed = import::list(&FsDisk, dir)?;
         local.skipped.extend(listed.skipped);
+        if !matches!(&listed.partitions[..], [only] if only.topic.as_str() == METADATA_TOPIC) {
+            local.log_dirs.push(dir.to_owned());
+        }
+
         let states = coordinator_states(&listed.partitions)?;
         for (partition, state) in listed.partitions.into_iter().zip(states) {
             let name = format!("{}-{}", partition.topic, partition.partition);

@@ -1,9 +1,8 @@
-//! Writes one broker's data directory: its logs, the registry, and what its first start must check.
+//! Writes one broker's directories: its logs, the registry, and what its first start must check.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use loggos_config::keys::topic::retention_ms;
 use loggos_config::{BrokerConfig, ConfigSources, Configs, TopicConfig};
@@ -16,6 +15,8 @@ use loggos_storage::disk::FsDisk;
 
 use super::error::Error;
 use super::first_start::Findings;
+use super::layout::{LOG_DIR, Layout};
+use super::parts::{Manifest, Part};
 use super::plan::{Plan, is_internal};
 use super::registry::Registry;
 use super::sources::Sources;
@@ -30,6 +31,7 @@ const RESERVED_BROKER_IDS: i32 = 1000;
 
 /// What was written.
 pub struct Written {
+    pub layout: Layout,
     pub logs: Vec<Imported>,
     pub registry: Registry,
     pub findings: Findings,
@@ -44,12 +46,13 @@ pub fn registry(plan: &Plan) -> Result<Registry, Error> {
 }
 
 pub fn write(
-    data_dir: &Path,
+    layout: Layout,
     copies: bool,
     sources: &Sources,
     plan: &Plan,
     me: BrokerId,
 ) -> Result<Written, Error> {
+    let data_dir = &layout.data_dir;
     let mut registry = registry(plan)?;
     let fingerprint = Fingerprint::of(&sources.log_dirs).map_err(Error::io(data_dir))?;
     let staging = Staging::begin(data_dir, &sources.dirs)?;
@@ -61,10 +64,7 @@ pub fn write(
         copies,
         now: now(),
     };
-    let bar = progress::partitions(import.partitions.len() as u64);
-    let logs = import::import(&FsDisk, &staging.path().join("broker"), &import, &|done| {
-        bar.set_position(done as u64)
-    })?;
+    let (logs, parts) = write_logs(&layout, &staging, &import)?;
 
     for ((_, source), log) in import.partitions.iter().zip(&logs) {
         let name = format!("{}-{}", source.topic, source.partition);
@@ -102,8 +102,57 @@ pub fn write(
 
     // Kafka may have been started while its files were being read.
     sources.check_stopped()?;
+
+    // A commit that fails may still have taken effect, so from here on the parts must stay.
+    parts.into_iter().for_each(Part::keep);
     staging.commit()?;
-    Ok(Written { logs, registry, findings })
+    Ok(Written { layout, logs, registry, findings })
+}
+
+/// Writes all log directories. Returns the logs in the order of the partitions, and the directories that
+/// `staging` doesn't cover.
+fn write_logs(
+    layout: &Layout,
+    staging: &Staging,
+    whole: &Import,
+) -> Result<(Vec<Imported>, Vec<Part<'static>>), Error> {
+    let Layout { data_dir, log_dirs } = layout;
+    let manifest =
+        Manifest { began_ms: whole.now.raw(), data_dir: data_dir.clone(), log_dirs: log_dirs.clone() };
+    let homes = layout.place(whole.partitions.iter().map(|(_, source)| source));
+    let staged = staging.path().join(LOG_DIR);
+    let bar = progress::partitions(homes.len() as u64);
+
+    let mut logs = BTreeMap::<usize, Imported>::new();
+    let mut parts = Vec::new();
+    for (index, dir) in log_dirs.iter().enumerate() {
+        let positions = Vec::from_iter((0..homes.len()).filter(|at| homes[*at] == index));
+        let partitions = positions.iter().map(|at| whole.partitions[*at].clone()).collect();
+        let share = Import { partitions, cluster_id: whole.cluster_id.clone(), ..*whole };
+        let done_before = logs.len();
+        let advance = |done: usize| bar.set_position((done_before + done) as u64);
+
+        let imported = if *dir == data_dir.join(LOG_DIR) {
+            let imported = import::import(&FsDisk, &staged, &share, &advance)?;
+            if !layout.is_default() {
+                manifest.label(&FsDisk, &staged, index).map_err(Error::io(dir))?;
+            }
+            imported
+        } else {
+            let part = Part::begin(&FsDisk, &manifest, index)?;
+            let imported = import::import(&FsDisk, &part.work_dir(), &share, &advance)?;
+            part.publish().map_err(Error::io(dir))?;
+            parts.push(part);
+            imported
+        };
+        logs.extend(positions.into_iter().zip(imported));
+    }
+
+    if !layout.is_default() {
+        fs::create_dir_all(&staged).map_err(Error::io(data_dir))?;
+        manifest.write(staging.path()).map_err(Error::io(data_dir))?;
+    }
+    Ok((logs.into_values().collect(), parts))
 }
 
 /// The directories that the metadata assigns to this broker. It names the others in `left_behind`.
