@@ -29,6 +29,8 @@ pub struct Broker {
     pub disk: Option<Disk>,
     /// The size of its logs at which writes were refused although the file system had space.
     pub quota_bytes: Option<u64>,
+    /// `None` unless `disk` is the sum of several.
+    pub room_per_disk: Option<RoomPerDisk>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,7 +58,14 @@ pub enum BrokerState {
     Retiring,
 }
 
-/// The file system of a broker's logs.
+/// The available bytes of a broker's disks. A replica can't span them, and the broker chooses which gets it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomPerDisk {
+    pub least: u64,
+    pub most: u64,
+}
+
+/// The file system of a broker's logs, or the sum of several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disk {
     pub total_bytes: u64,

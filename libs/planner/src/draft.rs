@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use loggos_protocol::ids::{BrokerId, TopicPartition};
 use smallvec::SmallVec;
 
-use crate::cluster::{Broker, BrokerState, Cluster, Disk, Partition, Presence, Replicas};
+use crate::cluster::{Broker, BrokerState, Cluster, Disk, Partition, Presence, Replicas, RoomPerDisk};
 use crate::obstacles::Obstacles;
 use crate::plan::{Cause, Load, Reason};
 use crate::traffic::Traffic;
@@ -38,6 +38,7 @@ pub struct Node {
     pub state: BrokerState,
     pub disk: Option<Disk>,
     pub quota_bytes: Option<u64>,
+    pub room_per_disk: Option<RoomPerDisk>,
     /// The broker's load once all moves have completed.
     pub load: Load,
     /// What the broker holds now, without the replicas that are being added.
@@ -319,8 +320,8 @@ fn nodes(cluster: &Cluster) -> Vec<Node> {
     let mut nodes = Vec::new();
     for (index, (id, broker)) in brokers.into_iter().enumerate() {
         let rack = broker.rack.as_deref().map_or(index, |name| *racks.entry(name).or_insert(index));
-        let Broker { presence, state, disk, quota_bytes, .. } = *broker;
-        nodes.push(Node { id, rack, presence, state, disk, quota_bytes, ..Node::default() });
+        let Broker { presence, state, disk, quota_bytes, room_per_disk, .. } = *broker;
+        nodes.push(Node { id, rack, presence, state, disk, quota_bytes, room_per_disk, ..Node::default() });
     }
     nodes
 }

@@ -35,7 +35,7 @@ mod successor;
 mod tests;
 mod traffic;
 
-pub use cluster::{Broker, BrokerState, Cluster, Disk, Partition, Presence, Replicas, Topic};
+pub use cluster::{Broker, BrokerState, Cluster, Disk, Partition, Presence, Replicas, RoomPerDisk, Topic};
 pub use commands::{check_retirement, drain_leaders, drain_replicas, spread_topic};
 pub use place::place;
 pub use plan::{Cause, Load, Move, Obstacle, Plan, Reason, Scope};

@@ -54,10 +54,15 @@ impl Disk {
 /// What `bytes` more would leave of the disk of `node`, after the copies in flight.
 pub fn room(draft: &Draft<'_>, node: usize, bytes: u64) -> Result<Room, Cause> {
     let node = &draft.nodes[node];
-    match node.disk {
-        Some(disk) => room_on(node, disk, bytes).ok_or(Cause::NoSpace),
-        None if draft.mode == Mode::Command => Ok(Room::Ample),
-        None => Err(Cause::NoReport),
+    let Some(disk) = node.disk else {
+        return if draft.mode == Mode::Command { Ok(Room::Ample) } else { Err(Cause::NoReport) };
+    };
+
+    let in_total = room_on(node, disk, bytes).ok_or(Cause::NoSpace)?;
+    match node.room_per_disk {
+        Some(room) if bytes > room.most => Err(Cause::NoSpace),
+        Some(room) if bytes > room.least => Ok(Room::Tight),
+        _ => Ok(in_total),
     }
 }
 

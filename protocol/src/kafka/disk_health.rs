@@ -1,6 +1,8 @@
 //! The health of a broker's disk. It travels as JSON in a tagged field of DescribeLogDirs, and only to
 //! clients that put the same tag into their request. Apache Kafka ignores the tag.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::ErrorCode;
@@ -83,4 +85,25 @@ impl DiskHealth {
         }
         Self { state: DiskState::Failed, cause: "a log directory is offline".to_owned() }
     }
+}
+
+/// Groups a broker's log directories by their file system, whose space counts only once. A directory whose
+/// tagged field names no `device` stands alone, as does one to which a quota gives another size.
+pub fn by_file_system(dirs: &[DescribeLogDirsResult]) -> Vec<Vec<&DescribeLogDirsResult>> {
+    let identify = |dir: &DescribeLogDirsResult| {
+        let tagged: serde_json::Value =
+            serde_json::from_slice(dir.unknown_tagged_fields.get(&HEALTH_TAG)?).ok()?;
+        Some((tagged.get("device")?.as_u64()?, dir.total_bytes))
+    };
+
+    let mut groups = Vec::new();
+    let mut shared = BTreeMap::<_, Vec<_>>::new();
+    for dir in dirs {
+        match identify(dir) {
+            Some(file_system) => shared.entry(file_system).or_default().push(dir),
+            None => groups.push(vec![dir]),
+        }
+    }
+    groups.extend(shared.into_values());
+    groups
 }

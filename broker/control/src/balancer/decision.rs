@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use loggos_config::{BalanceMode, BrokerConfig, keys};
 use loggos_planner::messages::Wait;
 use loggos_planner::{
-    Broker, BrokerState, Cluster, Disk, Move, Partition, Plan, Presence, Reason, Replicas, Scope, Topic,
+    Broker, BrokerState, Cluster, Disk, Move, Partition, Plan, Presence, Reason, Replicas, RoomPerDisk,
+    Scope, Topic,
 };
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 
@@ -42,9 +43,10 @@ impl From<&BrokerConfig> for Settings {
 /// What a broker has reported of its disk and its replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// The disk as its file system reports it.
+    /// The sum of the file systems that work.
     pub disk: Option<Disk>,
-    /// Whether writes are refused for lack of space, which a quota can do while the file system has some.
+    pub room_per_disk: Option<RoomPerDisk>,
+    /// Whether all refuse writes for lack of space, which a quota can do while the file system has some.
     pub is_full: bool,
     pub sizes: BTreeMap<TopicName, BTreeMap<PartitionId, u64>>,
 }
@@ -159,6 +161,7 @@ fn cluster(inputs: Inputs<'_>) -> Cluster {
     let mut brokers = view.live_brokers_for_planner();
     for (id, broker) in &mut brokers {
         broker.disk = reports.get(id).and_then(Report::usable_disk);
+        broker.room_per_disk = reports.get(id).and_then(|report| report.room_per_disk);
         broker.quota_bytes = inputs.history.quotas.of(*id);
     }
     for id in view.absent_brokers() {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use loggos_planner::Disk;
+use loggos_planner::{Disk, RoomPerDisk};
 use loggos_protocol::ids::{PartitionId, TopicName};
-use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState, HEALTH_TAG};
+use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState, HEALTH_TAG, by_file_system};
 use loggos_protocol::kafka::messages::DescribeLogDirsResponse;
 use loggos_protocol::kafka::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use serde::{Deserialize, Serialize};
@@ -51,19 +51,65 @@ pub async fn collect(peers: &Peers, view: &View, timeout: Duration) -> Reports {
 }
 
 fn report(response: &DescribeLogDirsResponse) -> Option<Report> {
-    let directory = response.results.first()?;
+    if response.results.is_empty() {
+        return None;
+    }
 
-    let condition = DiskCondition::of(directory);
-    let mut report =
-        Report { disk: disk(directory, &condition), is_full: condition.refuses_writes, ..Report::default() };
-    for topic in &directory.topics {
-        let sizes = topic.partitions.iter().filter_map(|partition| {
+    let mut report = capacity(&response.results);
+    for topic in response.results.iter().flat_map(|directory| &directory.topics) {
+        let current = topic.partitions.iter().filter(|partition| !partition.is_future_key);
+        let sizes = current.filter_map(|partition| {
             let size = u64::try_from(partition.partition_size).ok()?;
             Some((PartitionId::new(partition.partition_index), size))
         });
-        report.sizes.insert(TopicName::new(topic.name.as_str()), sizes.collect());
+        report.sizes.entry(TopicName::new(topic.name.as_str())).or_default().extend(sizes);
     }
     Some(report)
+}
+
+/// A report without sizes. A sick directory costs the broker only its own space.
+fn capacity(directories: &[DescribeLogDirsResult]) -> Report {
+    let mut writable = Vec::new();
+    let mut full = Vec::new();
+    for sharing in by_file_system(directories) {
+        let working = sharing.into_iter().filter_map(|directory| {
+            let condition = DiskCondition::of(directory);
+            Some((disk(directory, &condition)?, condition.refuses_writes))
+        });
+        match working.min_by_key(|(_, refuses_writes)| *refuses_writes) {
+            Some((space, true)) => full.push(space),
+            Some((space, false)) => writable.push(space),
+            None => {}
+        }
+    }
+
+    let add = |sum: Disk, one: Disk| Disk {
+        total_bytes: sum.total_bytes.saturating_add(one.total_bytes),
+        available_bytes: sum.available_bytes.saturating_add(one.available_bytes),
+    };
+    if writable.is_empty() {
+        // The bytes that still seem available tell a quota from a full disk.
+        return Report { is_full: !full.is_empty(), disk: full.into_iter().reduce(add), ..Report::default() };
+    }
+
+    let full = full.into_iter().map(|one| Disk { available_bytes: 0, ..one });
+    Report {
+        disk: writable.iter().copied().chain(full).reduce(add),
+        room_per_disk: room_per_disk(&writable),
+        ..Report::default()
+    }
+}
+
+fn room_per_disk(writable: &[Disk]) -> Option<RoomPerDisk> {
+    if writable.len() < 2 {
+        return None;
+    }
+
+    // A broker puts a new replica on a disk above 90 % only as a last resort.
+    let preferred = writable.iter().filter(|one| one.available_bytes >= one.total_bytes / 10);
+    let least = preferred.map(|one| one.available_bytes).min().unwrap_or(0);
+    let most = writable.iter().map(|one| one.available_bytes).max()?;
+    Some(RoomPerDisk { least, most })
 }
 
 fn disk(directory: &DescribeLogDirsResult, condition: &DiskCondition) -> Option<Disk> {
@@ -77,5 +123,53 @@ fn disk(directory: &DescribeLogDirsResult, condition: &DiskCondition) -> Option<
         // A disk that works again is still reported as full for a while, and its broker fetches nothing.
         DiskState::Full if condition.refuses_writes => Some(disk),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::kafka::messages::describe_log_dirs_response::{
+        DescribeLogDirsPartition, DescribeLogDirsTopic,
+    };
+
+    use super::*;
+
+    fn directory(device: u64, state: &str, available: i64) -> DescribeLogDirsResult {
+        let tagged =
+            serde_json::json!({ "state": state, "device": device, "refuses_writes": state == "full" });
+        let mut directory =
+            DescribeLogDirsResult::default().with_total_bytes(100).with_usable_bytes(available);
+        directory.unknown_tagged_fields.insert(HEALTH_TAG, tagged.to_string().into());
+        directory
+    }
+
+    fn report_of(results: Vec<DescribeLogDirsResult>) -> Report {
+        report(&DescribeLogDirsResponse::default().with_results(results)).expect("it has directories")
+    }
+
+    #[test]
+    fn each_file_system_that_works_counts_once() {
+        let all = [(1, "hung", 90), (2, "full", 20), (3, "healthy", 60), (3, "healthy", 60), (4, "slow", 30)];
+        let several =
+            report_of(all.map(|(device, state, available)| directory(device, state, available)).into());
+        assert_eq!(several.disk, Some(Disk { total_bytes: 300, available_bytes: 90 }));
+        assert_eq!(several.room_per_disk, Some(RoomPerDisk { least: 30, most: 60 }));
+        assert!(!several.is_full);
+
+        assert!(report_of(vec![directory(1, "full", 20)]).is_full);
+        assert_eq!(report_of(vec![directory(1, "hung", 20)]).disk, None);
+    }
+
+    #[test]
+    fn sizes_come_from_all_directories_without_future_logs() {
+        let results = [(0, 10, false), (1, 20, false), (0, 3, true)].map(|(index, size, is_future)| {
+            let log = DescribeLogDirsPartition::default()
+                .with_partition_index(index)
+                .with_partition_size(size)
+                .with_is_future_key(is_future);
+            directory(1, "healthy", 50)
+                .with_topics(vec![DescribeLogDirsTopic::default().with_partitions(vec![log])])
+        });
+        assert_eq!(report_of(results.into()).log_bytes(), 30);
     }
 }

@@ -215,3 +215,14 @@ fn a_move_is_undone_only_to_relieve_a_disk_or_on_request() {
     cluster.broker(1).disk = disk(85);
     assert_eq!(targets(&next_moves(&cluster, Scope::Balance).moves), [[2]]);
 }
+
+#[test]
+fn evening_out_copies_only_what_fits_on_each_of_several_disks() {
+    let lists: [&[i32]; 4] = [&[1, 2]; 4];
+    for (least, receives) in [(GIB / 2, false), (10 * GIB, true)] {
+        let mut cluster = cluster("---").with(&lists, GIB);
+        cluster.broker(3).room_per_disk = Some(crate::RoomPerDisk { least, most: 10 * GIB });
+        cluster.settle(Scope::Balance);
+        assert_eq!(cluster.counts(|load| load.replicas)[2] > 0, receives);
+    }
+}
