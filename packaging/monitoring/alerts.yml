@@ -100,14 +100,18 @@ groups:
             {{- range printf "sort_desc(loggos_disk_growth_bytes{job=%q,instance=%q})" $labels.job $labels.instance | query }} {{ .Labels.topic }}{{ end }}.
           console: 'http://127.0.0.1:9644/ui/brokers'
       - alert: LoggosDiskAlmostFull
-        expr: loggos_disk_bytes{kind="free"} / ignoring (kind) loggos_disk_bytes{kind="total"} <= 0.02
+        expr: >-
+          loggos_disk_bytes{kind="free"} / ignoring (kind) loggos_disk_bytes{kind="total"} <= 0.02
+          or ignoring (dir) loggos_log_dir_available_bytes / loggos_log_dir_capacity_bytes <= 0.02
         for: 1m
         labels: {severity: page}
         annotations:
           summary: 'The disk of {{ $labels.instance }} is at least 98% full. Lower the retention or add space.'
           console: 'http://127.0.0.1:9644/ui/brokers'
       - alert: LoggosDiskLow
-        expr: loggos_disk_bytes{kind="free"} / ignoring (kind) loggos_disk_bytes{kind="total"} <= 0.1
+        expr: >-
+          loggos_disk_bytes{kind="free"} / ignoring (kind) loggos_disk_bytes{kind="total"} <= 0.1
+          or ignoring (dir) loggos_log_dir_available_bytes / loggos_log_dir_capacity_bytes <= 0.1
         for: 10m
         labels: {severity: ticket}
         annotations:

@@ -171,6 +171,10 @@ tests:
       - {series: 'loggos_disk_bytes{kind="free",job="loggos",instance="a"}', values: _x10 10x50}
       - {series: 'loggos_disk_bytes{kind="total",job="loggos",instance="b"}', values: 1000x60}
       - {series: 'loggos_disk_bytes{kind="free",job="loggos",instance="b"}', values: 110x60}
+      - {series: 'loggos_log_dir_capacity_bytes{dir="/logs",job="loggos",instance="a"}', values: 1000x60}
+      - {series: 'loggos_log_dir_available_bytes{dir="/logs",job="loggos",instance="a"}', values: _x10 10x50}
+      - {series: 'loggos_log_dir_capacity_bytes{dir="/logs",job="loggos",instance="b"}', values: 1000x60}
+      - {series: 'loggos_log_dir_available_bytes{dir="/logs",job="loggos",instance="b"}', values: _x10 50x50}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 9m, exp_samples: []}
     alert_rule_test:
@@ -209,6 +213,10 @@ tests:
       - alertname: LoggosDiskLow
         eval_time: 30m
         exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: b, dir: /logs}
+            exp_annotations:
+              summary: 'The disk of b is at least 90% full. Lower the retention or add space.'
+              console: http://127.0.0.1:9644/ui/brokers
           - exp_labels: {job: loggos, severity: ticket, instance: a}
             exp_annotations:
               summary: 'The disk of a is at least 90% full. Lower the retention or add space.'

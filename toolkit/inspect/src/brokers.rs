@@ -42,6 +42,7 @@ impl Inspector {
             if let Some(dirs) = dirs.get(&broker.broker) {
                 broker.bytes = Some(dirs.replicas.iter().map(|(_, size)| size).sum());
                 broker.disk = dirs.disk;
+                broker.log_dirs.clone_from(&dirs.dirs);
                 broker.log_dir_offline = dirs.is_offline;
                 broker.disk_health.clone_from(&dirs.health);
             }

@@ -7,8 +7,8 @@ use loggos_protocol::facts::{Facts, Series};
 use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
 
 use crate::inspector::Inspector;
-use crate::model::broker::LogDirs;
 use crate::model::forecast::{self, Forecast, Replica, Retention};
+use crate::model::log_dir::LogDirs;
 
 /// The history from which rates are taken.
 const HISTORY_HOURS: u32 = 24;
@@ -20,7 +20,7 @@ const TOPICS_AT_ONCE: usize = 200;
 type ByTopic = BTreeMap<TopicName, f64>;
 
 impl Inspector {
-    /// The disks that will fill. `facts` have the present traffic.
+    /// For each broker, the disk that will fill first. `facts` have the present traffic.
     pub(super) async fn forecasts(
         &self,
         dirs: &BTreeMap<BrokerId, LogDirs>,
@@ -53,8 +53,11 @@ impl Inspector {
             })
         };
         let of_broker = |(broker, dirs): (&BrokerId, &LogDirs)| {
-            let replicas: Vec<Replica> = dirs.replicas.iter().filter_map(replica).collect();
-            Some((*broker, forecast::forecast(dirs.disk?.free as f64, &replicas)?))
+            let forecasts = dirs.file_systems.iter().filter_map(|disk| {
+                let replicas: Vec<Replica> = disk.replicas.iter().filter_map(replica).collect();
+                forecast::forecast(disk.free as f64, &replicas)
+            });
+            Some((*broker, forecasts.min_by(|one, other| one.seconds_left.total_cmp(&other.seconds_left))?))
         };
         dirs.iter().filter_map(of_broker).collect()
     }

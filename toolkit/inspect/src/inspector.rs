@@ -24,8 +24,8 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::model::broker::LogDirs;
 use crate::model::config::Config;
+use crate::model::log_dir::LogDirs;
 
 /// How long a broker that has responded may take for a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,12 +1,14 @@
-//! The list of brokers, and one broker with its disk and its replicas.
+//! The list of brokers, and one broker with its disks and its replicas.
 
 use axum::response::Response;
-use loggos_inspect::model::broker::{BrokerSummary, Disk, Replica};
+use loggos_inspect::model::broker::{BrokerSummary, Replica};
 use loggos_inspect::model::forecast::Growth;
+use loggos_inspect::model::log_dir::{Disk, LogDir};
 use loggos_inspect::model::{health, humanize};
 use loggos_inspect::{Finding, Severity};
 use loggos_planner::BrokerState;
 use loggos_protocol::ids::{BrokerId, Timestamp};
+use loggos_protocol::kafka::disk_health::DiskState;
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -135,6 +137,14 @@ pub async fn show(request: &Request, id: BrokerId) -> Result<Response> {
             (stat("Size of logs", size(summary.bytes)))
             div { dt { "Disk" } dd { (disk(summary.disk, inspector.now)) } }
         }
+        @if !summary.log_dirs.is_empty() {
+            h2 { "Log directories" }
+            (log_dirs(request, &summary.log_dirs, inspector.now))
+        }
+        @if summary.log_dirs.iter().any(|dir| !dir.moves.is_empty()) {
+            h2 { "Moves between directories" }
+            (log_dir_moves(request, &summary.log_dirs))
+        }
         @if !summary.filling_topics.is_empty() {
             h2 { "Topics that fill the disk" }
             (filling_topics(request, &summary.filling_topics))
@@ -145,6 +155,45 @@ pub async fn show(request: &Request, id: BrokerId) -> Result<Response> {
         (paging.links)
     };
     Ok(layout::live(request, &format!("Broker {id}"), &inspector.missing(), body))
+}
+
+fn log_dirs(request: &Request, dirs: &[LogDir], now: Timestamp) -> Markup {
+    let state = |dir: &LogDir| match dir.health.state {
+        DiskState::Healthy => html! { "healthy" },
+        DiskState::Slow => badge(Severity::Warning, "slow"),
+        sick => badge(Severity::Critical, sick.name()),
+    };
+    let rows = html! {
+        @for dir in dirs {
+            tr {
+                td.name { (dir.path) }
+                td { (state(dir)) (dir.health.cause) }
+                td { (disk(dir.disk, now)) }
+                td.n { (size(dir.disk.map(|space| space.free))) }
+                td.n { (known(dir.replicas)) }
+                td.n { (size(dir.bytes)) }
+            }
+        }
+    };
+    let columns =
+        [Text("Directory"), Text("State"), Text("Disk"), Number("Free"), Number("Replicas"), Number("Size")];
+    widgets::table(request, &columns, rows)
+}
+
+fn log_dir_moves(request: &Request, dirs: &[LogDir]) -> Markup {
+    let rows = html! {
+        @for dir in dirs {
+            @for moving in &dir.moves {
+                tr {
+                    td.name { a href=(Link::topic(&moving.id.topic)) { (moving.id) } }
+                    td { (dir.path) }
+                    td.n { (size(Some(moving.copied_bytes))) }
+                    td.n { (widgets::number(Some(moving.offset_lag))) }
+                }
+            }
+        }
+    };
+    widgets::table(request, &[Text("Partition"), Text("To"), Number("Copied"), Number("Offsets left")], rows)
 }
 
 fn filling_topics(request: &Request, topics: &[Growth]) -> Markup {

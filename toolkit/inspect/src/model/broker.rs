@@ -1,17 +1,17 @@
-//! The models of brokers and their disks.
+//! The models of brokers.
 
 use std::collections::BTreeMap;
 
 use loggos_client::metadata::Metadata;
 use loggos_planner::BrokerState;
 use loggos_protocol::facts::{BrokerFacts, Rates};
-use loggos_protocol::ids::{BrokerId, PartitionId, Timestamp, TopicPartition};
-use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
-use loggos_protocol::kafka::messages::describe_log_dirs_response::DescribeLogDirsResult;
+use loggos_protocol::ids::{BrokerId, Timestamp, TopicPartition};
+use loggos_protocol::kafka::disk_health::DiskHealth;
 use serde::Serialize;
 
 use super::forecast::{Forecast, Growth};
 use super::humanize::elapsed_ms;
+use super::log_dir::{Disk, LogDir};
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct BrokerSummary {
@@ -28,7 +28,9 @@ pub struct BrokerSummary {
     pub out_of_sync: usize,
     /// The size of its replicas.
     pub bytes: Option<i64>,
+    /// The fullest of its disks, with the time at which the first of them is full.
     pub disk: Option<Disk>,
+    pub log_dirs: Vec<LogDir>,
     /// The topics that grow most until the disk is full; empty unless it will be.
     pub filling_topics: Vec<Growth>,
     pub log_dir_offline: bool,
@@ -63,21 +65,6 @@ pub struct Replica {
     pub in_sync: bool,
 }
 
-/// The file system of a log directory.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub struct Disk {
-    pub total: i64,
-    pub free: i64,
-    /// When it is full at the present traffic and retention.
-    pub full_at: Option<Timestamp>,
-}
-
-impl Disk {
-    pub fn percent(&self) -> i64 {
-        (100.0 - 100.0 * self.free as f64 / self.total as f64) as i64
-    }
-}
-
 /// The change per second by least squares, if the points span `span_min_ms`.
 pub fn slope(points: &[(Timestamp, f64)], span_min_ms: i64) -> Option<f64> {
     let [(start, base), .., (end, _)] = *points else { return None };
@@ -87,39 +74,6 @@ pub fn slope(points: &[(Timestamp, f64)], span_min_ms: i64) -> Option<f64> {
     let variance: f64 = points.iter().map(|(at, _)| (seconds(*at) - middle).powi(2)).sum();
 
     (elapsed_ms(start, end) >= span_min_ms && variance > 0.0).then(|| covariance / variance)
-}
-
-/// A broker's DescribeLogDirs response.
-pub struct LogDirs {
-    /// The fullest of its disks.
-    pub disk: Option<Disk>,
-    pub is_offline: bool,
-    /// The health of the first disk that isn't healthy.
-    pub health: DiskHealth,
-    pub replicas: Vec<(TopicPartition, i64)>,
-}
-
-impl LogDirs {
-    /// Combines a broker's directories.
-    pub fn new(dirs: &[DescribeLogDirsResult]) -> Self {
-        let disks =
-            dirs.iter().map(|dir| Disk { total: dir.total_bytes, free: dir.usable_bytes, full_at: None });
-        let replicas = dirs.iter().flat_map(|dir| &dir.topics).flat_map(|topic| {
-            let id = |index| TopicPartition::new(topic.name.as_str(), PartitionId::new(index));
-            topic.partitions.iter().map(move |one| (id(one.partition_index), one.partition_size))
-        });
-
-        Self {
-            disk: disks.filter(|disk| disk.total > 0).max_by_key(Disk::percent),
-            is_offline: dirs.iter().any(|dir| dir.error_code != 0),
-            health: dirs
-                .iter()
-                .map(DiskHealth::of)
-                .find(|health| health.state != DiskState::Healthy)
-                .unwrap_or_default(),
-            replicas: replicas.collect(),
-        }
-    }
 }
 
 /// What metadata says of the live brokers, and then of the absent ones that have replicas.

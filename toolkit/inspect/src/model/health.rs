@@ -9,11 +9,12 @@ use loggos_protocol::ids::{BrokerId, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use serde::Serialize;
 
-use super::broker::{BrokerSummary, Disk};
+use super::broker::BrokerSummary;
 use super::finding::Severity::{Critical, Info, Warning};
 use super::finding::{Finding, Fix};
 use super::group::{GroupSummary, Outage};
 use super::humanize::{self, count, elapsed, elapsed_ms, some_of};
+use super::log_dir::Disk;
 use super::quorum::Voter;
 
 /// A fuller disk is a warning.
@@ -214,7 +215,17 @@ fn unhealthy_disk(broker: &BrokerSummary) -> Finding {
         DiskState::Hung => ("disk_hung", "hangs", "Check the disk and the kernel's log"),
         _ => ("log_dir_offline", "has failed", "Check the disk and the kernel's log"),
     };
-    let message = format!("The disk of broker {} {what}: {cause}.", broker.broker);
+
+    let mut message = format!("The disk of broker {} {what}: {cause}.", broker.broker);
+    if broker.log_dirs.len() > 1 {
+        let sick = broker.log_dirs.iter().filter(|dir| dir.health.state.is_sick());
+        let paths: Vec<String> = sick.map(|dir| dir.path.clone()).collect();
+        message = format!(
+            "A disk of broker {} {what}: {cause}. Out of service: {}.",
+            broker.broker,
+            some_of(&paths)
+        );
+    }
     Finding::new(Critical, reason, message, &format!("{remedy}. A Loggos broker comes back by itself."))
 }
 
@@ -255,12 +266,14 @@ fn filling_disk(broker: &BrokerSummary, disk: Disk, now: Timestamp) -> Option<Fi
     };
 
     let free = humanize::bytes(disk.free as f64);
+    let (fullest, first) =
+        if broker.log_dirs.len() > 1 { ("fullest disk", "one of its disks") } else { ("disk", "it") };
     let mut message =
-        format!("The disk of broker {} is {} % full with {free} free.", broker.broker, disk.percent());
+        format!("The {fullest} of broker {} is {} % full with {free} free.", broker.broker, disk.percent());
     let mut remedy = "Lower the retention of the largest topics, or add space.";
     if let Some(left_ms) = left_ms {
         let left = humanize::duration(left_ms);
-        message += &format!(" At the present traffic and retention it will be full in {left}.");
+        message += &format!(" At the present traffic and retention {first} will be full in {left}.");
     }
 
     let causes = broker.filling_topics.iter();

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `topic`, `group`, `broker`, `config`, `moves`, `tier` | the models, whose field names are those of `/api` and `--json` |
+//! | `topic`, `group`, `broker`, `log_dir`, `config`, `moves`, `tier` | the models, whose field names are those of `/api` and `--json` |
 //! | `finding` | a problem with its remedy |
 //! | `progress`, `stuck` | whether a group makes progress; why it does not |
 //! | `share` | why a share group makes no progress |
@@ -25,6 +25,7 @@ pub mod group;
 pub mod health;
 pub mod humanize;
 pub mod impact;
+pub mod log_dir;
 pub mod moves;
 pub mod progress;
 pub mod quorum;
