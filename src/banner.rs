@@ -35,6 +35,11 @@ pub struct Addresses {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api: Option<SocketAddr>,
     pub pid: u32,
+    /// The absolute paths of `--log-dirs` and `--journal-dir`, for `loggos doctor`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub log_dirs: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub journal_dir: Option<String>,
 }
 
 impl Addresses {

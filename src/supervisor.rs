@@ -215,6 +215,8 @@ impl Parts {
 
         let listeners =
             broker.iter().flat_map(|broker| broker.listeners()).filter(|one| one.protocol.is_some());
+        let options = self.broker.as_ref().map(|part| &part.options);
+        let absolute = |dir: &PathBuf| Some(std::path::absolute(dir).ok()?.display().to_string());
         let addresses = Addresses {
             kafka: broker.map(BrokerHandle::kafka_addr),
             listeners: listeners.map(|one| (one.name.clone(), one.listen)).collect(),
@@ -223,6 +225,8 @@ impl Parts {
             http: self.port.address(),
             api: self.api,
             pid: std::process::id(),
+            log_dirs: options.iter().flat_map(|options| &options.log_dirs).filter_map(absolute).collect(),
+            journal_dir: options.and_then(|options| options.journal_dir.as_ref()).and_then(absolute),
         };
         if !self.is_applying.load(Ordering::Relaxed) {
             addresses.save(&self.data_dir)?;

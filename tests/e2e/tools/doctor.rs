@@ -177,3 +177,23 @@ fn doctor_keeps_its_exit_code_when_stdout_is_closed() {
     command.args(["doctor", "--bootstrap", &server.bootstrap()]).stdout(writer);
     assert_eq!(command.status().expect("it runs").code(), Some(2));
 }
+
+#[test]
+fn doctor_and_the_console_show_each_directory() {
+    let scratch = Scratch::new();
+    let [first, second, journal] = ["a", "b", "journal"].map(|name| scratch.path(name).display().to_string());
+    std::fs::create_dir(&journal).expect("a directory");
+    let log_dirs = format!("{first},{second}");
+    let server = Server::start(&["--broker-id", "1", "--log-dirs", &log_dirs, "--journal-dir", &journal]);
+
+    let output = loggos(&["doctor", "--data-dir", &server.data_dir().to_string_lossy()]);
+    let said = String::from_utf8_lossy(&output.stdout);
+    for dir in [&first, &second, &journal] {
+        assert!(said.contains(&format!("{dir} has ")), "{said}");
+    }
+
+    loggos_harness::eventually("the broker's page has its directories", || {
+        let (_, page) = loggos_harness::http_get(server.addresses().http, "/ui/brokers/1");
+        page.contains(&first) && page.contains(&second)
+    });
+}

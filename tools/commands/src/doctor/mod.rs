@@ -3,13 +3,15 @@
 //! | file | job |
 //! |---|---|
 //! | `check` | one result |
-//! | `machine` | limits, free space, the disk's latency |
+//! | `machine` | the server's limits and directories |
+//! | `disk` | a directory's free space and latency |
 //! | `cluster` | the console's findings, clocks, versions, risky settings |
 //! | `bundle` | the file for a bug report |
 
 mod bundle;
 mod check;
 mod cluster;
+mod disk;
 mod machine;
 
 use std::cmp::Reverse;
@@ -24,7 +26,6 @@ use serde_json::json;
 
 use self::check::{Check, Status};
 use self::cluster::Survey;
-use self::machine::Machine;
 use super::http::Server;
 
 /// Options of `loggos doctor`.
@@ -52,9 +53,8 @@ pub struct Options {
 pub async fn run(options: Options) -> Result<(), Failure> {
     let credentials = options.bootstrap.credentials();
     let mut checks = match credentials.data_dir() {
-        Some(directory) => Machine::measure(&directory)
-            .map_err(|error| Failure::Usage(format!("--data-dir: {}: {error}", directory.display())))?
-            .checks(),
+        Some(directory) => machine::checks(&directory)
+            .map_err(|error| Failure::Usage(format!("--data-dir: {}: {error}", directory.display())))?,
         None => {
             vec![Check::ok("machine", "this machine is not checked: it has no known --data-dir".to_owned())]
         }
