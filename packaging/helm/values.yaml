@@ -14,6 +14,12 @@ voters: 3
 storage:
   size: 20Gi
   className: ""
+  # Each server's volumes for logs, all of that size and class. The first also has the data directory.
+  logVolumes: 1
+  # A further volume for the journals. Empty keeps each beside its logs.
+  journalSize: ""
+  # Empty means className.
+  journalClassName: ""
 
 # No limits: a throttled server loses its leases, and spare memory serves as page cache.
 resources:

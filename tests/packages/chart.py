@@ -197,6 +197,12 @@ def named(items: list[Json]) -> dict[str, Json]:
 
 def adapted(release: Release) -> None:
     """Starts no pod."""
+    spec = release.admitted(storage={"logVolumes": 2, "journalSize": "2Gi"})["StatefulSet/loggos"]["spec"]
+    claims = [claim["metadata"]["name"] for claim in spec["volumeClaimTemplates"]]
+    check("each volume has a claim", claims, ["data", "logs1", "journal"])
+    flags = {"--log-dirs=/data/broker,/logs1/broker", "--journal-dir=/journal"}
+    check("the server uses them", flags <= set(spec["template"]["spec"]["containers"][0]["args"]))
+
     container = {
         "name": "loggos",
         "imagePullPolicy": "Always",

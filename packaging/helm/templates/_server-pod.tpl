@@ -4,6 +4,11 @@
 {{- $external := .Values.external }}
 {{- $config := dict }}
 {{- $secrets := dict }}
+{{- $volumes := include "loggos.volumes" . | fromJsonArray }}
+{{- $logDirs := list }}
+{{- range $volumes }}
+{{- if .hasLogs }}{{ $logDirs = append $logDirs (printf "/%s/broker" .name) }}{{ end }}
+{{- end }}
 {{- if ge (int .Values.voters) 3 }}
 {{- $config = dict "default.replication.factor" 3 "min.insync.replicas" 2 }}
 {{- end }}
@@ -79,6 +84,12 @@ spec:
         - --first-node-port={{ $external.firstNodePort }}
         {{- end }}
         - --
+        {{- if gt (len $logDirs) 1 }}
+        - --log-dirs={{ join "," $logDirs }}
+        {{- end }}
+        {{- if .Values.storage.journalSize }}
+        - --journal-dir=/journal
+        {{- end }}
         {{- /* Pods that join become voters only up to this number, which is 5 by default. */}}
         {{- if gt (int .Values.voters) 5 }}
         - --grow-to={{ .Values.voters }}
@@ -129,7 +140,9 @@ spec:
         failureThreshold: 6
       resources: {{- toYaml .Values.resources | nindent 8 }}
       volumeMounts:
-        - {name: data, mountPath: /data}
+        {{- range $volumes }}
+        - {name: {{ .name }}, mountPath: /{{ .name }}}
+        {{- end }}
         {{- range $volume, $_ := $secrets }}
         - {name: {{ $volume }}, mountPath: /etc/loggos/{{ $volume }}, readOnly: true}
         {{- end }}

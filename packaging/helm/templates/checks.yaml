@@ -14,7 +14,17 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- /* A server that starts without a log volume gives its replicas up. */}}
+{{- $dropped := printf "logs%d-%s-0" (int (.Values.storage.logVolumes | default 1)) $name }}
+{{- with lookup "v1" "PersistentVolumeClaim" .Release.Namespace $dropped }}
+{{- if not .metadata.deletionTimestamp }}
+{{- fail (printf "storage.logVolumes leaves out the claim %s: raise it, or move the replicas off those volumes and delete their claims" $dropped) }}
+{{- end }}
+{{- end }}
 {{- with .Values }}
+{{- if and .storage.journalClassName (not .storage.journalSize) }}
+{{- fail "storage.journalClassName needs storage.journalSize" }}
+{{- end }}
 {{- if and (gt (int .spread.minNodes) 1) (ne .spread.nodes "DoNotSchedule") }}
 {{- fail "spread.minNodes needs spread.nodes=DoNotSchedule" }}
 {{- end }}

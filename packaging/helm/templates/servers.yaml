@@ -42,12 +42,14 @@ spec:
   template: {{- include "loggos.podTemplate" (list $ "server" (include "loggos.serverPod" $) .Values.servers) | nindent 4 }}
   # Kubernetes allows no change here, not even a label.
   volumeClaimTemplates:
+    {{- range include "loggos.volumes" . | fromJsonArray }}
     - metadata:
-        name: data
+        name: {{ .name }}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
+        {{- with .className }}
         storageClassName: {{ quote . }}
         {{- end }}
         resources:
-          requests: {storage: {{ .Values.storage.size }}}
+          requests: {storage: {{ .size }}}
+    {{- end }}
