@@ -21,8 +21,11 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
     let dirs = context.table.dirs();
     let mut described = Vec::new();
     for dir in &dirs.open {
-        let condition =
-            DiskCondition { health: dir.health.borrow().clone(), refuses_writes: dir.disk_status().is_full };
+        let condition = DiskCondition {
+            health: dir.health.borrow().clone(),
+            refuses_writes: dir.disk_status().is_full,
+            device: dir.space().map(|space| space.device),
+        };
         described.push((describe(context, &request, dir), condition));
     }
     for dir in &dirs.offline {
@@ -30,7 +33,7 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
             .with_error_code(ErrorCode::KAFKA_STORAGE_ERROR.raw())
             .with_log_dir(names::text(&name_of(&dir.path)));
         let health = DiskHealth { state: DiskState::Failed, cause: dir.cause.clone() };
-        described.push((result, DiskCondition { health, refuses_writes: false }));
+        described.push((result, DiskCondition { health, refuses_writes: false, device: None }));
     }
 
     // Older brokers and tools read only the first result, so it is the sickest, and has all missing offsets.

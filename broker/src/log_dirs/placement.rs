@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     fn free(available: u64) -> Candidate {
-        let space = DiskSpace { total: 1000, used: 1000 - available, available };
+        let space = DiskSpace { total: 1000, used: 1000 - available, available, device: 0 };
         Candidate { space: Some(space), ..Candidate::default() }
     }
 

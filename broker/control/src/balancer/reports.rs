@@ -25,6 +25,8 @@ pub struct DiskCondition {
     /// Whether writes fail for lack of space at this moment.
     #[serde(default)]
     pub refuses_writes: bool,
+    /// Identifies the file system within its broker, for [`by_file_system`].
+    pub device: Option<u64>,
 }
 
 impl DiskCondition {
@@ -35,7 +37,11 @@ impl DiskCondition {
     fn of(directory: &DescribeLogDirsResult) -> Self {
         let tagged = directory.unknown_tagged_fields.get(&HEALTH_TAG);
         let parsed = tagged.and_then(|bytes| serde_json::from_slice(bytes).ok());
-        parsed.unwrap_or_else(|| Self { health: DiskHealth::of(directory), refuses_writes: false })
+        parsed.unwrap_or_else(|| Self {
+            health: DiskHealth::of(directory),
+            refuses_writes: false,
+            device: None,
+        })
     }
 }
 
