@@ -21,8 +21,8 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// `requested` is `--log-dirs`, `kafkas` are this broker's `log.dirs`, and `originals` are all directories
-    /// that are read. Writes nothing.
+    /// `requested` is `--log-dirs`, `kafkas` are this broker's `log.dirs`, and `originals` are all
+    /// directories that are read. Writes nothing.
     pub fn new(
         data_dir: &Path,
         requested: &[PathBuf],

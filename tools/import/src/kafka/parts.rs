@@ -63,7 +63,7 @@ pub struct Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    /// The caller must be staging the manifest's data directory, which proves that this has no finished import.
+    /// The caller must be staging the manifest's data directory, so that no finished import is there.
     pub fn begin(disk: &'a dyn Disk, manifest: &Manifest, index: usize) -> Result<Self, Error> {
         let dir = &manifest.log_dirs[index];
         let failed = Error::io(dir);
