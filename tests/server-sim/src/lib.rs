@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `kernel` | serves the servers' system calls: threads, time, disks and networks |
 //! | `world` | runs the kernel and the workload's tasks in turn |
-//! | `plan` | what a seed draws before the start |
+//! | `plan`, `layout` | what a seed draws before the start |
 //! | `scenario` | the course of a run |
 //! | `servers` | starts and stops the servers |
 //! | `faults` | what goes wrong, and what must work meanwhile |
@@ -18,6 +18,7 @@
 
 mod faults;
 mod kernel;
+mod layout;
 mod oracle;
 mod plan;
 #[cfg(debug_assertions)]

@@ -4,6 +4,8 @@
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 
+use crate::layout::Layout;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Stop,
@@ -25,6 +27,13 @@ pub enum Fault {
     RestoredSnapshot,
     FlippedBit,
     StoreOutage,
+    EmptyDirectory,
+    MissingDirectory,
+    AddedDirectory,
+    RemovedDirectory,
+    SwappedDisks,
+    MissingJournal,
+    MovedJournal,
 }
 
 impl Fault {
@@ -136,12 +145,14 @@ impl TopicPlan {
 #[derive(Debug)]
 pub struct Plan {
     pub servers: usize,
+    pub layout: Layout,
     pub topics: Vec<TopicPlan>,
     pub faults: Vec<Fault>,
     /// Whether two faults may overlap. Otherwise the cluster recovers from each before the next.
     pub is_storm: bool,
     pub has_tier: bool,
     pub moves_replicas: bool,
+    pub moves_between_log_dirs: bool,
     pub commits_offsets: bool,
     pub planted_bug: Option<&'static str>,
 }
@@ -164,7 +175,7 @@ impl Plan {
         possible.shuffle(rng);
         possible.truncate(rng.random_range(1..=4));
 
-        Self {
+        let mut plan = Self {
             servers,
             topics: (0..rng.random_range(1..=2))
                 .map(|number| TopicPlan::draw(rng, number, servers, has_tier))
@@ -175,6 +186,43 @@ impl Plan {
             moves_replicas: is_storm && rng.random(),
             commits_offsets: rng.random_ratio(1, 3),
             planted_bug: None,
+            layout: Layout::draw(rng),
+            moves_between_log_dirs: rng.random_ratio(2, 3),
+        };
+        plan.moves_between_log_dirs &= plan.layout.has_several_log_dirs();
+        plan.add_faults_of_layout(rng);
+        plan
+    }
+
+    fn add_faults_of_layout(&mut self, rng: &mut SmallRng) {
+        use Fault::*;
+        let mut possible = Vec::new();
+        if self.layout.journal_dir.is_some() {
+            possible.push(MissingJournal);
         }
+        if self.layout.journal_dir.is_some() && !self.is_storm {
+            possible.push(MovedJournal);
+        }
+        if self.layout.first_listed > 1 {
+            possible.extend([
+                MissingDirectory,
+                MissingDirectory,
+                SwappedDisks,
+                FailedDisk,
+                HungDisk,
+                FullDisk,
+            ]);
+        }
+        if self.layout.first_listed > 1 && self.servers > 1 && !self.is_storm {
+            possible.extend([EmptyDirectory, RemovedDirectory].repeat(3));
+        }
+        // In a storm a new disk could go missing before its first use, which no server can notice.
+        if self.layout.first_listed < self.layout.log_dirs.len() && !self.is_storm {
+            possible.push(AddedDirectory);
+        }
+
+        possible.shuffle(rng);
+        possible.truncate(2);
+        self.faults.extend(possible);
     }
 }

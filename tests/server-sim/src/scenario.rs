@@ -7,7 +7,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use crate::faults::Faults;
 use crate::plan::Cleanup;
 use crate::servers;
-use crate::workload::{admin, checks, consumer, offsets, producer, queue, transactions};
+use crate::workload::{admin, checks, consumer, log_dirs, offsets, producer, queue, transactions};
 use crate::world::{LIVENESS_TIMEOUT, World};
 
 type Tasks<'a> = FuturesUnordered<LocalBoxFuture<'a, ()>>;
@@ -45,6 +45,7 @@ async fn course(world: &World) {
     };
     beside(clients(world), suffer).await;
 
+    checks::await_moves(world).await;
     checks::read_everything(world).await;
     checks::drain_queues(world).await;
     checks::wake_waiting_fetches(world).await;
@@ -61,6 +62,9 @@ fn clients(world: &World) -> Tasks<'_> {
 
         if topic.is_queue {
             tasks.push(queue::run(world, topic).boxed_local());
+        }
+        if world.plan.moves_between_log_dirs {
+            tasks.push(log_dirs::run(world, topic).boxed_local());
         }
         if topic.has_transactions {
             tasks.push(transactions::run(world, topic).boxed_local());

@@ -7,9 +7,8 @@ use crate::kernel::Exit;
 use crate::kernel::agenda::Host;
 use crate::kernel::disk::SHARED_MOUNT;
 use crate::kernel::network::name_of;
+use crate::layout::{DATA_DIR, DEFAULT_LOG_DIR};
 use crate::world::{LIVENESS_TIMEOUT, World};
-
-pub const BROKER_DIRECTORY: &str = "/data/broker";
 
 /// The variables that a server gets from the test's environment.
 const INHERITED: [&str; 2] = ["LOGGOS_LOG", "LOGGOS_PLANTED_BUG"];
@@ -17,7 +16,7 @@ const INHERITED: [&str; 2] = ["LOGGOS_LOG", "LOGGOS_PLANTED_BUG"];
 /// Each start draws one value of each. None weakens a promise.
 const CONFIGS: [(&str, &[&str]); 12] = [
     ("loggos.tier.snapshot.interval.ms", &["1000", "60000"]),
-    ("loggos.journal.bytes", &["8388608", "8388608", "12582912", "33554432", "268435456"]),
+    ("num.replica.fetchers", &["1", "1", "2", "4"]),
     ("loggos.journal", &["direct", "direct", "direct", "none"]),
     ("loggos.checkpoint.interval.ms", &["300", "2000", "60000", "60000"]),
     ("log.index.interval.bytes", &["0", "4096", "100000"]),
@@ -30,13 +29,34 @@ const CONFIGS: [(&str, &[&str]); 12] = [
     ("loggos.scrub.interval.ms", &["2000", "21600000"]),
 ];
 
+/// Each log directory has a journal, so only a single one gets the large sizes, which are slow to simulate.
+const JOURNAL_MEBIBYTES: [usize; 5] = [8, 8, 12, 32, 256];
+
+fn storage_arguments(world: &World, host: Host, journal_dir: Option<&str>) -> String {
+    let log_dirs = world.log_dirs(host);
+    let sizes = if log_dirs.len() == 1 { &JOURNAL_MEBIBYTES[..] } else { &JOURNAL_MEBIBYTES[..3] };
+    let mut arguments = format!(" --set loggos.journal.bytes={}", world.pick(sizes) << 20);
+
+    if log_dirs != [DEFAULT_LOG_DIR] {
+        arguments += &format!(" --log-dirs {}", log_dirs.join(","));
+    }
+    if let Some(journal_dir) = journal_dir {
+        arguments += &format!(" --journal-dir {journal_dir}");
+    }
+    arguments
+}
+
 /// Starts a server, unless it is running.
 pub fn start(world: &World, host: Host) {
+    start_with_journal(world, host, world.plan.layout.journal_dir);
+}
+
+pub fn start_with_journal(world: &World, host: Host, journal_dir: Option<&str>) {
     if world.kernel().machines[host].is_running() {
         return;
     }
 
-    let mut arguments = format!("serve --data-dir /data --broker-id {host}");
+    let mut arguments = format!("serve --data-dir {DATA_DIR} --broker-id {host}");
     if world.plan.servers == 1 {
         arguments += " --listen 0.0.0.0:9092";
     } else {
@@ -46,6 +66,7 @@ pub fn start(world: &World, host: Host) {
     if world.plan.has_tier {
         arguments += &format!(" --tier {SHARED_MOUNT}/tier");
     }
+    arguments += &storage_arguments(world, host, journal_dir);
     for (name, values) in CONFIGS {
         arguments += &format!(" --set {name}={}", world.pick(values));
     }
@@ -70,10 +91,16 @@ pub async fn stop(world: &World, host: Host) {
     assert!(world.plan.is_storm || exit == Some(Exit::Code(0)), "server-{host} has stopped with {exit:?}");
 }
 
+pub fn has_given_up(world: &World, host: Host) -> bool {
+    matches!(world.kernel().machines[host].exit, Some(Exit::Code(1..)))
+}
+
 /// Restarts a server that has given up, as systemd does. Only a start during another fault may do so.
 pub async fn supervise(world: &World, host: Host) {
+    // The fault that unmounts the journal's volume checks the exit itself.
+    let has_journal = || world.plan.layout.journal_dir.is_none_or(|path| world.disk(host, path).is_mounted);
     loop {
-        world.until(|| matches!(world.kernel().machines[host].exit, Some(Exit::Code(1..)))).await;
+        world.until(|| has_given_up(world, host) && has_journal()).await;
         assert!(world.plan.is_storm, "server-{host} has exited by itself");
         world.reach("a server gave up");
 

@@ -16,7 +16,8 @@ use rand::distr::uniform::SampleUniform;
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 
-use crate::kernel::agenda::Event;
+use crate::kernel::agenda::{Event, Host};
+use crate::kernel::disk::Disk;
 use crate::kernel::{self, Exit, Kernel};
 use crate::oracle::Oracle;
 use crate::plan::Plan;
@@ -28,6 +29,7 @@ pub struct World {
     pub plan: Plan,
     kernel: RefCell<Kernel>,
     oracle: RefCell<Oracle>,
+    log_dirs: RefCell<Vec<Vec<&'static str>>>,
     reached: RefCell<BTreeMap<String, u64>>,
     prints_trace: bool,
 }
@@ -44,10 +46,12 @@ impl World {
     pub fn new(seed: u64, prints_trace: bool) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let plan = Plan::draw(&mut rng);
-        let mut kernel = Kernel::new(rng, plan.servers);
+        let mut kernel = Kernel::new(rng, plan.servers, &plan.layout.mount_points());
         kernel.prints_calls = std::env::var_os("LOGGOS_SIM_CALLS").is_some();
 
+        let listed = plan.layout.log_dirs[..plan.layout.first_listed].to_vec();
         Self {
+            log_dirs: vec![listed; plan.servers].into(),
             plan,
             kernel: kernel.into(),
             oracle: RefCell::default(),
@@ -93,7 +97,7 @@ impl World {
 
         for (host, machine) in self.kernel().machines.iter_mut().enumerate() {
             assert!(!matches!(machine.exit, Some(Exit::Signal(_))), "server-{host}: {:?}", machine.exit);
-            for page in machine.hardware.disk.flushed.drain(..) {
+            for page in machine.hardware.mounts.all().iter_mut().flat_map(|disk| disk.flushed.drain(..)) {
                 self.oracle().note_flushed(host, &*page);
             }
         }
@@ -105,6 +109,21 @@ impl World {
 
     pub fn oracle(&self) -> RefMut<'_, Oracle> {
         self.oracle.borrow_mut()
+    }
+
+    /// The disk that belongs at a path, even while it is unmounted.
+    pub fn disk(&self, host: Host, path: &str) -> RefMut<'_, Disk> {
+        RefMut::map(self.kernel(), |kernel| kernel.machines[host].hardware.mounts.disk_for(path))
+    }
+
+    /// The log directories that a server lists.
+    pub fn log_dirs(&self, host: Host) -> Vec<&'static str> {
+        self.log_dirs.borrow()[host].clone()
+    }
+
+    pub fn set_log_dirs(&self, host: Host, listed: Vec<&'static str>) {
+        assert!(!self.kernel().machines[host].is_running());
+        self.log_dirs.borrow_mut()[host] = listed;
     }
 
     /// Adds a line to the trace.

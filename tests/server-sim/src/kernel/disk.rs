@@ -1,4 +1,4 @@
-//! A machine's file system, and the faults of its device.
+//! One file system, and the faults of its device.
 //!
 //! As in a journalling file system, changes of names become durable in their order. The sync of a directory
 //! commits all of them, and a power cut keeps the first few of the rest.
@@ -16,6 +16,7 @@ pub const SIZE: usize = 64 << 30;
 /// Where all machines see one further disk.
 pub const SHARED_MOUNT: &str = "/shared";
 
+/// Unique among all disks of a run.
 pub type InodeId = u64;
 /// Absolute paths. The root is the empty one.
 type Names = BTreeMap<String, InodeId>;
@@ -37,8 +38,11 @@ pub struct DiskFaults {
 #[derive(Clone, Default)]
 pub struct Disk {
     pub faults: DiskFaults,
+    pub is_mounted: bool,
     /// The pages that have become durable, until the oracle takes them.
     pub flushed: Vec<Page>,
+    mount_point: String,
+    root: InodeId,
     inodes: BTreeMap<InodeId, Inode>,
     names: Names,
     durable_names: Names,
@@ -55,20 +59,39 @@ fn apply(names: &mut Names, change: Change) {
 }
 
 impl Disk {
-    pub fn formatted() -> Self {
-        Self::with_root("", 0)
-    }
-
-    pub fn shared() -> Self {
-        Self::with_root(SHARED_MOUNT, InodeId::MAX)
-    }
-
-    fn with_root(path: &str, id: InodeId) -> Self {
-        let mut disk = Self::default();
-        disk.inodes.insert(id, Inode::new(true, Duration::ZERO));
-        disk.change(vec![(path.to_owned(), Some(id))]);
+    pub fn formatted(mount_point: &str, root: InodeId) -> Self {
+        let mut disk =
+            Self { is_mounted: true, mount_point: mount_point.to_owned(), root, ..Self::default() };
+        disk.inodes.insert(root, Inode::new(true, Duration::ZERO));
+        disk.change(vec![(mount_point.to_owned(), Some(root))]);
         disk.commit_names();
         disk
+    }
+
+    /// The device number, which is as unique as the root's inode.
+    pub const fn device(&self) -> u64 {
+        self.root
+    }
+
+    pub fn mount_point(&self) -> &str {
+        &self.mount_point
+    }
+
+    /// Whether a path is the mount point, or below it.
+    pub fn covers(&self, path: &str) -> bool {
+        path.strip_prefix(&self.mount_point).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+
+    pub fn move_to(&mut self, mount_point: &str) {
+        let previous = std::mem::replace(&mut self.mount_point, mount_point.to_owned());
+        let moved = |path: &str| path.replacen(&previous, mount_point, 1);
+
+        for names in [&mut self.names, &mut self.durable_names] {
+            *names = names.iter().map(|(path, inode)| (moved(path), *inode)).collect();
+        }
+        for (path, _) in self.uncommitted.iter_mut().flatten() {
+            *path = moved(path);
+        }
     }
 
     pub fn find(&self, path: &str) -> Result<InodeId> {
@@ -153,7 +176,9 @@ impl Disk {
     }
 
     pub fn remove(&mut self, path: &str) -> Result<()> {
-        self.find(path)?;
+        if self.find(path)? == self.root {
+            return Err(Errno::BUSY);
+        }
         self.admit(0)?;
         if !self.below(path).is_empty() {
             return Err(Errno::NOTEMPTY);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 
-use super::disk::Disk;
+use super::mounts::Mounts;
 
 /// The wall clock at the start of a run, since 1970.
 pub const EPOCH: Duration = Duration::from_secs(1_800_000_000);
@@ -13,8 +13,9 @@ pub const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 pub const UPTIME: Duration = Duration::from_secs(100_000);
 
 pub struct Hardware {
-    pub disk: Disk,
+    pub mounts: Mounts,
     pub cores: usize,
+    pub memory_bytes: u64,
     pub boots: u64,
     /// Differs from [`EPOCH`] while the wall clock is wrong.
     pub epoch: Duration,
@@ -22,17 +23,18 @@ pub struct Hardware {
     pub is_paused: bool,
     /// The mean time of a sync.
     pub sync_time: Duration,
-    /// How likely a range of a file is missing from the page cache.
+    /// How likely a range of a file, or a path, is missing from the kernel's caches.
     pub cache_miss_chance: f64,
     /// One in so many system calls is delayed by milliseconds.
     stalls_one_in: u32,
 }
 
 impl Hardware {
-    pub fn draw(rng: &mut SmallRng) -> Self {
+    pub fn draw(rng: &mut SmallRng, mounts: Mounts) -> Self {
         Self {
-            disk: Disk::formatted(),
+            mounts,
             cores: *[1, 2, 2, 4].choose(rng).unwrap(),
+            memory_bytes: *[512 << 20, 2 << 30, 64 << 30].choose(rng).unwrap(),
             boots: 0,
             epoch: EPOCH,
             is_paused: false,

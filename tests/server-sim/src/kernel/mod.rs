@@ -9,6 +9,7 @@
 //! | `agenda` | virtual time |
 //! | `process` | threads and descriptors |
 //! | `hardware` | a machine's drawn speeds, and its clock |
+//! | `mounts` | a machine's disks |
 //! | `disk`, `inode` | names and bytes, and what a power cut leaves of them |
 //! | `network` | TCP |
 
@@ -17,6 +18,7 @@ mod calls;
 pub mod disk;
 pub mod hardware;
 mod inode;
+pub mod mounts;
 pub mod network;
 mod process;
 mod tracee;
@@ -32,8 +34,9 @@ use rand::rngs::SmallRng;
 
 use agenda::{Agenda, Event, Host, ThreadId};
 use calls::{Caller, Unfinished};
-use disk::Disk;
+use disk::{Disk, SHARED_MOUNT};
 use hardware::{Hardware, UPTIME};
+use mounts::Mounts;
 use network::Network;
 use process::{Call, Process, Wait};
 use tracee::Stop;
@@ -79,13 +82,16 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    pub fn new(mut rng: SmallRng, machines: usize) -> Self {
-        let machine =
-            |_| Machine { hardware: Hardware::draw(&mut rng), exit: None, tripwire: None, process: None };
+    pub fn new(mut rng: SmallRng, machines: usize, mount_points: &[&str]) -> Self {
+        let mut agenda = Agenda::default();
+        let machine = |_| {
+            let hardware = Hardware::draw(&mut rng, Mounts::formatted(mount_points, &mut agenda));
+            Machine { hardware, exit: None, tripwire: None, process: None }
+        };
         Self {
-            agenda: Agenda::default(),
             machines: (0..machines).map(machine).collect(),
-            shared_disk: Disk::shared(),
+            shared_disk: Disk::formatted(SHARED_MOUNT, agenda.new_id()),
+            agenda,
             network: Network::draw(&mut rng),
             rng,
             printed: Vec::new(),
@@ -125,7 +131,8 @@ impl Kernel {
     pub fn kill(&mut self, host: Host) {
         let Machine { hardware, process, .. } = &mut self.machines[host];
         for (inode, start, end) in process.iter().flat_map(|process| &process.durable_writes) {
-            let _ = hardware.disk.sync(*inode, *start..*end);
+            let disk = hardware.mounts.disk_of(*inode).unwrap_or(&mut self.shared_disk);
+            let _ = disk.sync(*inode, *start..*end);
         }
         self.end_process(host);
     }
@@ -134,7 +141,7 @@ impl Kernel {
         let machine = &mut self.machines[host];
         let Some(mut process) = machine.process.take() else { return };
         for description in std::mem::take(&mut process.descriptors).into_values() {
-            calls::release(description, &mut machine.hardware.disk, &mut self.network, &mut self.agenda);
+            calls::release(description, &mut machine.hardware.mounts, &mut self.network, &mut self.agenda);
         }
     }
 
@@ -143,7 +150,7 @@ impl Kernel {
         self.network.cut_power(host);
 
         let hardware = &mut self.machines[host].hardware;
-        hardware.disk.cut_power(&mut self.rng);
+        hardware.mounts.cut_power(&mut self.rng);
         hardware.boots += 1;
     }
 

@@ -114,6 +114,19 @@ async fn reassign(world: &World, topic: &TopicPlan, (_, number): PartitionId) ->
     Some(())
 }
 
+/// A partition's in-sync replicas, as one broker knows them.
+pub async fn in_sync_replicas(
+    world: &World,
+    (topic, number): PartitionId,
+    broker: Host,
+) -> Option<Vec<Host>> {
+    let metadata = routing::metadata(Connection::open(world, broker)).await?;
+    let topic = metadata.topics.iter().find(|found| found.topic_id == topic)?;
+    let partition = topic.partitions.iter().find(|found| found.partition_index == number)?;
+
+    Some(partition.isr_nodes.iter().map(|id| id.0 as Host).collect())
+}
+
 /// The replicas of each partition, if every broker says that all brokers are up and all replicas in sync.
 pub async fn healthy_replicas(world: &World) -> Option<Vec<(PartitionId, Host)>> {
     let mut replicas = Vec::new();

@@ -2,12 +2,13 @@
 
 use futures::future::join_all;
 
-use super::{admin, consumer, producer, queue};
+use super::{admin, consumer, log_dirs, producer, queue};
+use crate::kernel::agenda::Host;
 use crate::oracle::PartitionId;
 use crate::plan::TopicPlan;
 use crate::world::{LIVENESS_TIMEOUT, World};
 
-fn partitions(world: &World) -> Vec<(TopicPlan, PartitionId)> {
+pub fn partitions(world: &World) -> Vec<(TopicPlan, PartitionId)> {
     world.oracle().histories.iter().map(|(id, history)| (history.topic.clone(), *id)).collect()
 }
 
@@ -17,9 +18,35 @@ pub async fn write_everywhere(world: &World) {
 
 /// Requires that every partition takes a record, and that all replicas are in sync.
 pub async fn await_recovery(world: &World) {
+    // A log directory without replicas could stay offline unnoticed.
+    if world.plan.layout.has_several_log_dirs() {
+        for broker in 0..world.plan.servers {
+            let online = world.retry(async || log_dirs::online(world, broker).await);
+            world.require("all log directories to be online", LIVENESS_TIMEOUT, online).await;
+        }
+    }
+
     world.require("writes to resume", LIVENESS_TIMEOUT, write_everywhere(world)).await;
     let in_sync = world.retry(async || admin::healthy_replicas(world).await);
     world.require("all replicas to be in sync", LIVENESS_TIMEOUT, in_sync).await;
+}
+
+/// Returns once a partition has taken a record, with this broker's replica in sync.
+pub async fn write_through(world: &World, topic: &TopicPlan, partition: PartitionId, broker: Host) {
+    let attempt = async || {
+        producer::write_one(world, topic, partition).await;
+        let replicas = admin::in_sync_replicas(world, partition, broker).await?;
+        replicas.contains(&broker).then_some(())
+    };
+    world.retry(attempt).await;
+}
+
+/// Requires that all moves between log directories end.
+pub async fn await_moves(world: &World) {
+    for broker in 0..world.plan.servers {
+        let settled = world.retry(async || log_dirs::settled(world, broker).await);
+        world.require("the moves between log directories", LIVENESS_TIMEOUT, settled).await;
+    }
 }
 
 /// Requires that every replica serves every committed record.

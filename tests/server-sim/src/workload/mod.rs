@@ -5,6 +5,7 @@ pub mod checks;
 mod connection;
 pub mod consumer;
 mod cursor;
+pub mod log_dirs;
 pub mod offsets;
 pub mod producer;
 pub mod queue;

@@ -7,7 +7,7 @@ use rustix::io::Errno;
 
 use super::{Caller, Outcome};
 use crate::kernel::agenda::Agenda;
-use crate::kernel::disk::Disk;
+use crate::kernel::mounts::Mounts;
 use crate::kernel::network::Network;
 use crate::kernel::process::Description;
 
@@ -15,10 +15,19 @@ use crate::kernel::process::Description;
 type Buffers = [(u64, usize)];
 
 /// Closes a file or a socket, unless another descriptor refers to it.
-pub fn release(description: Rc<Description>, disk: &mut Disk, network: &mut Network, agenda: &mut Agenda) {
+pub fn release(
+    description: Rc<Description>,
+    mounts: &mut Mounts,
+    network: &mut Network,
+    agenda: &mut Agenda,
+) {
     match Rc::into_inner(description) {
         // The shared disk is never full, so its open files need no count.
-        Some(Description::File(file)) if disk.has(file.inode) => disk.inode(file.inode).opens -= 1,
+        Some(Description::File(file)) => {
+            if let Some(disk) = mounts.disk_of(file.inode) {
+                disk.inode(file.inode).opens -= 1;
+            }
+        }
         Some(Description::Socket(socket)) => network.close(agenda, socket),
         _ => {}
     }
@@ -122,7 +131,7 @@ impl Caller<'_> {
 
     pub(super) fn close(&mut self, descriptor: u64) -> Outcome {
         let description = self.process.descriptors.remove(&(descriptor as i32)).ok_or(Errno::BADF)?;
-        release(description, &mut self.hardware.disk, self.network, self.agenda);
+        release(description, &mut self.hardware.mounts, self.network, self.agenda);
         Ok(0)
     }
 }

@@ -8,6 +8,7 @@ mod files;
 mod names;
 mod polling;
 mod sockets;
+mod status;
 mod system;
 
 use std::time::Duration;
@@ -18,7 +19,7 @@ use rustix::io::Errno;
 
 use super::Exit;
 use super::agenda::{Agenda, Host};
-use super::disk::{Disk, InodeId, SHARED_MOUNT};
+use super::disk::{Disk, InodeId};
 use super::hardware::Hardware;
 use super::network::Network;
 use super::process::{Call, Description, FIRST_DESCRIPTOR, Process, Wait};
@@ -108,6 +109,7 @@ impl Caller<'_> {
 
             SYS_open => self.open(&self.path(HERE, a)?, b as i32),
             SYS_openat => self.open(&self.path(a, b)?, c as i32),
+            SYS_openat2 => self.open_if_cached(&self.path(a, b)?, c),
             SYS_mkdir => self.make_directory(&self.path(HERE, a)?),
             SYS_unlink => self.remove(&self.path(HERE, a)?, false),
             SYS_rmdir => self.remove(&self.path(HERE, a)?, true),
@@ -118,12 +120,13 @@ impl Caller<'_> {
             SYS_faccessat | SYS_faccessat2 => self.exists(&self.path(a, b)?),
             SYS_readlink => self.exists(&self.path(HERE, a)?).and(Err(Errno::INVAL.into())),
             SYS_getdents64 => self.list(a, b, c as usize),
-            SYS_fstat => self.status(a, b),
+            SYS_fstat => self.status(self.inode_of(a).ok(), b),
             // With this, Rust's runtime tests whether the call exists.
-            SYS_newfstatat if b == 0 => Err(Errno::FAULT.into()),
-            SYS_newfstatat => self.status_at(a, b, c),
-            SYS_statfs => self.exists(&self.path(HERE, a)?).and_then(|_| self.file_system_status(b)),
-            SYS_fstatfs => self.file_system_status(b),
+            SYS_newfstatat | SYS_statx if b == 0 => Err(Errno::FAULT.into()),
+            SYS_newfstatat => self.inode_at(a, b).and_then(|inode| self.status(inode, c)),
+            SYS_statx => self.inode_at(a, b).and_then(|inode| self.extended_status(inode, e)),
+            SYS_statfs => self.inode_at(HERE, a).and_then(|inode| self.file_system_status(inode, b)),
+            SYS_fstatfs => self.file_system_status(self.inode_of(a).ok(), b),
 
             SYS_lseek => self.seek(a, b as isize, c as i32),
             SYS_ftruncate => self.truncate(a, b as usize),
@@ -159,7 +162,7 @@ impl Caller<'_> {
             // These tune or advise, and change no result.
             SYS_setsockopt | SYS_fadvise64 | SYS_sched_yield | SYS_umask | SYS_fchmod => Ok(0),
             // Programs must do without these, as on an older Linux or in a sandbox.
-            SYS_clone3 | SYS_rseq | SYS_statx | SYS_getpriority | SYS_copy_file_range | SYS_sysinfo => {
+            SYS_clone3 | SYS_rseq | SYS_getpriority | SYS_copy_file_range | SYS_sysinfo => {
                 Err(Errno::NOSYS.into())
             }
             _ => self.unsupported(),
@@ -171,11 +174,11 @@ impl Caller<'_> {
     }
 
     fn disk_at(&mut self, path: &str) -> &mut Disk {
-        if path.starts_with(SHARED_MOUNT) { self.shared_disk } else { &mut self.hardware.disk }
+        if self.shared_disk.covers(path) { self.shared_disk } else { self.hardware.mounts.resolve(path) }
     }
 
     fn disk_of(&mut self, inode: InodeId) -> &mut Disk {
-        if self.shared_disk.has(inode) { self.shared_disk } else { &mut self.hardware.disk }
+        self.hardware.mounts.disk_of(inode).unwrap_or(self.shared_disk)
     }
 
     /// Reads a `timespec`.

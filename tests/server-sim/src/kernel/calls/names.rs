@@ -1,10 +1,11 @@
 //! The calls on paths and directories.
 
+use rand::prelude::*;
 use rustix::io::Errno;
 
 use super::{Caller, Outcome, Unfinished};
-use crate::kernel::disk::{InodeId, SIZE};
-use crate::kernel::inode::{Inode, PAGE};
+use crate::kernel::disk::{Disk, InodeId};
+use crate::kernel::inode::Inode;
 use crate::kernel::process::{Description, OpenFile};
 
 /// In a virtual machine with this device, the cryptographic library takes its entropy from the kernel, and
@@ -18,7 +19,8 @@ impl Caller<'_> {
         let mut path = String::new();
         if !given.starts_with('/') && directory as i32 != libc::AT_FDCWD {
             let inode = self.inode_of(directory)?;
-            path += self.hardware.disk.path_of(inode).or(self.shared_disk.path_of(inode))?;
+            path +=
+                self.hardware.mounts.path_of(inode).map_or_else(|| self.shared_disk.path_of(inode), Ok)?;
         }
 
         for name in given.split('/') {
@@ -69,6 +71,17 @@ impl Caller<'_> {
         Ok(self.process.add_descriptor(Description::File(file)))
     }
 
+    /// `how` points to an `open_how`: the flags, the mode, and how to resolve the path.
+    pub(super) fn open_if_cached(&mut self, path: &str, how: u64) -> Outcome {
+        if self.process.memory.u64(how + 16) != libc::RESOLVE_CACHED {
+            self.unsupported();
+        }
+        if self.rng.random_bool(self.hardware.cache_miss_chance) {
+            return Err(Errno::AGAIN.into());
+        }
+        self.open(path, self.process.memory.u64(how) as i32)
+    }
+
     fn create(&mut self, path: &str, is_directory: bool) -> Outcome<InodeId> {
         let id = self.agenda.new_id();
         let inode = Inode::new(is_directory, self.wall_clock());
@@ -90,13 +103,20 @@ impl Caller<'_> {
         Ok(0)
     }
 
+    fn common_disk(&mut self, from: &str, to: &str) -> Outcome<&mut Disk> {
+        if self.disk_at(from).device() != self.disk_at(to).device() {
+            return Err(Errno::XDEV.into());
+        }
+        Ok(self.disk_at(from))
+    }
+
     pub(super) fn rename(&mut self, from: &str, to: &str) -> Outcome {
-        self.disk_at(from).rename(from, to)?;
+        self.common_disk(from, to)?.rename(from, to)?;
         Ok(0)
     }
 
     pub(super) fn link(&mut self, from: &str, to: &str) -> Outcome {
-        self.disk_at(from).link(from, to)?;
+        self.common_disk(from, to)?.link(from, to)?;
         Ok(0)
     }
 
@@ -137,45 +157,16 @@ impl Caller<'_> {
         Ok(entries.len())
     }
 
-    pub(super) fn status(&mut self, descriptor: u64, out: u64) -> Outcome {
-        self.write_status(self.inode_of(descriptor).ok(), out)
-    }
-
-    pub(super) fn status_at(&mut self, directory: u64, path: u64, out: u64) -> Outcome {
+    /// The inode at a path, or that of `directory` if the path is empty. `None` is a file that is on no disk.
+    pub(super) fn inode_at(&mut self, directory: u64, path: u64) -> Outcome<Option<InodeId>> {
         if self.process.memory.text(path).is_empty() {
-            return self.status(directory, out);
+            return Ok(self.inode_of(directory).ok());
         }
 
         let path = self.path(directory, path)?;
         if path == GENERATION_DEVICE || self.system_file(&path).is_some() {
-            return self.write_status(None, out);
+            return Ok(None);
         }
-        let inode = self.disk_at(&path).find(&path)?;
-        self.write_status(Some(inode), out)
-    }
-
-    /// Writes a `stat`. What is not on the disk looks like a small file.
-    fn write_status(&mut self, id: Option<InodeId>, out: u64) -> Outcome {
-        const OWNER: u64 = 1000;
-        let mut elsewhere = Inode::default();
-        elsewhere.set_len(1);
-        let inode = id.map_or(&elsewhere, |id| self.disk_of(id).inode(id));
-
-        let mode = if inode.is_directory { libc::S_IFDIR | 0o700 } else { libc::S_IFREG | 0o600 };
-        let identity = [1, id.unwrap_or(1), inode.links as u64, u64::from(mode) | OWNER << 32, OWNER, 0];
-        let sizes = [inode.len(), PAGE, inode.allocated() / 512].map(|size| size as u64);
-        let time = [inode.modified.as_secs(), inode.modified.subsec_nanos().into()];
-        self.process.memory.write_words(out, &[&identity[..], &sizes, &time, &time, &time].concat());
-        Ok(0)
-    }
-
-    /// Writes a `statfs`.
-    pub(super) fn file_system_status(&self, out: u64) -> Outcome {
-        let block = PAGE as u64;
-        let total = SIZE as u64 / block;
-        let free = self.hardware.disk.free() as u64 / block;
-        let words = [libc::EXT4_SUPER_MAGIC as u64, block, total, free, free, total, total, 1, 255, block, 0];
-        self.process.memory.write_words(out, &words);
-        Ok(0)
+        Ok(Some(self.disk_at(&path).find(&path)?))
     }
 }

@@ -123,6 +123,7 @@ impl Caller<'_> {
                 }
                 Some(text)
             }
+            "/proc/meminfo" => Some(format!("MemTotal: {} kB\n", self.hardware.memory_bytes >> 10)),
             "/proc/net/fib_trie" => Some(format!("|-- {}\n/32 host LOCAL\n", address_of(self.process.host))),
             "/proc/sys/kernel/random/boot_id" => {
                 Some(format!("{}-{}\n", self.process.host, self.hardware.boots))

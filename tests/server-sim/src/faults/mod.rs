@@ -1,4 +1,15 @@
 //! What goes wrong, and what must work meanwhile.
+//!
+//! | file | faults |
+//! |---|---|
+//! | this one | of processes, clocks and networks |
+//! | `sick_disks` | a disk fails, hangs, is slow or is full |
+//! | `mounting` | a server starts with its disks missing, swapped or added |
+//! | `data_loss` | one server loses flushed records |
+
+mod data_loss;
+mod mounting;
+mod sick_disks;
 
 use std::cell::{RefCell, RefMut};
 use std::task::Poll;
@@ -7,14 +18,14 @@ use std::time::Duration;
 use futures::future::{join, poll_fn};
 use futures::lock::Mutex;
 
-use crate::kernel::Kernel;
 use crate::kernel::agenda::Host;
-use crate::kernel::disk::{Disk, DiskFaults};
+use crate::kernel::disk::DiskFaults;
 use crate::kernel::hardware::{EPOCH, Hardware};
-use crate::plan::{Fault, TopicPlan};
-use crate::servers::{self, BROKER_DIRECTORY};
-use crate::workload::{admin, checks};
-use crate::world::{LIVENESS_TIMEOUT, World};
+use crate::kernel::mounts::Mounts;
+use crate::plan::Fault;
+use crate::servers;
+use crate::workload::checks;
+use crate::world::World;
 
 /// How long one faulty server of three may stop a partition, with the timeouts of its clients.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,8 +33,8 @@ const MONTH: Duration = Duration::from_secs(30 * 86_400);
 
 pub struct Faults<'a> {
     world: &'a World,
-    /// An earlier state of each disk, as a snapshot of the device has it.
-    snapshots: RefCell<Vec<Disk>>,
+    /// An earlier state of each machine's disks, as snapshots of the devices have it.
+    snapshots: RefCell<Vec<Mounts>>,
     /// A server has one fault at a time.
     victims: Vec<Mutex<()>>,
 }
@@ -132,9 +143,20 @@ impl<'a> Faults<'a> {
                 )
                 .await;
             }
-            Fault::EmptyDisk | Fault::CopiedDirectory | Fault::RestoredSnapshot => {
+            Fault::EmptyDisk | Fault::EmptyDirectory | Fault::CopiedDirectory | Fault::RestoredSnapshot => {
                 self.replace_disk(fault, host).await
             }
+            Fault::RemovedDirectory => {
+                self.replace_disk(fault, host).await;
+                if world.one_in(2) {
+                    self.add_log_dir(host).await;
+                }
+            }
+            Fault::AddedDirectory => self.add_log_dir(host).await,
+            Fault::MissingDirectory => self.start_without_log_dir(host).await,
+            Fault::MissingJournal => self.start_without_journal(host).await,
+            Fault::MovedJournal => self.move_journals(host).await,
+            Fault::SwappedDisks => self.swap_disks(host).await,
             Fault::StoreOutage => {
                 let is_hung = world.one_in(2);
                 world.kernel().shared_disk.faults = DiskFaults { is_hung, is_failed: !is_hung, ..healthy };
@@ -172,7 +194,7 @@ impl<'a> Faults<'a> {
     /// Often waits for the middle of a change on the disk, which a moment drawn in time would seldom hit.
     async fn await_crash_point(&self, host: Host) {
         let world = self.world;
-        let calls = world.draw(0..world.pick(&[1, 10, 60]));
+        let calls = world.draw(0..world.pick(&[1, 10, 60 * world.log_dirs(host).len() as u32]));
         let tripped = poll_fn(|context| {
             let tripwire = &mut world.kernel().machines[host].tripwire;
             let (left, _) = tripwire.get_or_insert_with(|| (calls, context.waker().clone()));
@@ -195,144 +217,24 @@ impl<'a> Faults<'a> {
 
     async fn restart(&self, host: Host) {
         servers::start(self.world, host);
-
         if self.world.one_in(4) {
-            self.await_crash_point(host).await;
-            self.world.reach("fault: a crash during a start");
-            self.crash(host, self.world.one_in(2));
-            servers::start(self.world, host);
+            self.interrupt_start(host).await;
         }
+
         // A signal before the server has set its handlers would end it.
         self.world.pause(200..300).await;
+    }
+
+    async fn interrupt_start(&self, host: Host) {
+        self.await_crash_point(host).await;
+        self.world.reach("fault: a crash during a start");
+        self.crash(host, self.world.one_in(2));
+        servers::start(self.world, host);
     }
 
     async fn cut(&self, links: Vec<(Host, Host)>, meanwhile: impl Future<Output = ()>) {
         self.world.kernel().network.cut_links.extend(&links);
         meanwhile.await;
         self.world.kernel().network.cut_links.retain(|link| !links.contains(link));
-    }
-
-    async fn sicken(&self, host: Host, faults: DiskFaults) {
-        self.hardware(host).disk.faults = faults;
-        self.endure().await;
-        self.hardware(host).disk.faults = DiskFaults::default();
-    }
-
-    async fn lose_cache_during(&self, fault: impl Future<Output = ()>) {
-        self.world.oracle().note_lost_cache();
-        fault.await;
-        self.world.oracle().note_lost_cache();
-    }
-
-    /// Another program takes nearly all free space. A restart and a deletion must work nevertheless.
-    async fn fill_disk(&self, host: Host) {
-        let world = self.world;
-        let doomed = TopicPlan { name: "doomed".to_owned(), ..world.plan.topics[0].clone() };
-        let deletes = !world.plan.is_storm && world.one_in(2);
-        if deletes {
-            world.require("a new topic", LIVENESS_TIMEOUT, admin::create_topic(world, &doomed)).await;
-            checks::await_recovery(world).await;
-        }
-
-        let free = world.pick(&[0, 0, 20_000, 2 << 20]);
-        let capacity = self.hardware(host).disk.used() + free;
-        self.hardware(host).disk.faults.capacity = Some(capacity);
-        self.endure().await;
-
-        if world.one_in(3) {
-            self.crash(host, false);
-            self.restart(host).await;
-        }
-        if deletes {
-            let deleted = world.retry(async || {
-                admin::delete_topic(world, &doomed).await?;
-                let paths = self.hardware(host).disk.below(BROKER_DIRECTORY);
-                let is_left = paths.iter().any(|(path, _)| {
-                    path.contains("/doomed-") && !path.contains("/stray/") && !path.contains("/aside/")
-                });
-                if is_left { None } else { Some(()) }
-            });
-            world.require("a deletion on a full disk", FAILOVER_TIMEOUT, deleted).await;
-            world.reach("a deletion on a full disk");
-        }
-        self.hardware(host).disk.faults = DiskFaults::default();
-    }
-
-    fn take_snapshots(&self) {
-        let Kernel { machines, rng, .. } = &mut *self.world.kernel();
-        let snapshots = machines.iter().map(|machine| {
-            let mut disk = machine.hardware.disk.clone();
-            disk.cut_power(rng);
-            disk
-        });
-        self.snapshots.replace(snapshots.collect());
-    }
-
-    /// One server returns without its latest records, alone or after a power cut of all.
-    async fn replace_disk(&self, fault: Fault, host: Host) {
-        let world = self.world;
-        checks::await_recovery(world).await;
-
-        // The worst case: only one other server has all records, and it returns last. A snapshot of the
-        // device passes for the original, so the manual promises nothing for it then.
-        let laggard = (host + world.draw(1..world.plan.servers)) % world.plan.servers;
-        let is_worst_case = fault != Fault::RestoredSnapshot && world.one_in(2);
-        if is_worst_case {
-            self.crash(laggard, false);
-            self.require_writes().await;
-        }
-
-        let crashed = if is_worst_case || !world.one_in(3) { self.all() } else { host..host + 1 };
-        for host in crashed {
-            self.crash(host, true);
-        }
-        self.restore(fault, host);
-
-        servers::start(world, host);
-        servers::start(world, laggard);
-        if is_worst_case {
-            world.pause(2_000..8_000).await;
-        }
-        for host in self.all() {
-            servers::start(world, host);
-        }
-        checks::await_recovery(world).await;
-    }
-
-    fn restore(&self, fault: Fault, host: Host) {
-        let Kernel { machines, agenda, .. } = &mut *self.world.kernel();
-        let disk = &mut machines[host].hardware.disk;
-        let snapshot = &self.snapshots.borrow()[host];
-
-        match fault {
-            Fault::RestoredSnapshot => disk.restore(BROKER_DIRECTORY, snapshot, |inode| inode),
-            Fault::CopiedDirectory => disk.restore(BROKER_DIRECTORY, snapshot, |_| agenda.new_id()),
-            _ => *disk = Disk::formatted(),
-        }
-    }
-
-    /// Corrupts a segment of a stopped server. Reading everything then makes its broker find and repair that.
-    async fn flip_bit(&self, host: Host) {
-        let world = self.world;
-        checks::await_recovery(world).await;
-        servers::stop(world, host).await;
-
-        let mut segments = self.hardware(host).disk.below(BROKER_DIRECTORY);
-        segments.retain(|(path, inode)| {
-            path.ends_with(".log") && self.hardware(host).disk.inode(*inode).len() > 0
-        });
-        if !segments.is_empty() {
-            let (path, inode) = world.pick(&segments);
-            let len = self.hardware(host).disk.inode(inode).len();
-            let position = world.draw(0..len);
-
-            world.note(format_args!("a bit flips at byte {position} of {path}"));
-            world.oracle().expects_corruption = true;
-            self.hardware(host).disk.inode(inode).flip_bit(position);
-        }
-
-        servers::start(world, host);
-        checks::await_recovery(world).await;
-        checks::read_everything(world).await;
     }
 }

@@ -1,0 +1,147 @@
+//! One server loses flushed records. All replicas are in sync before and after, so the cluster must lose none.
+
+use super::Faults;
+use crate::kernel::Kernel;
+use crate::kernel::agenda::Host;
+use crate::kernel::disk::Disk;
+use crate::kernel::mounts::Mounts;
+use crate::layout::DEFAULT_LOG_DIR;
+use crate::plan::Fault;
+use crate::servers;
+use crate::workload::checks;
+
+impl Faults<'_> {
+    pub(super) fn take_snapshots(&self) {
+        let Kernel { machines, rng, .. } = &mut *self.world.kernel();
+        let snapshots = machines.iter().map(|machine| {
+            let mut mounts = machine.hardware.mounts.clone();
+            mounts.cut_power(rng);
+            mounts
+        });
+        self.snapshots.replace(snapshots.collect());
+    }
+
+    /// One server returns without its latest records, alone or after a power cut of all.
+    pub(super) async fn replace_disk(&self, fault: Fault, host: Host) {
+        let world = self.world;
+        checks::await_recovery(world).await;
+
+        // The worst case: only one other server has all records, and it returns last. A snapshot of the
+        // device passes for the original, so the manual promises nothing for it then.
+        let laggard = (host + world.draw(1..world.plan.servers)) % world.plan.servers;
+        let is_worst_case = fault != Fault::RestoredSnapshot && world.one_in(2);
+        if is_worst_case {
+            self.crash(laggard, false);
+            self.require_writes().await;
+        }
+
+        let crashed = if is_worst_case || !world.one_in(3) { self.all() } else { host..host + 1 };
+        for host in crashed {
+            self.crash(host, true);
+        }
+        self.lose_records(fault, host);
+
+        servers::start(world, host);
+        servers::start(world, laggard);
+        // This holds the third server back, so it is not for a snapshot either.
+        if fault != Fault::RestoredSnapshot && world.one_in(3) {
+            self.interrupt_start(host).await;
+        }
+        if is_worst_case {
+            world.pause(2_000..8_000).await;
+        }
+        for host in self.all() {
+            servers::start(world, host);
+        }
+        checks::await_recovery(world).await;
+
+        if fault == Fault::EmptyDisk && world.plan.layout.journal_dir.is_some() {
+            // An earlier snapshot of a log directory names a journal that is gone, and so can't start.
+            self.take_snapshots();
+        }
+    }
+
+    fn lose_records(&self, fault: Fault, host: Host) {
+        let world = self.world;
+        let layout = &world.plan.layout;
+        let mut log_dirs = world.log_dirs(host);
+        let victim = world.pick(&log_dirs);
+
+        match fault {
+            Fault::EmptyDisk => {
+                let mounts = Mounts::formatted(&layout.mount_points(), &mut world.kernel().agenda);
+                self.hardware(host).mounts = mounts;
+            }
+            Fault::RemovedDirectory if log_dirs.len() > 1 => {
+                log_dirs.retain(|directory| *directory != victim);
+                world.set_log_dirs(host, log_dirs);
+            }
+            Fault::RemovedDirectory | Fault::EmptyDirectory => self.wipe(host, victim),
+            _ if world.one_in(2) => {
+                // The journal on another volume may have dropped entries that the restored segments lack.
+                world.oracle().expects_corruption |= layout.journal_dir.is_some();
+                self.restore(fault, host, victim);
+            }
+            _ => {
+                let exists = |directory: &&&str| world.disk(host, directory).find(directory).is_ok();
+                for directory in layout.log_dirs.iter().chain(&layout.journal_dir).filter(exists) {
+                    self.restore(fault, host, directory);
+                }
+            }
+        }
+    }
+
+    fn wipe(&self, host: Host, directory: &str) {
+        self.world.note(format_args!("{directory} is wiped"));
+        let root = self.world.kernel().agenda.new_id();
+        let mut disk = self.world.disk(host, directory);
+        let empty = Disk::formatted(disk.mount_point(), root);
+
+        if directory == DEFAULT_LOG_DIR {
+            // The coordinator's files on that disk stay.
+            disk.restore(directory, &empty, |inode| inode);
+        } else {
+            *disk = empty;
+        }
+    }
+
+    fn restore(&self, fault: Fault, host: Host, directory: &str) {
+        self.world.note(format_args!("{directory} is restored"));
+        let Kernel { machines, agenda, .. } = &mut *self.world.kernel();
+        let disk = machines[host].hardware.mounts.disk_for(directory);
+        let mut snapshots = self.snapshots.borrow_mut();
+        let snapshot = snapshots[host].disk_for(directory);
+
+        if fault == Fault::RestoredSnapshot {
+            disk.restore(directory, snapshot, |inode| inode);
+        } else {
+            disk.restore(directory, snapshot, |_| agenda.new_id());
+        }
+    }
+
+    /// Corrupts a segment of a stopped server. Reading everything then makes its broker find and repair that.
+    pub(super) async fn flip_bit(&self, host: Host) {
+        let world = self.world;
+        checks::await_recovery(world).await;
+        servers::stop(world, host).await;
+
+        let directory = world.pick(&world.log_dirs(host));
+        let mut segments = world.disk(host, directory).below(directory);
+        segments.retain(|(path, inode)| {
+            path.ends_with(".log") && world.disk(host, directory).inode(*inode).len() > 0
+        });
+        if !segments.is_empty() {
+            let (path, inode) = world.pick(&segments);
+            let len = world.disk(host, directory).inode(inode).len();
+            let position = world.draw(0..len);
+
+            world.note(format_args!("a bit flips at byte {position} of {path}"));
+            world.oracle().expects_corruption = true;
+            world.disk(host, directory).inode(inode).flip_bit(position);
+        }
+
+        servers::start(world, host);
+        checks::await_recovery(world).await;
+        checks::read_everything(world).await;
+    }
+}
