@@ -43,12 +43,14 @@ impl fmt::Display for Corruption {
 }
 
 impl Corruption {
-    /// Whether a server may need an operator: the file holds its identity, or is its only snapshot.
+    /// Whether a server may need an operator: the file holds its identity, names its journal, or is its only
+    /// snapshot.
     pub fn may_prevent_a_start(&self) -> bool {
         let name = self.path.file_name().and_then(OsStr::to_str).unwrap_or_default();
         let is_alone =
             || files(self.path.parent().expect("a directory")).iter().all(|file| *file == self.path);
         (name.starts_with("snapshot-") && is_alone())
+            || name == "journal"
             || ["identity", "promise", "secret", "security.json", "broker.json", "journal.id"].contains(&name)
     }
 

@@ -10,12 +10,13 @@ const CONFIGS: [(&str, &[&str]); 2] = [
 ];
 
 /// Each is set at half of the starts.
-const OPTIONAL: [(&str, &[&str]); 6] = [
+const OPTIONAL: [(&str, &[&str]); 7] = [
     ("loggos.journal", &["direct", "none"]),
     ("loggos.checkpoint.interval.ms", &["200", "3000"]),
     ("log.index.interval.bytes", &["0", "100000"]),
     ("log.flush.interval.messages", &["5", "10000"]),
     ("log.flush.interval.ms", &["0", "20"]),
+    ("num.replica.fetchers", &["1", "2", "4"]),
     ("queued.max.request.bytes", &["2097152"]),
 ];
 

@@ -15,6 +15,8 @@ mod journal_bypass_as_root;
 #[cfg(feature = "librdkafka-tests")]
 mod kill_under_load;
 #[cfg(feature = "librdkafka-tests")]
+mod log_dirs;
+#[cfg(feature = "librdkafka-tests")]
 mod power_cut_cluster_as_root;
 #[cfg(feature = "librdkafka-tests")]
 mod power_cut_single_as_root;

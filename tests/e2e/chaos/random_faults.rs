@@ -20,6 +20,7 @@ use tempfile::TempDir;
 use super::assignment::Assignment;
 use super::corrupt_files::{Corruption, corrupt};
 use super::drawn_configs;
+use super::log_dirs::Layout;
 use super::schedule::{self, Event, Fault};
 use crate::support::client_log::time_of_day;
 use crate::support::disk_image::Image;
@@ -38,8 +39,10 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(240);
 /// The servers with their hosts and disks.
 pub(super) struct World {
     pub(super) servers: Vec<Server>,
-    /// Each server's flags, without the configs that are drawn.
+    /// Each server's flags, without the directories and configs that are drawn.
     flags: Vec<Vec<String>>,
+    /// One for all servers, so that each finds the logs of another after an exchange.
+    layout: Layout,
     /// `None` if the configs are fixed.
     config_rng: Option<SmallRng>,
     network: Network,
@@ -154,9 +157,11 @@ impl World {
             .collect();
         let bootstrap = servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",");
         let (ended, sick, twins, topics, active, corruptions, assignments) = Default::default();
+        let mut config_rng = schedule::is_drawn().then(|| SmallRng::seed_from_u64(schedule::seed()));
         let mut world = Self {
             flags: servers.iter().map(Server::arguments).collect(),
-            config_rng: schedule::is_drawn().then(|| SmallRng::seed_from_u64(schedule::seed())),
+            layout: config_rng.as_mut().map_or(Layout::DEFAULT, Layout::draw),
+            config_rng,
             servers,
             network,
             images,
@@ -178,12 +183,16 @@ impl World {
         Some(world)
     }
 
-    /// Sets the configs of each server's next start.
+    /// Sets the directories and configs of each server's next start.
     fn choose_configs(&mut self) {
         for (server, flags) in self.servers.iter_mut().zip(&self.flags) {
             let configs = self.config_rng.as_mut().map_or_else(drawn_configs::fixed, drawn_configs::draw);
-            server.set_arguments([flags.clone(), configs].concat());
+            server.set_arguments([flags.clone(), self.layout.flags(server.data_dir()), configs].concat());
         }
+    }
+
+    pub(super) fn log_dirs(&self, at: usize) -> Vec<PathBuf> {
+        self.layout.log_dirs(self.servers[at].data_dir())
     }
 
     pub(super) fn is_tiered(&self) -> bool {
@@ -349,6 +358,8 @@ impl World {
     fn remount(&mut self, at: usize) {
         self.images[at] = self.images[at].snapshot().expect("a loop device, as before");
         self.servers[at].move_to(&self.images[at].path().join("data"));
+        // The flags name the previous mount point.
+        self.choose_configs();
     }
 
     fn start_stopped(&mut self) {
@@ -410,6 +421,25 @@ impl World {
         // The source is live: files may vanish before they are copied.
         let copied = Command::new("cp").arg("-a").args([&from, &to]).stderr(Stdio::null()).status();
         copied.expect("cp");
+    }
+
+    fn restore_logs(&self, at: usize, is_snapshot: bool) {
+        // A broker recognises a copy by these files, so a snapshot gets the originals back.
+        let identities: Vec<_> = self.log_dirs(at).iter().map(|dir| dir.join("broker.json")).collect();
+        let kept = |number: usize| self.images[at].path().join(format!("identity-{number}"));
+        for (number, identity) in identities.iter().enumerate() {
+            move_durably(identity, &kept(number));
+        }
+
+        let (original, copy) = self.backup(at);
+        std::fs::remove_dir_all(&original).expect("its logs go");
+        move_durably(&copy, &original);
+
+        if is_snapshot {
+            for (number, identity) in identities.iter().enumerate() {
+                move_durably(&kept(number), identity);
+            }
+        }
     }
 
     /// Two servers are killed and get each other's logs, which each must reject. Then they get their own
@@ -475,17 +505,7 @@ impl World {
             Fault::Backup | Fault::Snapshot => {
                 self.wait_in_sync();
                 self.servers[event.victim].kill();
-                let (original, copy) = self.backup(event.victim);
-                // A broker recognises a copy by this file, so a snapshot gets the original back.
-                let identity = original.join("broker.json");
-                let kept_identity = self.images[event.victim].path().join("identity");
-                move_durably(&identity, &kept_identity);
-
-                std::fs::remove_dir_all(&original).expect("its logs go");
-                move_durably(&copy, &original);
-                if event.fault == Fault::Snapshot {
-                    move_durably(&kept_identity, &identity);
-                }
+                self.restore_logs(event.victim, event.fault == Fault::Snapshot);
                 drop(self.servers[event.victim].spawn());
                 self.wait_in_sync();
             }

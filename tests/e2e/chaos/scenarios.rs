@@ -8,6 +8,7 @@ use loggos_harness::cluster::segments;
 use loggos_harness::{Release, binary, eventually};
 
 use super::compacted_transactions::{self, CompactedTransactions};
+use super::log_dirs::Moves;
 use super::random_faults::{PARTITIONS, World};
 use super::schedule::{has_disk_faults, is_drawn, planned_faults, planned_faults_with_store};
 use super::share_consumers::{ShareConsumers, TARGET_CONFIG};
@@ -60,6 +61,7 @@ fn survive(
     let producers = Producers::start(&target, Some(world.logs()));
     let groups = ["classic", "consumer"].map(|protocol| Group::start(&target, protocol, seed));
     let transient = is_drawn().then(|| TransientTopics::start(&world.bootstrap, seed));
+    let moves = is_drawn().then(|| Moves::start(addresses.clone(), seed));
     let progress = || {
         producers.assert_unharmed();
         transactions.iter().for_each(CompactedTransactions::assert_unharmed);
@@ -68,8 +70,9 @@ fn survive(
     };
     let mut failures = Failures::default();
     failures.step("the faults", || faults(&mut world, &progress));
+    failures.step("the moves", || moves.map(Moves::end));
     failures.step("healing", || world.heal());
-    failures.step("the transient topics", || transient.map(|topics| topics.end(&world.servers)));
+    failures.step("the transient topics", || transient.map(|topics| topics.end(&world)));
     let ends = failures.step("the records", || producers.end());
     failures.step("the transactions", || transactions.map(CompactedTransactions::end));
     failures.step("the groups", || ends.map(|ends| groups.map(|group| group.end(&ends))));

@@ -1,18 +1,20 @@
 //! Topics that come and go under one name beside the checked ones, with every `acks` and flush policy. Any
 //! request may fail during the faults. Afterwards, no server may keep a replica of them.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use loggos_harness::{Server, eventually, loggos};
+use loggos_harness::{eventually, loggos};
 use loggos_seeds::reached;
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 use rdkafka::producer::{BaseRecord, Producer};
 
 use super::corrupt_files::SPARED_TOPIC as TOPIC;
+use super::random_faults::World;
 use crate::support::librdkafka;
 
 const CONFIGS: [&[&str]; 4] = [
@@ -48,17 +50,17 @@ impl TransientTopics {
         Self { bootstrap: bootstrap.to_owned(), is_over, thread }
     }
 
-    pub(super) fn end(self, servers: &[Server]) {
+    pub(super) fn end(self, world: &World) {
         self.is_over.store(true, Ordering::Release);
         self.thread.join().expect("no panic");
 
-        let has_replica = |server: &Server| {
-            let entries = std::fs::read_dir(server.data_dir().join("broker")).expect("a log directory");
+        let has_replica = |log_dir: PathBuf| {
+            let entries = std::fs::read_dir(log_dir).expect("a log directory");
             entries.flatten().any(|entry| entry.file_name().to_string_lossy().starts_with(TOPIC))
         };
         eventually("the deleted topics' replicas are gone", || {
             delete(&self.bootstrap);
-            !servers.iter().any(has_replica)
+            !(0..world.servers.len()).flat_map(|at| world.log_dirs(at)).any(has_replica)
         });
     }
 }

@@ -140,9 +140,9 @@ pub fn log_dirs_agree(servers: &[Server], topic: &str, partitions: usize) {
         for server in servers {
             let request = DescribeLogDirsRequest::default().with_topics(None);
             let response = Client::connect(server).call(4, &request);
-            let result = &response.results[0];
-            assert_eq!(result.error_code, 0, "{result:?}");
-            for topic in result.topics.iter().filter(|known| known.name.as_str() == topic) {
+            assert!(response.results.iter().all(|result| result.error_code == 0), "{response:?}");
+            let topics = response.results.iter().flat_map(|result| &result.topics);
+            for topic in topics.filter(|known| known.name.as_str() == topic) {
                 for partition in &topic.partitions {
                     sizes.entry(partition.partition_index).or_default().push(partition.partition_size);
                 }
