@@ -6,6 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use loggos_harness::Server;
 use loggos_harness::wire::Client;
 use loggos_protocol::kafka::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic,
@@ -51,6 +52,11 @@ impl Layout {
         }
         flags
     }
+}
+
+pub(super) fn has_offline_log_dir(server: &Server) -> bool {
+    let request = DescribeLogDirsRequest::default().with_topics(Some(Vec::new()));
+    Client::connect(server).call(4, &request).results.iter().any(|result| result.error_code != 0)
 }
 
 /// Moves replicas of all topics between log directories. Any request may fail during the faults.

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use super::assignment::Assignment;
 use super::corrupt_files::{Corruption, corrupt};
 use super::drawn_configs;
-use super::log_dirs::Layout;
+use super::log_dirs::{Layout, has_offline_log_dir};
 use super::schedule::{self, Event, Fault};
 use crate::support::client_log::time_of_day;
 use crate::support::disk_image::Image;
@@ -376,13 +376,19 @@ impl World {
             std::thread::sleep(Duration::from_millis(20));
             ended = server.has_ended();
         }
+
+        let is_excused = self.corruptions.iter().any(Corruption::may_prevent_a_start);
         if let Some(status) = ended {
-            let is_excused = self.corruptions.iter().any(Corruption::may_prevent_a_start);
             assert!(
                 is_excused && matches!(status.code(), Some(1 | 2)),
                 "server {} did not start: {status}",
                 at + 1
             );
+        } else if is_excused && self.layout != Layout::DEFAULT && has_offline_log_dir(server) {
+            // Of several log directories, it refuses only the corrupted one.
+            server.kill();
+        }
+        if !server.is_started() {
             std::fs::remove_dir_all(server.data_dir()).expect("its disk goes");
             drop(server.spawn());
             self.note("it refused to start, and got an empty disk");

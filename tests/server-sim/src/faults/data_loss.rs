@@ -1,4 +1,4 @@
-//! One server loses flushed records. All replicas are in sync before and after, so the cluster must lose none.
+//! One server loses flushed records. All replicas are in sync before and after, so the others have them.
 
 use super::Faults;
 use crate::kernel::Kernel;
@@ -65,6 +65,7 @@ impl Faults<'_> {
         let world = self.world;
         let layout = &world.plan.layout;
         let mut log_dirs = world.log_dirs(host);
+        let lists_default = log_dirs.contains(&DEFAULT_LOG_DIR);
         let victim = world.pick(&log_dirs);
 
         match fault {
@@ -88,6 +89,11 @@ impl Faults<'_> {
                     self.restore(fault, host, directory);
                 }
             }
+        }
+
+        // A server refuses to start on blank directories while the default one has logs and isn't listed.
+        if !lists_default && layout.log_dirs.contains(&DEFAULT_LOG_DIR) {
+            self.wipe(host, DEFAULT_LOG_DIR);
         }
     }
 

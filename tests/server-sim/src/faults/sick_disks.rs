@@ -66,7 +66,7 @@ impl Faults<'_> {
         world.disk(host, directory).faults = DiskFaults::default();
     }
 
-    /// Lets a disk's fault last. If it is the only one, the server must serve the replicas on its other disks.
+    /// Lets a disk's fault last. If it is the only one, the replicas on the other disks must take writes.
     pub(super) async fn endure_without(&self, host: Host, directory: &'static str) {
         let world = self.world;
         self.endure().await;
