@@ -660,7 +660,7 @@ mod tests {
             });
             files.iter().for_each(write_to);
             assert_eq!((SYNCS.load(Ordering::Relaxed), descriptors_in(dir.path())), (1, 1));
-            victim.write_out().and_then(|()| victim.sync()).expect("a closed file needs no sync");
+            victim.write_out().and_then(|_| victim.sync()).expect("a closed file needs no sync");
         }
     }
 

@@ -94,8 +94,6 @@ impl Caller<'_> {
             SYS_read => self.read(a, &[(b, c as usize)], None),
             SYS_pread64 => self.read(a, &[(b, c as usize)], Some(d)),
             SYS_readv => self.read(a, &self.process.memory.buffers(b, c), None),
-            // The server uses it only with `RESOLVE_CACHED`, and falls back to `openat`.
-            SYS_openat2 => Err(Errno::AGAIN.into()),
             SYS_preadv2 => self.read_if_cached(a, &self.process.memory.buffers(b, c), d),
             SYS_write | SYS_sendto => self.write(a, &[(b, c as usize)], None),
             SYS_pwrite64 => self.write(a, &[(b, c as usize)], Some(d)),
