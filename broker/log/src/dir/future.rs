@@ -41,6 +41,8 @@ pub struct FutureLog {
     truncated_at: u64,
     /// The offset after the batch that was copied last.
     end: Offset,
+    /// A redirected move has two future logs for a while. Only the one that froze the source may thaw it.
+    has_frozen_source: bool,
 }
 
 struct SegmentCopy {
@@ -78,6 +80,7 @@ impl LogDir {
             segments: BTreeMap::new(),
             truncated_at: source.compaction.truncated_at(),
             end: source.log_start(),
+            has_frozen_source: false,
         })
     }
 
@@ -237,6 +240,8 @@ impl FutureLog {
     /// before it appends to the result, or else calls [`FutureLog::discard`].
     pub fn complete(&mut self) -> Result<Arc<Log>, LogError> {
         self.source.core.set_frozen(true);
+        self.has_frozen_source = true;
+
         let record = loop {
             self.copy(usize::MAX)?;
             if let Some(record) = self.record_if_equal()? {
@@ -325,7 +330,10 @@ impl FutureLog {
     pub fn discard(&mut self) -> Result<(), LogError> {
         let adopted = self.target.logs.read().get(&self.id.replica()).cloned();
         self.target.delete(adopted.as_slice())?;
-        self.source.core.set_frozen(false);
+        if self.has_frozen_source {
+            self.source.core.set_frozen(false);
+            self.has_frozen_source = false;
+        }
 
         self.segments.clear();
         if let Err(error) = self.target.remove_future(&self.target.marker_of(&self.id)) {

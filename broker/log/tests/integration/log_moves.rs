@@ -120,7 +120,11 @@ fn a_source_takes_no_appends_until_its_complete_copy_is_discarded() {
     let [source, target] = disks.each_ref().map(open);
     let (log, mut future) = half_moved(&source, &target);
 
+    let earlier_target = open(&SimDisk::new(2, Faults::default()));
+    let mut redirected = earlier_target.create_future(&log).expect("created");
+
     future.complete().expect("completed");
+    redirected.discard().expect("discarded");
     assert!(matches!(transact(&log, 100), Err(LogError::Closed)));
 
     future.discard().expect("discarded");
