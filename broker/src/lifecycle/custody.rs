@@ -23,8 +23,8 @@ pub struct Holding {
 pub struct Custody {
     /// Those of the open directories, by their index.
     pub holdings: Vec<Holding>,
-    /// The number of listed directories, open or not.
-    pub listed: usize,
+    /// Whether a directory is or was one of several.
+    pub is_shared: bool,
 }
 
 impl Custody {
@@ -34,10 +34,11 @@ impl Custody {
 
     /// Whether all directories of an incarnation are here. Then a replica that none has never had a record.
     pub fn is_whole(&self, incarnation: &str) -> bool {
-        // An import writes the unnamed incarnation into each directory.
-        let needed =
-            if incarnation.is_empty() { self.listed } else { incarnations::directories_of(incarnation) };
-        self.knowing(incarnation).count() == needed
+        // An import's incarnation has no name, so nothing says how many directories it had.
+        if incarnation.is_empty() && self.is_shared {
+            return false;
+        }
+        self.knowing(incarnation).count() == incarnations::directories_of(incarnation)
     }
 
     /// The incarnations that a registration may name, since the controller elects whatever awaits them.
@@ -149,8 +150,7 @@ mod tests {
                 incarnations.begin(name.clone());
                 Holding { incarnations, partitions: logs.into_keys().collect() }
             };
-            let mut custody =
-                Custody { holdings: listed.iter().map(holding).collect(), listed: listed.len() };
+            let mut custody = Custody { holdings: listed.iter().map(holding).collect(), is_shared: true };
             assert_eq!(custody.clones(), None);
 
             for (key, dirs) in custody.duplicates() {
@@ -255,6 +255,17 @@ mod tests {
                 assert!(world.partitions.values().all(|state| state.awaited.is_none()));
             }
         });
+    }
+
+    #[test]
+    fn a_part_of_an_import_vouches_only_for_its_own_replicas() {
+        let [own, other] = [0, 1].map(|id| (TopicId::NONE, PartitionId::new(id)));
+        let holdings = vec![Holding { incarnations: Incarnations::of_new_id(), partitions: [own].into() }];
+        let part = Custody { holdings, is_shared: true };
+
+        assert!(part.whole_incarnations().is_empty());
+        assert!(part.vouches("", own) && !part.vouches("", other));
+        assert!(Custody { is_shared: false, ..part }.is_whole(""));
     }
 
     #[test]

@@ -85,6 +85,12 @@ pub struct Found {
 }
 
 impl Found {
+    /// A broker marks the checkpoint before it writes a directory id. An import writes only the id.
+    pub fn is_marked_shared(&self) -> bool {
+        let mut all = self.known.iter().chain(&self.next);
+        all.any(|identity| identity.directory_id.is_some() && !identity.incarnations.is_unnamed())
+    }
+
     pub fn directory_id(&self) -> Option<String> {
         self.known.iter().chain(&self.next).find_map(|identity| identity.directory_id.clone())
     }
@@ -334,11 +340,14 @@ mod tests {
         let broker_id = BrokerId::new(3);
         let cluster_id = "c".to_owned();
         let now = Default::default();
-        let request = Import { broker_id, cluster_id, partitions: Vec::new(), copies: false, now };
+        let directory_id = Some("d".to_owned());
+        let request =
+            Import { broker_id, cluster_id, directory_id, partitions: Vec::new(), copies: false, now };
         let path = dir.path().join("broker");
         import(&loggos_storage::disk::FsDisk, &path, &request, &|_| {}).expect("imported");
         let known = known(&path).expect("it is known");
         assert!(known.broker_id == broker_id && known.cluster_id == "c" && known.incarnations.is_unnamed());
+        assert_eq!(known.directory_id, request.directory_id);
     }
 
     #[test]

@@ -49,7 +49,7 @@ impl Succession {
             holdings.push(Holding { incarnations, partitions: dir.partitions() });
         }
 
-        let custody = Custody { holdings, listed: dirs.open.len() + dirs.offline.len() };
+        let custody = Custody { holdings, is_shared: dirs.is_shared };
         if let Some(pair) = custody.clones() {
             return Err(clones(pair).into());
         }
@@ -109,7 +109,7 @@ impl Succession {
     /// Writes the identities that are about to be registered. Waits for the disks.
     pub fn prepare(&self, dirs: &LogDirs, found: &[Found]) -> Result<(), BrokerError> {
         for (dir, identity) in dirs.open.iter().zip(&self.identities) {
-            if identity.directory_id != found[dir.index].directory_id() {
+            if dirs.is_shared && !found[dir.index].is_marked_shared() {
                 dir.mark_shared()?;
             }
             IdentityFiles::new(dir.path()).prepare(identity)?;

@@ -58,6 +58,7 @@ fuzz_target!(|data: &[u8]| {
     let request = Import {
         broker_id: BrokerId::new(1),
         cluster_id: "c".to_owned(),
+        directory_id: None,
         partitions: listed.partitions.into_iter().map(|one| (TopicId::from_bytes([1; 16]), one)).collect(),
         copies: false,
         now: Timestamp::new(1),

@@ -48,6 +48,8 @@ const THREADS: usize = 8;
 pub struct Import {
     pub broker_id: BrokerId,
     pub cluster_id: String,
+    /// Set for one of several log directories, so that no start takes it for all of the broker's data.
+    pub directory_id: Option<String>,
     /// Its replicas, each with the topic id that the cluster's metadata gives it.
     pub partitions: Vec<(TopicId, KafkaPartition)>,
     /// Whether closed segments are copied even where they could be hard-linked.
@@ -128,7 +130,11 @@ fn write(
     in_parallel(threads, &written, |(path, _)| sync(disk, path).map_err(ImportError::io("sync", path)))?;
 
     let (records, imported): (Vec<_>, _) = written.into_iter().map(|(_, written)| written).unzip();
-    let identity = serde_json::json!({ "broker_id": import.broker_id, "cluster_id": import.cluster_id });
+    let mut identity = serde_json::json!({ "broker_id": import.broker_id, "cluster_id": import.cluster_id });
+    if let Some(id) = &import.directory_id {
+        identity["directory_id"] = id.as_str().into();
+    }
+
     let finish = || {
         let file = disk.open(&dir.join(IDENTITY_FILE), OpenMode { create: true, ..OpenMode::default() })?;
         file.write_all_at(&[IoSlice::new(identity.to_string().as_bytes())], 0)?;

@@ -152,8 +152,8 @@ pub fn check_replaceable(disk: &dyn Disk, dir: &Path, data_dir: &Path) -> Result
     }
 }
 
-/// Refuses a first start on less than a whole import. The registry doesn't know the broker's directories yet,
-/// so it would let the broker lead the missing replicas without their records.
+/// Refuses a first start on less than a whole import. The broker would give the missing replicas up, or
+/// leave them without a leader.
 pub fn check_log_dirs(data_dir: &Path, listed: &[PathBuf]) -> Result<(), StartRefusal> {
     if data_dir.join(ADDRESSES_FILE).exists() {
         return Ok(());

@@ -60,6 +60,7 @@ pub fn write(
     let import = Import {
         broker_id: me,
         cluster_id: plan.cluster_id.clone(),
+        directory_id: None,
         partitions: own_partitions(sources, plan, me, &mut registry.left_behind),
         copies,
         now: now(),
@@ -128,7 +129,8 @@ fn write_logs(
     for (index, dir) in log_dirs.iter().enumerate() {
         let positions = Vec::from_iter((0..homes.len()).filter(|at| homes[*at] == index));
         let partitions = positions.iter().map(|at| whole.partitions[*at].clone()).collect();
-        let share = Import { partitions, cluster_id: whole.cluster_id.clone(), ..*whole };
+        let directory_id = (log_dirs.len() > 1).then(|| format!("import-{}-{index}", manifest.began_ms));
+        let share = Import { partitions, directory_id, cluster_id: whole.cluster_id.clone(), ..*whole };
         let done_before = logs.len();
         let advance = |done: usize| bar.set_position((done_before + done) as u64);
 

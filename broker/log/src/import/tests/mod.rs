@@ -26,6 +26,7 @@ fn run(disk: &SimDisk) -> Result<Imported, ImportError> {
     let request = Import {
         broker_id: BrokerId::new(1),
         cluster_id: "c".to_owned(),
+        directory_id: None,
         partitions,
         copies: false,
         now: NOW,
