@@ -27,19 +27,19 @@ use crate::config::{BrokerConfig, IGNORED_KEYS, Journal};
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
 use crate::disk_health::{self, SteppingAside, Watchdog};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, DirectoryError};
 use crate::facts::Collector;
 use crate::features::Feature;
 use crate::group::ownership::table::Groups;
 use crate::health::{self, ReplicaSync};
-use crate::lifecycle::directories::{self, Opened};
+use crate::lifecycle::directories::{self, Opened, RepairWatch};
 use crate::lifecycle::identity::Identity;
 use crate::lifecycle::join::{self, Joined, Startup};
 use crate::lifecycle::registration::{LeaseRenewer, Registration};
 use crate::lifecycle::{controlled_shutdown, deferred_logs};
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDirOptions};
-use crate::log_dirs::Directory;
+use crate::log_dirs::{Directory, OfflineDirectory};
 use crate::metadata::{Metadata, View};
 use crate::mover::Mover;
 use crate::offsets_topic::OffsetsTopic;
@@ -111,20 +111,31 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let address = listeners[0].listen;
     let configs = configs.with_addresses(address, &options.coordinator, options.session_timeout);
     let descriptors = Descriptors::of_process(&options);
+    let log_options = log_options(&configs, descriptors);
 
-    // Recovery and the connection to the ensemble run concurrently.
-    let opening =
-        directories::open(&options, log_options(&configs, descriptors), configs.loggos_disk_timeout);
-    let connecting = cluster_policy::connect(&options, &trust);
-    let (opened, registry) = join::connect_during(opening, connecting).await;
-    let Opened { dirs, unfinished_moves } = opened?;
-    let registry = registry?;
+    let mut failed = Vec::new();
+    let (Opened { dirs, unfinished_moves }, registry, joined) = loop {
+        // Recovery and the connection to the ensemble run concurrently.
+        let opening = directories::open(&options, log_options, configs.loggos_disk_timeout, &failed);
+        let connecting = cluster_policy::connect(&options, &trust);
+        let (opened, registry) = join::connect_during(opening, connecting).await;
+        let opened = opened?;
+        let registry = registry?;
 
-    let token_digest = credentials.token_digest();
-    let startup =
-        Startup { options: &options, trust: &trust, listeners: &listeners, token_digest, dirs: &dirs };
-    let Joined { registration, identities, epoch, session, metadata, balance_default } =
-        join::join(&startup, &registry).await?;
+        let token_digest = credentials.token_digest();
+        let dirs = &opened.dirs;
+        let startup = Startup { options: &options, trust: &trust, listeners: &listeners, token_digest, dirs };
+        let joined = join::join(&startup, &registry).await;
+        let Err(BrokerError::Directory(DirectoryError::Unprepared { path, source })) = &joined else {
+            break (opened, registry, joined?);
+        };
+
+        // An incarnation's name counts its directories, so the start begins again without this one.
+        failed.push(OfflineDirectory { path: path.clone(), cause: source.to_string() });
+        registry.end(CLOSE_SESSION_DEADLINE).await;
+        tasks::spawn_blocking(move || drop(opened)).await.map_err(|_| BrokerError::Interrupted)?;
+    };
+    let Joined { registration, identities, epoch, session, metadata, balance_default } = joined;
     let configs = balance_default.apply_to(configs);
     let me = registration.identity.broker_id;
     let cluster_id = metadata.view().cluster_id.clone();
@@ -155,7 +166,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     tasks.spawn("security", securing);
     let authentication = wiring.start_authentication(&mut tasks, settings, &options);
     wiring.start_disk_health(&mut tasks, &watchdogs);
-    let repaired = wiring.await_repairs(&mut tasks, &options);
+    let repaired = wiring.await_repairs(&mut tasks, &options, log_options);
     wiring.start_replicas(&mut tasks);
     let tier = wiring.start_tier(&mut tasks, store, &options);
     tokio::join!(await_ready(&wiring.metadata, &wiring.table, me, epoch), clock_survey::await_first());
@@ -293,15 +304,20 @@ impl Wiring {
         }
     }
 
-    fn await_repairs(&self, tasks: &mut Tasks, options: &BrokerOptions) -> Arc<OnceLock<PathBuf>> {
+    fn await_repairs(
+        &self,
+        tasks: &mut Tasks,
+        options: &BrokerOptions,
+        log_options: LogDirOptions,
+    ) -> Arc<OnceLock<PathBuf>> {
         let repaired = Arc::new(OnceLock::new());
         if options.log_dirs.len() > 1 {
             let table = self.table.clone();
-            let state_dir = options.state_dir().to_owned();
             let owner = (self.metadata.view().cluster_id.clone(), self.me);
+            let watch = RepairWatch::new(options, log_options, owner);
             let repaired = repaired.clone();
             tasks.spawn_finite("disk-repairs", async move {
-                directories::await_repair(table.dirs(), &state_dir, &owner, &repaired).await;
+                watch.run(table.dirs(), &repaired).await;
             });
         }
         repaired

@@ -112,6 +112,13 @@ pub enum DirectoryError {
     #[error("{} has this broker's logs, and is not listed; add it, or move it to a listed path", .0.display())]
     DefaultUnlisted(PathBuf),
     #[error(
+        "it is missing, and this broker's logs are in {}; give it again, or --log-dirs {default} to start without them",
+        last.join(",")
+    )]
+    Forgotten { last: Vec<String>, default: String },
+    #[error("can't write the broker's identity to {}: {source}", path.display())]
+    Unprepared { path: PathBuf, source: Box<BrokerError> },
+    #[error(
         "they belong to different brokers or clusters, as each broker.json says; check the mounts, or give --broker-id"
     )]
     MixedOwners,

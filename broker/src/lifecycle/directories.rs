@@ -24,6 +24,8 @@ use crate::options::BrokerOptions;
 use crate::tasks;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause between two recoveries of a directory that takes writes, and still can't be opened.
+const RECOVERY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A start or a shutdown goes on without a disk whose write takes so many times `loggos.disk.timeout.ms`.
 const TIMEOUTS_MAX: u32 = 5;
 
@@ -48,20 +50,23 @@ pub(crate) struct Opened {
     pub unfinished_moves: Vec<Vec<PartitionKey>>,
 }
 
-/// Recovers all directories at once. Fails if none can be used, or if the options are wrong.
+/// Recovers all directories at once, but for those that have `failed` earlier in this start. Fails if none
+/// can be used, or if the options are wrong.
 pub(crate) async fn open(
     options: &BrokerOptions,
     log_options: LogDirOptions,
     disk_timeout: Duration,
+    failed: &[OfflineDirectory],
 ) -> Result<Opened, BrokerError> {
     let began = Instant::now();
     let (recovered, offline) = if options.log_dirs.is_empty() {
+        check_list_not_forgotten(&options.data_dir)?;
         let path = options.data_dir.clone();
         let journal_dir = options.journal_dir.clone();
         let only = tasks::spawn_blocking(move || recover(&path, journal_dir.as_deref(), log_options));
         (vec![only.await.map_err(|_| BrokerError::Interrupted)??], Vec::new())
     } else {
-        recover_listed(options, log_options, disk_timeout * TIMEOUTS_MAX).await?
+        recover_listed(options, log_options, disk_timeout * TIMEOUTS_MAX, failed).await?
     };
 
     let is_shared = options.log_dirs.len() > 1 || recovered.iter().any(|one| one.is_shared);
@@ -76,10 +81,25 @@ pub(crate) async fn open(
     Ok(Opened { dirs, unfinished_moves })
 }
 
+/// Refuses to refill a whole broker in the `default` directory, which is often on the system's disk.
+fn check_list_not_forgotten(default: &Path) -> Result<(), DirectoryError> {
+    if IdentityFiles::new(default).file().exists() {
+        return Ok(());
+    }
+
+    let last = default.parent().map(Mounts::read).unwrap_or_default().names();
+    let default = name_of(default);
+    if last.is_empty() || last.contains(&default) {
+        return Ok(());
+    }
+    Err(DirectoryError::Forgotten { last, default })
+}
+
 async fn recover_listed(
     options: &BrokerOptions,
     mut log_options: LogDirOptions,
     patience: Duration,
+    failed: &[OfflineDirectory],
 ) -> Result<(Vec<Recovered>, Vec<OfflineDirectory>), BrokerError> {
     let paths: Vec<PathBuf> = options.log_dirs.iter().map(|path| name_of(path).into()).collect();
     check_apart(paths.iter())?;
@@ -87,31 +107,39 @@ async fn recover_listed(
     let inspected = inspect_all(options, &paths, &mounts, patience).await?;
 
     log_options.open_files /= paths.len();
-    let recovering = paths.iter().zip(inspected).map(|(path, inspected)| async move {
-        inspected?;
-        let own_path = path.clone();
-        let journal_dir = options.journal_dir.clone();
-        unless_hung(path, patience, move || recover(&own_path, journal_dir.as_deref(), log_options)).await?
-    });
+    let (tried, inspected): (Vec<&PathBuf>, Vec<_>) =
+        paths.iter().zip(inspected).filter(|(path, _)| failed.iter().all(|dir| dir.path != **path)).unzip();
+    let mut recovering = Vec::new();
+    for (&path, inspected) in tried.iter().zip(inspected) {
+        recovering.push(async move {
+            inspected?;
+            let own_path = path.clone();
+            let journal_dir = options.journal_dir.clone();
+            unless_hung(path, patience, move || recover(&own_path, journal_dir.as_deref(), log_options))
+                .await?
+        });
+    }
+    let outcomes = join_all(recovering).await;
 
     let mut recovered = Vec::new();
-    let mut offline = Vec::new();
-    for (path, outcome) in paths.iter().zip(join_all(recovering).await) {
-        // A probe can't tell that a failed recovery would succeed, and each restart disturbs the other disks.
-        let (cause, is_awaited) = match outcome {
+    let mut offline = failed.to_vec();
+    for (path, outcome) in tried.into_iter().zip(outcomes) {
+        let cause = match outcome {
             Ok(one) => {
                 recovered.push(one);
                 continue;
             }
-            Err(BrokerError::Directory(error)) => (error.to_string(), true),
-            Err(BrokerError::Log(error)) if !refuses_start(&error) => (error.to_string(), false),
+            Err(BrokerError::Directory(error)) => error.to_string(),
+            Err(BrokerError::Log(error)) if !refuses_start(&error) => error.to_string(),
             Err(BrokerError::Identity { path, source }) => {
-                (format!("can't use {}: {source}", path.display()), false)
+                format!("can't use {}: {source}", path.display())
             }
             Err(error) => return Err(error),
         };
-        tracing::error!(path = %path.display(), cause, "a log directory is offline, with its replicas; repair or replace its disk, or take it off --log-dirs");
-        offline.push(OfflineDirectory { path: path.clone(), cause, is_awaited });
+        offline.push(OfflineDirectory { path: path.clone(), cause });
+    }
+    for OfflineDirectory { path, cause } in &offline {
+        tracing::error!(path = %path.display(), cause = cause.as_str(), "a log directory is offline, with its replicas; repair or replace its disk, or take it off --log-dirs");
     }
 
     if recovered.is_empty() {
@@ -306,42 +334,75 @@ pub(crate) async fn close(
     join_all(closing).await;
 }
 
-/// Sets `repaired` to the first failed or offline directory that a restart would bring back.
-pub(crate) async fn await_repair(
-    dirs: &LogDirs,
-    state_dir: &Path,
-    owner: &Owner,
-    repaired: &OnceLock<PathBuf>,
-) {
-    let mounts = &Mounts::read(state_dir);
-    let open = dirs.open.iter().map(|dir| (dir.path(), Some(dir)));
-    let awaited = dirs.offline.iter().filter(|dir| dir.is_awaited).map(|dir| (dir.path.as_path(), None));
+/// Finds out which failed or offline directory a restart would bring back.
+pub(crate) struct RepairWatch {
+    mounts: Mounts,
+    owner: Owner,
+    journal_dir: Option<PathBuf>,
+    log_options: LogDirOptions,
+}
 
-    let mut watches = Vec::new();
-    for (path, open) in open.chain(awaited) {
-        watches.push(async move {
-            while repaired.get().is_none() {
-                tokio::time::sleep(PROBE_INTERVAL).await;
-                let failure = open.and_then(|dir| dir.failure());
-                if open.is_some() && failure.is_none() {
+impl RepairWatch {
+    pub fn new(options: &BrokerOptions, mut log_options: LogDirOptions, owner: Owner) -> Arc<Self> {
+        log_options.open_files /= options.log_dirs.len();
+        let mounts = Mounts::read(options.state_dir());
+        Arc::new(Self { mounts, owner, journal_dir: options.journal_dir.clone(), log_options })
+    }
+
+    /// Sets `repaired` to the first such directory.
+    pub async fn run(self: Arc<Self>, dirs: &LogDirs, repaired: &OnceLock<PathBuf>) {
+        let mut watches = Vec::new();
+        for dir in &dirs.open {
+            watches.push(self.watch(dir.path(), Some(&***dir), repaired));
+        }
+        for dir in &dirs.offline {
+            watches.push(self.watch(&dir.path, None, repaired));
+        }
+        join_all(watches).await;
+    }
+
+    async fn watch(self: &Arc<Self>, path: &Path, open: Option<&LogDir>, repaired: &OnceLock<PathBuf>) {
+        let mut pause = PROBE_INTERVAL;
+        loop {
+            tokio::time::sleep(pause).await;
+            if repaired.get().is_some() {
+                return;
+            }
+            let failure = open.and_then(LogDir::failure);
+            if open.is_some() && failure.is_none() {
+                continue;
+            }
+
+            let own = Arc::clone(self);
+            let own_path = path.to_owned();
+            let probing = tasks::spawn_blocking(move || own.takes_writes(&own_path, failure.as_ref()));
+            if !probing.await.unwrap_or(false) {
+                continue;
+            }
+
+            if open.is_none() {
+                let own = Arc::clone(self);
+                let own_path = path.to_owned();
+                if !tasks::spawn_blocking(move || own.recovers(&own_path)).await.unwrap_or(false) {
+                    pause = (pause * 2).min(RECOVERY_PAUSE_MAX);
                     continue;
                 }
-
-                let own_path = path.to_owned();
-                let mounts = mounts.clone();
-                let check = move || {
-                    let inspected = inspect(&own_path, &mounts).ok()?;
-                    check_recovered(&FsDisk, &own_path, failure.as_ref().and_then(LogError::failed_path))
-                        .ok()?;
-                    Some(inspected)
-                };
-                if let Ok(Some(inspected)) = tasks::spawn_blocking(check).await
-                    && inspected.owner.is_none_or(|theirs| theirs == *owner)
-                {
-                    repaired.get_or_init(|| path.to_owned());
-                }
             }
-        });
+            repaired.get_or_init(|| path.to_owned());
+        }
     }
-    join_all(watches).await;
+
+    /// Whether the disk is mounted, works, and is no other broker's. Waits for the disk.
+    fn takes_writes(&self, path: &Path, failure: Option<&LogError>) -> bool {
+        let Ok(inspected) = inspect(path, &self.mounts) else { return false };
+        inspected.owner.is_none_or(|theirs| theirs == self.owner)
+            && check_recovered(&FsDisk, path, failure.and_then(LogError::failed_path)).is_ok()
+    }
+
+    /// Opens and closes an offline directory, because a restart that can't open it would only disturb the
+    /// others. That leaves what a start leaves which ends before its registration. Waits for the disk.
+    fn recovers(&self, path: &Path) -> bool {
+        IdentityFiles::new(path).check_writable().is_ok()
+            && recover(path, self.journal_dir.as_deref(), self.log_options).is_ok()
+    }
 }

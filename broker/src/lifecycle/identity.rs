@@ -181,6 +181,11 @@ impl IdentityFiles {
         written.map_err(|error| BrokerError::Identity { path: next, source: error.into() })
     }
 
+    /// Checks that an identity could be prepared. It may leave an empty file, which counts as absent.
+    pub fn check_writable(&self) -> io::Result<()> {
+        File::options().write(true).create(true).truncate(false).open(self.dir.join(NEXT))?.sync_all()
+    }
+
     /// Whether the directory's file system ignores case, as the file of a [prepared](Self::prepare) identity
     /// shows. That needs no further write, for which a full disk would have no room.
     pub fn ignores_case(&self) -> bool {

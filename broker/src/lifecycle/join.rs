@@ -22,7 +22,7 @@ use super::previous_session::PreviousSession;
 use super::registration::Registration;
 use super::replaced_directory::{self, Distrusted};
 use super::server_names::ServerNames;
-use super::succession::Succession;
+use super::succession::{self, Succession};
 use crate::balancer::DefaultMode;
 use crate::error::{BrokerError, DirectoryError, IdentityError};
 use crate::listeners::ListenerSpec;
@@ -208,7 +208,7 @@ async fn try_join(
     let (epoch, session) = registered?;
 
     BrokerStates::note_start(registry, id, is_newcomer).await?;
-    files.iter().try_for_each(IdentityFiles::commit)?;
+    succession::commit(&files)?;
     server_names.record(registry, id, server).await?;
 
     let is_registered = |view: &View| view.brokers.get(&id).is_some_and(|me| me.epoch == epoch);

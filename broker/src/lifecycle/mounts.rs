@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use loggos_storage::disk::{Disk, FsDisk};
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "log-dirs.json";
@@ -21,6 +22,11 @@ impl Mounts {
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default()
+    }
+
+    /// The directories of the last start with `--log-dirs`.
+    pub fn names(&self) -> Vec<String> {
+        self.0.keys().map(|path| path.display().to_string()).collect()
     }
 
     /// Whether the disk that `path` was on is gone from it. Waits for the disk.
@@ -47,7 +53,8 @@ impl Mounts {
         let mut file = File::create(&temporary)?;
         file.write_all(&serde_json::to_vec_pretty(&next)?)?;
         file.sync_all()?;
-        fs::rename(temporary, dir.join(FILE))
+        fs::rename(temporary, dir.join(FILE))?;
+        FsDisk.sync_dir(dir)
     }
 }
 

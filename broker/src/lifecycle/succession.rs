@@ -109,13 +109,39 @@ impl Succession {
     /// Writes the identities that are about to be registered. Waits for the disks.
     pub fn prepare(&self, dirs: &LogDirs, found: &[Found]) -> Result<(), BrokerError> {
         for (dir, identity) in dirs.open.iter().zip(&self.identities) {
-            if dirs.is_shared && !found[dir.index].is_marked_shared() {
-                dir.mark_shared()?;
+            let prepare = || -> Result<(), BrokerError> {
+                if dirs.is_shared && !found[dir.index].is_marked_shared() {
+                    dir.mark_shared()?;
+                }
+                IdentityFiles::new(dir.path()).prepare(identity)
+            };
+
+            match prepare() {
+                Err(error) if dirs.are_several() => {
+                    let path = dir.path().to_owned();
+                    return Err(DirectoryError::Unprepared { path, source: Box::new(error) }.into());
+                }
+                prepared => prepared?,
             }
-            IdentityFiles::new(dir.path()).prepare(identity)?;
         }
         Ok(())
     }
+}
+
+/// Commits the identities that are registered. Waits for the disks.
+///
+/// One success is enough: it keeps the next start from continuing this incarnation, and the other directories
+/// know the name from their prepared files.
+pub(super) fn commit(files: &[IdentityFiles]) -> Result<(), BrokerError> {
+    let mut errors = Vec::from_iter(files.iter().filter_map(|files| files.commit().err()));
+    if errors.len() == files.len() {
+        return Err(errors.remove(0));
+    }
+
+    for error in errors {
+        tracing::warn!(%error, "can't commit a log directory's identity; retrying at the shutdown");
+    }
+    Ok(())
 }
 
 async fn blocking(

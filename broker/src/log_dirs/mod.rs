@@ -48,8 +48,6 @@ pub struct Directory {
 pub struct OfflineDirectory {
     pub path: PathBuf,
     pub cause: String,
-    /// Whether the broker restarts once the disk is there and takes writes.
-    pub is_awaited: bool,
 }
 
 pub struct LogDirs {

@@ -194,6 +194,26 @@ fn a_missing_wiped_or_swapped_disk_costs_only_its_own_replicas() {
 }
 
 #[test]
+fn a_lone_server_refuses_a_list_that_forgets_its_logs() {
+    let root = TempDir::with_prefix("loggos-dirs-").expect("a temporary directory");
+    let dir = root.path().join("logs").display().to_string();
+    let mut server = Server::start(&["--broker-id", "7"]);
+    let refusal = |server: &mut Server, arguments: Vec<String>| {
+        server.kill();
+        server.set_arguments(arguments);
+        server.spawn().join().expect("its log")
+    };
+    let listed = vec!["--log-dirs".to_owned(), dir.clone()];
+    assert!(refusal(&mut server, listed.clone()).contains("is not listed"));
+
+    server.kill();
+    fs::rename(server.data_dir().join("broker"), &dir).expect("moved");
+    server.set_arguments(listed);
+    server.restart();
+    assert!(refusal(&mut server, Vec::new()).contains("give it again"));
+}
+
+#[test]
 fn replicas_avoid_a_cordoned_directory_and_move_under_load_across_a_kill() {
     let mut scene = Scene::start(None);
     let cordon = format!("cordoned.log.dirs={}", scene.dirs[2].display());
@@ -242,6 +262,29 @@ fn a_frozen_or_failed_directory_steps_aside_alone() {
     for fault in [Fault::Frozen, Fault::Failed] {
         scene.survives(|| scene.disk.inject(fault, "/disk0/"), |()| scene.disk.heal());
     }
+}
+
+#[test]
+fn a_directory_that_hangs_or_fails_at_the_start_returns_by_itself() {
+    let mut scene = Scene::start(None);
+    scene.server.kill();
+    scene.disk.inject(Fault::Hung, "/disk0/");
+    scene.restart(&[0, 1, 2], &["--set", "loggos.disk.timeout.ms=500"]);
+    scene.server.logs(&["does not return"]);
+    assert_eq!(scene.produce("alone1"), 1);
+    scene.disk.heal();
+    assert_eq!(scene.produce("alone0"), 1);
+
+    // Both disks pass a probe. The first fails its recovery, and the second the write of its identity.
+    scene.server.kill();
+    let obstacles = [scene.dirs[0].join("lock"), scene.dirs[1].join("broker.json.next")];
+    fs::remove_file(&obstacles[0]).expect("removed");
+    obstacles.iter().for_each(|path| fs::create_dir(path).expect("a directory"));
+    scene.restart(&[0, 1, 2], &[]);
+    assert_eq!(scene.produce("alone2"), 1);
+    assert!(scene.homes("alone0", false).is_empty() && scene.homes("alone1", false).is_empty());
+    obstacles.iter().for_each(|path| fs::remove_dir(path).expect("removed"));
+    assert_eq!((scene.produce("alone0"), scene.produce("alone1")), (2, 2));
 }
 
 mod as_root {
