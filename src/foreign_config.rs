@@ -9,7 +9,7 @@ use std::path::Path;
 use clap::ArgMatches;
 use loggos_import::foreign_data;
 use loggos_runtime::config_file::ReadError;
-use loggos_runtime::data_dir::ADDRESSES_FILE;
+use loggos_runtime::data_dir::{self, ADDRESSES_FILE};
 use loggos_translate::{
     Finding, Given, Input, Machine, OPTIONS, Origin, Outcome, Role, SHARED_ZOOKEEPER, Translation,
 };
@@ -180,10 +180,7 @@ fn fit_to_data(translation: &mut Translation, own_dir: &Path, role: Role) {
 
     let is_theirs = translation.option("data-dir").is_some();
     let dir = translation.option("data-dir").map_or(own_dir, |(_, dir)| Path::new(dir)).to_owned();
-    let identity = std::fs::read(dir.join("broker/broker.json")).unwrap_or_default();
-    let stored =
-        serde_json::from_slice::<serde_json::Value>(&identity).ok().and_then(|all| all["broker_id"].as_i64());
-    if let Some(stored) = stored
+    if let Some(stored) = data_dir::broker_id(&dir)
         && let Some(id) = of_variable(translation, "broker-id")
         && id != stored.to_string()
         && id != "-1"

@@ -17,7 +17,7 @@ use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::clock;
 use loggos_registry::lease::Moment;
 use loggos_runtime::http::{NotReady, Port};
-use loggos_runtime::signals;
+use loggos_runtime::{data_dir, signals};
 use loggos_storage::disk::FsDisk;
 use loggos_storage::probe;
 use loggos_trust::Trust;
@@ -216,6 +216,13 @@ impl Parts {
         let listeners =
             broker.iter().flat_map(|broker| broker.listeners()).filter(|one| one.protocol.is_some());
         let options = self.broker.as_ref().map(|part| &part.options);
+        if let Some(broker) = broker
+            && options.is_some_and(|options| !options.log_dirs.is_empty())
+            && let Err(error) = data_dir::record_broker_id(&self.data_dir, broker.broker_id().raw())
+        {
+            tracing::warn!(%error, "can't record the broker's id in the data directory; retrying at the next start");
+        }
+
         let absolute = |dir: &PathBuf| Some(std::path::absolute(dir).ok()?.display().to_string());
         let addresses = Addresses {
             kafka: broker.map(BrokerHandle::kafka_addr),

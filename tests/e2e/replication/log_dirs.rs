@@ -210,6 +210,7 @@ fn a_lone_server_refuses_a_list_that_forgets_its_logs() {
     fs::rename(server.data_dir().join("broker"), &dir).expect("moved");
     server.set_arguments(listed);
     server.restart();
+    assert_eq!(loggos_runtime::data_dir::broker_id(server.data_dir()), Some(7));
     assert!(refusal(&mut server, Vec::new()).contains("give it again"));
 }
 

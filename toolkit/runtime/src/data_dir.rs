@@ -14,6 +14,8 @@ pub const ADDRESSES_FILE: &str = "addresses.json";
 pub const IMPORT_IN_PROGRESS: &str = "import-in-progress";
 /// The file that records the oldest version that may open the directory.
 pub const FORMAT_FILE: &str = "format";
+/// Repeats the id of a broker with `--log-dirs`, for readers that must not wait for those disks.
+const BROKER_ID_FILE: &str = "broker-id";
 /// The stored format that this version writes, and the first version that reads it. Raise both with a change
 /// that an earlier version would misread (docs/decisions/0058).
 const FORMAT: (u32, &str) = (4, "0.3.0");
@@ -80,6 +82,29 @@ pub fn spend_reserves_on(dir: &Path, mut write: impl FnMut() -> io::Result<()>) 
     coordinator.spend_on(|| broker.spend_on(&mut write))
 }
 
+/// The id of the broker that has run on this data directory, wherever its logs are.
+pub fn broker_id(dir: &Path) -> Option<i32> {
+    #[derive(Deserialize)]
+    struct Identity {
+        broker_id: i32,
+    }
+
+    let in_default = || {
+        let bytes = fs::read(dir.join("broker/broker.json")).ok()?;
+        Some(serde_json::from_slice::<Identity>(&bytes).ok()?.broker_id)
+    };
+    in_default().or_else(|| fs::read_to_string(dir.join(BROKER_ID_FILE)).ok()?.trim().parse().ok())
+}
+
+/// Makes [`broker_id`] independent of the default log directory.
+pub fn record_broker_id(dir: &Path, id: i32) -> io::Result<()> {
+    let text = format!("{id}\n");
+    if fs::read_to_string(dir.join(BROKER_ID_FILE)).is_ok_and(|known| known == text) {
+        return Ok(());
+    }
+    replace_file(dir, BROKER_ID_FILE, &text)
+}
+
 fn with_checksum(line: &str) -> String {
     format!("{line}{:08x}\n", crc32fast::hash(line.as_bytes()))
 }
@@ -94,12 +119,15 @@ fn read_format(dir: &Path) -> Option<Format> {
 fn write_format(dir: &Path) -> io::Result<()> {
     let line =
         serde_json::to_string(&Format { format: FORMAT.0, oldest_version: FORMAT.1.to_owned() })? + "\n";
+    replace_file(dir, FORMAT_FILE, &with_checksum(&line))
+}
 
-    let temporary = dir.join(FORMAT_FILE).with_extension("new");
+fn replace_file(dir: &Path, name: &str, text: &str) -> io::Result<()> {
+    let temporary = dir.join(name).with_extension("new");
     let mut file = fs::File::create(&temporary)?;
-    file.write_all(with_checksum(&line).as_bytes())?;
+    file.write_all(text.as_bytes())?;
     file.sync_data()?;
 
-    fs::rename(temporary, dir.join(FORMAT_FILE))?;
+    fs::rename(temporary, dir.join(name))?;
     FsDisk.sync_dir(dir)
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use clap::Args;
+use loggos_runtime::data_dir;
 use loggos_runtime::exit::Failure;
 
 /// Options of `loggos kubernetes serve`.
@@ -49,7 +50,7 @@ pub fn serve(options: &Options) -> Result<(), Failure> {
 }
 
 impl Options {
-    fn arguments(&self, has_broker_id: bool) -> Result<Vec<String>, Failure> {
+    fn arguments(&self, has_default_log_dir: bool) -> Result<Vec<String>, Failure> {
         let Self { pod, domain, .. } = self;
         let parts =
             pod.rsplit_once('-').and_then(|(name, ordinal)| Some((name, ordinal.parse::<u16>().ok()?)));
@@ -59,8 +60,9 @@ impl Options {
         let voters = Vec::from_iter((0..self.voters).map(|voter| format!("{name}-{voter}.{domain}:{port}")));
         let mut arguments = vec![format!("--{role}={}", voters.join(","))];
         // Volumes from before the chart have ids that the registry assigned.
-        if !has_broker_id {
-            arguments.push(format!("--broker-id={ordinal}"));
+        if !has_default_log_dir {
+            let id = data_dir::broker_id(&self.data_dir).unwrap_or_else(|| ordinal.into());
+            arguments.push(format!("--broker-id={id}"));
         }
 
         let internal = format!("{pod}.{domain}:9092");
