@@ -17,6 +17,7 @@ use tempfile::TempDir;
 
 use crate::support::faulty_disk::{Fault, FaultyDisk};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
+use crate::tiering::fixture::Tiered;
 
 /// With this session and lag, only a disk changes an ISR.
 const COMMON: &str = "--session-timeout-ms 8000 --threads 2 --set replica.lag.time.max.ms=600000 \
@@ -80,12 +81,7 @@ impl Scene {
     }
 
     fn move_to(&self, topic: &str, dir: usize) -> ErrorCode {
-        let topic = AlterReplicaLogDirTopic::default().with_name(name(topic)).with_partitions(vec![0]);
-        let path = text(&self.dirs[dir].display().to_string());
-        let dirs = vec![AlterReplicaLogDir::default().with_path(path).with_topics(vec![topic])];
-        let response =
-            Client::connect(&self.server).call(2, &AlterReplicaLogDirsRequest::default().with_dirs(dirs));
-        ErrorCode::new(response.results[0].partitions[0].error_code)
+        request_move(&self.server, topic, &self.dirs[dir])
     }
 
     /// The directory of each partition's log, or of its future log.
@@ -145,6 +141,14 @@ impl Scene {
         let bootstrap = self.peer.bootstrap();
         Plan { bootstrap, topic: topic.to_owned(), partitions: 1, idempotent: true, record_bytes: 100 }
     }
+}
+
+fn request_move(server: &Server, topic: &str, dir: &Path) -> ErrorCode {
+    let topic = AlterReplicaLogDirTopic::default().with_name(name(topic)).with_partitions(vec![0]);
+    let path = text(&dir.display().to_string());
+    let dirs = vec![AlterReplicaLogDir::default().with_path(path).with_topics(vec![topic])];
+    let response = Client::connect(server).call(2, &AlterReplicaLogDirsRequest::default().with_dirs(dirs));
+    ErrorCode::new(response.results[0].partitions[0].error_code)
 }
 
 #[test]
@@ -286,6 +290,27 @@ fn a_directory_that_hangs_or_fails_at_the_start_returns_by_itself() {
     assert!(scene.homes("alone0", false).is_empty() && scene.homes("alone1", false).is_empty());
     obstacles.iter().for_each(|path| fs::remove_dir(path).expect("removed"));
     assert_eq!((scene.produce("alone0"), scene.produce("alone1")), (2, 2));
+}
+
+#[test]
+fn a_tiered_replica_keeps_its_history_and_uploads_after_a_move() {
+    let root = TempDir::with_prefix("loggos-dirs-").expect("a temporary directory");
+    let mut dirs = ["a", "b"].map(|name| root.path().join(name));
+    let mut tiered = Tiered::lone(&["--log-dirs", &format!("{},{}", dirs[0].display(), dirs[1].display())]);
+    tiered.create("t", "");
+    tiered.produce("t", 100);
+    tiered.wait_until_evicted("t");
+
+    dirs.sort_by_key(|dir| dir.join("t-0").exists());
+    let [target, source] = dirs;
+    assert_eq!(request_move(&tiered.servers[0], "t", &target), ErrorCode::NONE);
+    eventually("it has moved", || !source.join("t-0").exists());
+    tiered.produce("t", 100);
+    tiered.wait_until_evicted("t");
+
+    tiered.servers[0].kill();
+    tiered.servers[0].restart();
+    tiered.assert_history("t", 0..200);
 }
 
 mod as_root {
