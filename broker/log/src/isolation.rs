@@ -3,16 +3,19 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::Log;
+use crate::{Log, LogSlice};
 
 /// With so many threads in its writes, a directory is crowded. This bounds the threads that a hang takes.
 const WRITERS_MAX: usize = 16;
+/// With so many calls waiting for its disk, a directory is saturated. It is a quarter of tokio's blocking pool.
+const BLOCKED_MAX: usize = 128;
 
 #[derive(Default)]
 pub struct Isolation {
     is_enabled: AtomicBool,
     is_hung: AtomicBool,
     writers: AtomicUsize,
+    blocked: AtomicUsize,
 }
 
 impl Isolation {
@@ -40,14 +43,32 @@ impl Isolation {
     pub fn is_crowded(&self) -> bool {
         self.writers.load(Ordering::Relaxed) >= WRITERS_MAX
     }
+
+    /// Whether consumers' reads are to be rejected. Each connection could otherwise leave a thread in the disk
+    /// before the watchdog's timeout.
+    #[inline]
+    pub fn is_saturated(&self) -> bool {
+        self.blocked.load(Ordering::Relaxed) >= BLOCKED_MAX
+    }
+
+    pub(super) fn count_blocked(&self) -> Option<Counted<'_>> {
+        self.is_enabled().then(|| Counted::new(&self.blocked))
+    }
 }
 
-/// Counts a writer until it returns or panics.
-struct Writing<'a>(&'a Isolation);
+/// Counts a call until it returns or panics.
+pub(super) struct Counted<'a>(&'a AtomicUsize);
 
-impl Drop for Writing<'_> {
+impl<'a> Counted<'a> {
+    fn new(calls: &'a AtomicUsize) -> Self {
+        calls.fetch_add(1, Ordering::Relaxed);
+        Self(calls)
+    }
+}
+
+impl Drop for Counted<'_> {
     fn drop(&mut self) {
-        self.0.writers.fetch_sub(1, Ordering::Relaxed);
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -66,8 +87,7 @@ impl Log {
             return write();
         }
 
-        isolation.writers.fetch_add(1, Ordering::Relaxed);
-        let _writing = Writing(isolation);
+        let _writing = Counted::new(&isolation.writers);
         self.core.files.blocking(write)
     }
 
@@ -78,5 +98,29 @@ impl Log {
             return lock();
         }
         try_lock().unwrap_or_else(|| self.core.files.blocking(lock))
+    }
+}
+
+impl LogSlice {
+    /// Runs a read of this slice's file, which counts towards [`Isolation::is_saturated`].
+    pub fn read_isolated<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.segment.blocking(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_one_of_several_directories_is_saturated_and_only_until_a_call_returns() {
+        let isolation = Isolation::default();
+        assert!(isolation.count_blocked().is_none());
+
+        isolation.enable();
+        let mut calls = Vec::from_iter((0..BLOCKED_MAX).map(|_| isolation.count_blocked()));
+        assert!(isolation.is_saturated());
+        drop(calls.pop());
+        assert!(!isolation.is_saturated());
     }
 }

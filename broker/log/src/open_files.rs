@@ -103,6 +103,7 @@ impl OpenFiles {
     /// Does work that waits for the disk, on behalf of a caller that may be a network thread.
     pub(super) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
         let Some(run) = self.run_blocking.get() else { return work() };
+        let _blocked = self.isolation.count_blocked();
         let mut work = Some(work);
         let mut done = None;
         run(&mut || done = work.take().map(|work| work()));

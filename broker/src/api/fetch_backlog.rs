@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_scheduler::Device;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
@@ -23,7 +24,7 @@ loggos_metrics::declare! {
 
 /// A request costs time for each partition in it, so a response may have at least this much for each.
 const PARTITION_BYTES_MIN: usize = 4 << 10;
-/// The most read-aheads of a connection at once.
+/// The most read-aheads of a connection on one device at once.
 const READ_AHEADS: u32 = 2;
 /// How long a direct read keeps its memory for a consumer that doesn't fetch it.
 const HOLD: Duration = Duration::from_secs(2);
@@ -39,7 +40,8 @@ pub(super) struct Backlog {
     pacer: Mutex<Pacer>,
     /// The partition that filled the last response. Without a session, nothing else remembers it.
     filled_by: Mutex<Option<PartitionKey>>,
-    read_aheads: Arc<Semaphore>,
+    /// By device number, so that no partition waits for another's disk.
+    read_aheads: Mutex<BTreeMap<Option<u64>, Arc<Semaphore>>>,
     direct_reads: Mutex<BTreeMap<PartitionKey, Pending>>,
 }
 
@@ -48,7 +50,7 @@ impl Backlog {
         Self {
             pacer: Mutex::new(Pacer::new(round_trip)),
             filled_by: Mutex::default(),
-            read_aheads: Arc::new(Semaphore::new(READ_AHEADS as usize)),
+            read_aheads: Mutex::default(),
             direct_reads: Mutex::default(),
         }
     }
@@ -92,16 +94,10 @@ impl Backlog {
 
     /// Reads in the background while the consumer is busy with its response, unless the disk is behind.
     pub(super) fn read_ahead(&self, mut reads: Vec<ReadAhead>) {
-        if reads.is_empty() {
-            return;
-        }
-        let Ok(permit) = Arc::clone(&self.read_aheads).try_acquire_owned() else { return };
-        let permit = Arc::new(permit);
-
         while let Some(device) = reads.first().map(ReadAhead::device) {
             let own: Vec<_> =
                 reads.extract_if(.., |read| read.device().number() == device.number()).collect();
-            let permit = Arc::clone(&permit);
+            let Ok(permit) = self.permits(device).try_acquire_owned() else { continue };
             loggos_scheduler::spawn_reading(device, move || {
                 let bytes = own.iter().map(ReadAhead::bytes).sum();
                 loggos_scheduler::paced(device, bytes, || own.into_iter().for_each(ReadAhead::run));
@@ -136,9 +132,31 @@ impl Backlog {
         }
     }
 
-    /// Waits for the running read-aheads.
-    pub(super) async fn read_aheads_done(&self) {
+    /// Waits for the running read-aheads on `device`.
+    pub(super) async fn read_aheads_done(&self, device: Device) {
         // Each read-ahead holds one permit until it ends.
-        drop(self.read_aheads.acquire_many(READ_AHEADS).await);
+        drop(self.permits(device).acquire_many_owned(READ_AHEADS).await);
+    }
+
+    fn permits(&self, device: Device) -> Arc<Semaphore> {
+        let create = || Arc::new(Semaphore::new(READ_AHEADS as usize));
+        Arc::clone(self.read_aheads.lock().entry(device.number()).or_insert_with(create))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_hung_read_ahead_delays_only_its_own_device() {
+        let backlog = Backlog::new(None);
+        let [hung, healthy] = [1, 2].map(Device::numbered);
+        let _reading = backlog.permits(hung).try_acquire_owned().expect("a free permit");
+
+        assert!(backlog.read_aheads_done(hung).now_or_never().is_none());
+        assert!(backlog.read_aheads_done(healthy).now_or_never().is_some());
     }
 }

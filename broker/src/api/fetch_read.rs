@@ -496,7 +496,11 @@ pub(super) async fn verify_slices(
             && let Some(cached) = session.get(key)
         {
             // A read-ahead may be checking this slice.
-            backlog.read_aheads_done().await;
+            if result.0.records.is_some()
+                && let Some(partition) = &cached.partition
+            {
+                backlog.read_aheads_done(partition.log().device()).await;
+            }
             if !is_ready(result) {
                 verify_slice(context, cached, limits, result).await?;
             }
@@ -526,7 +530,9 @@ async fn verify_slice(
 ) -> Result<(), Outcome> {
     let interrupted = |_| Outcome::Close("a read was interrupted".to_owned());
     let Some(partition) = &cached.partition else { return Ok(()) };
-    if !result.error.is_none() && partition.log().integrity().needs_survey() {
+    let isolation = partition.log().isolation();
+    let may_survey = !isolation.is_hung() && !isolation.is_saturated();
+    if !result.error.is_none() && may_survey && partition.log().integrity().needs_survey() {
         // The batch may be intact, after corruption that its lookup could not pass.
         let log = Arc::clone(partition.log());
         let _ = tokio::task::spawn_blocking(move || log.repairer().survey()).await.map_err(interrupted)?;
@@ -537,7 +543,7 @@ async fn verify_slice(
     let partition = Arc::clone(partition);
     let is_backlog = slice.has_more();
     let device = partition.log().device();
-    let check = move || partition.check(&mut slice).map(|()| slice);
+    let check = move || slice.clone().read_isolated(|| partition.check(&mut slice)).map(|()| slice);
     let checked = if is_backlog {
         loggos_scheduler::spawn_reading(device, check)
     } else {

@@ -22,7 +22,7 @@ use crate::log::{Backpressure, Log, LogDir};
 
 pub type PartitionKey = (TopicId, PartitionId);
 
-/// How often a delayed producer checks whether its disk hangs.
+/// How often a waiting task checks whether its disk hangs.
 const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CROWDED_PAUSE: Duration = Duration::from_millis(1);
 
@@ -85,6 +85,22 @@ impl Directory {
 
     pub fn is_cordoned(&self, configs: &BrokerConfig) -> bool {
         configs.cordoned_log_dirs.iter().any(|name| name == "*" || is_named(self.name.as_ref(), name))
+    }
+
+    /// Awaits `work` for a task that other directories need too. `None` as soon as the disk hangs, and without
+    /// polling `work` if it does already.
+    pub(crate) async fn unless_hung<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        if !self.isolation().is_enabled() {
+            return Some(work.await);
+        }
+
+        while !self.isolation().is_hung() {
+            if let Ok(done) = tokio::time::timeout(HANG_CHECK_INTERVAL, &mut work).await {
+                return Some(done);
+            }
+        }
+        None
     }
 
     /// Whether an append needn't wait.

@@ -111,6 +111,11 @@ impl Partition {
     /// Reads for a consumer or a follower.
     pub fn read(&self, request: ReadRequest, current_epoch: LeaderEpoch) -> Result<Read, ErrorCode> {
         self.replica.check_responsive()?;
+        // Followers have few connections, and must not fall out of sync because of consumers.
+        if request.origin.is_consumer() && self.log.isolation().is_saturated() {
+            return Err(ErrorCode::KAFKA_STORAGE_ERROR);
+        }
+
         // The lock keeps role changes and truncations out until the result is complete.
         let _turn = self.replica.shared_turn();
         let leads = match request.origin {

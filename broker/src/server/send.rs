@@ -121,7 +121,9 @@ impl Sender<'_> {
                 let slice_for_thread = slice.clone();
                 let read = move || {
                     let mut bytes = vec![0; count];
-                    if let Err(error) = file.read_exact_at(&mut bytes, offset) {
+                    if let Err(error) =
+                        slice_for_thread.read_isolated(|| file.read_exact_at(&mut bytes, offset))
+                    {
                         // The next fetch then locates the corruption.
                         slice_for_thread.invalidate();
                         return Err(error);
@@ -186,7 +188,8 @@ fn is_cached(slice: &LogSlice, position: u64, len: usize) -> bool {
 
 /// Loads the range into the page cache on another thread. Returns whether it is cached.
 async fn load(slice: &LogSlice, position: u64, len: usize) -> bool {
-    let file = Arc::clone(slice.file());
-    let loaded = tokio::task::spawn_blocking(move || file.load(position, len as u64)).await;
+    let own = slice.clone();
+    let load = move || own.read_isolated(|| own.file().load(position, len as u64));
+    let loaded = tokio::task::spawn_blocking(load).await;
     matches!(loaded, Ok(Ok(()))) && is_cached(slice, position, len)
 }

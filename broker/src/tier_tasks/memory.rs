@@ -24,7 +24,7 @@ pub(super) struct Memory {
 pub(super) struct Reservation {
     pub buffer: Vec<u8>,
     spare: Option<Arc<Mutex<Vec<Vec<u8>>>>>,
-    _permit: OwnedSemaphorePermit,
+    permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
 }
 
 impl Memory {
@@ -40,11 +40,18 @@ impl Memory {
 
         let full = || Vec::with_capacity(PART_BYTES + TRAILER_BYTES);
         let buffer = spare.as_ref().map(|spare| spare.lock().pop().unwrap_or_else(full)).unwrap_or_default();
-        Reservation { buffer, spare, _permit: permit.expect("the budget is never closed") }
+        let permit = permit.expect("the budget is never closed");
+        Reservation { buffer, spare, permit: Arc::new(Mutex::new(Some(permit))) }
     }
 }
 
 impl Reservation {
+    /// A function that returns this memory to the budget while a hung read still has the buffer.
+    pub fn revoker(&self) -> impl FnOnce() + use<> {
+        let permit = Arc::clone(&self.permit);
+        move || *permit.lock() = None
+    }
+
     /// Takes the buffer back from a part, unless the store still holds it.
     pub fn release(mut self, content: Bytes) {
         self.buffer = content.try_into_mut().map(Vec::from).unwrap_or_default();
@@ -54,7 +61,12 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         let is_full_size = (PART_BYTES..BUDGET_BYTES).contains(&self.buffer.capacity());
-        if is_full_size && let Some(spare) = &self.spare {
+        // A revoked buffer has been replaced. Any other is spare before its permit is free.
+        let permit = self.permit.lock().take();
+        if is_full_size
+            && permit.is_some()
+            && let Some(spare) = &self.spare
+        {
             spare.lock().push(std::mem::take(&mut self.buffer));
         }
     }
@@ -78,5 +90,17 @@ mod tests {
         drop(content.clone());
         last.release(content);
         assert_eq!(reserve().expect("a released buffer").buffer, [7]);
+    }
+
+    #[test]
+    fn a_revoked_reservation_frees_the_budget_and_leaves_no_spare_buffer() {
+        let memory = Memory::new();
+        let hung = memory.reserve(LARGE_BYTES).now_or_never().expect("an unused budget");
+        hung.revoker()();
+        assert_eq!(memory.budget.available_permits(), BUDGET_BYTES);
+
+        drop(hung);
+        assert_eq!(memory.budget.available_permits(), BUDGET_BYTES);
+        assert!(memory.spare.lock().is_empty());
     }
 }

@@ -76,7 +76,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
 
         tokio::select! {
             partitions = &mut check => {
-                let due = tasks::spawn_blocking(move || due(partitions)).await.unwrap_or_default();
+                let due = due(tier, partitions).await;
                 let is_owner = tier.generation().is_some();
                 for partition in due {
                     if is_owner && queued.insert(key(&partition)) {
@@ -108,8 +108,28 @@ pub(super) async fn run(tier: Arc<Tier>) {
     }
 }
 
-/// The partitions that have something to upload. May wait for the disk.
-fn due(mut partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
+/// The partitions that have something to upload, except on hung disks.
+async fn due(tier: &Tier, mut partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
+    let mut due = Vec::new();
+    let mut total = 0;
+    for dir in &tier.table.dirs().open {
+        let own: Vec<_> = partitions.extract_if(.., |partition| dir.owns(partition.log())).collect();
+        if own.is_empty() {
+            continue;
+        }
+
+        let measuring = async move { tasks::spawn_blocking(move || with_backlog(own)).await.ok() };
+        let (found, bytes) = dir.unless_hung(measuring).await.flatten().unwrap_or_default();
+        due.extend(found);
+        total += bytes;
+    }
+
+    TIER_BACKLOG_BYTES.set(total as f64);
+    due
+}
+
+/// The partitions with a due backlog, and its bytes. May wait for the disk.
+fn with_backlog(mut partitions: Vec<Arc<Partition>>) -> (Vec<Arc<Partition>>, u64) {
     let mut total = 0;
     partitions.retain(|partition| {
         // A turn reports the error.
@@ -117,8 +137,7 @@ fn due(mut partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
         total += backlog.as_ref().map_or(0, |backlog| backlog.due.map_or(0, |_| backlog.bytes));
         !backlog.is_ok_and(|backlog| backlog.due.is_none())
     });
-    TIER_BACKLOG_BYTES.set(total as f64);
-    partitions
+    (partitions, total)
 }
 
 impl Uploader {
@@ -160,7 +179,9 @@ impl Uploader {
                 Upload::begin(&leader, kind, generation, &history)?.map(|upload| (upload, kind, bytes)),
             )
         });
-        let Some((mut upload, kind, bytes)) = begun.await? else { return Ok(false) };
+        let dir = self.tier.table.dirs().of(partition.log());
+        let Some(begun) = dir.unless_hung(begun).await else { return Ok(false) };
+        let Some((mut upload, kind, bytes)) = begun? else { return Ok(false) };
 
         let mut in_flight = VecDeque::new();
         let mut has_uploaded = false;
@@ -175,13 +196,19 @@ impl Uploader {
 
             let began = Instant::now();
             let device = partition.log().device();
+            let revoke_memory = memory.revoker();
             let next = in_background(WORK_DEADLINE, move || {
                 loggos_scheduler::split_reads_if_busy(device);
                 let built = upload.next(&mut memory.buffer, rand::random(), clock::now());
                 built.map(|built| (upload, built, memory))
             });
+            let Some(next) = dir.unless_hung(next).await else {
+                // No further read begins on this disk, so it keeps at most one budget of buffers.
+                revoke_memory();
+                return Ok(false);
+            };
             let built;
-            (upload, built, memory) = next.await?;
+            (upload, built, memory) = next?;
             let Some(built) = built else { break };
             if self.tier.generation() != Some(generation) {
                 break;
