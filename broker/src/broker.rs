@@ -39,7 +39,7 @@ use crate::lifecycle::registration::{LeaseRenewer, Registration};
 use crate::lifecycle::{controlled_shutdown, deferred_logs};
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDirOptions};
-use crate::log_dirs::{Directory, OfflineDirectory};
+use crate::log_dirs::{Directory, OfflineDirectory, windows};
 use crate::metadata::{Metadata, View};
 use crate::mover::Mover;
 use crate::offsets_topic::OffsetsTopic;
@@ -111,7 +111,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let address = listeners[0].listen;
     let configs = configs.with_addresses(address, &options.coordinator, options.session_timeout);
     let descriptors = Descriptors::of_process(&options);
-    let log_options = log_options(&configs, descriptors);
+    let log_options = log_options(&configs, descriptors, options.log_dirs.len());
 
     let mut failed = Vec::new();
     let (Opened { dirs, unfinished_moves }, registry, joined) = loop {
@@ -595,7 +595,7 @@ fn block_in_place_if_possible(work: &mut dyn FnMut()) {
     }
 }
 
-fn log_options(configs: &BrokerConfig, descriptors: Descriptors) -> LogDirOptions {
+fn log_options(configs: &BrokerConfig, descriptors: Descriptors, dirs: usize) -> LogDirOptions {
     LogDirOptions {
         journal: match configs.loggos_journal {
             Journal::Direct => JournalMode::Journal,
@@ -606,6 +606,7 @@ fn log_options(configs: &BrokerConfig, descriptors: Descriptors) -> LogDirOption
         journal_bytes: configs.loggos_journal_bytes,
         checkpoint_interval: configs.loggos_checkpoint_interval,
         open_files: descriptors.segments(0),
+        window_bytes_max: windows::bytes_max(dirs),
         defer_from: deferred_logs::DEFER_FROM,
         inline: false,
     }

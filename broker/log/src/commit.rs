@@ -338,7 +338,7 @@ impl Drop for Commit {
 fn observe(journal: &Journal, is_journal_shared: bool, options: &LogDirOptions) -> Arc<Throughput> {
     let is_measured = options.bypass_bytes.is_none() && !options.inline;
     let throughput = Arc::new(if is_measured {
-        Throughput::new(is_journal_shared)
+        Throughput::new(is_journal_shared, options.window_bytes_max)
     } else {
         Throughput::assumed(options.is_bandwidth_scarce)
     });

@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::channel::oneshot;
+use loggos_storage::sizing::WINDOW_BYTES_MIN;
 use loggos_sync::thread::{self, JoinHandle};
 use loggos_sync::{Condvar, Instant, Mutex, MutexGuard, unlocked};
 
@@ -103,7 +104,10 @@ impl SyncPool {
 
     /// How many syncs may be in flight outside a round.
     fn depth(&self) -> usize {
-        (self.throughput.window_bytes() / WINDOW_BYTES_PER_SYNC).clamp(DEPTH_MIN, DEPTH_MAX)
+        let window_bytes = self.throughput.window_bytes();
+        // Directories that share little memory can't each afford the buffers of the least depth.
+        let least = (DEPTH_MIN * window_bytes / WINDOW_BYTES_MIN).clamp(1, DEPTH_MIN);
+        (window_bytes / WINDOW_BYTES_PER_SYNC).clamp(least, DEPTH_MAX)
     }
 
     /// Queues a sync; false when the pool is closed.

@@ -27,6 +27,7 @@ const WINDOW_MILLIS: u64 = 64;
 pub(super) struct Throughput {
     /// Whether the journal takes its bandwidth from the segments' disk.
     is_journal_shared: bool,
+    window_bytes_max: usize,
     pub counts: Counts,
     history: Mutex<History>,
     /// The highest recent rate, in bytes per second. The disk's bandwidth is at least that.
@@ -67,13 +68,13 @@ struct History {
 }
 
 impl Throughput {
-    pub(super) fn new(is_journal_shared: bool) -> Self {
-        Self { is_journal_shared, ..Self::default() }
+    pub(super) fn new(is_journal_shared: bool, window_bytes_max: usize) -> Self {
+        Self { is_journal_shared, window_bytes_max, ..Self::default() }
     }
 
     /// For simulations: a fast disk, or one whose bandwidth is scarce. It must not be given journal writes.
     pub(super) fn assumed(is_bandwidth_scarce: bool) -> Self {
-        let assumed = Self::default();
+        let assumed = Self::new(false, usize::MAX);
         if is_bandwidth_scarce {
             assumed.publish_sync_interval(Some(Duration::from_millis(1)));
         } else {
@@ -86,7 +87,7 @@ impl Throughput {
     #[inline]
     pub(super) fn window_bytes(&self) -> usize {
         let needed = self.bandwidth.load(Ordering::Relaxed) * WINDOW_MILLIS / 1000;
-        (needed as usize).clamp(WINDOW_BYTES_MIN, largest_window_bytes())
+        (needed as usize).clamp(WINDOW_BYTES_MIN, largest_window_bytes()).min(self.window_bytes_max)
     }
 
     /// Whether the disk has bandwidth to spare for reading fresh records again.

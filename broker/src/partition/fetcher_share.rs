@@ -30,7 +30,8 @@ impl FetcherShare {
     pub fn divide(dirs: usize, configured: Option<usize>, cores: usize, memory_bytes: usize) -> Vec<Self> {
         let by_cores = (cores / CORES_PER_FETCHER).min(DEFAULT_FETCHERS_MAX);
         let by_default = by_cores.min(memory_bytes / WINDOW_BYTES).div_ceil(dirs);
-        let count = configured.unwrap_or(by_default).clamp(1, FETCHERS_MAX);
+        let affordable = FETCHERS_MAX.min(memory_bytes / WINDOW_BYTES_MIN) / dirs;
+        let count = configured.unwrap_or(by_default).min(affordable).max(1);
         let window_bytes = (memory_bytes / (dirs * count)).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES);
 
         let of_dir = |dir| (0..count).map(move |number| Self { dir: Some(dir), number, count, window_bytes });
@@ -69,5 +70,13 @@ mod tests {
         assert_eq!(windows(None, 16, 1000), [4; 4]);
         assert_eq!(windows(None, 16, 4), [4]);
         assert_eq!(windows(Some(4), 2, 4), [1; 4]);
+    }
+
+    #[test]
+    fn many_directories_multiply_neither_the_memory_nor_the_most_connections() {
+        let shares = FetcherShare::divide(12, Some(8), 2, 4 << 20);
+        assert_eq!(shares.len(), 12);
+        assert!(shares.iter().map(|share| share.window_bytes).sum::<usize>() <= 4 << 20);
+        assert_eq!(FetcherShare::divide(12, Some(64), 2, usize::MAX).len(), 60);
     }
 }

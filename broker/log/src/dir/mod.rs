@@ -36,6 +36,7 @@ use loggos_protocol::ids::Timestamp;
 use loggos_storage::disk::Disk;
 use loggos_storage::journal::{Journal, JournalError, JournalOptions, Lsn, Space};
 use loggos_storage::reserve::Reserve;
+use loggos_storage::sizing::WINDOW_BYTES_MIN;
 use loggos_sync::thread::JoinHandle;
 use loggos_sync::{Condvar, Mutex, RwLock};
 
@@ -58,6 +59,8 @@ const FILE_BYTES_MIN: u64 = 1 << 20;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The journal's largest write, and so the size of its buffer.
 const GROUP_BYTES_MAX: usize = 2 << 20;
+/// The journal's queue holds so many windows of a slow disk.
+const QUEUED_WINDOWS: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub struct LogDirOptions {
@@ -73,6 +76,8 @@ pub struct LogDirOptions {
     pub checkpoint_interval: Duration,
     /// The most segment files that are open at once, except for those in use.
     pub open_files: usize,
+    /// This directory's part of the largest window. The queues of the journal and the syncs shrink with it.
+    pub window_bytes_max: usize,
     /// With so many logs, those without journal entries are left to [`LogDir::recover`].
     pub defer_from: usize,
     /// Everything in the caller's thread: for simulations.
@@ -88,6 +93,7 @@ impl Default for LogDirOptions {
             is_bandwidth_scarce: false,
             checkpoint_interval: Duration::from_secs(60),
             open_files: 1024,
+            window_bytes_max: usize::MAX,
             defer_from: usize::MAX,
             inline: false,
         }
@@ -444,6 +450,7 @@ fn journal_options(options: LogDirOptions) -> JournalOptions {
         space: Space::Ring { bytes: options.journal_bytes },
         file_bytes,
         group_bytes_max: GROUP_BYTES_MAX,
+        pending_bytes_max: QUEUED_WINDOWS * options.window_bytes_max.min(WINDOW_BYTES_MIN),
         inline: options.inline,
         ..JournalOptions::default()
     }

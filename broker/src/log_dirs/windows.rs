@@ -1,0 +1,30 @@
+//! Divides the bytes that may be on their way to the disks among the log directories. Each has a fixed part,
+//! because a hung disk would fill a common pool.
+
+use loggos_storage::sizing::{WINDOW_BYTES_MIN, largest_window_bytes};
+
+/// The windows of slow disks together take at most one part in so many of the memory limit.
+const MEMORY_DIVISOR: u64 = 32;
+
+/// The largest window of each of so many directories.
+pub(crate) fn bytes_max(dirs: usize) -> usize {
+    divide(dirs.max(1), largest_window_bytes(), loggos_budget::fitted(usize::MAX, MEMORY_DIVISOR))
+}
+
+fn divide(dirs: usize, largest_bytes: usize, memory_bytes: usize) -> usize {
+    let of_slow_disk = WINDOW_BYTES_MIN.min(memory_bytes / dirs);
+    (largest_bytes / dirs).max(of_slow_disk)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn in_a_small_container_many_directories_take_no_more_than_one() {
+        assert_eq!(divide(1, 8 << 20, 4 << 20), 8 << 20);
+        assert_eq!(divide(12, 8 << 20, 8 << 20), (8 << 20) / 12);
+        assert_eq!(divide(12, 32 << 20, usize::MAX), WINDOW_BYTES_MIN);
+        assert_eq!(divide(4, 256 << 20, usize::MAX), 64 << 20);
+    }
+}
