@@ -330,6 +330,9 @@ impl Wiring {
         for dir in &table.dirs().open {
             self.start_directory(tasks, dir.clone(), throttle.clone());
         }
+        if table.dirs().are_several() {
+            tasks.spawn("dir-balancer", crate::dir_balancer::run(table.clone()));
+        }
 
         tasks.spawn("offline-replicas", table.clone().report_offline(registry.clone(), metadata.clone()));
         tasks.spawn("producer-limit", crate::producer_limit::run(table.clone()));

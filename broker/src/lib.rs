@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`partition`] | a replica's log, role and waiting requests |
 //! | [`log_dirs`], `mover` | the log directories, and the moves of replicas between them |
+//! | `dir_balancer` | moves replicas off a nearly full log directory |
 //! | [`api`] | one handler per API key |
 //! | `server` | sockets, framing and response order |
 //! | [`delegation`] | requests that a broker sends for a user of its console |
@@ -35,6 +36,7 @@ mod cleaner;
 pub mod clock_survey;
 mod cluster_policy;
 pub mod delegation;
+mod dir_balancer;
 pub mod disk_health;
 pub mod error;
 mod expiry;

@@ -2,6 +2,7 @@
 //! `placement` decides which of them has a replica.
 
 pub(crate) mod placement;
+pub(crate) mod relief;
 pub(crate) mod windows;
 
 use std::ops::Deref;

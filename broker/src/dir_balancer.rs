@@ -1,0 +1,104 @@
+//! Requests the moves that relieve a nearly full log directory, one at a time. The cluster's balancer sees only
+//! the sum of a broker's disks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_planner::Disk;
+use loggos_protocol::kafka::disk_health::DiskState;
+use tokio::time::{Instant, sleep};
+
+use crate::config::BalanceMode;
+use crate::log_dirs::relief::{self, Usage};
+use crate::log_dirs::{Directory, PartitionKey};
+use crate::partition::{Partition, Table};
+
+/// The pause before each decision, in which the space that the last move has freed is measured.
+const INTERVAL: Duration = Duration::from_secs(10);
+const MOVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a replica stays after its move, which may have failed or been cancelled.
+const COOLDOWN: Duration = Duration::from_secs(3600);
+
+pub(crate) async fn run(table: Arc<Table>) {
+    let dirs = &table.dirs().open;
+    let mut recent: BTreeMap<PartitionKey, Instant> = BTreeMap::new();
+    loop {
+        sleep(INTERVAL).await;
+        recent.retain(|_, ended| ended.elapsed() < COOLDOWN);
+
+        // A move in progress takes space that no measurement shows yet.
+        let has_moves = dirs.iter().any(|dir| !table.moves_to(dir).is_empty());
+        if !is_enabled(&table) || has_moves || !dirs.iter().any(|dir| is_nearly_full(dir)) {
+            continue;
+        }
+
+        let usages = Vec::from_iter(dirs.iter().filter_map(|dir| usage(&table, dir, &recent)));
+        if let Some((key, target)) = relief::next_move(&usages) {
+            move_replica(&table, key, &dirs[target]).await;
+            recent.insert(key, Instant::now());
+        }
+    }
+}
+
+/// Requests a move and awaits its end. Cancels it if it would stall, or only fill another disk.
+async fn move_replica(table: &Table, key: PartitionKey, target: &Directory) {
+    let Some(partition) = table.get_by_id(key.0, key.1) else { return };
+    tracing::info!(log = %partition.log().id(), dir = target.name, "moving a replica off a nearly full disk");
+    table.request_move(key, target);
+
+    while table.moves_to(target).iter().any(|(moving, _)| *moving == key) {
+        let may_continue = is_enabled(table)
+            && may_move(table, &partition)
+            && may_receive(table, target)
+            && !is_nearly_full(target);
+        if !may_continue {
+            // A switch that has begun still completes.
+            table.update_move(key, target, None);
+        }
+        sleep(MOVE_CHECK_INTERVAL).await;
+    }
+}
+
+fn usage(
+    table: &Table,
+    dir: &Directory,
+    recent: &BTreeMap<PartitionKey, Instant>,
+) -> Option<Usage<PartitionKey>> {
+    if matches!(dir.state(), DiskState::Hung | DiskState::Failed) {
+        return None;
+    }
+
+    let mut partitions = table.all_in(dir);
+    partitions.retain(|partition| !recent.contains_key(&partition.key()) && may_move(table, partition));
+    let replicas = partitions.iter().map(|partition| (partition.key(), partition.log().size())).collect();
+    Some(Usage { index: dir.index, disk: disk(dir)?, may_receive: may_receive(table, dir), replicas })
+}
+
+fn is_enabled(table: &Table) -> bool {
+    !matches!(table.configs().loggos_balance_mode, BalanceMode::Off)
+}
+
+/// False for a replica that the mover would wait for, perhaps for ever.
+fn may_move(table: &Table, partition: &Partition) -> bool {
+    let view = table.view();
+    let state =
+        view.topic_by_id(partition.topic_id()).and_then(|topic| topic.partitions.get(&partition.id()));
+    let log = partition.log();
+
+    state.is_some_and(|state| !state.awaited.contains_key(&table.me()))
+        && !log.isolation().is_hung()
+        && !log.integrity().needs_repair()
+}
+
+fn may_receive(table: &Table, dir: &Directory) -> bool {
+    !dir.state().is_sick() && !dir.is_cordoned(&table.configs())
+}
+
+fn is_nearly_full(dir: &Directory) -> bool {
+    disk(dir).is_some_and(Disk::is_nearly_full)
+}
+
+fn disk(dir: &Directory) -> Option<Disk> {
+    dir.space().map(|space| Disk { total_bytes: space.total, available_bytes: space.available })
+}
