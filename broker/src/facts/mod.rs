@@ -28,6 +28,7 @@ use loggos_boxed::boxed;
 use loggos_protocol::facts::{ClientFacts, Points, Rates, Series};
 use loggos_protocol::ids::{BrokerId, GroupId, Timestamp, TopicName, TopicPartition};
 use loggos_registry::{Registry, clock};
+use loggos_storage::space::DiskSpace;
 use parking_lot::Mutex;
 
 use self::clients::Clients;
@@ -153,9 +154,7 @@ impl Collector {
         let mut sample = self.sample_traffic();
         sample.extend(self.sample_lags(at, lags));
         let disks = self.table.dirs().open.iter().filter_map(|dir| dir.space());
-        if let Some(used) =
-            disks.map(|disk| disk.total.saturating_sub(disk.available)).reduce(u64::saturating_add)
-        {
+        if let Some(used) = used_bytes(disks) {
             sample.insert(Series::DiskUsed, used as f64);
         }
 
@@ -214,5 +213,22 @@ impl Collector {
                 leaderless.insert(partition, since);
             }
         }
+    }
+}
+
+/// Directories may share a file system, which counts once.
+fn used_bytes(disks: impl Iterator<Item = DiskSpace>) -> Option<u64> {
+    let used = disks.map(|disk| (disk.device, disk.total.saturating_sub(disk.available)));
+    BTreeMap::from_iter(used).into_values().reduce(u64::saturating_add)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_file_system_counts_once() {
+        let disk = |device| DiskSpace { total: 100, used: 30, available: 70, device };
+        assert_eq!(used_bytes([1, 2, 1].into_iter().map(disk)), Some(60));
     }
 }
