@@ -1,5 +1,5 @@
-//! Requests the moves that relieve a nearly full log directory, one at a time. The cluster's balancer sees only
-//! the sum of a broker's disks.
+//! Requests the moves that relieve a nearly full log directory, one at a time. The cluster's balancer sees
+//! only the sum of a broker's disks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use crate::{Log, LogSlice};
 
 /// With so many threads in its writes, a directory is crowded. This bounds the threads that a hang takes.
 const WRITERS_MAX: usize = 16;
-/// With so many calls waiting for its disk, a directory is saturated. It is a quarter of tokio's blocking pool.
+/// With so many calls waiting for its disk, a directory is saturated: a quarter of tokio's blocking pool.
 const BLOCKED_MAX: usize = 128;
 
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl Isolation {
         self.writers.load(Ordering::Relaxed) >= WRITERS_MAX
     }
 
-    /// Whether consumers' reads are to be rejected. Each connection could otherwise leave a thread in the disk
+    /// Whether consumers' reads are rejected. Each connection could otherwise leave a thread in the disk
     /// before the watchdog's timeout.
     #[inline]
     pub fn is_saturated(&self) -> bool {

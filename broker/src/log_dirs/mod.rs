@@ -89,7 +89,7 @@ impl Directory {
         configs.cordoned_log_dirs.iter().any(|name| name == "*" || is_named(self.name.as_ref(), name))
     }
 
-    /// Awaits `work` for a task that other directories need too. `None` as soon as the disk hangs, and without
+    /// Awaits `work` for a task that other directories need too. `None` once the disk hangs, and without
     /// polling `work` if it does already.
     pub(crate) async fn unless_hung<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);

@@ -83,6 +83,7 @@ impl Plan {
                 is_bandwidth_scarce: rng.random_bool(0.3),
                 checkpoint_interval: Duration::from_millis(pick(rng, &[10, 500, 60_000])),
                 open_files: pick(rng, &[2, 8, 1024]),
+                window_bytes_max: usize::MAX,
                 defer_from: pick(rng, &[0, usize::MAX]),
                 inline: false,
             },
