@@ -76,8 +76,8 @@ pub(super) struct Commit {
 pub struct Backpressure(pub(super) Arc<Commit>);
 
 impl Backpressure {
-    /// The most bytes of requests that a connection may have in flight. A disk with more bandwidth or a longer
-    /// latency needs more.
+    /// The most bytes of requests that a connection may have in flight. A disk with more bandwidth or a
+    /// longer latency needs more.
     #[inline]
     pub fn connection_bytes_max(&self) -> usize {
         self.0.throughput.window_bytes() + 2 * self.0.break_even.bandwidth_delay_product()

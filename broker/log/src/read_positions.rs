@@ -8,7 +8,6 @@ use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::Offset;
 
 use crate::segment::BatchPosition;
-use crate::tail::BatchLocation;
 
 /// The most positions per log. A reader has one; the oldest is dropped, and its reader uses the index.
 const POSITIONS_MAX: usize = 64;
@@ -16,6 +15,25 @@ const POSITIONS_MAX: usize = 64;
 /// Counts the changes that move or remove batches. A reader takes it before its lookup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LayoutVersion(u64);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchLocation {
+    pub base: Offset,
+    pub next: Offset,
+    pub segment: Offset,
+    pub position: u64,
+    pub len: u64,
+    pub is_sparse: bool,
+}
+
+impl BatchLocation {
+    pub(super) const fn new(header: &BatchHeader, segment: Offset, position: u64) -> Self {
+        let base = header.base_offset;
+        let next = header.next_offset();
+        let len = header.total_len() as u64;
+        Self { base, next, segment, position, len, is_sparse: header.is_sparse() }
+    }
+}
 
 /// Where in a segment the bytes before `upto` end.
 #[derive(Clone, Copy, Debug)]

@@ -15,11 +15,10 @@ use loggos_protocol::kafka::fetch_response::Records;
 use loggos_storage::disk::DiskFile;
 
 use crate::checksums::{Checked, Checksums};
-use crate::read_positions::{LayoutVersion, batch_after};
+use crate::read_positions::{BatchLocation, LayoutVersion, batch_after};
 use crate::segment::Segment;
 use crate::segment::{BatchPosition, EmptyPairs};
 use crate::segment_list::corrupt;
-use crate::tail::BatchLocation;
 use crate::{CachedPart, Log, LogError};
 
 /// With batches of this size, sending a partial one costs more than the lookup that avoids it.

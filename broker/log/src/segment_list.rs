@@ -11,9 +11,9 @@ use loggos_sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use crate::commit::Commit;
 use crate::policy::{BatchFacts, SegmentFacts};
-use crate::read_positions::{LayoutVersion, ReadableEnd};
+use crate::read_positions::{BatchLocation, LayoutVersion, ReadableEnd};
 use crate::segment::{Hole, Segment, is_corruption};
-use crate::tail::{BatchLocation, Tail};
+use crate::tail::Tail;
 use crate::{Core, LogError, TopicConfig, policy, swap};
 
 /// Lock order: the log's writer, `swap`, `list`, `tail`.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::Offset;
 
-use crate::read_positions::ReadPositions;
+use crate::read_positions::{BatchLocation, ReadPositions};
 
 /// The last batches whose positions are kept in memory, so that a reader near the end needs no index.
 const TAIL_BATCHES: usize = 128;
@@ -19,25 +19,6 @@ pub(super) struct Tail {
     batches: VecDeque<BatchLocation>,
     /// Whatever outdates a position of the tail invalidates these too.
     pub readers: ReadPositions,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct BatchLocation {
-    pub base: Offset,
-    pub next: Offset,
-    pub segment: Offset,
-    pub position: u64,
-    pub len: u64,
-    pub is_sparse: bool,
-}
-
-impl BatchLocation {
-    pub(super) const fn new(header: &BatchHeader, segment: Offset, position: u64) -> Self {
-        let base = header.base_offset;
-        let next = header.next_offset();
-        let len = header.total_len() as u64;
-        Self { base, next, segment, position, len, is_sparse: header.is_sparse() }
-    }
 }
 
 impl Tail {

@@ -4,7 +4,7 @@
 //! So no two directories of one incarnation have different copies of a partition.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_storage::space::DiskSpace;
@@ -25,10 +25,10 @@ pub struct Candidate {
 /// Directories are named by their index.
 #[derive(Debug, Default)]
 pub struct Placement {
-    homes: HashMap<PartitionKey, usize>,
+    homes: BTreeMap<PartitionKey, usize>,
     /// The number of replicas in each directory, and of those of each topic.
-    counts: HashMap<usize, u64>,
-    topic_counts: HashMap<(usize, TopicId), u64>,
+    counts: BTreeMap<usize, u64>,
+    topic_counts: BTreeMap<(usize, TopicId), u64>,
     preferences: BTreeMap<(TopicName, PartitionId), usize>,
 }
 

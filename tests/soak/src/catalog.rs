@@ -114,6 +114,7 @@ pub const SOAK: &[Entry] = &[
     simulation("secret-exchange", 1, Lib("loggos-coordinator"), "peer::exchange::simulation::a_secured_ensemble_forms_with_one_secret_and_never_shares_it_afterwards"),
     simulation("agent", 4, Lib("loggos-agent"), "tail::tests::every_line_arrives_once_and_in_order_whatever_rotation_does"),
     properties("loggos-agent"),
+    properties("loggos-broker"),
     properties("loggos-budget"),
     properties("loggos-client"),
     properties("loggos-clock"),

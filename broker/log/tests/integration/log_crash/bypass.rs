@@ -181,9 +181,11 @@ fn a_direct_write_is_checked_before_it_is_sent() {
 #[test]
 fn a_read_ahead_checks_the_next_slice() {
     let world = World::new();
-    assert!((0..6).all(|batch| world.produce(batch * LARGE, LARGE)));
+    // Two such batches exceed the smallest read-ahead.
+    let records = 2 * LARGE;
+    assert!((0..6).all(|batch| world.produce(batch * records, records)));
     let read = |batch: u64, bytes| {
-        let slice = world.log.read(Offset::new((batch * LARGE) as i64), world.log.log_end(), (bytes, true));
+        let slice = world.log.read(Offset::new((batch * records) as i64), world.log.log_end(), (bytes, true));
         slice.expect("read").expect("a slice")
     };
     let bytes = read(0, 1).len() * 3 / 2;
