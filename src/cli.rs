@@ -32,7 +32,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Subcommand)]
 enum Subcommands {
     /// Run a broker and a coordination server (or a broker alone, with --coordinator)
-    Serve(Role<ServeOptions>),
+    Serve(Box<Role<ServeOptions>>),
     /// Run a coordination server alone, or show and change the membership of its ensemble
     #[command(after_help = COORDINATOR_EXAMPLES)]
     Coordinator(CoordinatorArgs),
@@ -189,7 +189,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     }
 
     match cli.command {
-        Some(Subcommands::Serve(role)) => resolve(role, role_matches, Target::Serve, server),
+        Some(Subcommands::Serve(role)) => resolve(*role, role_matches, Target::Serve, server),
         Some(Subcommands::Config(ConfigCommand::Broker(command))) => {
             Ok(Command::Tool(Tool::Client(ClientTool::BrokerConfig(command))))
         }

@@ -67,7 +67,8 @@ impl Succession {
         }
 
         let duplicates = self.custody.duplicates();
-        for dir in dirs.open.iter().cloned() {
+        for dir in &dirs.open {
+            let dir = Arc::clone(dir);
             let keys = Vec::from_iter(duplicates.keys().copied());
             blocking(move || Ok(dir.recover(&keys)?)).await?;
         }

@@ -70,7 +70,7 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
     loop {
         let view = metadata.view();
         let configs = table.configs();
-        let is_set = configs.sources().is_set(&keys::broker::num_replica_fetchers);
+        let is_set = configs.sources().is_set(keys::broker::num_replica_fetchers);
         // It never falls, or a broker's failure would resize and so restart the fetchers of the others.
         peers = view.brokers.len().saturating_sub(1).max(peers);
         let memory_bytes = loggos_budget::fitted(usize::MAX, MEMORY_DIVISOR) / peers;

@@ -53,13 +53,17 @@ fn copy(disk: &SimDisk, from: &str, to: &str) {
     for (path, len) in disk.files() {
         let Ok(rest) = path.strip_prefix(from) else { continue };
         let mut bytes = vec![0; len];
-        disk.open(&path, OpenMode::default()).unwrap().read_exact_at(&mut bytes, 0).unwrap();
+        disk.open(&path, OpenMode::default())
+            .expect("the disk works")
+            .read_exact_at(&mut bytes, 0)
+            .expect("the disk works");
 
         let path = Path::new(to).join(rest);
-        disk.create_dir_all(path.parent().unwrap()).unwrap();
-        let file = disk.open(&path, OpenMode { create: true, ..OpenMode::default() }).unwrap();
+        disk.create_dir_all(path.parent().expect("the disk works")).expect("the disk works");
+        let file =
+            disk.open(&path, OpenMode { create: true, ..OpenMode::default() }).expect("the disk works");
         if len > 0 {
-            file.write_all_at(&[IoSlice::new(&bytes)], 0).unwrap();
+            file.write_all_at(&[IoSlice::new(&bytes)], 0).expect("the disk works");
         }
     }
 }
