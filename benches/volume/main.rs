@@ -41,7 +41,7 @@ struct Options {
     /// Seconds of each load
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Seconds of load before the measurement [default: 2, and 10 for Kafka]
+    /// Seconds of load before the measurement [default: 5, and 10 for Kafka]
     #[arg(long)]
     warm: Option<u64>,
     /// The volumes' file system

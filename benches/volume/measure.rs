@@ -92,7 +92,7 @@ fn produce(
             Duration::from_secs(seconds),
         )
     };
-    saturate(options.warm.unwrap_or(if broker.kind.is_kafka() { 10 } else { 2 }))?;
+    saturate(options.warm.unwrap_or(if broker.kind.is_kafka() { 10 } else { 5 }))?;
     volumes.sync()?;
 
     let counters = volumes.all.iter().map(Volume::counters).collect::<io::Result<Vec<_>>>()?;

@@ -34,6 +34,8 @@ const WINDOW_BYTES_PER_SYNC: usize = 4 << 20;
 const BACKLOG_WINDOWS_MAX: usize = 2;
 /// After a round, producers get this time to receive their responses and to send more.
 const TURNAROUND: Duration = Duration::from_millis(2);
+/// A round of few logs counts as so many, because it still takes the operations of a commit.
+const ROUND_LOGS_MIN: usize = 12;
 /// The longest time that the next round leaves to a round of many logs.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
@@ -179,7 +181,8 @@ impl SyncPool {
         let logs: Vec<_> = state.queue.drain(..).collect();
         let size = logs.len();
         state.round = Some(Round { size, ready: Vec::new(), synced: Vec::new() });
-        state.next_round_at = Some(Instant::now() + (interval * size as u32).min(ROUND_INTERVAL_MAX));
+        let disk_time = interval * size.max(ROUND_LOGS_MIN) as u32;
+        state.next_round_at = Some(Instant::now() + disk_time.min(ROUND_INTERVAL_MAX));
 
         // With all data under way, the first sync's commit also has the other files' new lengths.
         for log in &logs {

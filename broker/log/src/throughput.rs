@@ -13,7 +13,7 @@ use crate::scarcity::{Sample, Scarcity};
 
 /// A sample outlasts the burst that a throttled volume lets through: by its time, or else by its bytes.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(500);
-const SAMPLE_BYTES: u64 = 192 << 20;
+const SAMPLE_BYTES: u64 = 128 << 20;
 /// A journal write that takes this long has waited for the disk's bandwidth.
 const CONGESTED_FROM: Duration = Duration::from_millis(3);
 /// For how long the highest rate counts. A volume's burst credits run out.

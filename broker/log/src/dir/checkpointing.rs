@@ -179,14 +179,14 @@ impl Inner {
         // files, so that the later ones are short. Written and synced one by one, a thousand logs delayed all
         // journals on the disk ten times as long (docs/decisions/0006).
         self.refill(due.iter().map(|one| &one.log))?;
-        self.for_each_overlapped(due, |one| {
+        self.for_each_overlapped(due, 1, |one| {
             self.write_out_in_steps(&one.log)?;
             let bytes = for_each_dirty(&one.log, Segment::write_out)?.into_iter().sum();
             self.commit.throughput.counts.written_back.add(bytes);
             Ok(())
         })?;
 
-        self.for_each_overlapped(due, |one| {
+        self.for_each_overlapped(due, 0, |one| {
             // Appends have gone on meanwhile.
             self.write_out_in_steps(&one.log)?;
             self.sync_log(&one.log, one.is_new)

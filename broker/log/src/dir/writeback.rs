@@ -59,11 +59,15 @@ impl Inner {
     }
 
     /// Calls `work`, which waits for the disk, on each item. `Ok` means that every call has succeeded.
+    ///
+    /// The journal learns how long the rest will take, with `later_passes` like this one.
     pub(super) fn for_each_overlapped<T: Sync>(
         &self,
         items: &[T],
+        later_passes: usize,
         work: impl Fn(&T) -> Result<(), LogError> + Sync,
     ) -> Result<(), LogError> {
+        let began = Instant::now();
         let rest = Mutex::new(items.iter());
         let errors = Mutex::new(Vec::new());
 
@@ -73,6 +77,11 @@ impl Inner {
                 Ok(()) => self.progress.step(),
                 Err(error) => errors.lock().push(error),
             }
+
+            let unbegun = rest.lock().len();
+            let time_each = began.elapsed() / (items.len() - unbegun) as u32;
+            let calls_left = unbegun + later_passes * items.len();
+            self.commit.journal().expect_release_in(time_each * calls_left as u32);
             errors.lock().is_empty()
         };
         parallel::overlap(|| self.depth(1), step);

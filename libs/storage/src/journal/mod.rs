@@ -41,6 +41,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_sync::Mutex;
@@ -209,7 +210,7 @@ impl JournalError {
 pub type Done = Box<dyn FnOnce(Result<Lsn, JournalError>) + Send>;
 
 /// Receives the number of entries and the duration of each write.
-pub type Observer = Box<dyn Fn(usize, std::time::Duration) + Send + Sync>;
+pub type Observer = Box<dyn Fn(usize, Duration) + Send + Sync>;
 
 /// The handle of a journal; closing waits for what was appended.
 pub struct Journal {
@@ -335,7 +336,7 @@ impl Journal {
 
     /// The share of a ring that is not released.
     pub fn used(&self) -> f64 {
-        self.shared.used(&self.shared.queue.lock())
+        self.shared.ring(&self.shared.queue.lock()).used
     }
 
     /// Whether the disk has had no space for a new file since the last call. Released files are reused
@@ -500,10 +501,16 @@ impl Journal {
         self.direct
     }
 
+    /// Lets a filling ring spread its free bytes over the estimated `time` until the next release.
+    pub fn expect_release_in(&self, time: Duration) {
+        self.shared.queue.lock().release_in = time;
+    }
+
     /// Lets everything before `lsn` be overwritten: the caller has made it durable elsewhere.
     pub fn release_before(&self, lsn: Lsn) {
         let mut queue = self.shared.queue.lock();
         queue.released = queue.released.max(lsn);
+        queue.release_in = Duration::ZERO;
         let was_throttled = queue.throttled_until.take().is_some();
         drop(queue);
 

@@ -4,10 +4,12 @@
 use std::collections::VecDeque;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use loggos_sync::{Condvar, Instant, Mutex, MutexGuard, unlocked};
 
 use super::pacing::Pacing;
+use super::throttle::Ring;
 use super::{Append, JournalError, Lsn, Observer};
 
 /// The room that a [change](super::Journal::change) may take.
@@ -67,6 +69,8 @@ pub(super) struct Queue {
     pub has_timer: bool,
     /// Everything before it may be overwritten.
     pub released: Lsn,
+    /// As [`Ring::release_in`].
+    pub release_in: Duration,
     pub durable_end: Lsn,
     /// Whether appends have found no room, and none has been written since.
     pub is_starved: bool,
@@ -253,9 +257,10 @@ impl Queue {
 }
 
 impl Shared {
-    pub(super) fn used(&self, queue: &Queue) -> f64 {
+    pub(super) fn ring(&self, queue: &Queue) -> Ring {
         let bytes = queue.durable_end.position.saturating_sub(queue.released.position);
-        bytes as f64 / self.capacity_bytes as f64
+        let used = bytes as f64 / self.capacity_bytes as f64;
+        Ring { capacity_bytes: self.capacity_bytes, used, release_in: queue.release_in }
     }
 
     /// Notes a group's result, and runs the callbacks that are due unless another thread is doing that.

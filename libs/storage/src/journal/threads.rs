@@ -7,7 +7,7 @@ use loggos_sync::{Instant, Mutex, MutexGuard, unlocked};
 
 use super::queue::{Group, Queue, Shared};
 use super::writer::Writer;
-use super::{JournalError, Lsn, throttle};
+use super::{JournalError, Lsn};
 use crate::contention::Device;
 
 pub(super) const NAME: &str = "journal";
@@ -50,7 +50,7 @@ impl Threads<'_> {
             queue.last_begun = Some(began);
 
             let bytes = group.appends.iter().map(|append| append.bytes).sum();
-            let delay = throttle::delay(bytes, self.shared.used(&queue));
+            let delay = self.shared.ring(&queue).delay(bytes);
             queue.throttled_until = if delay.is_zero() { None } else { Some(began + delay) };
 
             let result = unlocked(&mut queue, || {
