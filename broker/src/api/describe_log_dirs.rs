@@ -59,6 +59,7 @@ fn describe(context: &Context, request: &DescribeLogDirsRequest, dir: &Directory
             .iter()
             .any(|topic| names::topic(&topic.topic) == *name && topic.partitions.contains(&partition.raw())),
     };
+    // The status takes locks that a thread may hold while it waits for a hung disk.
     let with_compaction =
         request.unknown_tagged_fields.contains_key(&STATUS_TAG) && !dir.isolation().is_hung();
 

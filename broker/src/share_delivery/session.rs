@@ -226,6 +226,7 @@ impl Session {
 
         // Under the lock, so that a new session of the member loses no record to this release.
         for attached in self.end().into_values().filter_map(|entry| entry.claim) {
+            // This fails only for a claim that is loading or has ended, in which the member holds no record.
             let _ = attached.claim.change(|state| {
                 if counts_attempt {
                     state.release_all(&self.member, now())

@@ -16,11 +16,13 @@ pub(super) type SharedAcl = Arc<Vec<Acl>>;
 /// schemes, so a server adds it only when no such version can be in its ensemble. Entries without it apply as
 /// they always did.
 pub(crate) fn login_schemes_mark() -> Id {
+    // The mark grants nothing: it is no address, and `auth` leaves out the scheme `ip`.
     Id { scheme: "ip".to_owned(), id: "level-1".to_owned() }
 }
 
 /// Whether a client with these identities has the permission.
 pub(super) fn allows(acl: &[Acl], perm: i32, ids: &[Id]) -> bool {
+    // An empty ACL allows everything, as in ZooKeeper. No client can set one, because `resolve` rejects it.
     acl.is_empty()
         || ids.iter().any(|id| id.scheme == "super")
         || acl.iter().any(|entry| entry.perms & perm != 0 && is_one_of(&entry.id, ids))

@@ -99,6 +99,7 @@ async fn find(cluster: &SecuredCluster, node: &str) -> Result<Option<RegistryUse
 }
 
 /// Keeps the unmarked certificate of a user that is being removed from ever counting as a Kafka user's.
+/// Older versions issued such certificates, which don't say that they are a registry user's.
 async fn retire_certificate(cluster: &SecuredCluster, name: &str) -> Result<(), Failure> {
     let Some(since) = find(cluster, &node_of(name)?).await?.and_then(|user| user.unmarked_since()) else {
         return Ok(());

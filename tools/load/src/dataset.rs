@@ -59,6 +59,7 @@ pub async fn describe(
         return Ok(subject);
     }
 
+    // Concurrent first runs may sample different records, so all take the choice that is stored first.
     subject.layout.text = match fixed {
         None if is_parquet => {
             Some(agree(root, &options.topic, sample(consumer, &partitions, options.since).await?).await?)

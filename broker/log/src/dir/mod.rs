@@ -369,11 +369,13 @@ impl LogDir {
         }
 
         self.inner.wake.notify_all();
+        // An idle maintenance thread waits for activity instead of `wake`.
         self.inner.commit.activity.note();
         if let Some(thread) = self.maintenance.lock().take() {
             let _ = thread.join();
         }
 
+        // Waits for a deferred recovery, which would otherwise add a log that is not closed here.
         let _recovering = self.inner.deferred.recovering.lock();
         for log in self.logs() {
             log.flush();

@@ -62,6 +62,7 @@ impl Producers {
 
         for (id, earlier) in &earlier {
             self.states.entry(*id).or_insert_with(|| earlier.clone()).inherit(earlier);
+            // An inherited marker is not in `unreplicated`, so a truncation can't undo it.
             let marker_end = earlier.last_marker.map_or(Offset::ZERO, |marker| marker.offset.next());
             self.undoable_from = self.undoable_from.max(marker_end);
         }

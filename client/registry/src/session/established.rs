@@ -100,6 +100,7 @@ impl Established {
 
     /// See [`super::Session::prove`].
     pub async fn prove(&self) -> Result<(), RegistryError> {
+        // A write is ordered with the session's expiry, and deleting an absent node changes nothing.
         match self.touching(call_raw(|| self.client.delete("/no-such-node", None))).await? {
             // The session is checked first, so any error about the node proves that the session exists.
             Ok(()) | Err(zk::Error::NoNode | zk::Error::NoAuth) => Ok(()),

@@ -422,6 +422,7 @@ impl Journal {
             Order::First => queue.appends.push_front(append),
         }
 
+        // Only the first append wakes a thread. A thread that leaves appends in the queue wakes the next.
         let needs_thread = queue.appends.len() == 1 && queue.needs_thread();
         drop(queue);
         if needs_thread {

@@ -46,6 +46,7 @@ impl Shares {
                 Err(_) => Stored::decode(base.unwrap_or_default(), None),
                 stored => stored,
             };
+            // Without its state the group starts over, which repeats records and skips none.
             let stored = stored.ok().flatten().unwrap_or_else(|| {
                 unreadable.push(format!("{group} in {partition}"));
                 Stored::starting_at(Offset::ZERO)
@@ -64,6 +65,8 @@ impl Shares {
             // The old cluster's epochs must neither fence a new leader nor look like a truncation.
             let leader_epoch = LeaderEpoch::NONE;
             let end_epoch = LeaderEpoch::NONE;
+            // A pending batch of dead letters has a producer id and sequence of the old cluster, so it is not
+            // repeated as it is.
             let mut stored = Stored { leader_epoch, end_epoch, pending: None, ..stored.clone() };
             if stored.end > end {
                 lowered.push(format!("{group} in {partition} from {} to {end}", stored.end));

@@ -68,6 +68,8 @@ impl Start<'_> {
 
 impl Findings {
     pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
+        // This is the import's staging directory, whose files are all synced before they are moved into
+        // place.
         fs::write(data_dir.join(FILE), serde_json::to_vec_pretty(self)?)
     }
 }

@@ -228,6 +228,7 @@ fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
         let group = &part.group;
         let topic = &part.partition.0;
         let committed = &part.committed;
+        // `drop_invalid` has seen a version, and a group with commits in flight is not deleted.
         let version = *versions.entry(group).or_insert_with(|| committed.fence.version().unwrap_or_default());
         let exists = committed.contains(&part.partition);
         let first_of_topic =

@@ -198,6 +198,8 @@ impl StreamsState {
         topology: &Arc<Topology>,
     ) -> Result<(), Rejection> {
         let id = &beat.member;
+        // A member with an older topology may join. The group keeps its own, and reports `STALE_TOPOLOGY` to
+        // that member.
         if *topology != self.topology {
             if self.members.is_empty() {
                 *self = Self::new(config, self.epoch, Arc::clone(topology));
