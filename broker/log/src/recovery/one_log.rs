@@ -31,7 +31,8 @@ pub(super) fn list(
     dir: &Path,
     wanted: impl Fn(&ReplicaFile) -> bool,
 ) -> io::Result<Option<Listed>> {
-    let identity = ReplicaFile::read(files.disk().as_ref(), dir).ok().flatten().filter(wanted);
+    // An I/O error must not pass for another replica's directory, which the replay of a creation removes.
+    let identity = ReplicaFile::read(files.disk().as_ref(), dir)?.filter(wanted);
     let Some(replica) = identity.and_then(|identity| identity.replica()) else { return Ok(None) };
 
     let entries = swap::recover(files.disk().as_ref(), dir)?;
@@ -165,5 +166,23 @@ pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut Recovering, now: Timestamp)
             log.failure = Some(error);
             log.is_incomplete = true;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_storage::disk::FsDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_file_that_fails_to_open_is_not_taken_for_a_missing_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = OpenFiles::new(Arc::new(FsDisk), dir.path(), 8);
+        assert!(matches!(list(&files, dir.path(), |_| true), Ok(None)));
+
+        // A link to itself can't be opened.
+        std::os::unix::fs::symlink("replica.json", dir.path().join("replica.json")).unwrap();
+        assert!(list(&files, dir.path(), |_| true).is_err());
     }
 }
