@@ -48,7 +48,7 @@ pub enum BrokerError {
     SecretMismatch,
     #[error("--data-dir: {0}")]
     StorePolicy(#[source] TrustError),
-    #[error("--data-dir: {0}")]
+    #[error("{option}: {0}", option = option_for(.0))]
     Log(#[from] LogError),
     #[error("--log-dirs: {0}")]
     Directory(#[from] DirectoryError),
@@ -136,4 +136,9 @@ pub enum DirectoryError {
     Hung(PathBuf),
     #[error("can't write to {}: {source}", path.display())]
     Unusable { path: PathBuf, source: std::io::Error },
+}
+
+/// The option whose path an operator should check.
+const fn option_for(error: &LogError) -> &'static str {
+    if matches!(error, LogError::JournalMissing { .. }) { "--journal-dir" } else { "--data-dir" }
 }
