@@ -87,6 +87,9 @@ pub struct TopicPlan {
     pub cleanup: Cleanup,
     pub has_transactions: bool,
     pub is_queue: bool,
+    pub has_dead_letters: bool,
+    /// Whether it is a mirror's copy, whose batches bring their offsets.
+    pub is_copy: bool,
     pub is_tiered: bool,
     /// The largest value of a record.
     pub value_bytes: usize,
@@ -113,6 +116,8 @@ impl TopicPlan {
             is_queue: matches!(cleanup, Never | DeleteRecords)
                 && flush != Flush::Lazy
                 && rng.random_ratio(1, 3),
+            has_dead_letters: false,
+            is_copy: false,
             is_tiered: has_tier && flush != Flush::Lazy,
             value_bytes,
             segment_bytes: (value_bytes + 100) * *[6, 30, 1_000].choose(rng).unwrap(),
@@ -129,6 +134,9 @@ impl TopicPlan {
         configs.push(("internal.segment.bytes", self.segment_bytes.to_string()));
         configs.push(("min.insync.replicas", self.min_in_sync.to_string()));
         configs.push(("remote.storage.enable", self.is_tiered.to_string()));
+        if self.is_copy {
+            configs.push(("loggos.append.offsets", "given".to_owned()));
+        }
         if self.is_tiered {
             configs.push(("local.retention.ms", "500".to_owned()));
         }
@@ -191,7 +199,17 @@ impl Plan {
         };
         plan.moves_between_log_dirs &= plan.layout.has_several_log_dirs();
         plan.add_faults_of_layout(rng);
+        plan.add_dead_letters_and_copies(rng);
         plan
+    }
+
+    fn add_dead_letters_and_copies(&mut self, rng: &mut SmallRng) {
+        // Letters are read only at the end, so flipped bits could pile up in all of their replicas.
+        let flips_bits = self.faults.contains(&Fault::FlippedBit);
+        for topic in &mut self.topics {
+            topic.has_dead_letters = topic.is_queue && !flips_bits && rng.random_ratio(2, 3);
+            topic.is_copy = !topic.is_queue && !topic.has_transactions && rng.random_ratio(1, 6);
+        }
     }
 
     fn add_faults_of_layout(&mut self, rng: &mut SmallRng) {

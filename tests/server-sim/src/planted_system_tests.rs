@@ -14,10 +14,11 @@ fn find(bug: &'static str, can_show: impl Fn(&Plan) -> bool, symptoms: &[&str]) 
     let is_strict = |plan: &Plan| {
         plan.topics.iter().all(|topic| topic.flush != Flush::Lazy && topic.cleanup == Cleanup::Never)
     };
-    // Further log directories make a run slower, and no bug needs them.
+    // Further log directories make a run slower, and no bug needs them. A copy has no idempotent producers.
     let worlds = (0..)
         .map(|seed| World::new(seed, false))
         .filter(|world| !world.plan.layout.has_several_log_dirs())
+        .filter(|world| world.plan.topics.iter().all(|topic| !topic.is_copy))
         .filter(|world| is_strict(&world.plan) && can_show(&world.plan));
 
     for (attempt, mut world) in worlds.take(ATTEMPTS).enumerate() {

@@ -7,7 +7,9 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use crate::faults::Faults;
 use crate::plan::Cleanup;
 use crate::servers;
-use crate::workload::{admin, checks, consumer, log_dirs, offsets, producer, queue, transactions};
+use crate::workload::{
+    admin, checks, consumer, dead_letters, forks, log_dirs, offsets, producer, queue, transactions,
+};
 use crate::world::{LIVENESS_TIMEOUT, World};
 
 type Tasks<'a> = FuturesUnordered<LocalBoxFuture<'a, ()>>;
@@ -32,6 +34,11 @@ async fn course(world: &World) {
     checks::await_recovery(world).await;
     for topic in &world.plan.topics {
         world.require("a new topic", LIVENESS_TIMEOUT, admin::create_topic(world, topic)).await;
+        if topic.has_dead_letters {
+            world
+                .require("a dead-letter topic", LIVENESS_TIMEOUT, dead_letters::create_topic(world, topic))
+                .await;
+        }
         if topic.is_queue {
             let configured = world.retry(async || queue::configure(world, topic).await);
             world.require("a group's configs", LIVENESS_TIMEOUT, configured).await;
@@ -48,7 +55,10 @@ async fn course(world: &World) {
     checks::await_moves(world).await;
     checks::read_everything(world).await;
     checks::drain_queues(world).await;
+    checks::await_dead_letters(world).await;
     checks::wake_waiting_fetches(world).await;
+    checks::probe_divergence(world).await;
+    forks::replace_sources(world).await;
 }
 
 fn clients(world: &World) -> Tasks<'_> {

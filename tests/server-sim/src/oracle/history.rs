@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 
+use super::PartitionId;
 use super::record::{RecordId, Sent};
 use crate::plan::{Cleanup, TopicPlan};
 
@@ -16,6 +17,10 @@ pub struct History {
     pub confirmed_start: i64,
     /// The offsets whose acceptance by the share group is confirmed.
     pub accepted: BTreeSet<i64>,
+    /// The offsets whose rejection, or release at the last attempt, is confirmed.
+    pub given_up: BTreeSet<i64>,
+    /// The offsets that a mirror has sent without a record.
+    pub sent_gaps: BTreeSet<i64>,
     delivered: BTreeSet<i64>,
     number: i32,
     by_offset: BTreeMap<i64, Sent>,
@@ -37,6 +42,8 @@ impl History {
             requested_start: 0,
             confirmed_start: 0,
             accepted: BTreeSet::new(),
+            given_up: BTreeSet::new(),
+            sent_gaps: BTreeSet::new(),
             delivered: BTreeSet::new(),
             number,
             by_offset: BTreeMap::new(),
@@ -44,9 +51,20 @@ impl History {
         }
     }
 
+    pub(super) fn move_to(&mut self, topic: &TopicPlan, partition: PartitionId) {
+        self.topic = topic.clone();
+        for record in self.by_offset.values_mut() {
+            record.partition = partition;
+        }
+    }
+
     /// The offset after the last committed record.
     pub fn end(&self) -> i64 {
         self.by_offset.last_key_value().map_or(0, |(offset, _)| offset + 1)
+    }
+
+    pub fn record_at(&self, offset: i64) -> Option<&Sent> {
+        self.by_offset.get(&offset)
     }
 
     pub fn may_be_deleted(&self, offset: i64) -> bool {
@@ -60,6 +78,10 @@ impl History {
 
     pub fn insert(&mut self, offset: i64, record: Sent) {
         let id = record.id;
+        if self.topic.is_copy {
+            assert_eq!(record.given_offset, Some(offset), "{self}: record {id} is not at a given offset");
+        }
+
         if let Some(earlier) = self.by_offset.insert(offset, record) {
             assert_eq!(earlier.id, id, "{self}: the record at offset {offset} has changed");
             return;
@@ -84,6 +106,7 @@ impl History {
             !self.accepted.contains(&offset),
             "{self}: offset {offset} is delivered after its acceptance"
         );
+        assert!(!self.given_up.contains(&offset), "{self}: offset {offset} is delivered, but was given up");
         self.delivered.insert(offset);
     }
 
@@ -93,6 +116,11 @@ impl History {
 
     /// A consumer has found no record at these offsets. `all` are the records that were ever sent.
     pub fn check_gap(&self, gap: Range<i64>, all: &[Sent], may_be_aborted: impl Fn(&Sent) -> bool) {
+        let is_mirrored_gap = |offset| self.sent_gaps.contains(&offset) && self.record_at(offset).is_none();
+        if gap.clone().all(is_mirrored_gap) {
+            return;
+        }
+
         assert_eq!(self.topic.cleanup, Cleanup::Compaction, "{self}: a fetch has skipped offsets {gap:?}");
 
         for (offset, missing) in self.by_offset.range(gap) {

@@ -78,6 +78,20 @@ impl Oracle {
         }
     }
 
+    /// Makes a fork answer for its source's records, in place of the source.
+    pub fn move_to_fork(&mut self, source: &TopicPlan, id: Uuid, fork: &TopicPlan) {
+        for original in self.partitions_of(source) {
+            let partition = (id, original.1);
+            let mut history = self.histories.remove(&original).unwrap();
+            history.move_to(fork, partition);
+            self.histories.insert(partition, history);
+
+            for record in self.records.iter_mut().filter(|record| record.partition == original) {
+                record.partition = partition;
+            }
+        }
+    }
+
     pub fn partitions_of(&self, topic: &TopicPlan) -> Vec<PartitionId> {
         self.histories
             .iter()

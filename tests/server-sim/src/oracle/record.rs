@@ -17,6 +17,8 @@ pub struct Sent {
     /// The id and epoch of an idempotent producer.
     pub producer: Option<(i64, i16)>,
     pub transaction: Option<TransactionId>,
+    /// The offset that a mirror has given it.
+    pub given_offset: Option<i64>,
 }
 
 impl Sent {

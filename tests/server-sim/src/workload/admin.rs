@@ -11,6 +11,7 @@ use loggos_protocol::kafka::messages::{
     AlterPartitionReassignmentsRequest, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
 };
 use rand::prelude::*;
+use uuid::Uuid;
 
 use super::connection::Connection;
 use super::{routing, text};
@@ -39,8 +40,13 @@ pub async fn run(world: &World, topic: &TopicPlan) {
 
 /// Creates a topic, after deleting any other of its name.
 pub async fn create_topic(world: &World, topic: &TopicPlan) {
-    let configs = topic.configs().into_iter();
-    let configs = configs.map(|(name, value)| {
+    let id = create_unchecked_topic(world, topic, topic.configs()).await;
+    world.oracle().add_topic(id, topic);
+}
+
+/// Creates a topic without telling the oracle, and returns its id.
+pub async fn create_unchecked_topic(world: &World, topic: &TopicPlan, configs: Vec<(&str, String)>) -> Uuid {
+    let configs = configs.into_iter().map(|(name, value)| {
         CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(&value)))
     });
     let creatable = CreatableTopic::default()
@@ -59,7 +65,7 @@ pub async fn create_topic(world: &World, topic: &TopicPlan) {
     };
     let id = world.retry(attempt).await;
     world.note(format_args!("{} is created as {id}", topic.name));
-    world.oracle().add_topic(id, topic);
+    id
 }
 
 /// Deletes by id, so that a request which the network delays can't hit the next topic of that name.

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 
-use super::{admin, consumer, log_dirs, producer, queue};
+use super::{admin, consumer, dead_letters, divergence, log_dirs, producer, queue};
 use crate::kernel::agenda::Host;
 use crate::oracle::PartitionId;
 use crate::plan::TopicPlan;
@@ -72,6 +72,20 @@ pub async fn drain_queues(world: &World) {
             }
         };
         world.require("a queue to deliver every record", LIVENESS_TIMEOUT, drained).await;
+    }
+}
+
+pub async fn await_dead_letters(world: &World) {
+    for topic in world.plan.topics.iter().filter(|topic| topic.has_dead_letters) {
+        let complete = world.retry(async || dead_letters::check(world, topic).await);
+        world.require("a letter for every record that is given up", LIVENESS_TIMEOUT, complete).await;
+    }
+}
+
+pub async fn probe_divergence(world: &World) {
+    for (topic, id) in partitions(world) {
+        let probed = world.retry(async || divergence::probe(world, &topic, id).await);
+        world.require("a leader to validate epochs", LIVENESS_TIMEOUT, probed).await;
     }
 }
 

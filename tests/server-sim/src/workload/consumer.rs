@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
+use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 
 use super::connection::Connection;
 use super::cursor::{CONSUMER, Cursor, EARLIEST, LATEST};
@@ -110,8 +111,26 @@ pub async fn await_new_record(world: &World, topic: &TopicPlan, partition: Parti
         .await
 }
 
+/// Fetches without a session, and without showing the response to the oracle.
+pub async fn fetch_once(
+    connection: &mut Connection<'_>,
+    (topic, number): PartitionId,
+    position: FetchPartition,
+) -> Option<PartitionData> {
+    let partition = position.with_partition(number).with_partition_max_bytes(10_000);
+    let topic = FetchTopic::default().with_topic_id(topic).with_partitions(vec![partition]);
+    let request = FetchRequest::default()
+        .with_replica_id(CONSUMER.into())
+        .with_session_epoch(NO_SESSION)
+        .with_min_bytes(1)
+        .with_max_wait_ms(400)
+        .with_topics(vec![topic]);
+
+    connection.call(VERSION, &request).await?.responses.pop()?.partitions.pop()
+}
+
 /// A cursor at one end of a partition, and a connection to its leader.
-async fn seek<'a>(
+pub async fn seek<'a>(
     world: &'a World,
     topic: &'a TopicPlan,
     partition: PartitionId,

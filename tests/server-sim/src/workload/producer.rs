@@ -1,16 +1,18 @@
 //! Producers with every `acks`. An idempotent one has up to five batches in flight and retries them.
+//! The producers of a copy are mirrors, which compete for its next offset.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
-use loggos_protocol::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp};
+use loggos_protocol::batch::{self, BatchBuilder, BatchOptions, BatchProducer, RecordView};
+use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use loggos_protocol::kafka::messages::{InitProducerIdRequest, ProduceRequest};
 
 use super::connection::Connection;
-use super::{routing, text};
+use super::cursor::LATEST;
+use super::{consumer, routing, text};
 use crate::kernel::hardware::EPOCH;
 use crate::oracle::{PartitionId, RecordId, Sent, TransactionId};
 use crate::plan::TopicPlan;
@@ -35,6 +37,9 @@ pub struct Producer<'a> {
     /// The id and the epoch, if it is idempotent.
     identity: Option<(i64, i16)>,
     sequence: i32,
+    is_mirror: bool,
+    /// The offset of a mirror's next batch.
+    next_offset: Option<i64>,
     connection: Option<Connection<'a>>,
     unacknowledged: VecDeque<Batch>,
 }
@@ -49,7 +54,10 @@ pub async fn run(world: &World, topic: &TopicPlan) {
         }
 
         let mut producer = Producer::new(world, topic, world.pick(&partitions), None);
-        if world.one_in(3) {
+        if topic.is_copy && world.one_in(8) {
+            world.reach("mirror: an ordinary producer");
+            producer.is_mirror = false;
+        } else if topic.is_copy || world.one_in(3) {
             producer.acks = world.pick(&[0, 1, 1, ALL]);
         } else {
             producer.identity = new_identity(world).await;
@@ -96,6 +104,8 @@ impl<'a> Producer<'a> {
             acks: ALL,
             identity,
             sequence: 0,
+            is_mirror: topic.is_copy,
+            next_offset: None,
             connection: None,
             unacknowledged,
         }
@@ -103,7 +113,19 @@ impl<'a> Producer<'a> {
 
     /// Sends so many new batches. After an error the producer must not be used again.
     pub async fn produce(&mut self, batches: usize) -> Result<(), ErrorCode> {
+        if self.is_mirror && self.next_offset.is_none() {
+            self.resume_at_end().await?;
+        }
+
         for _ in 0..batches {
+            if let Some(offset) = self.next_offset
+                && self.world.one_in(5)
+            {
+                let empty = batch::Batch::placeholder(Offset::new(offset), 0, LeaderEpoch::NONE);
+                let bytes = self.encode(empty);
+                self.unacknowledged.push_back(Batch { bytes, records: 0..0 });
+            }
+
             let batch = self.new_batch();
             self.unacknowledged.push_back(batch);
         }
@@ -124,6 +146,18 @@ impl<'a> Producer<'a> {
         }
     }
 
+    async fn resume_at_end(&mut self) -> Result<(), ErrorCode> {
+        let Some((cursor, leader)) = consumer::seek(self.world, self.topic, self.partition, LATEST).await
+        else {
+            self.world.pause(10..300).await;
+            return Err(ErrorCode::NETWORK_EXCEPTION);
+        };
+
+        self.next_offset = Some(cursor.position);
+        self.connection = Some(leader);
+        Ok(())
+    }
+
     fn check_error(&self, error: ErrorCode) {
         let mut oracle = self.world.oracle();
         let Some(history) = oracle.binding(self.partition) else { return };
@@ -131,6 +165,8 @@ impl<'a> Producer<'a> {
         let is_justified = match error {
             ErrorCode::CORRUPT_MESSAGE => false,
             ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER => history.may_forget_producers(),
+            // Another mirror has taken the offset, or a batch before it was lost with its leader.
+            ErrorCode::INVALID_RECORD => self.is_mirror,
             // The transaction has timed out.
             ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::INVALID_TXN_STATE => self.transaction.is_some(),
             _ => error.retriable(),
@@ -163,6 +199,7 @@ impl<'a> Producer<'a> {
                 padding,
                 producer: self.identity,
                 transaction,
+                given_offset: self.next_offset.map(|offset| offset + (id - first) as i64),
             };
             builder.push(&RecordView {
                 timestamp,
@@ -174,7 +211,22 @@ impl<'a> Producer<'a> {
         }
 
         self.sequence += builder.count();
-        Batch { bytes: builder.build().to_bytes(), records }
+        Batch { bytes: self.encode(builder.build()), records }
+    }
+
+    /// A mirror gives the batch its offset, and may extend it by a gap, as a source's compaction leaves one.
+    fn encode(&mut self, mut batch: batch::Batch) -> Bytes {
+        let Some(offset) = self.next_offset else { return batch.to_bytes() };
+        batch.header.last_offset_delta += self.world.draw(0..3);
+        batch.seal();
+        batch.header.give_offset(Offset::new(offset));
+
+        let end = batch.header.next_offset().raw();
+        self.next_offset = Some(end);
+        if let Some(history) = self.world.oracle().binding(self.partition) {
+            history.sent_gaps.extend(offset + i64::from(batch.header.record_count)..end);
+        }
+        batch.to_bytes()
     }
 
     /// Later versions name a topic by its id, but also add partitions to transactions by themselves.
@@ -252,6 +304,9 @@ impl<'a> Producer<'a> {
             self.topic.name, result.index, self.identity, self.acks, connection.broker, result.base_offset
         ));
 
+        if error.is_none() && self.is_mirror {
+            self.world.reach(if records.is_empty() { "mirror: an empty batch" } else { "mirror: a batch" });
+        }
         if error.is_none() {
             let mut oracle = self.world.oracle();
             for (id, offset) in records.zip(result.base_offset..) {

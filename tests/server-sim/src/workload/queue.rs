@@ -1,4 +1,4 @@
-//! Members of a share group, which has the name of its topic. They accept what they get, or crash with it.
+//! Members of a share group, which has the name of its topic. They acknowledge what they get, or crash.
 
 use loggos_protocol::batch;
 use loggos_protocol::kafka::ErrorCode;
@@ -15,22 +15,57 @@ use loggos_protocol::kafka::messages::{
 
 use super::connection::Connection;
 use super::routing::{self, Coordinator};
-use super::text;
-use crate::oracle::{PartitionId, Sent};
+use super::{dead_letters, text};
+use crate::oracle::{History, PartitionId, Sent};
 use crate::plan::TopicPlan;
 use crate::world::World;
 
 const GROUP_RESOURCE: i8 = 32;
-const ACCEPT: i8 = 1;
+pub const DELIVERY_LIMIT: i16 = 10;
 
-/// Makes the group begin at the first record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Acknowledgement {
+    Accept = 1,
+    Release = 2,
+    Reject = 3,
+}
+
+impl Acknowledgement {
+    /// All members treat a record alike, so a released one runs out of attempts.
+    pub const fn of(topic: &TopicPlan, offset: i64) -> Self {
+        match offset % 16 {
+            1 if topic.has_dead_letters => Self::Release,
+            2 | 3 | 7 | 12 if topic.has_dead_letters => Self::Reject,
+            _ => Self::Accept,
+        }
+    }
+}
+
+/// A record that a member has acquired.
+struct Held {
+    offset: i64,
+    attempt: i16,
+    acknowledgement: Acknowledgement,
+}
+
+/// Makes the group begin at the first record, and names its dead-letter topic.
 pub async fn configure(world: &World, topic: &TopicPlan) -> Option<()> {
-    let configs = [("share.auto.offset.reset", "earliest"), ("share.delivery.count.limit", "10")]
+    let mut configs = vec![
+        ("share.auto.offset.reset", "earliest".to_owned()),
+        ("share.delivery.count.limit", DELIVERY_LIMIT.to_string()),
+    ];
+    if topic.has_dead_letters {
+        configs.push(("errors.deadletterqueue.topic.name", dead_letters::topic_name(topic)));
+        configs.push(("errors.deadletterqueue.copy.record.enable", "true".to_owned()));
+    }
+
+    let configs = configs
+        .iter()
         .map(|(name, value)| AlterableConfig::default().with_name(text(name)).with_value(Some(text(value))));
     let group = AlterConfigsResource::default()
         .with_resource_type(GROUP_RESOURCE)
         .with_resource_name(text(&topic.name))
-        .with_configs(configs.into());
+        .with_configs(configs.collect());
 
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![group]);
     let response = Connection::to_any(world).call(1, &request).await?;
@@ -57,7 +92,7 @@ pub async fn work(world: &World, topic: &TopicPlan, partition: PartitionId) -> O
     let (mut leader, _) = routing::leader(world, partition).await?;
     let mut held = Vec::new();
     for epoch in 0..world.draw(2..12) {
-        let request = accept_and_fetch(partition, &held)
+        let request = acknowledge_and_fetch(partition, &held)
             .with_group_id(Some(text(&topic.name)))
             .with_member_id(Some(text(&member)))
             .with_share_session_epoch(epoch)
@@ -69,25 +104,36 @@ pub async fn work(world: &World, topic: &TopicPlan, partition: PartitionId) -> O
         };
 
         if result.acknowledge_error_code == 0 && !held.is_empty() {
-            world.reach("queue: records accepted");
-            world.oracle().binding(partition)?.accepted.extend(held);
+            world.reach("queue: records acknowledged");
+            confirm(world.oracle().binding(partition)?, &held);
         }
         ErrorCode::new(result.error_code).ok().ok()?;
-        held = take_acquired(world, partition, result)?;
+        held = take_acquired(world, topic, partition, result)?;
     }
     Some(())
 }
 
-fn accept_and_fetch((topic, number): PartitionId, held: &[i64]) -> ShareFetchRequest {
-    let accept = |&offset: &i64| {
+fn confirm(history: &mut History, held: &[Held]) {
+    for record in held {
+        let finished = match record.acknowledgement {
+            Acknowledgement::Accept => &mut history.accepted,
+            Acknowledgement::Release if record.attempt < DELIVERY_LIMIT => continue,
+            Acknowledgement::Release | Acknowledgement::Reject => &mut history.given_up,
+        };
+        finished.insert(record.offset);
+    }
+}
+
+fn acknowledge_and_fetch((topic, number): PartitionId, held: &[Held]) -> ShareFetchRequest {
+    let acknowledge = |&Held { offset, acknowledgement, .. }: &Held| {
         AcknowledgementBatch::default()
             .with_first_offset(offset)
             .with_last_offset(offset)
-            .with_acknowledge_types(vec![ACCEPT])
+            .with_acknowledge_types(vec![acknowledgement as i8])
     };
     let partition = FetchPartition::default()
         .with_partition_index(number)
-        .with_acknowledgement_batches(held.iter().map(accept).collect());
+        .with_acknowledgement_batches(held.iter().map(acknowledge).collect());
     let topic = FetchTopic::default().with_topic_id(topic).with_partitions(vec![partition]);
     ShareFetchRequest::default()
         .with_topics(vec![topic])
@@ -96,11 +142,26 @@ fn accept_and_fetch((topic, number): PartitionId, held: &[i64]) -> ShareFetchReq
         .with_batch_size(100)
 }
 
-/// Returns the offsets that the member now holds.
-fn take_acquired(world: &World, partition: PartitionId, result: &PartitionData) -> Option<Vec<i64>> {
-    let held: Vec<i64> =
-        result.acquired_records.iter().flat_map(|range| range.first_offset..=range.last_offset).collect();
-    world.note(format_args!("a member acquires {held:?} of partition {}", partition.1));
+/// Returns the records that the member now holds.
+fn take_acquired(
+    world: &World,
+    topic: &TopicPlan,
+    partition: PartitionId,
+    result: &PartitionData,
+) -> Option<Vec<Held>> {
+    let mut held = Vec::new();
+    for range in &result.acquired_records {
+        for offset in range.first_offset..=range.last_offset {
+            // An offset without a record, such as a marker's, can't have a letter.
+            held.push(Held {
+                offset,
+                attempt: range.delivery_count,
+                acknowledgement: Acknowledgement::Accept,
+            });
+        }
+    }
+    let offsets: Vec<i64> = held.iter().map(|held| held.offset).collect();
+    world.note(format_args!("a member acquires {offsets:?} of partition {}", partition.1));
 
     let mut oracle = world.oracle();
     let batches = batch::split(result.records.clone().unwrap_or_default()).map(Result::unwrap);
@@ -108,7 +169,8 @@ fn take_acquired(world: &World, partition: PartitionId, result: &PartitionData) 
         for record in batch::records(&batch).unwrap().map(Result::unwrap) {
             let offset = record.offset.raw();
             oracle.committed(Sent::id_in(&record.value.unwrap()), offset);
-            if held.contains(&offset) {
+            if let Some(held) = held.iter_mut().find(|held| held.offset == offset) {
+                held.acknowledgement = Acknowledgement::of(topic, offset);
                 oracle.binding(partition)?.deliver(offset);
             }
         }
