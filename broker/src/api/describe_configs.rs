@@ -283,6 +283,7 @@ impl ConfigEntry {
         let rates = [
             keys::broker::leader_replication_throttled_rate,
             keys::broker::follower_replication_throttled_rate,
+            keys::broker::replica_alter_log_dirs_io_max_bytes_per_second,
         ];
         rates.iter().any(|rate| rate.name == self.name)
             && self.synonyms.iter().all(|synonym| synonym.source == Source::Default)
