@@ -179,8 +179,10 @@ impl Partition {
 
         let mut requested = FetchOffset { offset: request.offset, last_epoch: request.last_epoch };
         let is_follower = matches!(request.origin, FetchOrigin::Follower(..));
+        // The leader can look a consumer's last record up in the tier.
+        let can_compare = || is_follower || (leads && self.log_start() < requested.offset);
         if requested.offset == self.log.log_start()
-            && (!is_follower || self.remote.epoch_before(requested.offset) == Some(requested.last_epoch))
+            && (!can_compare() || self.remote.epoch_before(requested.offset) == Some(requested.last_epoch))
         {
             // Its last record is deleted, perhaps with its epoch, but it has missed nothing.
             requested.last_epoch = LeaderEpoch::NONE;
