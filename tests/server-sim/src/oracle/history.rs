@@ -22,6 +22,8 @@ pub struct History {
     /// The offsets that a mirror has sent without a record.
     pub sent_gaps: BTreeSet<i64>,
     delivered: BTreeSet<i64>,
+    /// Offsets that were committed when a leader reported its epoch to end before them, with that epoch.
+    after_epochs: Vec<(Range<i64>, i32)>,
     number: i32,
     by_offset: BTreeMap<i64, Sent>,
     /// The offsets of each idempotent producer's records.
@@ -45,6 +47,7 @@ impl History {
             given_up: BTreeSet::new(),
             sent_gaps: BTreeSet::new(),
             delivered: BTreeSet::new(),
+            after_epochs: Vec::new(),
             number,
             by_offset: BTreeMap::new(),
             by_producer: BTreeMap::new(),
@@ -98,6 +101,21 @@ impl History {
 
         assert_eq!(duplicate, None, "{self}: record {id} is also at offset {offset}");
         assert!(is_in_order, "{self}: record {id} at offset {offset} is out of its producer's order");
+    }
+
+    /// A leader has reported that its `epoch` ends at `end`, when all before `committed` was committed. That
+    /// is right only if a successor has written the records in between, which their next fetch shows.
+    pub fn epoch_ends(&mut self, epoch: i32, end: i64, committed: i64) {
+        if end < committed {
+            self.after_epochs.push((end..committed, epoch));
+        }
+    }
+
+    /// A consumer has fetched the record at `offset` in a batch of this leader epoch.
+    pub fn check_epoch(&self, offset: i64, epoch: i32) {
+        for (offsets, ended) in self.after_epochs.iter().filter(|(offsets, _)| offsets.contains(&offset)) {
+            assert!(epoch > *ended, "{self}: the end of epoch {ended} had gone back before {offsets:?}");
+        }
     }
 
     /// A member of the share group has acquired a record.

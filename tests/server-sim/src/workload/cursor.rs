@@ -116,8 +116,7 @@ impl<'a> Cursor<'a> {
         if result.error_code == 0
             && let Some(history) = self.world.oracle().binding(self.partition)
         {
-            let end = result.end_offset;
-            assert!(end >= committed, "{history}: the epoch's end has gone back from {committed} to {end}");
+            history.epoch_ends(self.leader_epoch?, result.end_offset, committed);
         }
         Some(())
     }
@@ -188,6 +187,9 @@ impl<'a> Cursor<'a> {
             for record in batch::records(&batch).unwrap().map(Result::unwrap) {
                 self.skip_to(record.offset.raw());
                 self.position = self.position.max(record.offset.raw() + 1);
+                if let Some(history) = self.world.oracle().binding(self.partition) {
+                    history.check_epoch(record.offset.raw(), batch.header.leader_epoch.raw());
+                }
                 if !batch.header.is_control() {
                     self.check_record(&record, aborting_producers.contains(&producer));
                 }
