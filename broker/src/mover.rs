@@ -26,6 +26,8 @@ loggos_metrics::declare! {
 const STEP_BYTES: usize = 1 << 20;
 /// The pause while the throttle, a disk or the registry holds a move up.
 const PAUSE: Duration = Duration::from_millis(50);
+/// How long a leader's switch waits for its followers, before and afterwards.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Mover {
     pub table: Arc<Table>,
@@ -167,7 +169,30 @@ impl Mover {
             sleep(PAUSE).await;
             return Ok(false);
         }
-        self.switch(copying).await.map(|()| true)
+
+        if copying.partition.leads() {
+            self.switch_leader(copying).await?;
+        } else {
+            self.switch(copying).await?;
+        }
+        Ok(true)
+    }
+
+    /// Switches between two requests of the producers, as far as the followers keep up.
+    async fn switch_leader(&self, copying: &Copying) -> Result<(), LogError> {
+        let source = &copying.partition;
+        let log = source.log();
+        let _pause = self.table.producer_pauses.begin(log.id());
+
+        // Closing the replica would fail the requests that await their acknowledgement.
+        settle(|| source.high_watermark().min(log.flushed_end()) >= log.log_end()).await;
+        self.switch(copying).await?;
+
+        // The new replica takes appends once a follower has compared its log.
+        if let Some(moved) = self.table.get_by_id(source.topic_id(), source.id()) {
+            settle(|| moved.leader.check_writable(LeaderEpoch::NONE).is_ok()).await;
+        }
+        Ok(())
     }
 
     async fn switch(&self, copying: &Copying) -> Result<(), LogError> {
@@ -245,6 +270,17 @@ impl Mover {
             tracing::error!(log = %partition.log().id(), dir = self.target.name, %error, "can't move a replica; it stays in its log directory");
         }
         self.table.update_move(partition.key(), &self.target, None);
+    }
+}
+
+/// Waits for `is_settled`, within a timeout. The first pause lets requests that are under way reach the log.
+async fn settle(is_settled: impl Fn() -> bool) {
+    let began = Instant::now();
+    loop {
+        sleep(PAUSE).await;
+        if is_settled() || began.elapsed() >= SETTLE_TIMEOUT {
+            return;
+        }
     }
 }
 

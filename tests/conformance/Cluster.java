@@ -160,7 +160,8 @@ final class Cluster {
         return listener.getLocalPort();
     }
 
-    String logDirs(int broker, int count) {
+    String logDirs(int broker, int count) throws Exception {
+        coordinate();
         StringJoiner all = new StringJoiner(",");
         for (int disk = 0; disk < count; disk++) all.add(directory.resolve("broker" + broker + "-disk" + disk).toAbsolutePath().toString());
         return all.toString();

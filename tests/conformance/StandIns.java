@@ -100,7 +100,7 @@ final class StandIns {
         });
     }
 
-    private static Map<String, String> settings(Cluster cluster, ClusterConfig config, int id) {
+    private static Map<String, String> settings(Cluster cluster, ClusterConfig config, int id) throws Exception {
         String listener = config.brokerListenerName().value(), protocol = config.brokerSecurityProtocol().name;
         Map<String, String> all = new HashMap<>(Map.of("node.id", "" + id, "process.roles", "broker", "controller.listener.names", "CONTROLLER",
             "controller.quorum.voters", "3000@localhost:0", "listeners", listener + "://localhost:0", "inter.broker.listener.name", listener,

@@ -13,6 +13,7 @@ use super::guard::{Amendment, Check, Verdict};
 use super::{Connection, Context, Handled, RequestContext, dispatch, leader_change, throttling};
 use crate::delegation;
 use crate::log::LogSlice;
+use crate::log_dirs::PartitionKey;
 use crate::partition::Partition;
 use crate::security::audit::{Event, EventKind, Transitions};
 use crate::security::{Access, Enforcement, Principal, Throttle};
@@ -108,6 +109,10 @@ pub async fn begin(
             Err(EarlyExit::Paused(rest)) => return throttling::timed_progress(context.throttle, rest.await),
             Err(EarlyExit::RefreshAcls) => Box::pin(security.store.refresh()).await,
             Err(EarlyExit::MayLead(partitions)) => Box::pin(leader_change::wait(broker, partitions)).await,
+            Err(EarlyExit::Moving(partition)) => {
+                Box::pin(broker.table.producer_pauses.wait(partition)).await;
+                continue;
+            }
         }
         is_final = true;
     }
@@ -119,6 +124,8 @@ pub(super) enum EarlyExit {
     RefreshAcls,
     /// This broker may just have been elected for these partitions, so retry once that is known.
     MayLead(Vec<Arc<Partition>>),
+    /// This partition switches to another log directory, so retry afterwards.
+    Moving(PartitionKey),
     /// The rest of a Produce request's first phase, for which the connection's later requests wait.
     Paused(Pin<Box<dyn Future<Output = Progress> + Send>>),
     Complete(Outcome),

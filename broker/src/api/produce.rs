@@ -21,6 +21,7 @@ use super::produce_checks::{Candidate, CheckStage, Checks, Requested, Unserved};
 use super::produce_response::{Accepted, Appended, respond};
 use super::produce_transaction::Transaction;
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, replicas};
+use crate::log::LogId;
 use crate::log_dirs::Directory;
 use crate::offsets_topic;
 use crate::partition::append_policy::{AppendPolicy, Rejection};
@@ -43,8 +44,14 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let context = call.context;
     let (terms, batches) =
         call.admit_in_place(|request, check| read(context, ProduceReader::new(request)?, check))?;
-    let mut checks = Checks::new(batches, clock::now());
+    if context.table.dirs().are_several() {
+        let is_requested = |log: &LogId| batches.iter().any(|batch| is_for(&batch.target, log));
+        if let Some(partition) = context.table.producer_pauses.find(is_requested) {
+            return Err(EarlyExit::Moving(partition));
+        }
+    }
 
+    let mut checks = Checks::new(batches, clock::now());
     let candidates = leader_change::candidates(checks.candidates().map(|batch| &batch.partition));
     if !candidates.is_empty() && !call.is_final {
         return Err(EarlyExit::MayLead(candidates));
@@ -68,6 +75,14 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
         checks.now = clock::now();
         append_all(&context, &terms, checks)
     })))
+}
+
+fn is_for(target: &Target, log: &LogId) -> bool {
+    let is_topic = match &target.topic {
+        Topic::Name(name) => *name == log.topic,
+        Topic::Id(id) => *id == log.topic_id,
+    };
+    is_topic && target.partition == log.partition
 }
 
 fn is_delayed_by(dir: &Directory, checks: &Checks) -> bool {

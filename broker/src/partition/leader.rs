@@ -65,7 +65,7 @@ impl Leader {
     }
 
     /// As [`Leader::check_leased`], for an append that is acknowledged only when it is committed.
-    pub(super) fn check_writable(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+    pub(crate) fn check_writable(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
         let needs_lease = self.replica.progress.needs_lease.load(Ordering::Relaxed);
         let is_confirmed = if needs_lease { self.replica.has_lease() } else { self.is_confirmed() };
         // Produce has no leader epoch, so its clients don't expect the errors about one.

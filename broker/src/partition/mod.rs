@@ -25,6 +25,7 @@
 //! | `divergence` | Log divergence between a follower and its leader (pure) |
 //! | `waiters` | Parked produces and fetches |
 //! | `producer_order` | Keeps a producer's batches behind one that it will retry (pure) |
+//! | `producer_pauses` | Holds producers back while a leader changes its log directory |
 //! | `admission` | The verification of transactional batches (pure) |
 //! | `table`, `changes` | All partitions of this broker; which of them a new view changes |
 //! | `creation` | Opens or creates the logs of new replicas |
@@ -59,6 +60,7 @@ pub mod isr;
 mod leader;
 pub mod pipelining;
 mod producer_order;
+mod producer_pauses;
 mod read;
 pub mod remote_log;
 mod repair;

@@ -12,6 +12,7 @@ use loggos_protocol::kafka::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic,
 };
 use loggos_protocol::kafka::messages::metadata_response::MetadataResponsePartition;
+use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use loggos_protocol::kafka::messages::*;
 use tempfile::TempDir;
 
@@ -258,6 +259,29 @@ fn replicas_avoid_a_cordoned_directory_and_move_under_load_across_a_kill() {
     scene.restart(&[2], &[]);
     for (plan, load) in plans.iter().zip(loads) {
         check(plan, &load.end());
+    }
+}
+
+#[test]
+fn a_move_costs_a_producer_no_error_even_with_the_longest_name() {
+    let scene = Scene::start(None);
+    let topic = "x".repeat(249);
+    Client::connect(&scene.peer).create(&topic, &[2], &[]);
+    scene.produce(&topic);
+
+    let partition = PartitionProduceData::default().with_records(Some(batch_of(["record"])));
+    let data = TopicProduceData::default().with_name(name(&topic)).with_partition_data(vec![partition]);
+    let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(30_000).with_topic_data(vec![data]);
+    let mut producer = Client::connect(&scene.server);
+
+    for dir in 0..3 {
+        assert_eq!(scene.move_to(&topic, dir), ErrorCode::NONE);
+        eventually("it has moved", || {
+            for _ in 0..20 {
+                assert_eq!(producer.call(9, &request).responses[0].partition_responses[0].error_code, 0);
+            }
+            scene.homes(&topic, false).get(&0) == Some(&dir)
+        });
     }
 }
 

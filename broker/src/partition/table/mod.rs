@@ -24,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use super::Partition;
 use super::changes::{Subscribers, Subscription};
 use super::fencing::Fencing;
+use super::producer_pauses::ProducerPauses;
 use super::replication::Role;
 use super::retention::expiry_time;
 use crate::config::BrokerConfig;
@@ -69,6 +70,7 @@ pub struct Table {
     shelves: Vec<Shelf>,
     /// Locked after a shelf's `applying`, and never during I/O.
     layout: Mutex<Layout>,
+    pub(crate) producer_pauses: ProducerPauses,
     pub(crate) move_requests: watch::Sender<()>,
     topics: RwLock<HashMap<TopicId, OfTopic, ahash::RandomState>>,
     names: RwLock<HashMap<TopicName, TopicId, ahash::RandomState>>,
@@ -99,6 +101,7 @@ impl Table {
             me,
             shelves: dirs.open.iter().map(|_| Shelf::default()).collect(),
             layout: Mutex::new(Layout::new(&dirs)),
+            producer_pauses: ProducerPauses::default(),
             move_requests: watch::Sender::default(),
             dirs,
             topics: RwLock::default(),
