@@ -227,7 +227,8 @@ impl Unflushed {
             log.note_failure(&LogError::io("append to", active.path(), error));
         }
 
-        if self.backlog_credit > 0 {
+        // A new log has no choice yet, so its rate says nothing about the routes.
+        if self.backlog_credit > 0 && log.commit.is_checkpointed(self.reset_at) {
             log.commit.throughput.counts.backlogged.add(self.bytes as u64);
         }
         self.note_dirty(log, self.bytes);

@@ -2,15 +2,17 @@
 //!
 //! The journal saves operations, and a bypass saves bytes. A short probe can't choose, because a cloud volume
 //! lets any burst through. So when the journal holds producers back, the directory tries writing once, and
-//! keeps to that while it gets more done.
+//! keeps to that unless it gets less done.
 
 use std::time::Duration;
 
-/// A trial succeeds with this multiple of the journal's rate, and its result holds down to the second.
-const GAIN_MIN: f64 = 1.1;
+/// A trial goes on at this multiple of the journal's rate. It needn't gain: the same producers may still wait
+/// for another directory or for a follower, whose own trial can only gain if this one lasts.
 const KEPT_FROM: f64 = 0.9;
+/// A trial that has lasted so long has not failed, whatever ends it.
+const PROVEN_AFTER: Duration = Duration::from_secs(5);
 /// So many samples in a row must fall short. One may have met a checkpoint.
-const MISSES_MAX: u32 = 2;
+const MISSES_MAX: u32 = 3;
 /// After so long, the journal's rate is measured again.
 const VALID_FOR: Duration = Duration::from_secs(60);
 /// The pause after a failed trial doubles between these.
@@ -72,10 +74,6 @@ impl Trial {
     fn bandwidth(&self) -> f64 {
         self.best_rate.max(2.0 * self.journal_rate)
     }
-
-    fn has_succeeded(&self) -> bool {
-        self.best_rate >= self.journal_rate * GAIN_MIN
-    }
 }
 
 impl Scarcity {
@@ -97,7 +95,7 @@ impl Scarcity {
 
         trial.age += sample.period;
         trial.best_rate = trial.best_rate.max(rate);
-        if trial.has_succeeded() && rate >= trial.bandwidth() / 2.0 * KEPT_FROM {
+        if rate >= trial.bandwidth() / 2.0 * KEPT_FROM {
             trial.misses = 0;
         } else {
             trial.misses += 1;
@@ -106,7 +104,7 @@ impl Scarcity {
             return;
         }
 
-        self.backoff = if trial.has_succeeded() {
+        self.backoff = if trial.age >= PROVEN_AFTER {
             Duration::ZERO
         } else {
             (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX)
@@ -173,6 +171,13 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_trial_lasts_while_another_disk_holds_its_producers_back() {
+        let load = Load { offered: 100, by_journal: 30, by_syncs: 30 };
+        let (_, written_once) = run(&mut Scarcity::default(), &load);
+        assert!(written_once > 0.98);
     }
 
     #[test]
