@@ -32,8 +32,11 @@ const DEPTH_MAX: usize = 16;
 const WINDOW_BYTES_PER_SYNC: usize = 4 << 20;
 /// Producers wait while more than so many windows wait for a sync.
 const BACKLOG_WINDOWS_MAX: usize = 2;
-/// After a round, producers get this time to receive their responses and to send more.
-const TURNAROUND: Duration = Duration::from_millis(2);
+/// How long producers get to refill the backlog after a round, and how often that is checked.
+const REFILL_TIMEOUT: Duration = Duration::from_millis(12);
+const REFILL_CHECK: Duration = Duration::from_millis(1);
+/// A round with so many bytes for each log is efficient, and waits for no more.
+const AMPLE_BYTES_PER_LOG: usize = 192 << 10;
 /// A round of few logs counts as so many, because it still takes the operations of a commit.
 const ROUND_LOGS_MIN: usize = 12;
 /// The longest time that the next round leaves to a round of many logs.
@@ -57,7 +60,10 @@ struct SyncQueue {
     queue: VecDeque<Arc<Log>>,
     round: Option<Round>,
     next_round_at: Option<Instant>,
-    /// Whether a thread waits for that time.
+    /// The backlog that producers have lately kept in flight, and until when the next round waits for it.
+    usual_backlog: usize,
+    refill_until: Option<Instant>,
+    /// Whether a thread waits for the next round.
     has_timer: bool,
     /// They start as they are needed.
     threads: Vec<JoinHandle<()>>,
@@ -167,11 +173,21 @@ impl SyncPool {
         watched(state, move || log.finish_sync(self.timed_sync(&log)));
     }
 
+    /// Until when the next round has to wait, if at all.
+    fn delay_of_round(&self, state: &SyncQueue) -> Option<Instant> {
+        let now = Instant::now();
+        if state.next_round_at > Some(now) {
+            return state.next_round_at;
+        }
+
+        let ample = AMPLE_BYTES_PER_LOG * state.queue.len().max(ROUND_LOGS_MIN);
+        let is_refilled = self.backlog.load(Ordering::Acquire) >= state.usual_backlog.min(ample);
+        if !is_refilled && state.refill_until > Some(now) { Some(now + REFILL_CHECK) } else { None }
+    }
+
     /// Waits for the next round's time, and begins it with all logs that are queued by then.
     fn begin_round(self: &Arc<Self>, state: &mut Locked<'_>, interval: Duration) {
-        if let Some(due) = state.next_round_at
-            && due > Instant::now()
-        {
+        if let Some(due) = self.delay_of_round(state) {
             state.has_timer = true;
             self.requested.wait_until(state, due);
             state.has_timer = false;
@@ -208,19 +224,26 @@ impl SyncPool {
         }
 
         let synced = std::mem::take(&mut round.synced);
+        // The peak fades, so that producers that have left are soon not waited for.
+        let peak = state.usual_backlog.max(self.backlog.load(Ordering::Acquire));
+        state.usual_backlog = peak - peak / 64;
+
         watched(state, move || {
             for (log, result) in synced {
                 log.finish_sync(result);
             }
         });
         state.round = None;
-        state.next_round_at = state.next_round_at.max(Some(Instant::now() + TURNAROUND));
+        state.refill_until = Some(Instant::now() + REFILL_TIMEOUT);
     }
 
     fn timed_sync(&self, log: &Log) -> Result<(), LogError> {
         let began = Instant::now();
         let result = log.sync_held();
-        self.sync_seconds.record(began.elapsed());
+
+        let took = began.elapsed();
+        self.sync_seconds.record(took);
+        self.throughput.note_sync(took);
         result
     }
 

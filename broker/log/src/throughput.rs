@@ -29,6 +29,8 @@ pub(super) struct Throughput {
     is_journal_shared: bool,
     window_bytes_max: usize,
     pub counts: Counts,
+    /// The time of the syncs in the current sample, in microseconds.
+    sync_micros: AtomicU64,
     history: Mutex<History>,
     /// The highest recent rate, in bytes per second. The disk's bandwidth is at least that.
     bandwidth: AtomicU64,
@@ -110,6 +112,10 @@ impl Throughput {
         }
     }
 
+    pub(super) fn note_sync(&self, took: Duration) {
+        self.sync_micros.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
+    }
+
     pub(super) fn note_journal_write(&self, took: Duration) {
         let mut history = self.history.lock();
         if took >= CONGESTED_FROM {
@@ -124,7 +130,13 @@ impl Throughput {
             self.publish_sync_interval(history.scarcity.sync_interval());
         }
 
-        let rate = (flushed as f64 / sample.period.as_secs_f64()) as u64;
+        let mut rate = (flushed as f64 / sample.period.as_secs_f64()) as u64;
+        let sync_micros = self.sync_micros.swap(0, Ordering::Relaxed);
+        if sample.bypassed >= SAMPLE_BYTES / 2 {
+            // The page cache itself may be what limits the rate, while the disk is mostly idle.
+            rate = rate.max(sample.bypassed * 1_000_000 / sync_micros.max(1));
+        }
+
         history.bandwidth_age += sample.period;
         if rate > self.bandwidth.load(Ordering::Relaxed) || history.bandwidth_age > BANDWIDTH_VALID_FOR {
             self.bandwidth.store(rate, Ordering::Relaxed);
