@@ -175,11 +175,21 @@ impl<R: Records> Parts<R> {
 /// # Panics
 /// If the response is 2 GiB or longer; a fetch is bounded far below that.
 pub fn encode_fetch<R: Records>(header: &RequestHeader, response: FetchAnswer<R>) -> Vec<Part<R>> {
+    encode_fetch_with_transactions(header, response, Vec::new())
+}
+
+/// As [`encode_fetch`], with the partitions' `transactions` in order. Those beyond the list have none.
+pub fn encode_fetch_with_transactions<R: Records>(
+    header: &RequestHeader,
+    response: FetchAnswer<R>,
+    transactions: Vec<Transactions>,
+) -> Vec<Part<R>> {
+    let mut transactions = transactions.into_iter();
     let mut encoder = FetchEncoder::new(header, response.error, response.session_id, response.topics.len());
     for topic in response.topics {
         let partitions = topic.partitions.into_iter().map(|partition| {
             let none = Transactions { last_stable_offset: partition.high_watermark, aborted: None };
-            (partition, none)
+            (partition, transactions.next().unwrap_or(none))
         });
         encoder.topic(&topic.name, topic.id, partitions);
     }
