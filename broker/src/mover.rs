@@ -185,7 +185,8 @@ impl Mover {
         let _pause = self.table.producer_pauses.begin(log.id());
 
         // Closing the replica would fail the requests that await their acknowledgement.
-        settle(|| source.high_watermark().min(log.flushed_end()) >= log.log_end()).await;
+        let awaits_flush = || log.flushed_end() < log.log_end() && !log.exposes_appended(&source.config());
+        settle(|| source.high_watermark() >= log.log_end() && !awaits_flush()).await;
         self.switch(copying).await?;
 
         // The new replica takes appends once a follower has compared its log.

@@ -73,7 +73,8 @@ pub async fn begin(
     let access = Access::new(security, identity, address, header.client_id.clone());
     broker.facts.clients.count(&connection.client, connection.peer.ip(), header);
 
-    // A request gets at most two attempts. Fresh ACLs can't help a client without a login, so it gets one.
+    // A request gets at most two attempts, apart from waits for a move. Fresh ACLs can't help a client
+    // without a login, so it gets one.
     let mut is_final = access.lacks_login();
     if is_final && !BEFORE_LOGIN.contains(&header.key()) {
         return Progress::Complete(Outcome::Close("the client has not logged in".to_owned()));

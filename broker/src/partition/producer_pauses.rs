@@ -23,15 +23,17 @@ pub struct ProducerPauses(watch::Sender<BTreeMap<PartitionKey, (LogId, Instant)>
 pub struct Pause<'a> {
     pauses: &'a ProducerPauses,
     key: PartitionKey,
+    deadline: Instant,
 }
 
 impl ProducerPauses {
     pub fn begin(&self, log: &LogId) -> Pause<'_> {
         let key = (log.topic_id, log.partition);
+        let deadline = Instant::now() + PAUSE_MAX;
         self.0.send_modify(|paused| {
-            paused.insert(key, (log.clone(), Instant::now() + PAUSE_MAX));
+            paused.insert(key, (log.clone(), deadline));
         });
-        Pause { pauses: self, key }
+        Pause { pauses: self, key, deadline }
     }
 
     /// A paused partition among those that a request names.
@@ -53,7 +55,8 @@ impl ProducerPauses {
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
         self.pauses.0.send_modify(|paused| {
-            paused.remove(&self.key);
+            // The partition's next move may have begun a pause of its own.
+            paused.retain(|key, (_, deadline)| *key != self.key || *deadline != self.deadline);
         });
     }
 }
