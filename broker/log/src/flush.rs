@@ -118,7 +118,7 @@ impl Unflushed {
         let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
         let is_read = log.cache_credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
         self.is_direct = !is_read
-&& log.commit.throughput.is_fast()
+            && log.commit.throughput.is_fast()
             && config.flushes_each_append()
             && (self.sync != SegmentSync::Idle || self.may_bypass(log, bytes))
             // `config` was read before the writer's lock, and so perhaps before `cancel_direct_write`.

@@ -2,15 +2,18 @@
 //!
 //! The journal saves operations, and a bypass saves bytes. A short probe can't choose, because a cloud volume
 //! lets any burst through. So when the journal holds producers back, the directory tries writing once, and
-//! keeps to that unless it gets less done.
+//! keeps to that while it gets more done.
 
 use std::time::Duration;
 
-/// A trial goes on at this multiple of the journal's rate. It needn't gain: the same producers may still wait
-/// for another directory or for a follower, whose own trial can only gain if this one lasts.
+/// The multiple of the journal's rate below which a trial ends, and the one that it must reach after a while.
 const KEPT_FROM: f64 = 0.9;
+const GAIN_MIN: f64 = 1.1;
+/// At first, the same producers may still wait for another directory or for a follower, whose own trial can
+/// only gain if this one lasts.
+const GAIN_DUE_AFTER: Duration = Duration::from_secs(4);
 /// A trial that has lasted so long has not failed, whatever ends it.
-const PROVEN_AFTER: Duration = Duration::from_secs(5);
+const PROVEN_AFTER: Duration = Duration::from_secs(8);
 /// So many samples in a row must fall short. One may have met a checkpoint.
 const MISSES_MAX: u32 = 3;
 /// After so long, the journal's rate is measured again.
@@ -95,7 +98,8 @@ impl Scarcity {
 
         trial.age += sample.period;
         trial.best_rate = trial.best_rate.max(rate);
-        if rate >= trial.bandwidth() / 2.0 * KEPT_FROM {
+        let lacks_gain = trial.age > GAIN_DUE_AFTER && rate < trial.journal_rate * GAIN_MIN;
+        if !lacks_gain && rate >= trial.bandwidth() / 2.0 * KEPT_FROM {
             trial.misses = 0;
         } else {
             trial.misses += 1;
@@ -174,10 +178,11 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_lasts_while_another_disk_holds_its_producers_back() {
+    fn a_trial_without_a_gain_waits_for_other_disks_but_not_for_long() {
         let load = Load { offered: 100, by_journal: 30, by_syncs: 30 };
         let (_, written_once) = run(&mut Scarcity::default(), &load);
-        assert!(written_once > 0.98);
+        let least = GAIN_DUE_AFTER.div_duration_f64(BACKOFF_MAX);
+        assert!((least..0.1).contains(&written_once), "{written_once}");
     }
 
     #[test]
