@@ -166,7 +166,7 @@ mod tests {
     fn addresses_are_reported_but_cannot_be_set() {
         let error =
             BrokerConfig::from_startup(configs(&[("log.dirs", "/data")])).err().expect("invalid").to_string();
-        assert!(error.contains("--data-dir"), "{error}");
+        assert!(error.contains("--log-dirs"), "{error}");
         let broker = BrokerConfig::default().with_addresses(
             ([127, 0, 0, 1], 9092).into(),
             "zk1:2181,zk2:2181/kafka",
