@@ -35,7 +35,7 @@ enum Subcommands {
     Serve(Box<Role<ServeOptions>>),
     /// Run a coordination server alone, or show and change the membership of its ensemble
     #[command(after_help = COORDINATOR_EXAMPLES)]
-    Coordinator(CoordinatorArgs),
+    Coordinator(Box<CoordinatorArgs>),
     /// Serve the web console for a Loggos or Apache Kafka cluster
     Console(Box<loggos_console::standalone::Options>),
     /// Ship log files, syslog, the journal and this machine's metrics to a topic
@@ -204,14 +204,12 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
                     .map_err(Exit::Options)?;
             Ok(Command::Check(Box::new(options), translation))
         }
-        Some(Subcommands::Coordinator(CoordinatorArgs { tool: Some(tool), .. })) => {
-            Ok(Command::Tool(Tool::Operator(OperatorTool::Ensemble(tool))))
-        }
-        Some(Subcommands::Coordinator(CoordinatorArgs { tool: None, role })) => {
-            resolve(role, role_matches, Target::Coordinator, |options, _| {
+        Some(Subcommands::Coordinator(arguments)) => match arguments.tool {
+            Some(tool) => Ok(Command::Tool(Tool::Operator(OperatorTool::Ensemble(tool)))),
+            None => resolve(arguments.role, role_matches, Target::Coordinator, |options, _| {
                 Command::Coordinator(Box::new(options))
-            })
-        }
+            }),
+        },
         Some(Subcommands::Mirror(options)) => Ok(Command::Mirror(options)),
         Some(Subcommands::Migrate(step)) => Ok(Command::Migrate(step)),
         Some(Subcommands::Console(options)) => Ok(Command::Console(options)),
