@@ -95,11 +95,13 @@ impl Reserve {
     pub fn spend_on<T, E: SpaceError>(&self, mut write: impl FnMut() -> Result<T, E>) -> Result<T, E> {
         let mut step = FIRST_STEP_BYTES;
         let mut spent = 0;
+        let mut is_empty = false;
 
         let mut result = write();
-        while result.as_ref().is_err_and(E::lacks_space) {
-            let Ok(released @ 1..) = self.release(step) else { break };
+        while !is_empty && result.as_ref().is_err_and(E::lacks_space) {
+            let Ok(released) = self.release(step) else { break };
             spent += released;
+            is_empty = released < step;
             step = step.saturating_mul(STEP_FACTOR);
             result = write();
         }
@@ -111,19 +113,18 @@ impl Reserve {
         result
     }
 
-    /// Frees up to `bytes`, and returns how many.
+    /// Shortens the reserve by up to `bytes`, and returns by how many.
     fn release(&self, bytes: u64) -> io::Result<u64> {
         let _resizing = self.resizing.lock();
         let file = self.disk.open(&self.dir.join(FILE), OpenMode::default())?;
         let len = file.len()?;
         let released = bytes.min(len);
 
-        if released > 0 {
-            file.set_len(len - released)?;
-            // A file system reuses blocks only after it has committed their release. If that fails, the next
-            // write reports it.
-            let _ = file.sync_data();
-        }
+        // Even an empty file is truncated: a crash may have kept the blocks of a growth, but not its length.
+        file.set_len(len - released)?;
+        // A file system reuses blocks only after it has committed their release. If that fails, the next
+        // write reports it.
+        let _ = file.sync_data();
         Ok(released)
     }
 
@@ -173,6 +174,17 @@ mod tests {
         let _resizing = hung.resizing.lock();
         assert!(same.resizing.try_lock().is_none());
         assert!(other.resizing.try_lock().is_some());
+    }
+
+    #[test]
+    fn blocks_whose_length_a_crash_has_lost_are_spent_too() {
+        let disk = SimDisk::new(0, Faults::default());
+        let open = |path| disk.open(Path::new(path), OpenMode { create: true, ..OpenMode::default() });
+        open("/reserve").expect("a file").reserve(0, MIB).expect("space");
+        limit(&disk, MIB);
+
+        let reserve = Reserve::new(Arc::new(disk.clone()), Path::new("/"));
+        reserve.spend_on(|| open("/a")?.reserve(0, MIB)).expect("the reserve has that much");
     }
 
     #[test]
