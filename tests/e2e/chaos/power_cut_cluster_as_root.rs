@@ -16,7 +16,7 @@ use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::chaos_workload::{Group, Producers, Target, committed, offset_client};
-use crate::support::disk_image::{Image, missing};
+use crate::support::disk_image::{Image, assert_can_lose, missing};
 use crate::support::epoch_check::epochs_agree;
 use crate::support::metadata_check::{MetadataCheck, in_sync_at};
 use crate::support::produce_load::{Plan, ProduceLoad};
@@ -61,6 +61,8 @@ impl Powered {
 
     /// Cuts the power of these servers, and restarts them on what their disks held.
     fn cut(&mut self, victims: &[usize]) -> Option<()> {
+        // A kill waits for the exit, and meanwhile the other victims would fail over and flush.
+        victims.iter().for_each(|&victim| self.servers[victim].pause());
         victims.iter().for_each(|&victim| self.servers[victim].kill());
         let held = self.held(victims)?;
         self.come_back(victims, held);
@@ -271,7 +273,5 @@ fn the_power_cut_of_all_can_fail_when_nothing_is_flushed() {
         "--set",
         &format!("log.flush.interval.ms={never}"),
     ];
-    if let Some(lost) = lost_when_all_lose_power(&unflushed) {
-        assert!(lost > 0, "without flushing the cut must cost something, or this test proves nothing");
-    }
+    assert_can_lose(|| lost_when_all_lose_power(&unflushed));
 }

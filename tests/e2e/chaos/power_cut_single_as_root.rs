@@ -11,7 +11,7 @@ use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::Timestamp;
 use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
 
-use crate::support::disk_image::{Image, missing};
+use crate::support::disk_image::{Image, assert_can_lose, missing};
 
 const PARTITIONS: i32 = 3;
 /// Big enough for a ring's first files and the load's records.
@@ -150,10 +150,6 @@ fn the_power_cut_test_can_fail_when_nothing_is_flushed() {
         "log.flush.interval.ms=9223372036854775807",
     ];
     for file_system in [FileSystem::Ext4, FileSystem::Xfs] {
-        let Some(lost) = lost_after_power_cuts(file_system, Layout::OneDirectory, &unflushed) else { return };
-        assert!(
-            lost > 0,
-            "without flushing a cut must cost something on {file_system:?}, or it proves nothing"
-        );
+        assert_can_lose(|| lost_after_power_cuts(file_system, Layout::OneDirectory, &unflushed));
     }
 }

@@ -16,3 +16,13 @@ pub fn missing(bootstrap: &str, acknowledged: &BTreeMap<i32, Vec<u64>>) -> usize
     }
     missing
 }
+
+/// Requires that `cut` can lose unflushed records; otherwise the power cuts prove nothing. It returns how
+/// many it has lost, or `None` if it is skipped.
+pub fn assert_can_lose(mut cut: impl FnMut() -> Option<usize>) {
+    // A checkpoint or the kernel may happen to write everything just before one cut.
+    const ATTEMPTS: usize = 8;
+
+    let loses_nothing = (0..ATTEMPTS).all(|_| cut() == Some(0));
+    assert!(!loses_nothing, "{ATTEMPTS} power cuts have lost no unflushed record");
+}
