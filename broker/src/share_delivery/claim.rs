@@ -1,6 +1,14 @@
 //! One group's state of one partition, while this broker leads that. Every change goes through
 //! [`Claim::change`], which queues the write, sets the timer and wakes the fetches. A panic ends the claim,
 //! and the next fetch or sweep begins a new one from the registry.
+//!
+//! The state is stored in one node of the registry. A claim numbers its writes of that node from 1, and such
+//! a number is a *sequence*. An acknowledgement is confirmed only once its sequence is durable, so a claim
+//! may end at any time: what it hadn't written is at worst delivered again.
+//!
+//! Two leaders can't both confirm. Each write requires the node's last version, and the first one, which
+//! *claims* the node, also requires the partition's leadership (see `store`). After a new leader's first
+//! write or a reset of the offsets, this claim's next write therefore fails, and that ends the claim.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -25,6 +33,8 @@ use crate::partition::waiters::FetchWatch;
 
 /// How long an acknowledgement waits for the registry; less than the request timeout of clients.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The sequence of the write that claims the node.
+const FIRST_WRITE: u64 = 1;
 /// Ends a claim that is worth trying again.
 pub(super) const LOST: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 
@@ -60,7 +70,7 @@ impl From<AcknowledgeError> for Failure {
     }
 }
 
-/// How a claim's letters fare.
+/// The state of a claim's attempts to write records to the group's dead-letter topic.
 #[derive(Default)]
 pub(super) struct Attempts {
     pub error: Option<String>,
@@ -100,6 +110,7 @@ impl Drop for Attachment {
 struct Inner {
     /// The state and its node's path; `None` while it loads, and after the claim has ended.
     loaded: Option<(SharePartition, String)>,
+    /// Whether the claim is in [`Queues::writes`].
     is_queued: bool,
     /// Whether the timer will see the next change without being set again.
     is_scheduled: bool,
@@ -123,7 +134,7 @@ pub struct Claim {
     /// The version of the settings that its policy is from.
     pub(super) configured_at: AtomicU64,
     pub(super) letters: Mutex<Attempts>,
-    /// The producer of its letters with the next sequence, unless a batch is pending.
+    /// The producer id of its dead letters and that producer's next sequence, unless a batch is pending.
     pub(super) producer: Mutex<Option<(ProducerId, Sequence)>>,
     inner: Mutex<Inner>,
     /// The last durable sequence, which is 0 until the node is claimed; or why the claim has ended.
@@ -200,10 +211,12 @@ impl Claim {
             return Err(self.durable().err().unwrap_or(ErrorCode::INVALID_RECORD_STATE));
         };
 
-        let next = |state: &SharePartition| state.next_offset(Offset::ZERO).unwrap_or(OFFSET_MAX);
-        let before = next(state);
+        // Waiting fetches are woken if the first acquirable offset falls: a record was released, or a full
+        // window has room again.
+        let first_acquirable = |state: &SharePartition| state.next_offset(Offset::ZERO).unwrap_or(OFFSET_MAX);
+        let acquirable_before = first_acquirable(state);
         let result = change(state);
-        let has_more = next(state) < before;
+        let has_more_to_acquire = first_acquirable(state) < acquirable_before;
 
         if state.can_write() && !inner.is_queued {
             inner.is_queued = true;
@@ -211,8 +224,10 @@ impl Claim {
             let _ = self.queues.writes.send(Arc::clone(self));
         }
 
+        // Only unfinished records take memory. The timer expires their locks, and reports the tally.
         let memory = state.memory();
-        if (memory > 0 || state.tally != Tally::default()) && !inner.is_scheduled {
+        let needs_timer = memory > 0 || state.tally != Tally::default();
+        if needs_timer && !inner.is_scheduled {
             inner.is_scheduled = true;
             self.schedule(TICK);
         }
@@ -221,7 +236,7 @@ impl Claim {
             self.queues.memory.resize(&self.account, before, memory);
         }
 
-        if has_more {
+        if has_more_to_acquire {
             inner.wake();
         }
         Ok(result)
@@ -252,6 +267,8 @@ impl Claim {
         inner.is_scheduled = false;
         let state = inner.loaded.as_ref().map(|(state, _)| state);
         let is_unreported = state.is_some_and(|state| state.tally != Tally::default());
+        // The timer is needed to expire a lock or a back-off, to retry dead letters, to report the tally, and
+        // to remove a claim without sessions.
         let delays = [
             state
                 .and_then(|state| state.next_expiry_ms(now()))
@@ -298,8 +315,7 @@ impl Claim {
         ranges: &Acknowledgements,
         arrived: Instant,
     ) -> Result<(), Failure> {
-        // The first write claims the node.
-        self.wait_until_durable(1, arrived).await?;
+        self.wait_until_durable(FIRST_WRITE, arrived).await?;
         let log_start = self.log_start().ok_or(LOST)?;
         if let Some(first) = ranges.ranges().next().filter(|first| first.start < log_start) {
             let message = format!("offset {} is deleted; the log starts at {log_start}", first.start);
@@ -314,6 +330,7 @@ impl Claim {
         Ok(self.wait_until_durable(sequence, arrived).await?)
     }
 
+    /// Waits for the write `sequence`. Fails if the claim ends, or if the request that `arrived` times out.
     pub async fn wait_until_durable(&self, sequence: u64, arrived: Instant) -> Result<(), ErrorCode> {
         let mut durable = self.durable.subscribe();
         let is_decided = |durable: &Result<u64, ErrorCode>| !matches!(durable, Ok(last) if *last < sequence);
@@ -337,7 +354,7 @@ impl Claim {
         drop(inner);
 
         let rechecked = self.step(|inner| {
-            let sequence = inner.loaded.as_mut().map_or(1, |(state, _)| state.recheck());
+            let sequence = inner.loaded.as_mut().map_or(FIRST_WRITE, |(state, _)| state.recheck());
             inner.awaited = inner.awaited.max(sequence);
             sequence
         });
@@ -347,6 +364,7 @@ impl Claim {
         Attachment { claim: self, sequence: rechecked.unwrap_or(u64::MAX) }
     }
 
+    /// Installs the state that was loaded from the node at `path`.
     pub(super) fn activate(self: &Arc<Self>, state: SharePartition, path: String) {
         let mut inner = self.inner.lock();
         if self.has_ended() {
@@ -373,6 +391,7 @@ impl Claim {
         taken.ok().flatten()
     }
 
+    /// Notes that the registry has stored the write `sequence`, which confirms its acknowledgements.
     pub fn written(self: &Arc<Self>, sequence: u64) {
         let confirmed = self.change(|state| {
             state.written(sequence);
@@ -447,6 +466,7 @@ impl Drop for Claim {
 }
 
 impl Inner {
+    /// Wakes the sessions' fetches. They check all their partitions, so the watch's token doesn't matter.
     fn wake(&mut self) {
         self.watches.retain(|watch| {
             let Some(watch) = watch.upgrade() else { return false };
