@@ -1,4 +1,9 @@
 //! The journal's threads, one for each write in flight. A disk that is fast gets only one.
+//!
+//! Each thread takes a group of appends from the queue, gives it the next position, writes it, and hands the
+//! result to `Shared::finish`. The queue lets no group begin before the last one has its position, so
+//! positions follow the queue's order. Writes may then overlap and return in any order. That is safe because
+//! `finish` acknowledges a group only once all earlier ones are durable too.
 
 use std::time::Duration;
 
@@ -23,8 +28,17 @@ struct Threads<'a> {
     device: Device,
     writer: Mutex<Writer>,
     group_capacity: usize,
+    /// The threads that were started, or have failed to start. Neither kind is started again.
     count: Mutex<usize>,
     warned_at: Mutex<Option<Instant>>,
+}
+
+/// The outcome of a group's write, unless it has failed.
+enum Written {
+    /// The group is on the disk up to `end`. `took` is the disk's time, unless the group was written alone.
+    Durable { end: Lsn, took: Option<Duration> },
+    /// The ring or the disk is full. The group has no position, so it can return to the queue.
+    NoRoom,
 }
 
 /// Writes groups until the journal is closed and all of them are acknowledged.
@@ -45,40 +59,48 @@ impl Threads<'_> {
         let mut queue = self.shared.queue.lock();
         while let Some(group) = self.next_group(&mut queue) {
             let began = Instant::now();
+            // The journal may be overwritten up to here. An outdated value only leaves less room.
             let released = queue.released;
             let depth = queue.pacing.depth();
             queue.last_begun = Some(began);
 
+            // A ring that is filling delays the next group.
             let bytes = group.appends.iter().map(|append| append.bytes).sum();
             let delay = self.shared.ring(&queue).delay(bytes);
             queue.throttled_until = if delay.is_zero() { None } else { Some(began + delay) };
 
-            let result = unlocked(&mut queue, || {
+            let written = unlocked(&mut queue, || {
                 self.grow_to(depth, scope);
                 self.write(&group, released)
             });
-            let result = match result.transpose() {
-                Some(result) => result,
-                None if let Some(error) = queue.end() => Err(error),
-                None => {
+            let result = match written {
+                Ok(Written::Durable { end, took }) => {
+                    if let Some(took) = took {
+                        queue.pacing.record(took);
+                    }
+                    Ok(end)
+                }
+                Err(error) => Err(error),
+                // A journal that is closed or has failed doesn't wait for room.
+                Ok(Written::NoRoom) if let Some(error) = queue.end() => Err(error),
+                Ok(Written::NoRoom) => {
                     queue.throttled_until = None;
-                    if queue.starve(group) {
+                    let must_wait = queue.starve(group);
+                    if must_wait {
                         self.wait_for_space(&mut queue, released);
                     }
                     continue;
                 }
             };
 
-            if let Ok((_, Some(took))) = result {
-                queue.pacing.record(took);
-            }
             self.device.note_journal_write(began.elapsed(), depth);
             if let Some(observer) = self.shared.observer.get() {
                 observer(group.appends.iter().map(|append| append.entries.len()).sum(), began.elapsed());
             }
-            self.shared.finish(&mut queue, group, result.map(|(end, _)| end));
+            self.shared.finish(&mut queue, group, result);
         }
 
+        // The other threads may be waiting for appends that this one has taken, and must end too.
         self.shared.work.notify_all();
     }
 
@@ -96,6 +118,7 @@ impl Threads<'_> {
             let due = due.max(queue.throttled_until);
             match due.filter(|due| *due > Instant::now()) {
                 None => return Some(queue.begin(self.group_capacity)),
+                // One thread watches the time. When it has placed its group, `write` wakes the next.
                 Some(_) if queue.has_timer => self.shared.work.wait(queue),
                 Some(due) => {
                     queue.has_timer = true;
@@ -118,10 +141,9 @@ impl Threads<'_> {
         }
     }
 
-    /// Returns the group's end once it is durable, and how long the disk took if writes can overlap there.
-    /// `None` if the group has found no room, and so has no position.
-    fn write(&self, group: &Group, released: Lsn) -> Result<Option<(Lsn, Option<Duration>)>, JournalError> {
-        let Some(placed) = self.writer.lock().place(group, released)? else { return Ok(None) };
+    /// Gives `group` its position, lets the next group begin if they may overlap, and writes it durably.
+    fn write(&self, group: &Group, released: Lsn) -> Result<Written, JournalError> {
+        let Some(placed) = self.writer.lock().place(group, released)? else { return Ok(Written::NoRoom) };
         {
             let mut queue = self.shared.queue.lock();
             queue.placed(group, placed.is_alone);
@@ -135,7 +157,7 @@ impl Threads<'_> {
         loop {
             if let Some(end) = placed.write(&bytes)? {
                 let took = if placed.is_alone { None } else { Some(began.elapsed()) };
-                return Ok(Some((end, took)));
+                return Ok(Written::Durable { end, took });
             }
 
             // A copy-on-write file system is full. The group may be on the disk already, so it can't be taken
