@@ -1,5 +1,10 @@
 //! Pending offsets: those of a transaction that has not ended. They are stored in the partition's offset
 //! node, beside the committed offset, and written by the same committer.
+//!
+//! A TxnOffsetCommit has three steps: `guard_commit` takes a guard, the caller verifies in the registry that
+//! the transaction is open, and `commit_pending` stores the offsets. The transaction's marker arrives in
+//! `end_transaction`, and cancels the guard. So a marker either finds the offsets or makes their commit fail,
+//! and none stay pending for ever.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,7 +39,7 @@ pub(crate) struct PendingCommit {
 }
 
 impl Groups {
-    /// Begins a transactional commit.
+    /// Begins a transactional commit. The guard is valid until the producer's next marker.
     pub(crate) async fn guard_commit(
         &self,
         id: &GroupId,
@@ -49,7 +54,8 @@ impl Groups {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
 
-        // With a node, another broker can take a marker only by fencing us.
+        // A marker at another broker would not cancel this guard. Once the group has a node in the registry,
+        // that broker must first take the group over, which fences this broker's writes.
         self.ensure_node(&mut group).await?;
         // The guards exist only while the group is loaded.
         group.mark_in_use();
@@ -69,6 +75,10 @@ impl Groups {
         } = commit;
 
         let mut group = self.lock_group(id).await?;
+
+        // A request that its client has abandoned can pass the verification, and overwrite newer offsets or
+        // join the next transaction. Such a client has closed the connection, so a suspect request is held
+        // briefly, without the group's lock, for that close to arrive (docs/decisions/0031).
         if group.guards.may_be_late(key.producer, &connection, epoch_per_transaction)
             || group.committed.would_rewind(&offsets)
         {
@@ -92,6 +102,7 @@ impl Groups {
         for (partition, offset) in offsets {
             let latest = group.committed.latest(&partition);
             if latest.as_ref().is_some_and(|record| record.pending_bytes() > PENDING_BYTES_MAX) {
+                // Clients retry after this code, and transactions that end make room.
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
             let pending = PendingOffset { transactional_id: transactional_id.clone(), key, offset };
