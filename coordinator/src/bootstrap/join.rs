@@ -1,4 +1,7 @@
 //! Joins a running ensemble: as a new server, or as a member whose directory has become unusable.
+//!
+//! A join request carries a random token, and a repeated request gets the same id. So a server just repeats
+//! it until it finds its token in the ensemble's membership, and relies on no response.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -94,23 +97,36 @@ impl Joiner<'_> {
         let mut named: BTreeSet<String> = all.cloned().collect();
 
         let is_superseded = matches!(unusable.cause, UnusableCause::Superseded);
-        let is_same = |info: &ServerInfo| {
+        // Ids are assigned in order, so a membership whose `next_id` isn't above the former id predates this
+        // server. An ensemble that a recovery has replaced must not be joined again.
+        let is_own_ensemble = |info: &ServerInfo| {
             info.ensemble == former.ensemble && info.config.next_id > former.server && !is_superseded
         };
+
+        // The old token would get the former id back, whose votes this directory can't vouch for.
         let token = rand::random_range(1..=u64::MAX);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
+            // Servers that call this one lead to the ensemble even if all known names are outdated.
             let callers = BTreeSet::from_iter(self.shared.calls.addresses());
             let contacts: Vec<String> = named.union(&callers).cloned().collect();
             let infos = self.poll_all(&contacts).await;
 
             let responses =
                 || contacts.iter().zip(&infos).filter_map(|(at, info)| Some((at, info.as_ref()?)));
+
+            // A recovered ensemble goes before the one that it replaces. Then comes the membership with the
+            // latest admission, then a name before a caller's address, then the leader, to save a redirect.
             let serving = responses()
                 .filter(|(_, info)| !info.leader.is_none())
-                .filter(|(_, info)| is_same(info) || info.ensemble.succeeds(former.ensemble))
+                .filter(|(_, info)| is_own_ensemble(info) || info.ensemble.succeeds(former.ensemble))
                 .max_by_key(|(at, info)| {
-                    (!is_same(info), info.config.next_id, named.contains(*at), info.leader == info.server)
+                    (
+                        !is_own_ensemble(info),
+                        info.config.next_id,
+                        named.contains(*at),
+                        info.leader == info.server,
+                    )
                 });
             let Some((at, info)) = serving else {
                 self.warn(&format!("{unusable}, and none of {} has a leader", contacts.join(",")));
@@ -121,6 +137,8 @@ impl Joiner<'_> {
                 return Ok(Identity { token, ..identity });
             }
 
+            // This directory may be a copy of a server that still runs, and must not displace it. So the name
+            // that the ensemble has for the former id is polled before any request to join.
             let recorded = info.config.member(former.server).map(|member| &member.peer);
             if let Some(moved_to) = recorded.filter(|name| !contacts.contains(name)) {
                 named.insert(moved_to.clone());
@@ -128,7 +146,7 @@ impl Joiner<'_> {
             }
 
             if let Some((name, _)) =
-                responses().find(|(_, info)| is_same(info) && info.server == former.server)
+                responses().find(|(_, info)| is_own_ensemble(info) && info.server == former.server)
             {
                 return Err(CoordinatorError::RunsElsewhere {
                     server: former.server.raw(),
@@ -140,10 +158,10 @@ impl Joiner<'_> {
             let own = responses()
                 .find(|(name, info)| info.boot == self.info.boot && named.contains(*name))
                 .map(|(name, _)| name);
-            let preferred = if is_same(info) { recorded.or(own) } else { own };
+            let preferred = if is_own_ensemble(info) { recorded.or(own) } else { own };
             if let Some(name) = self.name_in(info, at, preferred).await? {
                 let mut member = self.listening.member(name, token);
-                if is_same(info) {
+                if is_own_ensemble(info) {
                     member.standing = standing(&info.config, former.server, &member.peer);
                 }
                 self.request_join(at, member).await;
@@ -153,6 +171,10 @@ impl Joiner<'_> {
 
     /// The name under which to join the ensemble whose server at `target` has sent `ensemble`; `None` if it
     /// is too early to tell.
+    ///
+    /// A server that joins under a member's name replaces that member. The choices, in order: a member's name
+    /// that leads to this process, `preferred` unless another server responds there, `--peer-advertise`, and
+    /// this server's address as `target` sees it.
     pub(super) async fn name_in(
         &mut self,
         ensemble: &ServerInfo,
@@ -235,11 +257,14 @@ impl Joiner<'_> {
     }
 }
 
-/// The standing of the server that was `former`, and now joins `config` as `name`.
+/// The standing of the server that was `former`, and now joins `config` as `name`. Joining anew must not undo
+/// an operator's removal, so such a server is `Dismissed`, and gets no vote by itself.
 fn standing(config: &Config, former: ServerId, name: &str) -> Standing {
     let namesake = config.members.iter().find(|member| member.peer == name);
     let is_dismissed = match namesake.or_else(|| config.member(former)) {
+        // A dismissal is inherited, unless an operator has given the predecessor a vote since.
         Some(predecessor) => predecessor.standing == Standing::Dismissed && !predecessor.role.votes(),
+        // The former id was removed. The leader records its own replacements, so any other is an operator's.
         None => !config.has_replaced(former),
     };
     if is_dismissed { Standing::Dismissed } else { Standing::Ordinary }
