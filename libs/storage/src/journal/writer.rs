@@ -1,5 +1,8 @@
 //! The end of the journal: gives each group its number and position, one at a time. Their writes then run
 //! side by side.
+//!
+//! A position counts bytes through all files, so `position / file_bytes` is the number of its file. A reused
+//! file still holds old sectors. Replay tells them from new ones because group numbers only ascend.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +30,7 @@ pub(super) struct Writer {
     last: Lsn,
     /// The highest group number that a sector may carry.
     highest: u64,
-    /// Whether the next number may not follow that of the last group.
+    /// Whether group numbers may have been skipped since the last group: after a start, or `abandon`.
     has_gap: bool,
     group_bytes_max: usize,
     /// The bytes at the end of each file that only a change may claim. They are allocated with the file, so
@@ -126,6 +129,9 @@ impl Writer {
         assert!(len <= file_bytes, "a group fits into a file");
 
         self.files.remove_erased(released.position / file_bytes);
+
+        // An append with `has_moved` comes from `Journal::erase`, and asks for a new file. The flag tells its
+        // caller the result, and keeps a group that is placed a second time from moving again.
         for has_moved in group.appends.iter().filter_map(|append| append.has_moved.as_ref()) {
             if !has_moved.load(Ordering::Relaxed) {
                 has_moved.store(self.move_to_new_file()?, Ordering::Relaxed);
@@ -154,8 +160,9 @@ impl Writer {
             self.files.name_ready(file.number + 1);
         }
 
-        // A later group counts its predecessors by their numbers. And of two syncs of a file, only one is
-        // told of an error.
+        // No later write may overlap this one in two cases. After a gap: replay works out from consecutive
+        // numbers which groups were in flight together (see `number`). And in a file that needs syncs: of two
+        // concurrent syncs only one is told of an error, so the other could acknowledge a lost write.
         let is_alone = self.has_gap || !file.durable_writes;
         self.has_gap = false;
         let placed =
@@ -175,7 +182,7 @@ impl Writer {
     /// Leaves the current file for one without old contents; false if there is no space for that.
     fn move_to_new_file(&mut self) -> Result<bool, JournalError> {
         let file_bytes = self.files.file_bytes() as u64;
-        let number = self.next_number();
+        let number = self.next_file_number();
         match self.files.erase_before(number) {
             Ok(file) => {
                 self.last.position = number * file_bytes;
@@ -187,7 +194,7 @@ impl Writer {
         Ok(true)
     }
 
-    fn next_number(&self) -> u64 {
+    fn next_file_number(&self) -> u64 {
         let first = self.last.position.div_ceil(self.files.file_bytes() as u64);
         self.current.as_ref().map_or(first, |file| file.number + 1)
     }
@@ -202,17 +209,21 @@ impl Writer {
             if claims_reserve && used + len <= file_bytes {
                 return Ok(true);
             }
-            let can_use_prepared = !file.prepared && self.files.has_ready();
-            if used + len + self.file_reserve <= file_bytes && !can_use_prepared {
+
+            // An unprepared file is slower to write, so it is left as soon as a prepared one is ready.
+            let has_faster_file = !file.prepared && self.files.has_ready();
+            if used + len + self.file_reserve <= file_bytes && !has_faster_file {
                 return Ok(true);
             }
         }
 
-        // A chain is the coordinator's ledger, through which every deletion of a topic passes.
+        // A chain is the coordinator's ledger, through which every deletion of a topic passes. It may spend
+        // the disk's reserve, or no topic could be deleted to free a full disk.
         let may_spend = claims_reserve || self.files.is_chain();
         let reserve = if may_spend { self.disk_reserve.as_deref() } else { None };
         let allowance = Allowance { reserve, exceeds_ring: group.exceeds_ring };
-        let Some(file) = self.files.next(self.next_number(), released.position / file_bytes, allowance)?
+        let Some(file) =
+            self.files.next(self.next_file_number(), released.position / file_bytes, allowance)?
         else {
             return Ok(false);
         };
