@@ -19,6 +19,9 @@ pub(super) fn coordinator_of_bucket(view: &View, bucket: &str) -> Option<BrokerI
 }
 
 /// Where a participant's marker goes; `None` while no live broker is responsible for it.
+///
+/// The view may lag behind a new partition, so `Deleted` is only a suspicion. The marker is dropped only once
+/// `confirm_deleted` has found the partition missing in the registry too.
 pub(super) fn destination(view: &View, participant: &Participant) -> Option<Destination> {
     match participant {
         Participant::Group(group) => {
