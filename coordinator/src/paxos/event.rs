@@ -48,7 +48,7 @@ pub enum Event {
     Propose(Vec<Bytes>),
     /// A read that must see every write acknowledged before now. Completed by `ReadReady` or `ReadRejected`.
     Read(ReadId),
-    /// The sessions that were active here since the last batch, as opaque bytes. Heartbeat acknowledgements
+    /// The sessions that were active here and await registration, as opaque bytes. Heartbeat acknowledgements
     /// carry them to the leader until `TouchesRegistered`. At most one batch is in flight: a newer one
     /// replaces it.
     Touches {

@@ -5,6 +5,10 @@
 //! can have been timing them as they arrived: under a valid lease, or once a majority has acknowledged a
 //! later round of heartbeats, which works at any latency. And a server passes it on only after applying all
 //! entries that the leader had queued when the touches arrived, because one of those may expire a session.
+//!
+//! Each server numbers its batches of touches, and a batch repeats every touch that isn't registered yet (see
+//! the driver's `touch_batches`). So a newer batch may replace a pending one, and the confirmation of a batch
+//! covers all earlier ones, even those that the leader never received.
 
 use std::collections::BTreeMap;
 
@@ -148,6 +152,7 @@ impl Engine {
         let done = if leading.started && leading.keep_alives.waits(server) {
             let has_lease = step.at() < leading.lease_until(&self.configs, &self.learner, &self.options);
             let open = self.configs.open(self.learner.chosen_upto());
+            // Under a lease no round is needed, so every round counts as confirmed.
             let round = if has_lease { u64::MAX } else { leading.leader_lease.confirmed_round(open) };
             Some(Point { entries: leading.proposer.assigned(), round })
         } else {
