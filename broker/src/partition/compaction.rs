@@ -72,7 +72,8 @@ impl Cleaner {
     }
 
     /// Whether a follower whose log starts at `start` would continue it across a removed tombstone or marker.
-    /// One that began empty with this leader has none of the records that those applied to.
+    /// It would then keep a deleted key or an open transaction for ever, so it must empty its log and copy
+    /// this one. That loses nothing, because this leader has every committed record that still counts.
     pub(super) fn must_copy_anew(&self, by: Fetched, start: Offset) -> bool {
         if !self.log.compaction().has_removed_from(by.end) {
             return false;
@@ -84,14 +85,23 @@ impl Cleaner {
         let continues = |(broker_epoch, epoch): &(BrokerEpoch, LeaderEpoch)| {
             *broker_epoch == by.broker_epoch && role.leader_epoch <= epoch.next()
         };
-        if by.end <= start || cleaner.first_copies.get(&by.broker).is_some_and(continues) {
+
+        // A follower that began empty with this leader has none of the records that the removed tombstones
+        // and markers applied to. It is remembered, or its second fetch would make it start over.
+        let is_empty = by.end <= start;
+        if is_empty || cleaner.first_copies.get(&by.broker).is_some_and(continues) {
             cleaner.first_copies.insert(by.broker, (by.broker_epoch, role.leader_epoch));
             return false;
         }
 
-        // An electable replica may lack a batch that a mirror wrote with gaps, but cleaned ones only after a
-        // rollback.
-        !role.is_electable(by.broker) || self.log.compaction().has_cleaned_from(by.end)
+        if !role.is_electable(by.broker) {
+            return true;
+        }
+
+        // An electable follower should have every committed record, and must not be emptied for merely being
+        // behind a new batch that a mirror wrote with gaps, which counts as a removal too. But only committed
+        // records are cleaned. If it lacks those, its log has gone back, as after a restore from an old copy.
+        self.log.compaction().has_cleaned_from(by.end)
     }
 
     /// How far this replica is compacted; `None` if its policy has no `compact`.
