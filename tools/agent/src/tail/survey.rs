@@ -32,10 +32,10 @@ pub fn locations(log: &Log, new_target: Option<&str>) -> BTreeSet<(String, Strin
     found
 }
 
-/// The siblings of a log, each file once.
+/// The siblings of a log, each file once. `known_scheme` is how its last rotated file was named.
 pub fn siblings(
     log: &str,
-    scheme: Option<Scheme>,
+    known_scheme: Option<Scheme>,
     locations: &BTreeSet<(String, String)>,
     inputs: &[Arc<Input>],
     disk: &mut dyn Disk,
@@ -55,9 +55,16 @@ pub fn siblings(
 
             let Some(name) = RotatedName::parse(base, text) else { continue };
             let is_selected = plain.is_none() && matches!(select(inputs, &path), Selection::By(_));
-            if is_selected && name.scheme.stamp == Stamp::Instance && scheme != Some(name.scheme) {
+
+            // `app-1.log` may be a rotated `app.log`, or the live log of another instance. It counts as the
+            // latter until this log is seen to rotate that way. It is left out only if an input selects it,
+            // so it is still followed, as a log of its own.
+            let may_be_other_instance =
+                name.scheme.stamp == Stamp::Instance && known_scheme != Some(name.scheme);
+            if is_selected && may_be_other_instance {
                 continue;
             }
+
             if let Ok(at) = disk.stat(&path.into())
                 && ids.insert(at.id)
             {
