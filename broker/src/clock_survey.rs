@@ -12,6 +12,7 @@ use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_registry::clock;
 
 use crate::metadata::{Metadata, View};
+use crate::planted::Bug;
 use crate::transaction::Peers;
 
 loggos_metrics::declare! {
@@ -32,6 +33,19 @@ pub fn servers(me: BrokerId, view: &View) -> usize {
     let mut partitions = view.topics.values().flat_map(|topic| topic.partitions.values());
     let is_left = peers == 0 && partitions.any(|partition| partition.replicas.iter().any(|id| *id != me));
     1 + peers + usize::from(is_left)
+}
+
+/// Enters a peer's response in the running survey: its `wall` clock, and whether that is confirmed.
+pub fn record(agreement: &mut Agreement, wall: Timestamp, is_confirmed: bool) {
+    agreement.record(wall.raw(), clock::reading());
+    if is_confirmed {
+        agreement.follow(wall.raw(), clock::reading());
+    }
+}
+
+/// What the broker checks its wall clock against.
+pub fn reference_of(agreement: &Agreement) -> Reference {
+    if Bug::TrustsOwnClock.is_planted() { Reference::Unchecked } else { agreement.reference() }
 }
 
 /// Suspends expiry, and returns the task that confirms the clock.
@@ -59,17 +73,14 @@ async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
         let brokers: Vec<_> = view.brokers.keys().copied().filter(|id| *id != me).collect();
         agreement.begin(servers(me, &view), clock::reading());
         drop(view);
-        clock::set_reference(agreement.reference());
+        clock::set_reference(reference_of(&agreement));
 
         let mut responses: FuturesUnordered<_> =
             brokers.iter().map(|id| wall_clock_of(&peers, *id)).collect();
         while let Some(response) = responses.next().await {
             if let Some((wall, is_confirmed)) = response {
-                agreement.record(wall.raw(), clock::reading());
-                if is_confirmed {
-                    agreement.follow(wall.raw(), clock::reading());
-                }
-                clock::set_reference(agreement.reference());
+                record(&mut agreement, wall, is_confirmed);
+                clock::set_reference(reference_of(&agreement));
             }
         }
 

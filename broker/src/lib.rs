@@ -26,7 +26,6 @@
 //! | `gauges` | the number, size and lag of this broker's replicas |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
 //! | `tasks` | supervises the background tasks |
-//! | `planted` | deliberate bugs, which the simulation must find |
 //! | `options` | what a broker is started with |
 //! | [`broker`] | the wiring: [`Broker::start`] |
 
@@ -50,7 +49,6 @@ mod offsets_topic;
 mod options;
 mod orphans;
 pub mod partition;
-mod planted;
 mod producer_limit;
 mod repair;
 mod scrubber;
@@ -65,6 +63,7 @@ pub use cleaner::CLEANER_THREAD;
 pub use error::BrokerError;
 pub use health::{ReplicaSync, problems};
 pub use loggos_config as config;
+use loggos_config::planted;
 pub use loggos_control::dialer::Dialer;
 pub use loggos_control::{
     authentication, balancer, client_metrics, controller, features, group, listeners, metadata, security,

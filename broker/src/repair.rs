@@ -71,14 +71,7 @@ impl Repairer {
                 tried = Instant::now();
             }
 
-            let logs = self
-                .dir
-                .logs_to_repair()
-                .into_iter()
-                .filter(|log| log.failure().is_none() && !log.is_closed());
-            let mut partitions: Vec<_> =
-                logs.filter_map(|log| self.table.get_by_id(log.id().topic_id, log.id().partition)).collect();
-            partitions.retain(|partition| self.dir.owns(partition.log()));
+            let mut partitions = self.table.awaiting_repair(&self.dir);
             // Leaving comes first, because a repair truncates no replica that could still be elected.
             self.leave_isr(&partitions).await;
 

@@ -13,6 +13,7 @@
 //! | [`scope`] | overrides for one listener |
 //! | [`change`] | set, delete, append and subtract |
 //! | [`features`] | what this broker supports and older ones lack |
+//! | [`planted`] | deliberate bugs for the simulations, which a debug build takes from its environment |
 
 pub mod change;
 pub mod features;
@@ -21,6 +22,7 @@ mod key;
 pub mod keys;
 pub mod layers;
 mod offset_reset;
+pub mod planted;
 mod resolve;
 pub mod scope;
 mod sources;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::keys::topic::{confluent_value_schema_validation, flush_messages, flush_ms};
+use crate::planted::Bug;
 use crate::value::InvalidValue;
 use crate::{
-    BrokerConfig, ConfigSources, Configs, GroupConfig, Key, LISTENER, SchemaValidation, TopicConfig,
+    BrokerConfig, ConfigSources, Configs, Expose, GroupConfig, Key, LISTENER, SchemaValidation, TopicConfig,
     UpdateMode, is_sensitive, scope,
 };
 
@@ -115,6 +116,13 @@ impl TopicConfig {
         // Setting `flush.ms` alone means that interval, and not "at once".
         if is_set(flush_ms) && !is_set(flush_messages) {
             config.flush_messages = i64::MAX.unsigned_abs();
+        }
+
+        if Bug::ExposesUnflushedRecords.is_planted() {
+            config.loggos_expose = Expose::Appended;
+        }
+        if Bug::IgnoresMinInSync.is_planted() {
+            config.min_insync_replicas = 1;
         }
         config
     }

@@ -117,8 +117,7 @@ fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecor
     let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
     let offset = partition.retention.deletion_point(Offset::new(requested.offset))?;
 
-    // The head moves first, or a later leader would serve the deleted records from the tier.
-    if partition.remote.has_head() {
+    if partition.retention.deletes_in_head() {
         Handle::current().block_on(context.tier.delete_records(&partition, offset))?;
     }
     let start = partition.retention.delete_records(offset)?;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
+use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_registry::clock;
 use parking_lot::Mutex;
@@ -14,8 +14,8 @@ use super::RequestContext;
 use super::fetch_read::FetchResult;
 use super::fetch_session::{CachedPartition, PartitionKey, Session};
 use crate::log::LogSlice;
-use crate::partition::pipelining::{Header, Pipeline, is_report};
-use crate::partition::{FetchOrigin, ReadRequest};
+use crate::partition::pipelining::{Header, Pipeline};
+use crate::partition::{FetchOrigin, arrival};
 use crate::security::Principal;
 
 /// What a producer's connection may have in flight in addition, while its records cross a long link.
@@ -58,27 +58,14 @@ pub(super) fn arrive(context: &RequestContext, body: &FetchRequest, origin: Fetc
     let number = context.connection.fetch_pipeline.arrive(context, follower, header);
     context.far_followers.set(follower, header.is_far);
 
-    for topic in &body.topics {
-        for entry in topic.partitions.iter().filter(|entry| is_report(entry)) {
-            let topic = TopicId::new(topic.topic_id);
-            let id = PartitionId::new(entry.partition);
-            if let Some(partition) = context.table.get_by_id(topic, id) {
-                // The follower learns of an error when the partition is read for a response.
-                let epoch = LeaderEpoch::new(entry.current_leader_epoch);
-                let _ = partition.read(ReadRequest::report(origin, entry), epoch);
-            }
-        }
-    }
+    arrival::apply_reports(&context.table, body, origin);
     Some(number)
 }
 
 impl FetchPipeline {
     fn arrive(&self, context: &RequestContext, follower: BrokerId, header: Header) -> u64 {
         let mut state = self.state.lock();
-        let number = state.arrive(header);
-        if let Some(at) = state.followed_at(header) {
-            context.table.fencing().follower_confirmed(follower, at);
-        }
+        let number = arrival::note_request(&context.table, &mut state, follower, header);
         if header.is_urgent {
             self.urgent.notify_waiters();
         }

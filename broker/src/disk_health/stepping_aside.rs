@@ -10,8 +10,8 @@ use futures::future::join_all;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 
-use super::departures;
 use super::watchdog::Shared;
+use super::{PeerDisks, departures};
 use crate::controller::Admin;
 use crate::log_dirs::Directory;
 use crate::metadata::Metadata;
@@ -110,15 +110,13 @@ impl SteppingAside {
             let response = tokio::time::timeout(PEER_TIMEOUT, self.peers.call(broker, request, VERSION))
                 .await
                 .ok()??;
-            let has = |state| response.results.iter().any(|dir| DiskHealth::of(dir).state == state);
-            // The replicas of a failed or full directory leave the ISRs, and so take nothing over.
-            Some((broker, has(DiskState::Healthy) && !has(DiskState::Slow) && !has(DiskState::Hung)))
+            let states: Vec<_> = response.results.iter().map(|dir| DiskHealth::of(dir).state).collect();
+            Some((broker, states))
         });
-        let states: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
+        let reports: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
 
-        let healthy: BTreeSet<_> =
-            states.iter().filter(|(_, is_healthy)| *is_healthy).map(|(broker, _)| *broker).collect();
-        self.shared.others_are_slow.store(healthy.is_empty() && !states.is_empty(), Ordering::Relaxed);
-        healthy
+        let peers = PeerDisks::of(&reports);
+        self.shared.others_are_slow.store(peers.are_slow, Ordering::Relaxed);
+        peers.healthy
     }
 }

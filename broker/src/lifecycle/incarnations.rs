@@ -4,6 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::planted::Bug;
+
 /// The most names that are kept. A partition that waits for one of them gets a leader as soon as a controller
 /// sees this broker.
 const NAMES_MAX: usize = 32;
@@ -45,6 +47,10 @@ impl Incarnations {
 
     /// The incarnations that a copy of the directory holds: it may have been made during the later ones.
     pub fn in_copy(mut self) -> Self {
+        if Bug::TrustsCopies.is_planted() {
+            return self;
+        }
+
         let complete = self.names.iter().rposition(|name| Some(name) == self.complete.as_ref());
         self.names.truncate(complete.map_or(0, |at| at + 1));
         debug_assert!(!self.is_begun(), "a copy claims an incarnation that may have written after it");

@@ -8,7 +8,7 @@
 //! | `server_names` | the id that a replaced server inherits |
 //! | `identity` | the identity file in the data directory |
 //! | [`incarnations`] | which incarnations of the broker a data directory has the data of |
-//! | `custody`, `succession` | which replicas the directories hold of an incarnation; their step into the next |
+//! | [`custody`], `succession` | which replicas the directories hold of an incarnation; their step into the next |
 //! | `previous_session` | the session that a restart after a crash may close |
 //! | `duplicate_id` | another broker that is registered under the same id |
 //! | [`replaced_directory`] | an id on a different or corrupt data directory |
@@ -16,7 +16,7 @@
 //! | `controlled_shutdown` | moves leadership to other brokers before a stop |
 
 pub(crate) mod controlled_shutdown;
-mod custody;
+pub mod custody;
 pub mod deferred_logs;
 pub(crate) mod directories;
 mod duplicate_id;

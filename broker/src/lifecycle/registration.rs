@@ -17,11 +17,10 @@ use super::custody::Custody;
 use super::duplicate_id;
 use super::identity::Identity;
 use super::previous_session::PreviousSession;
-use super::replaced_directory::{self, Distrusted};
+use super::replaced_directory::{self, Distrusted, Withdrawal};
 use crate::error::BrokerError;
 use crate::metadata::Metadata;
 use crate::partition::Table;
-use crate::planted::Bug;
 use crate::tasks;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -109,13 +108,9 @@ impl Registration {
             // The response to this broker's own registration was lost.
             Some(holder) => (holder.session == session).then_some(holder.epoch),
             None => {
-                let is_replaced =
-                    !self.custody.is_whole(&number.life) && !Bug::TrustsAnyDirectory.is_planted();
-                let count = if is_replaced || !corrupt.is_empty() {
-                    let remaining = is_replaced.then_some(&self.custody);
-                    replaced_directory::withdraw(registry, id, &number, remaining, corrupt).await?
-                } else {
-                    Some(number.lives)
+                let count = match Withdrawal::due(id, &number.life, &self.custody, corrupt) {
+                    Some(withdrawal) => replaced_directory::withdraw(registry, &number, &withdrawal).await?,
+                    None => Some(number.lives),
                 };
                 let Some(count) = count else { return Ok(None) };
                 registry.begin_life(id, &self.record(), (incarnations.last(), count)).await?
@@ -175,7 +170,7 @@ impl LeaseRenewer {
 
             match keep_alive.probe(session).await {
                 // The lease counts from the probe's sending, so a late response can't prolong it.
-                Ok(Some((sent, timeout))) => self.table.lease().confirm(sent, timeout),
+                Ok(Some((sent, timeout))) => self.table.fencing().renew_lease(sent, timeout),
                 // A response for another session does not renew this registration.
                 Ok(None) => continue,
                 Err(RegistryError::Expired) => self.table.lease().end(),

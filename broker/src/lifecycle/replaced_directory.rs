@@ -31,7 +31,9 @@ use loggos_registry::{BrokerNumber, NewState, Op, Registry, RegistryError, Store
 use super::custody::Custody;
 use crate::controller::election;
 use crate::log::{Log, LogDir};
+use crate::log_dirs::PartitionKey;
 use crate::metadata::View;
+use crate::planted::Bug;
 
 /// The most partition states in one write.
 const STATES_MAX: usize = 400;
@@ -89,31 +91,86 @@ impl Distrusted {
     }
 }
 
-/// Removes `me` from ISRs and ELRs while the id is vacant: where its replica is `corrupt`, and, if a
-/// directory of the last incarnation is gone, where the `remaining` ones don't vouch for it. Returns the
-/// incarnation count, or `None` if another registration came first and the caller must start again.
+/// The ISRs and ELRs that a broker has to leave before it registers.
+pub struct Withdrawal<'a> {
+    me: BrokerId,
+    last_incarnation: &'a str,
+    /// The broker's directories, if one of the last incarnation's is gone.
+    remaining: Option<&'a Custody>,
+    corrupt: &'a Distrusted,
+}
+
+impl<'a> Withdrawal<'a> {
+    /// `None` if the broker has all directories of the id's `last_incarnation`, and no `corrupt` replica.
+    pub fn due(
+        me: BrokerId,
+        last_incarnation: &'a str,
+        custody: &'a Custody,
+        corrupt: &'a Distrusted,
+    ) -> Option<Self> {
+        let is_replaced = !custody.is_whole(last_incarnation) && !Bug::TrustsAnyDirectory.is_planted();
+        let is_corrupt = !corrupt.is_empty() && !Bug::TrustsCorruptLogs.is_planted();
+        let remaining = is_replaced.then_some(custody);
+        (is_replaced || is_corrupt).then_some(Self { me, last_incarnation, remaining, corrupt })
+    }
+
+    /// A partition's next state if the replica's directory may be gone; `None` if the state stays. Without
+    /// another live leader it notes the last incarnation, whose directory can be elected if it returns.
+    pub fn disowned(
+        &self,
+        key: PartitionKey,
+        state: &PartitionState,
+        is_alive: &dyn Fn(BrokerId) -> bool,
+    ) -> Option<PartitionState> {
+        if self.remaining?.vouches(self.last_incarnation, key) {
+            return None;
+        }
+
+        let next = election::disown(state, self.me, self.last_incarnation, is_alive)?;
+        debug_assert!(
+            !next.isr.contains(&self.me) && !next.elr.replicas.contains(&self.me),
+            "a replaced directory stays electable"
+        );
+        Some(next)
+    }
+
+    /// A partition's next state if the replica is corrupt; `None` if the state stays.
+    pub fn distrusted(
+        &self,
+        name: &TopicName,
+        (topic, partition): PartitionKey,
+        state: &PartitionState,
+        is_alive: &dyn Fn(BrokerId) -> bool,
+    ) -> Option<PartitionState> {
+        if !self.corrupt.contains(name, topic, partition) {
+            return None;
+        }
+        election::distrust(state, self.me, is_alive)
+    }
+}
+
+/// Writes a withdrawal while the id is vacant. Returns the incarnation count, or `None` if another
+/// registration came first and the caller must start again.
 pub(super) async fn withdraw(
     registry: &Registry,
-    me: BrokerId,
     number: &BrokerNumber,
-    remaining: Option<&Custody>,
-    corrupt: &Distrusted,
+    withdrawal: &Withdrawal<'_>,
 ) -> Result<Option<i32>, RegistryError> {
     debug_assert!(number.holder.is_none(), "a registered broker is disowned");
+    let me = withdrawal.me;
 
     // Fence first: an ISR change that a leader requested for the previous incarnation must not apply after
     // these writes.
     let Some(count) = registry.fence_lives(me, number).await? else { return Ok(None) };
     let vacant = Registry::check_vacant(me, count);
 
-    if let Some(remaining) = remaining
-        && !disown(registry, me, &number.life, remaining, &vacant).await?
-    {
+    if withdrawal.remaining.is_some() && !disown(registry, withdrawal, &vacant).await? {
         return Ok(None);
     }
-    let is_done =
-        leave(registry, me, corrupt, &vacant, |state, me, is_alive| election::distrust(state, me, is_alive))
-            .await?;
+    let is_done = leave(registry, me, withdrawal.corrupt, &vacant, |name, key, state, is_alive| {
+        withdrawal.distrusted(name, key, state, is_alive)
+    })
+    .await?;
     Ok(is_done.then_some(count))
 }
 
@@ -176,7 +233,10 @@ pub(crate) async fn distrust_running(
     me: BrokerId,
     corrupt: &Distrusted,
 ) -> Result<(), RegistryError> {
-    leave(registry, me, corrupt, &[], running_state).await.map(drop)
+    let left = leave(registry, me, corrupt, &[], |name, (topic, partition), state, is_alive| {
+        if corrupt.contains(name, topic, partition) { running_state(state, me, is_alive) } else { None }
+    });
+    left.await.map(drop)
 }
 
 /// The state that a registered broker writes for a corrupt replica; `None` if the state stays.
@@ -200,13 +260,18 @@ pub fn running_state(
     Some(next)
 }
 
-/// Writes the states that `decide` gives; false if one of the `checks` has failed.
+/// Writes the states that `decide` gives in the `corrupt` topics; false if one of the `checks` has failed.
 async fn leave(
     registry: &Registry,
     me: BrokerId,
     corrupt: &Distrusted,
     checks: &[Op],
-    decide: impl Fn(&PartitionState, BrokerId, &dyn Fn(BrokerId) -> bool) -> Option<PartitionState>,
+    decide: impl Fn(
+        &TopicName,
+        PartitionKey,
+        &PartitionState,
+        &dyn Fn(BrokerId) -> bool,
+    ) -> Option<PartitionState>,
 ) -> Result<bool, RegistryError> {
     let names: Vec<TopicName> = if corrupt.is_all {
         registry.topic_names().await?.into_iter().collect()
@@ -221,10 +286,8 @@ async fn leave(
             let live = registry.brokers().await?;
             let due = topic.partitions.iter().filter_map(|(&partition, stored)| {
                 let stored = stored.state.as_ref()?;
-                if !corrupt.contains(&name, topic.id, partition) {
-                    return None;
-                }
-                let state = decide(&stored.state, me, &|broker| live.contains_key(&broker))?;
+                let key = (topic.id, partition);
+                let state = decide(&name, key, &stored.state, &|broker| live.contains_key(&broker))?;
                 debug_assert!(
                     state.leader_epoch == stored.state.leader_epoch.next(),
                     "a corrupt replica leaves without a new leader epoch"
@@ -254,23 +317,20 @@ async fn leave(
     Ok(true)
 }
 
-/// Removes `me` from the ISRs and ELRs of the replicas that the `remaining` directories don't vouch for;
-/// false if the id is no longer `vacant`.
+/// Writes the states of [`Withdrawal::disowned`]; false if the id is no longer `vacant`.
 async fn disown(
     registry: &Registry,
-    me: BrokerId,
-    last_incarnation: &str,
-    remaining: &Custody,
+    withdrawal: &Withdrawal<'_>,
     vacant: &[Op],
 ) -> Result<bool, RegistryError> {
+    let me = withdrawal.me;
     let mut left = 0;
     let mut awaited = BTreeMap::new();
     for name in registry.topic_names().await? {
         // After a conflict the topic is read again, until it is written or deleted.
         loop {
             let Some(topic) = registry.topic(&name).await? else { break };
-            let mut states = disowned_states(registry, me, last_incarnation, &name, &topic).await?;
-            states.retain(|new| !remaining.vouches(last_incarnation, (new.topic_id, new.partition)));
+            let states = disowned_states(registry, withdrawal, &name, &topic).await?;
             match write(registry, &states, vacant).await? {
                 Written::All => {}
                 Written::Conflict => continue,
@@ -290,15 +350,14 @@ async fn disown(
     Ok(true)
 }
 
-/// The new states of the topic's partitions that have `me` in their ISR or ELR. Those without another live
-/// leader note `last_incarnation`, so that its directory can still be elected if it returns.
+/// The states of [`Withdrawal::disowned`] in one topic.
 async fn disowned_states(
     registry: &Registry,
-    me: BrokerId,
-    last_incarnation: &str,
+    withdrawal: &Withdrawal<'_>,
     name: &TopicName,
     topic: &StoredTopic,
 ) -> Result<Vec<NewState>, RegistryError> {
+    let me = withdrawal.me;
     let mut affected = topic.partitions.iter().filter_map(|(id, partition)| {
         let stored = partition.state.as_ref()?;
         let is_candidate = stored.state.isr.contains(&me) || stored.state.elr.replicas.contains(&me);
@@ -309,12 +368,8 @@ async fn disowned_states(
     // Read after the states: a broker that isn't registered now has led in none of them since.
     let live = registry.brokers().await?;
     let states = std::iter::once(first).chain(affected).filter_map(|(partition, stored)| {
-        let state =
-            election::disown(&stored.state, me, last_incarnation, |broker| live.contains_key(&broker))?;
-        debug_assert!(
-            !state.isr.contains(&me) && !state.elr.replicas.contains(&me),
-            "a replaced directory stays electable"
-        );
+        let state = withdrawal
+            .disowned((topic.id, partition), &stored.state, &|broker| live.contains_key(&broker))?;
         Some(NewState { topic: name.clone(), topic_id: topic.id, partition, state, version: stored.version })
     });
     Ok(states.collect())

@@ -16,6 +16,7 @@ use super::remote_log::RemoteLog;
 use super::replica::Replica;
 use super::replication::Fetched;
 use crate::log::{CleanerResources, CleaningBounds, Log, LogError};
+use crate::planted::Bug;
 
 loggos_metrics::declare! {
     COMPACTION_PASSES_TOTAL: Counter(Count) = "loggos_compaction_passes_total", "Completed compaction passes";
@@ -75,7 +76,7 @@ impl Cleaner {
     /// It would then keep a deleted key or an open transaction for ever, so it must empty its log and copy
     /// this one. That loses nothing, because this leader has every committed record that still counts.
     pub(super) fn must_copy_anew(&self, by: Fetched, start: Offset) -> bool {
-        if !self.log.compaction().has_removed_from(by.end) {
+        if !self.log.compaction().has_removed_from(by.end) || Bug::ContinuesAcrossRemovals.is_planted() {
             return false;
         }
 

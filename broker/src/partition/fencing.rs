@@ -4,10 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_registry::lease::{Lease, Moment};
 use parking_lot::Mutex;
+
+use crate::planted::Bug;
 
 /// A follower that has not completed a fetch for so long may follow another leader.
 const FOLLOWED_MS: i64 = 500;
@@ -29,6 +32,11 @@ pub struct Fencing {
 impl Fencing {
     pub const fn lease(&self) -> &Arc<Lease> {
         &self.lease
+    }
+
+    /// Renews the lease: a probe that was `sent` then has succeeded in a session with this `timeout`.
+    pub fn renew_lease(&self, sent: Moment, timeout: Duration) {
+        self.lease.confirm(sent, if Bug::LeaseNeverEnds.is_planted() { Duration::MAX } else { timeout });
     }
 
     pub(super) fn require(&self, epoch: BrokerEpoch) {
@@ -72,8 +80,9 @@ impl Fencing {
     /// out a pause.
     pub(super) fn is_followed_by(&self, mut followers: impl Iterator<Item = BrokerId>, now: Moment) -> bool {
         let fetches = self.fetches.lock();
-        followers
-            .all(|follower| fetches.get(&follower).is_some_and(|[older, _]| now.since(*older) <= FOLLOWED_MS))
+        let is_recent =
+            |at: Moment| now.since(at) <= FOLLOWED_MS && !Bug::IgnoresFollowersWithoutLease.is_planted();
+        followers.all(|follower| fetches.get(&follower).is_some_and(|[older, _]| is_recent(*older)))
     }
 
     /// For a broker without a lease: whether clients have had the time to find a successor, if there is one.

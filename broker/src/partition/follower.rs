@@ -27,7 +27,7 @@ use crate::config::keys;
 use crate::dialer::Dialer;
 use crate::features;
 use crate::log::{Log, LogError};
-use crate::metadata::Metadata;
+use crate::metadata::{BrokerView, Metadata, View};
 use crate::tasks;
 
 /// How long a response may take, with the waits of all requests before it.
@@ -78,8 +78,7 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
         let shares = FetcherShare::divide(table.dirs().open.len(), configured, cores, memory_bytes);
 
         let mut needed = BTreeMap::new();
-        for leader in table.leaders().into_iter().filter(|leader| *leader != me) {
-            let Some(broker) = view.brokers.get(&leader) else { continue };
+        for (leader, broker) in leaders(me, &table, &view) {
             // Without pipelining, a leader takes any two requests for proof that its response has arrived.
             let is_pipelined = !view.lacks(leader, features::PIPELINED_FETCH);
             let shares = if is_pipelined { &shares[..] } else { &[FetcherShare::ALL] };
@@ -106,6 +105,12 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
             return;
         }
     }
+}
+
+/// The registered brokers from which `me` has to fetch.
+pub fn leaders<'a>(me: BrokerId, table: &Table, view: &'a View) -> Vec<(BrokerId, &'a BrokerView)> {
+    let others = table.leaders().into_iter().filter(|leader| *leader != me);
+    others.filter_map(|leader| Some((leader, view.brokers.get(&leader)?))).collect()
 }
 
 /// A fetcher task that is aborted on drop.

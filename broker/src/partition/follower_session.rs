@@ -42,6 +42,7 @@ use super::divergence::FetchOffset;
 use super::fetcher_share::FetcherShare;
 use super::follower_window::{News, Window};
 use super::{Partition, Table, pipelining};
+use crate::planted::Bug;
 
 /// How long a partition is held back for a flush or by the throttle, before it is looked at again.
 const HELD_WAIT: Duration = Duration::from_millis(20);
@@ -522,6 +523,12 @@ impl Member {
 
     fn entry(&self, stream: &Stream, last_epoch: LeaderEpoch) -> FetchPartition {
         let (offset, log_start) = stream.reported;
+        let FetchOffset { offset, last_epoch } = if Bug::ReportsUnflushedRecords.is_planted() {
+            self.partition.follower.end_position()
+        } else {
+            FetchOffset { offset, last_epoch }
+        };
+
         FetchPartition::default()
             .with_partition(self.partition.id().raw())
             .with_current_leader_epoch(self.epoch.raw())

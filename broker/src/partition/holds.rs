@@ -3,6 +3,8 @@
 use loggos_protocol::ids::{GroupId, Offset};
 use loggos_registry::{clock, lease::Moment};
 
+use crate::planted::Bug;
+
 /// A group's hold on the records of one partition.
 #[derive(Clone, Debug)]
 pub struct Hold {
@@ -40,6 +42,6 @@ impl Holds {
     /// The holds on records before `due`.
     pub fn before(&self, due: Offset) -> Vec<Hold> {
         let all = self.groups.iter().map(|hold| Hold { start: self.lowered(hold.start), ..hold.clone() });
-        all.filter(|hold| hold.start < due).collect()
+        all.filter(|hold| hold.start < due && !Bug::IgnoresHolds.is_planted()).collect()
     }
 }

@@ -16,6 +16,7 @@ use super::replication::IsrChange;
 use super::{Partition, Table};
 use crate::features;
 use crate::metadata::{Metadata, View};
+use crate::planted::Bug;
 
 loggos_metrics::declare! {
     ISR_CHANGES_TOTAL: Counter(Count) = "loggos_isr_changes_total",
@@ -213,7 +214,7 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64) -> Option<Due> {
         view.is_online(broker, partition.topic_id(), partition.id()).then_some(live.epoch)
     };
     let mut change = partition.leader.isr_change(lag_ms, broker_epoch_of)?;
-    if view.lacks(change.leader, features::ELR) {
+    if view.lacks(change.leader, features::ELR) || Bug::ForgetsEligibleReplicas.is_planted() {
         // An older leader would advance the high watermark past the eligible replicas.
         change.elr = Elr::NONE;
     }

@@ -33,6 +33,7 @@
 //! | `fetcher_share` | Which partitions each of a leader's fetchers copies (pure) |
 //! | `catch_up` | When a replica that is behind copies in steps (pure) |
 //! | `follower_window`, `pipelining` | Pipelined fetches, on the follower and on the leader (pure) |
+//! | `arrival` | What a leader takes from a pipelined fetch before it responds |
 //! | `repair` | Repair of a corrupt replica |
 //! | `isr` | Writes ISR changes to the registry |
 //!
@@ -43,6 +44,7 @@ pub mod admission;
 mod admission_tests;
 pub(crate) mod append_policy;
 mod appender;
+pub mod arrival;
 mod catch_up;
 pub mod changes;
 mod compaction;

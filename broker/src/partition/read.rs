@@ -89,7 +89,9 @@ impl ReadRequest {
     /// Moves this read to where `cursor` is. It needs no epoch, as the records before that are ours.
     pub fn at(self, cursor: Cursor) -> Self {
         let ahead = |offset| Self { offset, last_epoch: LeaderEpoch::NONE, is_ahead: true, ..self };
-        cursor.position().map_or(self, ahead)
+        let last_epoch =
+            if Bug::IgnoresDivergence.is_planted() { LeaderEpoch::NONE } else { self.last_epoch };
+        cursor.position().map_or(Self { last_epoch, ..self }, ahead)
     }
 }
 

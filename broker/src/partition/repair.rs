@@ -11,6 +11,7 @@ use loggos_registry::clock;
 
 use super::Partition;
 use crate::log::{LogDir, LogError};
+use crate::planted::Bug;
 
 #[derive(Clone, Debug)]
 pub struct RepairResponse {
@@ -43,6 +44,7 @@ impl Partition {
         self.log.integrity().is_corrupt()
             && self.follower.is_candidate()
             && !(self.leads() && self.replica.role().isr.len() == 1)
+            && !Bug::TrustsCorruptLogs.is_planted()
     }
 
     /// Repairs the log as far as the other replicas allow now; returns whether that changed its records. `me`

@@ -15,10 +15,12 @@ use super::leader::Leader;
 use super::remote_log::{RemoteLog, TieringError};
 use super::replica::Replica;
 use crate::log::{Log, LogError, TopicConfig};
+use crate::planted::Bug;
 
 /// The time that retention goes by. With an unconfirmed clock it is 1970, so that only sizes count.
 pub fn expiry_time() -> Timestamp {
-    clock::confirmed().unwrap_or(Timestamp::new(0))
+    let now = clock::confirmed().unwrap_or(Timestamp::new(0));
+    if Bug::ExpiresEarly.is_planted() { Timestamp::new(now.raw() + 500) } else { now }
 }
 
 pub struct Retention {
@@ -50,6 +52,12 @@ impl Retention {
         Ok(offset)
     }
 
+    /// Whether DeleteRecords has to move the head first. A later leader would otherwise serve the deleted
+    /// records from the tier.
+    pub fn deletes_in_head(&self) -> bool {
+        self.remote.has_head() && !Bug::DeletesOnlyLocally.is_planted()
+    }
+
     /// Deletes the local records before a DeleteRecords request's offset, and returns the local start. Only a
     /// leader with a lease does so, and never beyond the high watermark. Waits for the disk.
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
@@ -71,6 +79,8 @@ impl Retention {
 
     /// Applies retention. Waits for the disk.
     pub fn expire(&self) {
+        self.log.segments().learn_times();
+
         let now = expiry_time();
         // A follower takes its log start from the leader, and a tiered leader moves it in the head first.
         let may_be_tiered =

@@ -12,7 +12,7 @@ use std::time::Duration;
 use loggos_control::features::Feature;
 use loggos_protocol::ids::{PartitionId, Sequence, TopicName};
 use loggos_protocol::kafka::{ErrorCode, redrive};
-use loggos_share::{Fate, SharePartition};
+use loggos_share::Fate;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -195,17 +195,12 @@ impl Writer {
         }
 
         let sent = self.services.peers.produce(&topic, *partition, letters.batch.to_bytes(), PRODUCE_TIMEOUT);
-        let result = sent.await.map_err(|error| match error {
+        let produced = sent.await;
+        letters.conclude(claim, &produced);
+        produced.map_err(|error| match error {
             PeerError::Rejected(code) => LetterError::Rejected(name.clone(), code),
             _ => LetterError::Unreachable(name.clone()),
-        });
-        match &result {
-            Ok(()) => letters.confirm(claim),
-            // The target may have the batch, so it stays pending and is repeated with its sequence.
-            Err(error) if error.is_outage() => {}
-            Err(_) => _ = claim.change(SharePartition::abort_letters),
-        }
-        result
+        })
     }
 
     async fn build(&self, claim: &Arc<Claim>, max_bytes: usize) -> Result<Option<LetterBatch>, LetterError> {

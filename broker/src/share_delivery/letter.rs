@@ -10,13 +10,15 @@ use loggos_protocol::batch::{
 use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
-use loggos_share::{Cause, Fate, Letters, len};
+use loggos_share::{Cause, Fate, Letters, SharePartition, len};
 
 use super::claim::{Claim, LOST};
 use super::{Shares, acquire};
 use crate::config::GroupConfig;
 use crate::partition::Partition;
 use crate::partition::remote_log::cold::Unready;
+use crate::planted::Bug;
+use crate::transaction::PeerError;
 
 const BATCH_LETTERS: usize = 2000;
 /// A single letter may be larger.
@@ -47,8 +49,21 @@ impl LetterBatch {
         claim.change(|state| state.prepare_letters(&self.letters, &self.fates, id, sequence)).ok()?
     }
 
+    /// Takes the outcome of producing the batch to its target.
+    pub fn conclude(&self, claim: &Arc<Claim>, produced: &Result<(), PeerError>) {
+        match produced {
+            Ok(()) => self.confirm(claim),
+            Err(PeerError::Rejected(_)) if Bug::ConfirmsUnsentLetters.is_planted() => self.confirm(claim),
+            Err(PeerError::Rejected(code)) if !code.retriable() => {
+                _ = claim.change(SharePartition::abort_letters)
+            }
+            // The target may have the batch, so it stays pending and is repeated with its sequence.
+            Err(_) => {}
+        }
+    }
+
     /// Finishes the records, once the target has the batch.
-    pub fn confirm(&self, claim: &Arc<Claim>) {
+    fn confirm(&self, claim: &Arc<Claim>) {
         // Only the claim that took a producer id numbers new batches with it, so none passes for another.
         let next = (self.batch.header.producer_id, self.batch.header.last_sequence().plus(1));
         *claim.producer.lock() = self.letters.pending.is_none().then_some(next);

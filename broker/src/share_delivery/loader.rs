@@ -17,6 +17,7 @@ use super::claim::{Claim, LOST};
 use super::{Shares, now};
 use crate::config::OffsetReset;
 use crate::partition::remote_log::cold::{ColdReads, Unready};
+use crate::planted::Bug;
 use crate::tasks;
 
 /// The claims that one request reads, each with a base of up to a few hundred KiB.
@@ -126,6 +127,10 @@ impl Shares {
 
         match fitted {
             Ok(mut stored) => {
+                if Bug::ForgetsPendingLetters.is_planted() {
+                    stored.pending = None;
+                }
+
                 // A successor needs the epoch to detect a truncation.
                 let epoch = claim.partition.log().epoch_of(stored.end.plus(-1));
                 stored.end_epoch = epoch.unwrap_or(stored.end_epoch);

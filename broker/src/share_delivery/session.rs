@@ -16,6 +16,7 @@ use super::{PartitionKey, Shares, now};
 use crate::partition::Partition;
 use crate::partition::remote_log::cold::Unready;
 use crate::partition::waiters::FetchWatch;
+use crate::planted::Bug;
 
 /// How many more partitions than this broker has a session may name.
 const UNKNOWN_PARTITIONS_MAX: usize = 1000;
@@ -59,7 +60,8 @@ impl Drop for SessionGuard {
     fn drop(&mut self) {
         // A broker that stops, or whose disk has failed or hangs, closes its connections itself.
         let dirs = &self.shares.table.dirs().open;
-        let is_own_doing = self.shares.is_stopping.load(Ordering::Acquire)
+        let is_own_doing = (self.shares.is_stopping.load(Ordering::Acquire)
+            && !Bug::CountsOwnStop.is_planted())
             || dirs.iter().any(|dir| dir.state() == DiskState::Hung)
             || dirs.iter().all(|dir| dir.state() == DiskState::Failed);
         self.session.close(&self.shares.sessions, !is_own_doing);

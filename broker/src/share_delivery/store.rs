@@ -135,15 +135,19 @@ impl Pending {
             BaseChange::Delete => Some(Op::Delete { path: path::share_base(path), version: None }),
         };
 
-        // Only the first write checks the leadership. It raises the node's version, which fences the writes
-        // of every earlier leader.
-        let leadership = write.is_claim.then(|| {
-            let partition = &claim.partition;
-            let role = claim.partition.replica.role();
+        [Some(node), base, claim.leadership_check(write)].into_iter().flatten()
+    }
+}
+
+impl Claim {
+    /// The condition of `write` that this broker still leads. Only the first write has one: it raises the
+    /// node's version, which fences the writes of every earlier leader.
+    pub fn leadership_check(&self, write: &Write) -> Option<Op> {
+        write.is_claim.then(|| {
+            let role = self.partition.replica.role();
             // No node has the version that a claim of an earlier epoch asks for.
-            let version = if role.leader_epoch == claim.epoch() { role.version } else { i32::MAX };
-            Op::Check { path: path::state(partition.topic(), partition.id()), version }
-        });
-        [Some(node), base, leadership].into_iter().flatten()
+            let version = if role.leader_epoch == self.epoch() { role.version } else { i32::MAX };
+            Op::Check { path: path::state(self.partition.topic(), self.partition.id()), version }
+        })
     }
 }

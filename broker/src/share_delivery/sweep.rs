@@ -16,6 +16,7 @@ use loggos_share::Stored;
 use super::states::{self, ByTopic};
 use super::{Services, Shares};
 use crate::partition::Partition;
+use crate::planted::Bug;
 
 /// The pause before each sweep, which also keeps it out of the way of a failover.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -119,7 +120,7 @@ impl Shares {
 
     /// Claims a state that needs its leader. The claim's timer does the rest.
     pub fn sweep(&self, group: &GroupId, partition: &Arc<Partition>, stored: &Stored) {
-        if stored.needs_leader(partition.log_start()) {
+        if stored.needs_leader(partition.log_start()) && !Bug::NeverSweeps.is_planted() {
             match self.claim(group, partition) {
                 Ok(claim) => claim.advance(),
                 Err(_) => self.sweep_again(partition),

@@ -214,11 +214,10 @@ impl Tier {
         change: impl Fn(Head) -> Option<Head>,
     ) -> Result<(), TaskError> {
         for _ in 0..COMMIT_ATTEMPTS {
-            let (leader, stored) = partition.remote.leadership(epoch).ok_or(TaskError::Overtaken)?;
-            let head = change(stored.head).ok_or(TaskError::Overtaken)?;
-            assert!(head.start >= stored.head.start && head.stamp >= stored.head.stamp, "a head goes back");
+            let commit = partition.remote.propose(epoch, &change).ok_or(TaskError::Overtaken)?;
+            let leader = &commit.leader;
 
-            let latest = match heads::commit(&self.registry, &leader, stored.version, head).await {
+            let latest = match heads::commit(&self.registry, leader, commit.version, commit.head).await {
                 Ok(committed) => committed,
                 Err(error) if error.retriable() || matches!(error, RegistryError::Refused { .. }) => {
                     tokio::time::sleep(COMMIT_PAUSE).await;
@@ -228,8 +227,7 @@ impl Tier {
                 Err(error) => return Err(error.into()),
             };
 
-            partition.remote.learn_head(latest);
-            if latest.head == head {
+            if partition.remote.conclude(&commit, latest) {
                 return Ok(());
             }
         }

@@ -7,14 +7,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use loggos_protocol::ids::Offset;
 use loggos_protocol::kafka::ErrorCode;
-use loggos_registry::clock;
 use loggos_tier::{Head, History};
 
 use super::{TaskError, Tier, blocking, report, settling};
 use crate::disk_health::{UNKNOWN_DISK, usage};
 use crate::log_dirs::Directory;
 use crate::partition::Partition;
-use crate::partition::remote_log::TieringError;
+use crate::partition::remote_log::{DiskSpace, TieringError};
 use crate::partition::retention::expiry_time;
 use crate::tasks;
 
@@ -38,7 +37,7 @@ async fn run_in(tier: Arc<Tier>, dir: Arc<Directory>) {
 
             let measured = Arc::clone(&dir);
             let is_owner = tier.generation().is_some();
-            let (used, disk_bytes) =
+            let (used, total_bytes) =
                 tasks::spawn_blocking(move || usage(&measured)).await.unwrap_or(UNKNOWN_DISK);
             let is_short = used * 100.0 >= tier.table.configs().loggos_tier_eviction_disk_percent.into();
             if is_short {
@@ -53,15 +52,7 @@ async fn run_in(tier: Arc<Tier>, dir: Arc<Directory>) {
                     let remote = &partition.remote;
                     // The local copy may be the only one if the store isn't ours, or has lost objects.
                     let may_evict = is_owner && !remote.suspects_losses(listing);
-                    let evicted = remote.follow_head_start().and_then(|()| {
-                        if !may_evict {
-                            return Ok(());
-                        }
-                        let rolled = remote.roll_for_eviction(disk_bytes, clock::now());
-                        let evicted = remote.evict(is_short, clock::now());
-                        rolled.and(evicted)
-                    });
-                    if let Err(error) = evicted {
+                    if let Err(error) = remote.trim(DiskSpace { total_bytes, is_short }, may_evict) {
                         report(&partition, "evict segments", &TieringError::from(error).into());
                     }
                 }

@@ -122,10 +122,8 @@ pub(super) async fn read(
     let unsettled = move || {
         let all = partitions.into_iter().zip(epochs).zip(heads);
         let unsettled = all.filter_map(|((partition, epoch), stored)| {
-            partition.remote.learn_head(stored);
-            let settler = Settler::new(&partition.remote, epoch?, stored);
-            let is_settled = settler.try_settle();
-            if is_settled { None } else { Some((partition, settler)) }
+            let settler = Settler::after_read(&partition.remote, epoch, stored)?;
+            Some((partition, settler))
         });
         unsettled.collect()
     };

@@ -215,17 +215,17 @@ impl Uploader {
             }
 
             let pause = self.pause_after(device, began.elapsed(), built.content.len());
-            in_flight.push_back(tokio::spawn(tasks::child(self.put(built, memory))));
+            in_flight.push_back((built.head, tokio::spawn(tasks::child(self.put(built, memory)))));
             tokio::time::sleep(pause).await;
 
             // Commits are in order and stop at the first error, so a head never reaches a missing part.
-            while let Some(finished) = in_flight.pop_front_if(|put| put.is_finished()) {
-                has_uploaded |= self.commit(partition, &mut upload, finished.await).await?;
+            while let Some((head, finished)) = in_flight.pop_front_if(|(_, put)| put.is_finished()) {
+                has_uploaded |= self.commit(partition, &mut upload, head, finished.await).await?;
             }
         }
 
-        for put in in_flight {
-            has_uploaded |= self.commit(partition, &mut upload, put.await).await?;
+        for (head, put) in in_flight {
+            has_uploaded |= self.commit(partition, &mut upload, head, put.await).await?;
         }
         Ok(has_uploaded)
     }
@@ -238,16 +238,12 @@ impl Uploader {
         quota.take(bytes as f64, now).max(loggos_scheduler::pause_after(device, took, bytes, None))
     }
 
-    fn put(
-        &self,
-        built: Built,
-        memory: Reservation,
-    ) -> impl Future<Output = Result<Head, TaskError>> + use<> {
+    fn put(&self, built: Built, memory: Reservation) -> impl Future<Output = Result<(), TaskError>> + use<> {
         let history = Arc::clone(&self.tier.history);
         let is_large = built.content.len() as u64 >= LARGE_BYTES;
         let is_fast = Arc::clone(&self.is_link_fast);
         let slow_link = Arc::clone(&self.slow_link);
-        let timeout = if history.store().has_timeouts() { Duration::MAX } else { WORK_DEADLINE };
+        let timeout = Upload::put_timeout(&history, WORK_DEADLINE);
 
         let put = in_background(timeout, move || {
             let Built { name, content, head, root } = built;
@@ -260,7 +256,7 @@ impl Uploader {
             if let Some(location) = head.root {
                 history.remember(location, root);
             }
-            Ok::<_, TierError>(head)
+            Ok::<_, TierError>(())
         });
 
         async move {
@@ -285,10 +281,11 @@ impl Uploader {
         &self,
         partition: &Partition,
         upload: &mut Upload,
-        put: Result<Result<Head, TaskError>, tokio::task::JoinError>,
+        head: Head,
+        put: Result<Result<(), TaskError>, tokio::task::JoinError>,
     ) -> Result<bool, TaskError> {
-        let head = put.map_err(|_| TaskError::Overtaken)??;
-        if !upload.may_commit(&head) {
+        let put = put.map_err(|_| TaskError::Overtaken)?;
+        if !upload.may_commit(&head, put)? {
             return Ok(false);
         }
 

@@ -3,12 +3,11 @@
 
 use loggos_broker::clock_survey;
 use loggos_broker::metadata::View;
-use loggos_clock::Reference;
-use loggos_protocol::ids::BrokerId;
+use loggos_clock::{Reading, Reference};
+use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_registry::clock;
 use rand::RngExt;
 
-use crate::Bug;
 use crate::invariant::ensure;
 use crate::world::{Event, World};
 
@@ -40,9 +39,7 @@ impl World {
     /// Runs `work` with a broker's clock.
     pub fn on_clock_of(&mut self, broker: BrokerId, work: impl FnOnce(&mut Self)) {
         let reference = match self.running.get(&broker) {
-            Some(process) if self.wrong_clock.is_some() && self.bug != Some(Bug::TrustsOwnClock) => {
-                process.agreement.reference()
-            }
+            Some(process) if self.wrong_clock.is_some() => clock_survey::reference_of(&process.agreement),
             _ => Reference::Unchecked,
         };
         let before = clock::VIRTUAL_WALL.replace((self.ahead_ms(broker), reference));
@@ -50,31 +47,39 @@ impl World {
         clock::VIRTUAL_WALL.set(before);
     }
 
-    /// As the task of `clock_survey`.
+    /// Delivers the other brokers' clocks at once, if a survey is due.
     pub fn survey_clocks(&mut self, broker: BrokerId, view: &View) {
         let responds = |peer: &&BrokerId| {
             **peer != broker
                 && !self.faults.broken_links.contains(&(broker, **peer))
                 && self.running.get(peer).is_some_and(|process| process.paused_until <= self.now)
         };
-        let walls: Vec<_> =
-            view.brokers.keys().filter(responds).map(|peer| self.now + self.ahead_ms(*peer)).collect();
+        let response = |peer: &BrokerId| {
+            let reading = Reading { wall: self.now + self.ahead_ms(*peer), monotonic: self.now };
+            let is_confirmed = self.running[peer].agreement.reference().confirmed(reading).is_some();
+            (Timestamp::new(reading.wall), is_confirmed)
+        };
+        let responses: Vec<_> = view.brokers.keys().filter(responds).map(response).collect();
+
         let agreement = &mut self.process(broker).agreement;
         if agreement.is_due(clock::reading()) {
             agreement.begin(clock_survey::servers(broker, view), clock::reading());
-            walls.into_iter().for_each(|wall| agreement.record(wall, clock::reading()));
+            for (wall, is_confirmed) in responses {
+                clock_survey::record(agreement, wall, is_confirmed);
+            }
         }
     }
 
-    /// As a retention check, which may move only a leader's log start, and only over old records.
+    /// Runs a retention check, which may move only a leader's log start, and only over old records.
     pub fn check_retention(&mut self, broker: BrokerId) {
+        let table = &self.process(broker).table;
+        table.expire_producers(table.dir());
+
         for partition in self.process(broker).partitions() {
             let before = partition.log().log_start();
             if partition.leads() && clock::confirmed().is_none() {
                 self.count("expiry suspended");
             }
-            partition.log().segments().learn_times();
-            partition.log().retention().expire_producers(loggos_broker::partition::retention::expiry_time());
             partition.retention.expire();
             let (start, history) =
                 (partition.log().log_start(), self.histories.get_mut(&partition.id()).unwrap());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use loggos_broker::controller::reassignment;
 use loggos_broker::lifecycle::incarnations::Incarnations;
 use loggos_broker::log::LogError;
+use loggos_config::planted;
 use loggos_disk_sim::{Faults, SimDisk};
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use rand::RngExt;
@@ -39,8 +40,8 @@ impl Directory {
         Self { disk: self.disk.copy(), incarnations: self.incarnations.clone(), is_copy: true }
     }
 
-    pub fn begin_incarnation(&mut self, name: u64, trusts_copies: bool) {
-        if std::mem::take(&mut self.is_copy) && !trusts_copies {
+    pub fn begin_incarnation(&mut self, name: u64) {
+        if std::mem::take(&mut self.is_copy) {
             self.incarnations = self.incarnations.clone().in_copy();
         }
         self.incarnations.begin(name.to_string());
@@ -48,7 +49,8 @@ impl Directory {
 
     fn holds(&self, incarnation: &str) -> bool {
         if self.is_copy {
-            self.incarnations.clone().in_copy().contains(incarnation)
+            // The operator doesn't share a broker's bug.
+            planted::with(None, || self.incarnations.clone().in_copy().contains(incarnation))
         } else {
             self.incarnations.contains(incarnation)
         }

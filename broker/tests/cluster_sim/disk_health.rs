@@ -1,12 +1,10 @@
 //! A broker's watchdog, its stepping aside, and its restart once a failed disk works again.
 
-use loggos_broker::disk_health::{self, Monitor};
+use loggos_broker::disk_health::{self, Monitor, PeerDisks};
 use loggos_broker::metadata::View;
 use loggos_protocol::ids::BrokerId;
-use loggos_protocol::kafka::disk_health::DiskState;
 use loggos_registry::clock;
 
-use crate::Bug;
 use crate::process::election_write;
 use crate::world::World;
 
@@ -30,16 +28,17 @@ impl World {
                 && process.paused_until <= self.now
                 && !self.faults.broken_links.contains(&(broker, **other))
         });
-        let others: Vec<_> =
-            reachable.map(|(other, process)| (*other, process.table.disk_health().borrow().state)).collect();
-        let is_healthy = |other| others.contains(&(other, DiskState::Healthy));
-        let others_are_slow = !others.is_empty() && !others.iter().any(|(other, _)| is_healthy(*other));
+        let others: Vec<_> = reachable
+            .map(|(other, process)| (*other, vec![process.table.disk_health().borrow().state]))
+            .collect();
+        let peers = PeerDisks::of(&others);
+        let is_healthy = |other: BrokerId| peers.healthy.contains(&other);
         let (is_hung, process) = (self.is_hung(broker), self.process(broker));
         let (table, watchdog) = (&process.table, &mut process.watchdog);
         let (configs, mut signs) = (table.configs(), table.dir().disk_status());
         signs.waits[2] = watchdog.is_probing.then_some(0);
         let timeout = configs.loggos_disk_timeout;
-        let seen = watchdog.monitor.observe(&signs, others_are_slow, timeout, clock::moment());
+        let seen = watchdog.monitor.observe(&signs, peers.are_slow, timeout, clock::moment());
         watchdog.is_probing |= seen.wants_probe;
         if !is_hung && std::mem::take(&mut watchdog.is_probing) {
             table.dir().probe();
@@ -48,14 +47,14 @@ impl World {
         if table.set_disk_health(table.dir(), seen.health).state != state {
             self.trace(format_args!("the disk of broker {broker} is {state:?}"));
         }
-        let Some(fault) = seen.fault.filter(|_| self.bug != Some(Bug::StaysWithSickDisk)) else { return };
+        let Some(fault) = seen.fault else { return };
         for ((_, id), elected) in disk_health::departures(broker, fault, view, &configs, is_healthy) {
             self.count(fault.name());
             self.request(broker, Some(election_write(view, id, elected)));
         }
     }
 
-    /// As the supervisor: stops a broker whose failed disk works again, and has it start anew.
+    /// Stops a broker whose failed disk works again, and has it start anew.
     pub fn recover(&mut self, broker: BrokerId) {
         let process = self.running.get(&broker).filter(|process| process.paused_until <= self.now);
         if !self.is_hung(broker) && process.is_some_and(|process| process.table.dir().is_recoverable()) {

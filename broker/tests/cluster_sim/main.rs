@@ -1,6 +1,7 @@
 //! A cluster's data path in one thread and in virtual time. Each broker is the production `Table` over a real
 //! `LogDir` on a simulated disk, with its journal, checkpoints, recovery, replication, elections, compaction
-//! and producer state. Only the coordinator, the network and the tasks that drive that code are modelled.
+//! and producer state. It decides by the functions that the real tasks call. The coordinator, the network,
+//! the timers and the order of each task's requests are modelled.
 //!
 //! | file | job |
 //! |---|---|
@@ -15,7 +16,7 @@
 //! | `faults`, `directories`, `corruption`, `clocks` | what goes wrong |
 //! | `oracle`, `invariant` | what must hold, and its names |
 //! | `queue` | a share group on the topic, with seeds and an oracle of its own |
-//! | `planted` | deliberate bugs, and the invariant that each must break |
+//! | `planted` | the invariant that each deliberate bug must break |
 //! | `tier` | tiered storage, with faults and an oracle of its own |
 //!
 //! `LOGGOS_SEED` replays one seed with a trace. `LOGGOS_SEEDS` is a number of seeds, or a
@@ -47,7 +48,6 @@ use std::ops::Range;
 
 use loggos_seeds::{FRESH_SEEDS, Seeds, reached};
 use plan::Plan;
-use planted::Bug;
 use world::{Counts, World};
 
 /// The seeds of plain topics, copies and tiered topics in `make test`: each scenario at least once.
@@ -81,7 +81,7 @@ fn simulate(chosen: impl Iterator<Item = u64>, expected: &[&str]) {
     let is_chosen =
         |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Plan::of(*seed).scenario) == *only);
     let runs = seeds.run(chosen.filter(is_chosen), |seed| {
-        let world = World::new(seed, None);
+        let world = World::new(seed);
         let counts = if seeds.is_replay() { world.tracing().run() } else { world.run() };
         world::EXPECTED.iter().for_each(|name| reached(name, 0));
         counts.iter().for_each(|(name, count)| reached(name, *count));
@@ -146,7 +146,7 @@ mod system_tests {
 #[test]
 fn a_seed_gives_the_same_trace_twice() {
     seeds().run([FRESH_SEEDS.start, FIRST_TIERED + 2], |seed| {
-        let [first, second] = [(); 2].map(|()| World::new(seed, None).run_for_trace());
+        let [first, second] = [(); 2].map(|()| World::new(seed).run_for_trace());
         for (first, second) in first.iter().zip(&second) {
             assert_eq!(first, second);
         }

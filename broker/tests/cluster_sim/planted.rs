@@ -1,5 +1,6 @@
 //! Deliberate bugs. Each must break its invariant with its seed, or the simulation proves nothing.
 
+use loggos_config::planted::{self, Bug};
 use loggos_seeds::assert_bugs_are_caught;
 
 use crate::invariant::Invariant;
@@ -9,44 +10,6 @@ use crate::{FIRST_TIERED, WRONG_CLOCK_SEEDS};
 
 /// So many seeds of its scenario are searched when a bug's seed no longer catches it.
 const SEARCHED_SEEDS: usize = 400;
-
-/// A deliberate bug around the production code, which the oracle must find.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bug {
-    ExposesUnflushedRecords,
-    IgnoresDivergence,
-    KeepsEpochAfterRestart,
-    ElectsUncleanly,
-    TrustsAnyDirectory,
-    TrustsCopies,
-    ElectsOnAnyDirectory,
-    LeaseNeverEnds,
-    IgnoresMinInSync,
-    ForgetsEligibleReplicas,
-    IgnoresFollowersWithoutLease,
-    StaysWithSickDisk,
-    TrustsCorruptLogs,
-    ContinuesAcrossRemovals,
-    CountsSentRecords,
-    ReportsUnflushedRecords,
-    TrustsOwnClock,
-    EvictsBeforeCommit,
-    TrustsShortLog,
-    CommitsUnfenced,
-    CommitsFailedUploads,
-    ForgetsEvictedProducers,
-    ExpiresEarly,
-    ServesColdAborted,
-    DeletesOnlyLocally,
-    UploadsWithoutTimeout,
-    CollectsRunningUploads,
-    CollectsKeptSnapshots,
-    LeavesOrphans,
-    ReadsTransactionsAfterTails,
-    RestoresWholeTails,
-    CollectsForks,
-    RestoresWithoutClaim,
-}
 
 const BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::ExposesUnflushedRecords, Invariant::CandidatesHaveAllAcknowledged, 0),
@@ -95,10 +58,13 @@ fn same_scenario(pinned: u64) -> impl Iterator<Item = u64> {
 }
 
 fn breaks(bug: Bug, invariant: Invariant, seed: u64) -> bool {
-    invariant.is_broken_by(|| World::new(seed, Some(bug)).run())
+    let mut world = World::new(seed);
+    world.has_direct_reads = false;
+    invariant.is_broken_by(|| planted::with(Some(bug), || world.run()))
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "planted bugs need debug assertions")]
 fn every_deliberate_bug_is_found() {
     assert_bugs_are_caught(BUGS, same_scenario, breaks);
 }
@@ -107,6 +73,7 @@ mod system_tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(debug_assertions), ignore = "planted bugs need debug assertions")]
     fn every_deliberate_bug_of_tiering_is_found() {
         assert_bugs_are_caught(TIER_BUGS, same_scenario, breaks);
     }

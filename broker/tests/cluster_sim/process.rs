@@ -9,8 +9,9 @@ use std::time::Duration;
 use loggos_broker::config::BrokerConfig;
 use loggos_broker::controller::states::{self, Due};
 use loggos_broker::controller::{election, reassignment};
+use loggos_broker::lifecycle::custody::{Custody, Holding};
 use loggos_broker::lifecycle::deferred_logs::recover_contested;
-use loggos_broker::lifecycle::replaced_directory::{Distrusted, running_state};
+use loggos_broker::lifecycle::replaced_directory::{Distrusted, Withdrawal, running_state};
 use loggos_broker::log::{CleanerResources, JournalMode, LogDir, LogDirOptions, Prefetched, Scrubbed};
 use loggos_broker::metadata::View;
 use loggos_broker::partition::{Partition, Table, isr};
@@ -20,7 +21,6 @@ use loggos_registry::lease::Moment;
 use loggos_registry::{Fate, NewState, clock};
 use rand::RngExt;
 
-use crate::Bug;
 use crate::disk_health::Watchdog;
 use crate::faults::DiskFault;
 use crate::registry::{SESSION_MS, TOPIC_ID, Write, topic};
@@ -55,7 +55,7 @@ pub struct Process {
     /// The version of its incarnations node after it has fenced its earlier incarnations, and after it has
     /// left the ISRs.
     fenced: Option<i32>,
-    disowned: Option<i32>,
+    withdrawn: Option<i32>,
     /// What it has to leave before its first registration.
     corrupt: Distrusted,
     is_flush_scheduled: bool,
@@ -101,7 +101,7 @@ impl World {
                     return self.start_failed(broker, &error);
                 }
             };
-        directory.begin_incarnation(address.incarnation, self.bug == Some(Bug::TrustsCopies));
+        directory.begin_incarnation(address.incarnation);
         self.trace(format_args!("broker {broker} starts with {:?}", dir.logs()));
         dir.step_journal();
         let process = Process {
@@ -121,7 +121,7 @@ impl World {
             has_transient_appends: false,
             is_registered: false,
             fenced: None,
-            disowned: None,
+            withdrawn: None,
             is_flush_scheduled: false,
         };
         self.running.insert(broker, process);
@@ -227,14 +227,13 @@ impl World {
     }
 
     fn probed(&mut self, broker: BrokerId, sent: i64, is_live: bool) {
-        let is_endless = self.bug == Some(Bug::LeaseNeverEnds);
         let process = self.process(broker);
         if !is_live {
             process.table.lease().end();
             process.is_registered = false;
         } else if process.is_registered {
-            let timeout = if is_endless { 1 << 30 } else { SESSION_MS.unsigned_abs() };
-            process.table.lease().confirm(Moment::new(sent), Duration::from_millis(timeout));
+            let timeout = Duration::from_millis(SESSION_MS.unsigned_abs());
+            process.table.fencing().renew_lease(Moment::new(sent), timeout);
         }
     }
 
@@ -250,7 +249,7 @@ impl World {
         }
     }
 
-    /// As `Registration::try_to_register`, one write at a time.
+    /// Makes the next write of a broker's registration.
     fn register(&mut self, broker: BrokerId) {
         if !self.reaches_coordinator(broker) {
             return;
@@ -259,12 +258,21 @@ impl World {
         if !self.registry.touch(process.session, self.now) {
             process.session = self.registry.connect(self.now);
         }
-        if self.registry.owner(broker).is_some() || !self.has_disowned(broker) {
+        if self.registry.owner(broker).is_some() {
             return;
         }
+
+        let holding = Holding {
+            incarnations: self.directories[&broker].incarnations.clone(),
+            partitions: process.table.dir().partitions(),
+        };
+        let custody = Custody { holdings: vec![holding], is_shared: false };
+        if !self.write_withdrawal(broker, &custody) {
+            return;
+        }
+
         let process = self.running.get_mut(&broker).unwrap();
-        let epoch =
-            self.registry.register(broker, process.session, self.directories[&broker].incarnations.names());
+        let epoch = self.registry.register(broker, process.session, custody.whole_incarnations());
         (process.is_registered, process.corrupt) = (true, Distrusted::default());
         let _ = process.table.dir().clear_suspicion();
         process.table.set_epoch(epoch);
@@ -272,28 +280,24 @@ impl World {
         self.apply(broker, view);
     }
 
-    /// Takes the next step out of the ISRs if the directory is corrupt or not the last incarnation's; true
-    /// once there is none.
-    fn has_disowned(&mut self, broker: BrokerId) -> bool {
+    /// Makes the next write of a broker's withdrawal; true once there is none.
+    fn write_withdrawal(&mut self, broker: BrokerId, custody: &Custody) -> bool {
         let (version, incarnation) = self.registry.last_incarnation(broker);
         let process = self.running.get_mut(&broker).unwrap();
-        let is_trusted = self.directories[&broker].incarnations.contains(&incarnation)
-            || self.bug == Some(Bug::TrustsAnyDirectory);
-        let is_sound = process.corrupt.is_empty() || self.bug == Some(Bug::TrustsCorruptLogs);
-        if (is_trusted && is_sound) || process.disowned == Some(version) {
+        let Some(withdrawal) = Withdrawal::due(broker, &incarnation, custody, &process.corrupt) else {
+            return true;
+        };
+        if process.withdrawn == Some(version) {
             return true;
         }
+
         if process.fenced == Some(version) {
-            process.disowned = Some(version);
-            self.registry.rewrite(|id, state, view| {
-                let is_alive = |other| view.brokers.contains_key(&other);
-                if is_trusted {
-                    election::distrust(state, broker, is_alive)
-                        .filter(|_| process.corrupt.contains(&topic(view).name, TOPIC_ID, id))
-                } else {
-                    election::disown(state, broker, &incarnation, is_alive)
-                }
-            });
+            process.withdrawn = Some(version);
+            let view = Arc::clone(&self.registry.view);
+            let is_alive = |other: BrokerId| view.brokers.contains_key(&other);
+            let name = &topic(&view).name;
+            self.registry.rewrite(|id, state| withdrawal.disowned((TOPIC_ID, id), state, &is_alive));
+            self.registry.rewrite(|id, state| withdrawal.distrusted(name, (TOPIC_ID, id), state, &is_alive));
         } else {
             process.fenced = Some(self.registry.fence_incarnations(broker));
         }
@@ -311,18 +315,12 @@ impl World {
     }
 
     fn control(&mut self, broker: BrokerId, view: &View) {
-        let mut configs = BrokerConfig::default();
-        if self.bug == Some(Bug::ElectsUncleanly) {
-            let startup = [("unclean.leader.election.enable".to_owned(), "true".to_owned())];
-            configs = BrokerConfig::from_startup(startup.into()).expect("valid configs");
-        }
+        let configs = BrokerConfig::default();
         for due in states::due_elections(view, topic(view), &configs, 0) {
             self.request(broker, Some(Write::State(due, None)));
         }
-        for (id, partition) in &topic(view).partitions {
-            if let Some(step) = reassignment::complete(partition, |other| view.brokers.contains_key(&other)) {
-                self.request(broker, Some(reassignment_write(view, *id, step)));
-            }
+        for (id, step) in states::due_completions(view, topic(view)) {
+            self.request(broker, Some(reassignment_write(view, id, step)));
         }
     }
 
@@ -374,16 +372,15 @@ impl World {
         }
     }
 
-    /// As a round of `Repairer::run`.
+    /// Delivers the write and the fetches of a replica's repair, if one is due.
     fn repair(&mut self, broker: BrokerId, partition: &Arc<Partition>) {
         let (id, log, table) = (partition.id(), partition.log(), Arc::clone(&self.process(broker).table));
-        if !log.integrity().needs_repair() || log.failure().is_some() {
+        if !table.awaiting_repair(table.dir()).iter().any(|due| Arc::ptr_eq(due, partition)) {
             return;
         }
         let _ = log.repairer().survey();
         let view = Arc::clone(&self.registry.view);
         if partition.must_leave()
-            && self.bug != Some(Bug::TrustsCorruptLogs)
             && let Some(state) =
                 running_state(&self.registry.states[&id], broker, &|other| view.brokers.contains_key(&other))
         {
@@ -402,13 +399,10 @@ impl World {
         table.notify_all();
     }
 
-    /// As `Admin::leave`: the write with which a broker leaves a partition's ISR, if another replica can
-    /// lead.
+    /// The write with which a broker that stops leaves a partition's ISR.
     pub fn departure(&self, broker: BrokerId, id: PartitionId) -> Option<Write> {
         let view = self.running[&broker].view.as_ref()?;
-        let is_alive = |other: BrokerId| other != broker && view.brokers.contains_key(&other);
-        let elected = election::leave(&topic(view).partitions[&id], broker, is_alive)?;
-        (elected.leader != BrokerId::NONE).then(|| election_write(view, id, elected))
+        states::departure(view, topic(view), id, broker).map(|elected| election_write(view, id, elected))
     }
 }
 

@@ -9,10 +9,10 @@ use loggos_broker::controller::states::Due;
 use loggos_broker::features;
 use loggos_broker::metadata::{BrokerView, PartitionView, TopicView, View};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
-use loggos_protocol::registry::record::{Elr, PartitionState};
-use loggos_registry::{Assignment, Fate, NewState, StoredState};
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::PartitionState;
+use loggos_registry::{Assignment, Fate, NewState, Op, StoredState};
 
-use crate::Bug;
 use crate::invariant::ensure;
 
 pub const SESSION_MS: i64 = 300;
@@ -42,7 +42,6 @@ pub struct Registry {
     incarnations: BTreeMap<BrokerId, (i32, Vec<String>)>,
     leaders: BTreeMap<(PartitionId, LeaderEpoch), BrokerId>,
     zxid: i64,
-    bug: Option<Bug>,
 }
 
 /// The topic that the oracle follows.
@@ -51,7 +50,7 @@ pub fn topic(view: &View) -> &TopicView {
 }
 
 impl Registry {
-    pub fn new(assignments: Vec<Vec<BrokerId>>, configs: Configs, bug: Option<Bug>) -> Self {
+    pub fn new(assignments: Vec<Vec<BrokerId>>, configs: Configs) -> Self {
         let name = TopicName::new(TOPIC);
         let replicas = (0..).map(PartitionId::new).zip(assignments);
         let partitions: BTreeMap<_, _> = replicas
@@ -76,7 +75,6 @@ impl Registry {
             incarnations: BTreeMap::new(),
             leaders: BTreeMap::new(),
             zxid: 0,
-            bug,
         };
         for (id, PartitionView { replicas, .. }) in partitions {
             registry.set_state(id, PartitionState::new(replicas[0], LeaderEpoch::new(0), 0, replicas));
@@ -183,7 +181,7 @@ impl Registry {
         })
     }
 
-    /// As `Registry::fence_lives`; returns the new version.
+    /// Raises the version of a broker's incarnations node, and returns it.
     pub fn fence_incarnations(&mut self, broker: BrokerId) -> i32 {
         let (version, _) = self.incarnations.entry(broker).or_default();
         *version += 1;
@@ -196,11 +194,10 @@ impl Registry {
     }
 
     /// Registers a broker whose directory holds the incarnations `held`.
-    pub fn register(&mut self, broker: BrokerId, session: u64, held: &[String]) -> BrokerEpoch {
+    pub fn register(&mut self, broker: BrokerId, session: u64, held: Vec<String>) -> BrokerEpoch {
         let count = self.fence_incarnations(broker);
         let (_, names) = self.incarnations.get_mut(&broker).unwrap();
         names.extend(held.last().cloned());
-        let held = if self.bug == Some(Bug::ElectsOnAnyDirectory) { names.clone() } else { held.to_vec() };
         assert!(self.owners.insert(broker, session).is_none(), "broker {broker} is registered twice");
         let epoch = BrokerEpoch::new(self.zxid + 1);
         let registration = BrokerView {
@@ -219,15 +216,19 @@ impl Registry {
     }
 
     /// Rewrites the states for which `change` has a new one, as a broker does before it registers.
-    pub fn rewrite(
-        &mut self,
-        change: impl Fn(PartitionId, &PartitionState, &View) -> Option<PartitionState>,
-    ) {
+    pub fn rewrite(&mut self, change: impl Fn(PartitionId, &PartitionState) -> Option<PartitionState>) {
         for (id, state) in self.states.clone() {
-            if let Some(state) = change(id, &state, &self.view) {
+            if let Some(state) = change(id, &state) {
                 self.set_state(id, state);
             }
         }
+    }
+
+    /// Whether the check of a partition's state passes. The version -1 matches any.
+    pub fn passes(&self, id: PartitionId, check: &Op) -> bool {
+        let Op::Check { path: checked, version } = check else { panic!("{check:?} is no check") };
+        assert_eq!(*checked, path::state(&TopicName::new(TOPIC), id));
+        *version == -1 || self.partition(id).state_version == Some(*version)
     }
 
     pub fn write(&mut self, write: &Write) -> Fate {
@@ -264,7 +265,7 @@ impl Registry {
         Fate::Written
     }
 
-    fn set_state(&mut self, id: PartitionId, mut state: PartitionState) {
+    fn set_state(&mut self, id: PartitionId, state: PartitionState) {
         if state.leader != BrokerId::NONE {
             let leader = self.leaders.entry((id, state.leader_epoch)).or_insert(state.leader);
             ensure!(
@@ -279,12 +280,8 @@ impl Registry {
             !state.isr.iter().any(|broker| state.elr.replicas.contains(broker)),
             "in both sets: {state:?}"
         );
-        if self.bug == Some(Bug::ForgetsEligibleReplicas) {
-            state.elr = Elr::NONE;
-        }
         self.states.insert(id, state.clone());
-        let keeps_epoch = self.bug == Some(Bug::KeepsEpochAfterRestart);
-        let written = Zxid::new(if keeps_epoch { i64::MAX } else { self.zxid + 1 });
+        let written = Zxid::new(self.zxid + 1);
         let partition = self.edit_topic().partitions.get_mut(&id).unwrap();
         let version = partition.state_version.map_or(0, |version| version + 1);
         partition.set_state(StoredState { state, version, written });

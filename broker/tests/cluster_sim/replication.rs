@@ -9,8 +9,10 @@ use bytes::Bytes;
 use loggos_broker::log::Log;
 use loggos_broker::partition::changes::Subscription;
 use loggos_broker::partition::follower_session::FollowerSession;
-use loggos_broker::partition::pipelining::{Cursor, Header, Pipeline, is_report};
-use loggos_broker::partition::{FetchOrigin, Partition, Read, ReadRequest, RepairResponse, follower};
+use loggos_broker::partition::pipelining::{Cursor, Header, Pipeline};
+use loggos_broker::partition::{
+    FetchOrigin, Partition, Read, ReadRequest, RepairResponse, arrival, follower,
+};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
@@ -19,7 +21,6 @@ use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use loggos_registry::clock;
 use rand::RngExt;
 
-use crate::Bug;
 use crate::registry::TOPIC_ID;
 use crate::world::{Address, BrokerEvent, Event, World};
 
@@ -114,13 +115,12 @@ pub fn checked(partition: &Partition, mut read: Read) -> Result<(Read, Bytes), E
 }
 
 impl World {
-    /// As `follower::run`: sends the requests that are due to each leader.
+    /// Sends the requests that are due to each leader.
     pub fn fetch(&mut self, broker: BrokerId) {
         let (now, process) = (self.now, self.process(broker));
         let Some(view) = &process.view else { return };
-        let leaders = process.table.leaders().into_iter().filter(|leader| *leader != broker);
-        let leaders: Vec<_> =
-            leaders.filter_map(|leader| Some((leader, view.brokers.get(&leader)?.epoch))).collect();
+        let leaders = follower::leaders(broker, &process.table, view);
+        let leaders: Vec<_> = leaders.into_iter().map(|(leader, known)| (leader, known.epoch)).collect();
         process.fetchers.retain(|leader, fetcher| {
             let is_waiting = fetcher.in_flight > 0 || fetcher.is_stuck;
             leaders.contains(leader) && (!is_waiting || now - fetcher.waits_since < REQUEST_TIMEOUT_MS)
@@ -149,8 +149,7 @@ impl World {
             }
             fetcher.in_flight += requests.len();
             let connection = fetcher.connection;
-            for mut request in requests.into_iter().map(Box::new) {
-                self.falsify(broker, &mut request);
+            for request in requests.into_iter().map(Box::new) {
                 if let Some(to) = self
                     .running
                     .get(&leader)
@@ -162,25 +161,12 @@ impl World {
         }
     }
 
-    fn falsify(&self, follower: BrokerId, request: &mut FetchRequest) {
-        if self.bug != Some(Bug::ReportsUnflushedRecords) {
-            return;
-        }
-        for entry in request.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-            if let Some(partition) = self.running[&follower].partition(PartitionId::new(entry.partition)) {
-                entry.fetch_offset = partition.log().log_end().raw();
-                entry.last_fetched_epoch = partition.log().latest_epoch().unwrap_or(LeaderEpoch::NONE).raw();
-            }
-        }
-    }
-
     pub fn take_fetch(
         &mut self,
         leader: BrokerId,
         (from, connection): (Address, u64),
         request: FetchRequest,
     ) {
-        let is_heard = self.bug != Some(Bug::IgnoresFollowersWithoutLease);
         let process = self.process(leader);
         if request.session_epoch == 0 {
             if process.fetch_sessions.len() >= CONNECTIONS_MAX {
@@ -199,22 +185,15 @@ impl World {
         let Some(session) = process.fetch_sessions.get_mut(&connection) else { return };
         session.requests.early.insert(request.session_epoch, request);
         while let Some(request) = session.requests.pop() {
-            // As `fetch_pipeline::arrive`.
-            let (header, fencing) = (Header::of(&request), process.table.fencing());
-            let number = header.map(|header| session.pipeline.arrive(header));
-            match header.map(|header| session.pipeline.followed_at(header)) {
-                None if is_heard => fencing.follower_fetched(from.broker, clock::moment()),
-                Some(Some(at)) if is_heard => fencing.follower_confirmed(from.broker, at),
-                _ => {}
-            }
-            let entries = request.topics.iter().flat_map(|topic| &topic.partitions);
-            for entry in entries.filter(|entry| header.is_some() && is_report(entry)) {
-                if let Some(partition) = process.table.get_by_id(TOPIC_ID, PartitionId::new(entry.partition))
-                {
-                    let report = ReadRequest::report(session.origin(&request), entry);
-                    let _ = partition.read(report, LeaderEpoch::new(entry.current_leader_epoch));
-                }
-            }
+            let table = &process.table;
+            let number = if let Some(header) = Header::of(&request) {
+                let number = arrival::note_request(table, &mut session.pipeline, from.broker, header);
+                arrival::apply_reports(table, &request, session.origin(&request));
+                Some(number)
+            } else {
+                table.fencing().follower_fetched(from.broker, clock::moment());
+                None
+            };
             session.queue.push_back((request, number));
         }
         self.serve(leader, connection, None);
@@ -243,7 +222,7 @@ impl World {
         }
     }
 
-    /// As `Repairer::fetch`, without a delay.
+    /// Delivers a repair's fetch and its response, without a delay.
     pub fn supply(
         &self,
         (broker, source): (BrokerId, BrokerId),
@@ -280,7 +259,7 @@ impl World {
 
     /// Responds to the first request if there is news or it `is_due`; returns whether it did.
     fn respond(&mut self, leader: BrokerId, connection: u64, is_due: bool) -> bool {
-        let (max_bytes, bug) = (self.rng.random_range(100..3_000), self.bug);
+        let max_bytes = self.rng.random_range(100..3_000);
         let process = self.process(leader);
         let session = process.fetch_sessions.get_mut(&connection).unwrap();
         let (request, number) = &session.queue[0];
@@ -291,8 +270,7 @@ impl World {
                 return true;
             }
             let report = ReadRequest::report(origin, requested);
-            let read_request =
-                with_bug(bug, ReadRequest { max_bytes, at_least_one: true, ..report }.at(*cursor));
+            let read_request = ReadRequest { max_bytes, at_least_one: true, ..report }.at(*cursor);
             let partition = process.table.get_by_id(TOPIC_ID, PartitionId::new(*id));
             let (data, end) = partition_data(partition.as_deref(), requested, read_request);
             let stays = !is_pipelined || !has_records(&data) || cursor.advance(end);
@@ -353,16 +331,6 @@ impl World {
             }
             self.fetch(broker);
         }
-    }
-}
-
-fn with_bug(bug: Option<Bug>, request: ReadRequest) -> ReadRequest {
-    match bug {
-        Some(Bug::IgnoresDivergence) => ReadRequest { last_epoch: LeaderEpoch::NONE, ..request },
-        // The leader takes a log that starts at its end for an empty one.
-        Some(Bug::ContinuesAcrossRemovals) => ReadRequest { log_start: request.offset, ..request },
-        Some(Bug::CountsSentRecords) => ReadRequest { is_ahead: false, ..request },
-        _ => request,
     }
 }
 

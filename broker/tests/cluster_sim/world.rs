@@ -15,7 +15,6 @@ use loggos_tier::heads::StoredHead;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::Bug;
 use crate::clients::Producer;
 use crate::clocks::{self, WrongClock};
 use crate::directories::Directory;
@@ -134,7 +133,6 @@ pub struct World {
     pub rng: SmallRng,
     pub now: i64,
     pub plan: Plan,
-    pub bug: Option<Bug>,
     /// Off for the seeds that find bugs, whose course it would change.
     pub has_direct_reads: bool,
     pub registry: Registry,
@@ -162,11 +160,11 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, bug: Option<Bug>) -> Self {
-        Self::planned(Plan::of(seed), bug)
+    pub fn new(seed: u64) -> Self {
+        Self::planned(Plan::of(seed))
     }
 
-    pub fn planned(mut plan: Plan, bug: Option<Bug>) -> Self {
+    pub fn planned(mut plan: Plan) -> Self {
         clock::VIRTUAL_MS.set(Some(0));
         clock::VIRTUAL_WALL.set((0, Reference::Unchecked));
         let Plan { seed, scenario, is_tiered, has_wrong_clock, .. } = plan;
@@ -178,7 +176,7 @@ impl World {
         let brokers: Vec<BrokerId> = (1..=count).map(BrokerId::new).collect();
         let assignment = |first| brokers.iter().copied().cycle().skip(first).take(factor).collect();
         let is_compacted = rng.random_bool(0.5);
-        let mut configs = topic_configs(&mut plan, min_in_sync, is_compacted, bug);
+        let mut configs = topic_configs(&mut plan, min_in_sync, is_compacted);
         let is_copy =
             plan.may_be_copy && (!is_tiered || (scenario != Scenario::Unclean && rng.random_bool(0.1)));
         if is_tiered {
@@ -190,7 +188,7 @@ impl World {
         }
         let mut world = Self {
             wrong_clock: None,
-            registry: Registry::new((0..PARTITIONS.len()).map(assignment).collect(), configs, bug),
+            registry: Registry::new((0..PARTITIONS.len()).map(assignment).collect(), configs),
             directories: brokers
                 .iter()
                 .map(|broker| (*broker, Directory::of_new_broker(rng.random())))
@@ -207,8 +205,7 @@ impl World {
             rng,
             now: 0,
             plan,
-            bug,
-            has_direct_reads: bug.is_none() && !crate::FOUND.contains(&seed),
+            has_direct_reads: !crate::FOUND.contains(&seed),
             min_in_sync,
             is_compacted,
             is_healing: false,
@@ -426,12 +423,12 @@ impl World {
     }
 }
 
-fn topic_configs(plan: &mut Plan, min_in_sync: usize, is_compacted: bool, bug: Option<Bug>) -> Configs {
-    let min_in_sync = if bug == Some(Bug::IgnoresMinInSync) { 1 } else { min_in_sync }.to_string();
+fn topic_configs(plan: &mut Plan, min_in_sync: usize, is_compacted: bool) -> Configs {
+    let min_in_sync = min_in_sync.to_string();
     let configs = [
         ("min.insync.replicas", min_in_sync.as_str()),
         ("cleanup.policy", if is_compacted { "compact" } else { "delete" }),
-        ("loggos.expose", if bug == Some(Bug::ExposesUnflushedRecords) { "appended" } else { "flushed" }),
+        ("loggos.expose", "flushed"),
         ("segment.bytes", plan.vary(&["1200", "1200", "14", "300", "5000"])),
         ("index.interval.bytes", plan.vary(&["300", "0", "4096"])),
         ("retention.ms", "-1"),

@@ -18,6 +18,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
+use loggos_config::planted::Bug;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
 
 use crate::pack::{self, PackName};
@@ -50,6 +51,17 @@ pub struct Roots {
 }
 
 impl Roots {
+    /// The roots that a round gives, without any heads and topics yet: the catalog's `newest` header, and the
+    /// leader epochs in the round's `snapshot`.
+    pub fn of_round(mut newest: Header, snapshot: &Snapshot) -> Self {
+        if Bug::CollectsKeptSnapshots.is_planted() {
+            newest.kept = Vec::from_iter(newest.kept.pop());
+        }
+
+        let epochs = snapshot.partitions().map(|(topic_id, id, state)| ((topic_id, id), state.leader_epoch));
+        Self { newest, epochs: epochs.collect(), ..Self::default() }
+    }
+
     /// Whether a head may yet move to this part. A topic that is absent may be a new one, unless it
     /// `was_listed` before these roots were read.
     pub fn can_commit(&self, part: &PartName, was_listed: bool) -> bool {
@@ -67,7 +79,7 @@ impl Roots {
         let key = (part.topic_id, part.partition);
         let is_after_head = self.heads.get(&key).is_none_or(|head| part.stamp > head.stamp);
         let may_still_lead = self.epochs.get(&key).is_none_or(|epoch| part.stamp.leader_epoch >= *epoch);
-        is_after_head && may_still_lead
+        is_after_head && may_still_lead && !Bug::CollectsRunningUploads.is_planted()
     }
 }
 
@@ -143,7 +155,7 @@ impl Collector {
         self.removed.extend(roots.removed.iter().filter(|(_, head)| head.root.is_some()));
 
         let mut result = self.release(&mut pass);
-        if scans && result.is_ok() {
+        if scans && result.is_ok() && !Bug::LeavesOrphans.is_planted() {
             result = self.scan(&mut pass);
         }
 
@@ -165,7 +177,10 @@ impl Collector {
             "garbage is judged before every kept snapshot is read"
         );
         let kept = self.kept.values().rev().flat_map(|holdings| &holdings.heads);
-        roots.heads.iter().filter(|(_, head)| head.root.is_some()).chain(kept.map(|(key, head)| (key, head)))
+        let live = roots.heads.iter().filter(|(key, head)| {
+            head.root.is_some_and(|root| !Bug::CollectsForks.is_planted() || root.part.topic_id == key.0)
+        });
+        live.chain(kept.map(|(key, head)| (key, head)))
     }
 
     /// Only snapshots reach packs. A pack with a higher number than the newest snapshot belongs to a round

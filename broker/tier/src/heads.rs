@@ -1,6 +1,7 @@
 //! Heads in the registry, at `/tier/heads/<topic id>/<partition>`. Nobody watches them.
 
 use loggos_boxed::boxed;
+use loggos_config::planted::Bug;
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::Record;
@@ -29,6 +30,14 @@ pub struct Leadership {
     pub partition: PartitionId,
     /// The version of the partition state that names this leader.
     pub state_version: i32,
+}
+
+impl Leadership {
+    /// The condition of a commit that the partition state still names this leader.
+    pub fn check(&self) -> Op {
+        let version = if Bug::CommitsUnfenced.is_planted() { -1 } else { self.state_version };
+        Op::Check { path: path::state(&self.topic, self.partition), version }
+    }
 }
 
 pub fn topic_path(topic_id: TopicId) -> String {
@@ -84,7 +93,7 @@ pub async fn commit(
 
     let ops = [
         Op::Check { path: path::identity(&leader.topic, leader.topic_id), version: -1 },
-        Op::Check { path: path::state(&leader.topic, leader.partition), version: leader.state_version },
+        leader.check(),
         if version.is_some() { Op::Set { path, data, version } } else { Op::create(path, data) },
     ];
     registry.session().multi(&ops).await?;

@@ -2,6 +2,7 @@
 //! taken in order by conditional writes, and each is checked by a listing afterwards, since the number of a
 //! collected snapshot can be taken again.
 
+use loggos_config::planted::Bug;
 use loggos_protocol::ids::Timestamp;
 
 use crate::catalog::Catalog;
@@ -190,10 +191,10 @@ pub fn claim_for_restore(
         let mut before = snapshot::newest_header(store)?.ok_or_else(missing)?;
         // The only way to succeed: the newest number is a claim of this cluster. Claims are never deleted, so
         // the old owner can't take its next number.
-        if before.number >= highest
+        let is_claimed = before.number >= highest
             && before.cluster_id == cluster_id
-            && before.claims.last() == Some(&before.number)
-        {
+            && before.claims.last() == Some(&before.number);
+        if is_claimed || Bug::RestoresWithoutClaim.is_planted() {
             return Ok(before);
         }
 

@@ -92,6 +92,17 @@ pub struct Draft {
 }
 
 impl Draft {
+    /// Adds the leaders' `reports`, and the producers that are new in the `transactions` read after those.
+    pub fn complete(
+        &mut self,
+        previous: &Snapshot,
+        reports: &BTreeMap<BrokerId, Report>,
+        transactions: &Nodes,
+    ) {
+        self.snapshot.later_producers = decisions::later_producers(&self.nodes, transactions);
+        self.add_tails(previous, reports);
+    }
+
     /// Gives each tiered partition its tail, or the reason why that is short.
     pub fn add_tails(&mut self, previous: &Snapshot, reports: &BTreeMap<BrokerId, Report>) {
         let before = previous.by_key();

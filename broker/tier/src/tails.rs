@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
+use loggos_config::planted::Bug;
 use loggos_protocol::batch::{self, Batch, Marker};
 use loggos_protocol::ids::{LeaderEpoch, PartitionId, ProducerId, Timestamp, TopicId, TopicPartition};
 use loggos_protocol::registry::record::Record;
@@ -134,7 +135,8 @@ impl Converter {
 
         // The tail is truncated at the first commit that was decided after the snapshot, whose records other
         // partitions may lack. `finish` then appends a marker for each transaction that is left open.
-        let known_len = decisions.known_len(&batches, tail.previous_end);
+        let previous_end = if Bug::RestoresWholeTails.is_planted() { tail.end } else { tail.previous_end };
+        let known_len = decisions.known_len(&batches, previous_end);
         let finished = decisions.finish(
             &Participant::Partition(topic.clone(), partition),
             ReadTail { batches, known_len },

@@ -1,5 +1,5 @@
-//! Finds the bugs of `broker/src/planted.rs`. No seed is pinned, because any change of the server gives each
-//! seed another course. A seed's plan stays, so the search skips the seeds that can't show a bug.
+//! Finds bugs of `broker/config/src/planted.rs`. No seed is pinned, because any change of the server gives
+//! each seed another course. A seed's plan stays, so the search skips the seeds that can't show a bug.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

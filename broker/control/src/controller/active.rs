@@ -13,8 +13,8 @@ use loggos_registry::{Assignment, Fate, Fence, NewState, Op, Registry, RegistryE
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::states::{Due, due_elections, new_state, unsettled};
-use super::{balance, reassignment};
+use super::balance;
+use super::states::{Due, due_completions, due_elections, new_state, unsettled};
 use crate::metadata::{Metadata, TopicView, View};
 use loggos_config::{BrokerConfig, Configs};
 
@@ -251,11 +251,9 @@ impl Controller {
     ) -> Result<bool, Interrupted> {
         let mut changed: BTreeMap<PartitionId, Assignment> = BTreeMap::new();
         let mut states: Vec<NewState> = Vec::new();
-        for (id, partition) in topic.partitions.iter().filter(|(_, partition)| partition.is_reassigning()) {
-            let is_alive = |broker: BrokerId| view.is_online(broker, topic.id, *id);
-            let Some(step) = reassignment::complete(partition, is_alive) else { continue };
-            changed.insert(*id, step.assignment);
-            states.extend(step.state.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
+        for (id, step) in due_completions(view, topic) {
+            changed.insert(id, step.assignment);
+            states.extend(step.state.and_then(|elected| new_state(view, topic, id, elected, fence.epoch)));
         }
         if changed.is_empty() {
             return Ok(false);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::active::{CHANGES_MAX, STATES_MAX, shows};
 use super::election::{self, Elected, NotElected};
 use super::reassignment::{self, Step, TopicSteps};
-use super::states::new_state;
+use super::states::{departure, new_state};
 use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, check_assignment_size, check_not_retiring};
 use crate::metadata::{PartitionView, TopicView, View};
 
@@ -179,12 +179,8 @@ impl Admin {
         let view = self.metadata.view();
         let due = partitions.iter().filter_map(|topic_partition| {
             let (name, id) = topic_partition;
-            let topic = view.topics.get(name)?;
-            let partition = topic.partitions.get(id)?;
-            let is_alive = |broker: BrokerId| broker != self.me && view.is_online(broker, topic.id, *id);
-            let elected = election::leave(partition, self.me, is_alive)?;
-            // Staying is better than an offline partition.
-            (elected.leader != BrokerId::NONE).then(|| (topic_partition.clone(), elected))
+            let elected = departure(&view, view.topics.get(name)?, *id, self.me)?;
+            Some((topic_partition.clone(), elected))
         });
         Ok(self.write_elections(&view, due.collect()).await?.len())
     }

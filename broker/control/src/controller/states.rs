@@ -1,10 +1,12 @@
 //! Turns elections into the partition states that are written to the registry. Pure.
 
+use loggos_config::planted::Bug;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 use loggos_protocol::registry::record::{Elr, PartitionState};
 use loggos_registry::{NewState, Op, Registry};
 
 use super::election::{self, Elected};
+use super::reassignment::{self, Step};
 use crate::features;
 use crate::metadata::{PartitionView, TopicView, View};
 use loggos_config::{BrokerConfig, TopicConfig};
@@ -31,7 +33,8 @@ pub fn new_state(
     // With enough replicas in sync, records are committed again, which the eligible ones would lack.
     let is_enough = isr.len() >= view.min_in_sync(topic).min(partition.replication_factor());
     // An older leader would advance the high watermark past the eligible replicas.
-    let elr = if is_enough || view.lacks(leader, features::ELR) { Elr::NONE } else { elr };
+    let lacks_elr = view.lacks(leader, features::ELR) || Bug::ForgetsEligibleReplicas.is_planted();
+    let elr = if is_enough || lacks_elr { Elr::NONE } else { elr };
 
     let state = PartitionState::new(leader, leader_epoch, controller_epoch, isr).with_elr(elr);
     let version = partition.state_version?;
@@ -83,12 +86,31 @@ pub fn due_elections(
         return Vec::new();
     }
 
-    let unclean = TopicConfig::new(&topic.configs, configs).unclean_leader_election_enable;
+    let unclean = TopicConfig::new(&topic.configs, configs).unclean_leader_election_enable
+        || Bug::ElectsUncleanly.is_planted();
     let elected = due.into_iter().filter_map(|(id, partition)| {
         let (elected, checks) = elect(view, topic.id, *id, partition, unclean)?;
         Some(Due { state: new_state(view, topic, *id, elected, controller_epoch)?, checks })
     });
     elected.collect()
+}
+
+/// The election with which the broker `me` leaves a partition's ISR before it stops; `None` if it stays.
+pub fn departure(view: &View, topic: &TopicView, id: PartitionId, me: BrokerId) -> Option<Elected> {
+    let is_alive = |broker: BrokerId| broker != me && view.is_online(broker, topic.id, id);
+    let elected = election::leave(topic.partitions.get(&id)?, me, is_alive)?;
+    // Staying is better than an offline partition.
+    (elected.leader != BrokerId::NONE).then_some(elected)
+}
+
+/// The last steps of those reassignments of a topic that can be completed.
+pub fn due_completions(view: &View, topic: &TopicView) -> Vec<(PartitionId, Step)> {
+    let reassigning = topic.partitions.iter().filter(|(_, partition)| partition.is_reassigning());
+    let steps = reassigning.filter_map(|(id, partition)| {
+        let is_alive = |broker: BrokerId| view.is_online(broker, topic.id, *id);
+        Some((*id, reassignment::complete(partition, is_alive)?))
+    });
+    steps.collect()
 }
 
 fn needs_election(view: &View, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
@@ -114,9 +136,10 @@ fn elect(
     }
 
     let holds = |broker: BrokerId, incarnation: &str| {
-        view.brokers
-            .get(&broker)
-            .is_some_and(|known| known.incarnations.iter().any(|held| held == incarnation))
+        view.brokers.get(&broker).is_some_and(|known| {
+            known.incarnations.iter().any(|held| held == incarnation)
+                || Bug::ElectsOnAnyDirectory.is_planted()
+        })
     };
     let returned = election::returned(partition, holds);
     // It may have gone since, and its id may belong to another data directory: then the write must fail.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
+use loggos_config::planted::Bug;
 use loggos_config::{BrokerConfig, ConfigSources, Configs, GroupConfig};
 use loggos_planner::{Broker, BrokerState};
 use loggos_protocol::ids::{
@@ -193,7 +194,7 @@ impl PartitionView {
     /// Whether a broker registered with `epoch` after this state was written. It may have lost records that
     /// it served in this leader epoch, and must not lead in it (docs/decisions/0005).
     pub fn is_older_than(&self, epoch: BrokerEpoch) -> bool {
-        self.state_written.raw() < epoch.raw()
+        self.state_written.raw() < epoch.raw() && !Bug::KeepsEpochAfterRestart.is_planted()
     }
 }
 
@@ -284,7 +285,7 @@ impl View {
     pub fn min_in_sync(&self, topic: &TopicView) -> usize {
         let dynamic = [Some(&topic.configs), self.broker_configs.get(&None)];
         let dynamic = dynamic.into_iter().flatten().find_map(min_in_sync_of);
-        dynamic.or(self.static_min_in_sync).unwrap_or(1)
+        if Bug::IgnoresMinInSync.is_planted() { 1 } else { dynamic.or(self.static_min_in_sync).unwrap_or(1) }
     }
 
     /// Whether a live broker is of a version without this feature.

@@ -1,12 +1,36 @@
 //! Evicts the local segments that the tier has.
 
 use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_registry::clock;
 use loggos_tier::Head;
 
 use super::RemoteLog;
 use crate::log::{LocalRetention, LogError};
 
+/// What eviction goes by of a log's disk.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSpace {
+    pub total_bytes: u64,
+    pub is_short: bool,
+}
+
 impl RemoteLog {
+    /// Deletes the local records before the head's start, and applies local retention if it `may_evict`.
+    /// Waits for the disk.
+    ///
+    /// # Errors
+    /// The log's.
+    pub fn trim(&self, disk: DiskSpace, may_evict: bool) -> Result<(), LogError> {
+        self.follow_head_start()?;
+        if !may_evict {
+            return Ok(());
+        }
+
+        let rolled = self.roll_for_eviction(disk.total_bytes, clock::now());
+        let evicted = self.evict(disk.is_short, clock::now());
+        rolled.and(evicted)
+    }
+
     /// Applies local retention; on a disk that is `short` of space, it keeps nothing that the tier has. On
     /// another disk a follower only rolls its log. Waits for the disk.
     ///

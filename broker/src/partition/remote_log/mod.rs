@@ -35,7 +35,9 @@ use parking_lot::Mutex;
 
 use super::replica::Replica;
 use crate::log::{Log, LogError, LogId, TopicConfig};
+use crate::planted::Bug;
 
+pub use eviction::DiskSpace;
 pub use settling::{Settler, Settling};
 pub use upload::{Backlog, TRAILER_BYTES, Upload, UploadKind};
 
@@ -51,6 +53,15 @@ pub enum TieringError {
     Log(#[from] LogError),
     #[error("the log has no intact batch at offset {0}")]
     Unreadable(Offset),
+}
+
+/// A leader's conditional write of a head.
+#[derive(Debug)]
+pub struct HeadCommit {
+    pub leader: Leadership,
+    /// The version of the head that it replaces.
+    pub version: Option<i32>,
+    pub head: Head,
 }
 
 /// A replica's view of its partition in the tier.
@@ -181,6 +192,29 @@ impl RemoteLog {
 
         let LogId { topic, topic_id, partition, .. } = self.log.id().clone();
         Some((Leadership { topic, topic_id, partition, state_version }, stored))
+    }
+
+    /// The commit that applies `change` to the last known head; `None` if `change` refuses that head, or this
+    /// replica doesn't serve as the leader of `epoch`.
+    pub fn propose(
+        &self,
+        epoch: LeaderEpoch,
+        change: impl FnOnce(Head) -> Option<Head>,
+    ) -> Option<HeadCommit> {
+        let (leader, stored) = self.leadership(epoch)?;
+        let head = change(stored.head)?;
+        assert!(head.start >= stored.head.start && head.stamp >= stored.head.stamp, "a head goes back");
+
+        if Bug::EvictsBeforeCommit.is_planted() {
+            self.learn_head(StoredHead { head, version: Some(stored.version.map_or(0, |at| at + 1)) });
+        }
+        Some(HeadCommit { leader, version: stored.version, head })
+    }
+
+    /// Notes the registry's `latest` head after an attempt to commit; returns whether it is the proposed one.
+    pub fn conclude(&self, commit: &HeadCommit, latest: StoredHead) -> bool {
+        self.learn_head(latest);
+        latest.head == commit.head
     }
 
     /// The epoch and the head, if this replica leads and serves.

@@ -5,6 +5,7 @@ use loggos_protocol::batch::BatchHeader;
 use loggos_tier::{Head, History, TierError};
 
 use super::RemoteLog;
+use crate::planted::Bug;
 
 impl RemoteLog {
     /// Whether [`RemoteLog::inherit_producers`] has work.
@@ -18,7 +19,8 @@ impl RemoteLog {
     /// The store's.
     pub fn inherit_producers(&self, history: &History) -> Result<(), TierError> {
         let Some(head) = self.head_with_lacking_producers() else { return Ok(()) };
-        let location = if self.is_own(&head) { history.root(&head)?.producers } else { None };
+        let has_copy = self.is_own(&head) && !Bug::ForgetsEvictedProducers.is_planted();
+        let location = if has_copy { history.root(&head)?.producers } else { None };
         let copy = match location {
             Some(location) => match history.bytes(&location) {
                 Ok(copy) => Some(copy),

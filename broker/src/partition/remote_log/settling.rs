@@ -14,6 +14,7 @@ use parking_lot::RwLockWriteGuard;
 
 use super::{RemoteLog, Replica, TieringError};
 use crate::log::{AbortedTransaction, Log, LogError, LogId, MarkerSource};
+use crate::planted::Bug;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settling {
@@ -42,6 +43,23 @@ impl Settler {
         let log = Arc::clone(&remote.log);
         let replica = Arc::clone(&remote.replica);
         Self { log, replica, remote: Arc::clone(remote), epoch, head: stored.head, version: stored.version }
+    }
+
+    /// Takes a head that was read; returns a settler if a new leader's log has to change for it. `unsettled`
+    /// is [`RemoteLog::unsettled_epoch`] from before the read.
+    pub fn after_read(
+        remote: &Arc<RemoteLog>,
+        unsettled: Option<LeaderEpoch>,
+        stored: StoredHead,
+    ) -> Option<Self> {
+        remote.learn_head(stored);
+
+        let mut settler = Self::new(remote, unsettled?, stored);
+        if Bug::TrustsShortLog.is_planted() && remote.log.log_end() < stored.head.end {
+            settler.head = stored.head.emptied(remote.log.log_start());
+        }
+        let is_settled = settler.try_settle();
+        if is_settled { None } else { Some(settler) }
     }
 
     /// Serves at once if the log continues the head. That holds after every clean election, and needs neither

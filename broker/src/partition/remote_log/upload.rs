@@ -2,6 +2,7 @@
 //! are uploaded, so every transaction in a part is decided.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use loggos_clock::Reference;
 use loggos_protocol::batch;
@@ -14,6 +15,7 @@ use loggos_tier::{Head, History};
 use super::{RemoteLog, TieringError};
 use crate::log::{LocalRetention, Log, LogError, LogId, LogSlice};
 use crate::partition::Partition;
+use crate::planted::Bug;
 
 /// The longest that a record waits for a part. Snapshots hold it meanwhile.
 const WAIT_MAX_MS: i64 = 6 * 3_600_000;
@@ -338,11 +340,27 @@ impl Upload {
         Ok(next)
     }
 
-    /// Whether the head may move to `built` once it and its predecessors are uploaded.
-    pub fn may_commit(&self, built: &Head) -> bool {
+    /// How long the PUT of a part may take: `limit`, unless the store has timeouts of its own.
+    pub fn put_timeout(history: &History, limit: Duration) -> Duration {
+        if history.store().has_timeouts() || Bug::UploadsWithoutTimeout.is_planted() {
+            Duration::MAX
+        } else {
+            limit
+        }
+    }
+
+    /// Whether the head may move to `built`, whose part's PUT has ended with `put`. Parts come in order.
+    ///
+    /// # Errors
+    /// The PUT's. It ends the upload, so that no head reaches a missing part.
+    pub fn may_commit<E>(&self, built: &Head, put: Result<(), E>) -> Result<bool, E> {
+        if !Bug::CommitsFailedUploads.is_planted() {
+            put?;
+        }
+
         // A pass in between could remove a tombstone whose record is in an earlier part.
-        self.kind != UploadKind::Rewrite
-            || (built.end >= self.upto && self.partition.cleaner.last_pass() == (false, self.last_cleaned))
+        Ok(self.kind != UploadKind::Rewrite
+            || (built.end >= self.upto && self.partition.cleaner.last_pass() == (false, self.last_cleaned)))
     }
 
     /// The change of the head that commits `built`; it gives `None` if the head has changed in another way

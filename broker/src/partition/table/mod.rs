@@ -144,6 +144,13 @@ impl Table {
         self.all().into_iter().filter(|partition| dir.owns(partition.log())).collect()
     }
 
+    /// The partitions in `dir` whose logs need a repair, and can take one.
+    pub fn awaiting_repair(&self, dir: &Directory) -> Vec<Arc<Partition>> {
+        let logs = dir.logs_to_repair().into_iter().filter(|log| log.failure().is_none() && !log.is_closed());
+        let partitions = logs.filter_map(|log| self.get_by_id(log.id().topic_id, log.id().partition));
+        partitions.filter(|partition| dir.owns(partition.log())).collect()
+    }
+
     /// The partitions that a task which serves all directories may touch: those of no hung one.
     pub(crate) fn responsive(&self) -> Vec<Arc<Partition>> {
         self.all().into_iter().filter(|partition| !partition.log().isolation().is_hung()).collect()
@@ -337,7 +344,6 @@ impl Table {
 
         let mut blocked = Vec::new();
         for partition in partitions.into_iter().filter(|partition| !partition.is_closed()) {
-            partition.log().segments().learn_times();
             partition.retention.expire();
             if let Some(time) = partition.log().retention().retention_blocked_by(horizon) {
                 blocked.push((partition, time));

@@ -162,11 +162,8 @@ impl Backup {
             return Err(RegistryError::Conflict);
         }
 
-        let epochs =
-            round.snapshot.partitions().map(|(topic_id, id, state)| ((topic_id, id), state.leader_epoch));
-        let epochs = epochs.collect();
         let removed = std::mem::take(&mut collecting.removed);
-        Ok(Roots { newest: round.catalog.newest, epochs, removed, heads, topics })
+        Ok(Roots { removed, heads, topics, ..Roots::of_round(round.catalog.newest, &round.snapshot) })
     }
 }
 

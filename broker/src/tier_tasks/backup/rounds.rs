@@ -11,7 +11,7 @@ use loggos_tier::catalog::{self, CATALOG, Catalog, Purpose, ROUND, Round, STATUS
 use loggos_tier::retention::effective_retention;
 use loggos_tier::round::{Draft, Keeping, Report};
 use loggos_tier::snapshot::{self, Owner, PinCause, Snapshot};
-use loggos_tier::{TierError, decisions, liveness, walk};
+use loggos_tier::{TierError, liveness, walk};
 use loggos_trust::{ClusterSecret, Mode};
 use tokio::time::Instant;
 
@@ -153,8 +153,7 @@ impl Backup {
         let earlier_topics = previous.topics.values().map(|topic| topic.id).collect();
         let transactions = walk::transactions(session).await?;
         let composed = self.on_store(move |_| {
-            draft.snapshot.later_producers = decisions::later_producers(&draft.nodes, &transactions);
-            draft.add_tails(&previous, &reports);
+            draft.complete(&previous, &reports, &transactions);
             Ok((draft.number_after(&before, secret_id, keeping), draft))
         });
         let (is_due, draft) = composed.await?;

@@ -15,6 +15,7 @@ mod server;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use loggos_config::planted::{self, Bug};
 use loggos_protocol::ids::{BrokerId, GroupId, PartitionId};
 use loggos_seeds::{Seeds, assert_bugs_are_caught};
 use rand::RngExt;
@@ -32,18 +33,8 @@ const STEP_MS: i64 = 20;
 const FAULTS_MS: i64 = 3_000;
 const SETTLING_MS: i64 = 30_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Bug {
-    CountsOwnStop,
-    NeverSweeps,
-    IgnoresHolds,
-    ConfirmsUnsentLetters,
-    ForgetsPendingLetters,
-}
-
 struct Queue {
     world: World,
-    bug: Option<Bug>,
     /// Only for the check of a slice, which a fetch awaits.
     runtime: Runtime,
     group: GroupId,
@@ -60,7 +51,7 @@ struct Queue {
 }
 
 impl Queue {
-    fn new(mut world: World, bug: Option<Bug>) -> Self {
+    fn new(mut world: World) -> Self {
         let (group, is_held) = (GroupId::new("workers"), world.rng.random_bool(0.4));
         let configs = [
             ("share.delivery.count.limit", world.any(&["2", "3"])),
@@ -79,7 +70,6 @@ impl Queue {
         world.registry.set_config("retention.ms", "400");
         Self {
             world,
-            bug,
             runtime: Builder::new_current_thread().build().unwrap(),
             group,
             is_held,
@@ -137,8 +127,8 @@ impl Queue {
 fn every_record_of_a_queue_is_accounted_for() {
     let seeds = Seeds::first(12);
     let runs = seeds.run(seeds.all(), |seed| {
-        let world = World::planned(Plan::plain(seed), None);
-        let seen = Queue::new(if seeds.is_replay() { world.tracing() } else { world }, None).run();
+        let world = World::planned(Plan::plain(seed));
+        let seen = Queue::new(if seeds.is_replay() { world.tracing() } else { world }).run();
         seen.iter().for_each(|name| loggos_seeds::reached(name, 1));
         seen
     });
@@ -150,11 +140,12 @@ fn every_record_of_a_queue_is_accounted_for() {
 #[test]
 fn expired_records_stay_finished_under_a_leader_that_still_has_them() {
     for seed in [72, 896] {
-        Queue::new(World::new(seed, None), None).run();
+        Queue::new(World::new(seed)).run();
     }
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "planted bugs need debug assertions")]
 fn every_deliberate_bug_of_queues_is_found() {
     let bugs = [
         (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 24),
@@ -167,7 +158,7 @@ fn every_deliberate_bug_of_queues_is_found() {
         &bugs,
         |_| 0..100,
         |bug, invariant: Invariant, seed| {
-            invariant.is_broken_by(|| Queue::new(World::new(seed, None), Some(bug)).run())
+            invariant.is_broken_by(|| planted::with(Some(bug), || Queue::new(World::new(seed)).run()))
         },
     );
 }

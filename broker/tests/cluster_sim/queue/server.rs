@@ -7,15 +7,17 @@ use loggos_broker::partition::holds::Hold;
 use loggos_broker::partition::remote_log::cold::ColdReads;
 use loggos_broker::share_delivery::letter::LetterBatch;
 use loggos_broker::share_delivery::{Budget, Claim, Inbox, SessionGuard, Shares};
+use loggos_broker::transaction::PeerError;
 use loggos_protocol::ids::{PartitionId, ProducerId, Sequence};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::Op;
 use loggos_share::{Acknowledgements, NodeStat, Tally, Write};
 use loggos_store_sim::MemoryStore;
 use loggos_tier::History;
 use rand::RngExt;
 
+use super::Queue;
 use super::books::raw;
-use super::{Bug, Queue};
 use crate::clients::consume;
 use crate::invariant::ensure;
 use crate::process::Process;
@@ -44,8 +46,8 @@ pub struct InFlight {
     from: Address,
     claim: Arc<Claim>,
     write: Write,
-    /// The version of the partition's state that a first write checks.
-    leadership: Option<i32>,
+    /// A first write's check of the partition's state.
+    leadership: Option<Op>,
     /// The losses that its broker had counted when it sent it.
     counted: u64,
 }
@@ -79,26 +81,22 @@ impl Queue {
         if !self.world.reaches_coordinator(broker) {
             return;
         }
-        if self.bug != Some(Bug::NeverSweeps) && self.world.rng.random_bool(0.2) {
+        if self.world.rng.random_bool(0.2) {
             for partition in shares.take_unswept() {
                 shares.sweep(&self.group, &partition, &self.books[&partition.id()].stored());
             }
         }
         while let Ok(claim) = server.inbox.loads.try_recv() {
             let books = &self.books[&claim.partition.id()];
-            let mut stored = books.stored();
-            stored.pending.take_if(|_| self.bug == Some(Bug::ForgetsPendingLetters));
             let node = NodeStat { version: books.version, has_base: books.base.is_some() };
-            shares.activate(&claim, Some(stored), node, String::new());
+            shares.activate(&claim, Some(books.stored()), node, String::new());
         }
         self.send_writes(server);
     }
 
     /// A clean stop closes the connections while the broker still leads and writes.
     pub fn stop(&mut self, server: &mut Server) {
-        if self.bug != Some(Bug::CountsOwnStop) {
-            server.shares.begin_shutdown();
-        }
+        server.shares.begin_shutdown();
         server.members = [None, None];
         self.apply_writes();
         self.send_writes(server);
@@ -127,10 +125,7 @@ impl Queue {
             max_bytes: 1 << 20,
             is_disk_filling: false,
         };
-        partition
-            .retention
-            .set_holds(Vec::from_iter((self.is_held && self.bug != Some(Bug::IgnoresHolds)).then_some(hold)));
-        partition.log().segments().learn_times();
+        partition.retention.set_holds(Vec::from_iter(self.is_held.then_some(hold)));
         partition.retention.expire();
         let after = partition.log_start();
         ensure!(HeldRecordsStay, !self.is_held || after <= before.max(start), "{after} is beyond {start}");
@@ -201,12 +196,12 @@ impl Queue {
                     if !self.books.get_mut(&claim.partition.id()).unwrap().append_letters(&letters.batch) {
                         self.seen.insert("repeated");
                     }
-                    if self.world.rng.random_bool(0.7) {
-                        letters.confirm(&claim);
-                    }
+                    let has_response = self.world.rng.random_bool(0.7);
+                    let produced = if has_response { Ok(()) } else { Err(PeerError::NoResponse) };
+                    letters.conclude(&claim, &produced);
                 }
-                Ok(_) if self.bug == Some(Bug::ConfirmsUnsentLetters) => letters.confirm(&claim),
-                _ => {}
+                Ok(_) => letters.conclude(&claim, &Err(PeerError::Rejected(ErrorCode::NOT_ENOUGH_REPLICAS))),
+                Err(_) => {}
             }
         }
     }
@@ -228,8 +223,7 @@ impl Queue {
                 ("expired", total.expired),
             ];
             self.seen.extend(counts.into_iter().filter(|(_, count)| *count > 0).map(|(name, _)| name));
-            let role = claim.partition.replica.role();
-            let leadership = (role.leader_epoch == claim.epoch()).then_some(role.version);
+            let leadership = claim.leadership_check(&write);
             self.writes.push(InFlight {
                 from: server.address,
                 claim,
@@ -245,7 +239,7 @@ impl Queue {
         while self.world.faults.has_quorum && !self.writes.is_empty() && self.world.rng.random_bool(0.8) {
             let InFlight { from, claim, write, leadership, counted } = self.writes.remove(0);
             let (id, books) = (claim.partition.id(), self.books.get_mut(&claim.partition.id()).unwrap());
-            let is_deposed = write.is_claim && leadership != self.world.registry.partition(id).state_version;
+            let is_deposed = leadership.is_some_and(|check| !self.world.registry.passes(id, &check));
             if is_deposed || write.version != books.version || self.world.rng.random_bool(0.005) {
                 claim.end(ErrorCode::NOT_LEADER_OR_FOLLOWER);
                 self.seen.insert("fenced");

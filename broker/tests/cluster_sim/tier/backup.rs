@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, TopicName};
+use loggos_config::planted::Bug;
+use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_registry::clock;
 use loggos_tier::catalog::Catalog;
 use loggos_tier::collect::{Collector, Roots};
@@ -11,11 +12,10 @@ use loggos_tier::ownership::{self, Verdict};
 use loggos_tier::pack::{PackName, Packer, Tail};
 use loggos_tier::round::{Draft, Keeping, Report};
 use loggos_tier::snapshot::{self, Header, PartitionSnapshot, Snapshot, TopicSnapshot};
-use loggos_tier::{Head, History, PartName, TierError, decisions};
+use loggos_tier::{Head, History, PartName, TierError};
 use rand::RngExt;
 
 use super::restore::{Due, Fork};
-use crate::Bug;
 use crate::invariant::Invariant::ReachableObjectsExist;
 use crate::invariant::ensure;
 use crate::registry::{TOPIC, TOPIC_ID};
@@ -183,12 +183,11 @@ impl World {
     }
 
     fn write_snapshot(&mut self, round: &mut Round) {
-        if self.bug == Some(Bug::ReadsTransactionsAfterTails) {
+        if Bug::ReadsTransactionsAfterTails.is_planted() {
             self.read_transactions(round);
         }
         let Round { draft, previous, reports, .. } = round;
-        draft.snapshot.later_producers = decisions::later_producers(&draft.nodes, &self.transaction_nodes());
-        draft.add_tails(previous, reports);
+        draft.complete(previous, reports, &self.transaction_nodes());
         let catalog = &mut self.tier.backup.catalog;
         draft.number_after(&catalog.newest, None, KEEPING);
         draft.snapshot.header.token = *catalog.pending.get_or_insert(self.rng.random());
@@ -202,28 +201,19 @@ impl World {
         if backup.collection.is_some() {
             return;
         }
-        let mut roots = Roots {
-            newest: backup.catalog.newest.clone(),
-            epochs: snapshot.partitions().map(|(topic, id, one)| ((topic, id), one.leader_epoch)).collect(),
+        let roots = Roots {
             removed: backup.deleted_forks.drain(..).flat_map(|fork| fork.keyed_heads()).collect(),
             heads: backup.forks.iter().flat_map(Fork::keyed_heads).chain(heads).collect(),
             topics: backup.forks.iter().map(|fork| fork.id).chain([TOPIC_ID]).collect(),
+            ..Roots::of_round(backup.catalog.newest.clone(), snapshot)
         };
-        match self.bug {
-            Some(Bug::CollectsRunningUploads) => {
-                roots.epochs.values_mut().for_each(|epoch| *epoch = LeaderEpoch::new(i32::MAX))
-            }
-            Some(Bug::CollectsKeptSnapshots) => drop(roots.newest.kept.drain(..roots.newest.kept.len() - 1)),
-            Some(Bug::CollectsForks) => roots.heads = heads.into(),
-            _ => {}
-        }
         backup.collection = Some(roots);
     }
 
     /// It never learns of a successor, which is the worst case.
     fn collect_garbage(&mut self) {
         let Some(roots) = self.tier.backup.collection.take() else { return };
-        let scans = (self.is_healing || self.rng.random()) && self.bug != Some(Bug::LeavesOrphans);
+        let scans = self.is_healing || self.rng.random();
         let history = History::new(self.tier.store.clone());
         let outcome = self.tier.backup.collector.collect(&history, &roots, scans, &|| true);
         self.trace(format_args!("{outcome:?}"));

@@ -8,7 +8,6 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use rand::RngExt;
 
-use crate::Bug;
 use crate::clients::{filter, read_request};
 use crate::replication::checked;
 use crate::world::World;
@@ -53,10 +52,7 @@ impl World {
         let is_committed = self.rng.random();
         let read = cold.read(partition, read_request(from, 700, is_committed), LeaderEpoch::NONE);
         match read.and_then(|read| checked(partition, read)) {
-            Ok((mut read, bytes)) if !read.is_pending => {
-                if self.bug == Some(Bug::ServesColdAborted) && from < local_start {
-                    read.aborted.clear();
-                }
+            Ok((read, bytes)) if !read.is_pending => {
                 let consumed = filter(bytes, read.aborted, from);
                 history.tier.position = self.rng.random_bool(0.7).then_some((consumed.next, self.now));
                 self.check_consumed((broker, id), from, &consumed, is_committed);

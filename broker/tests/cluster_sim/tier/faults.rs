@@ -67,7 +67,7 @@ impl World {
         let isr = if loses_disks { brokers } else { vec![leader] };
         let elected =
             |state: &PartitionState| PartitionState::new(leader, state.leader_epoch.next(), 0, isr.clone());
-        self.registry.rewrite(|_, state, _| Some(elected(state)));
+        self.registry.rewrite(|_, state| Some(elected(state)));
         self.tier.backup.excuse_round();
         self.producers.iter_mut().for_each(Producer::renew);
         for id in PARTITIONS {

@@ -19,21 +19,23 @@ mod store;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use loggos_broker::config::Configs;
 use loggos_broker::log::LogDir;
 use loggos_broker::partition::Partition;
 use loggos_broker::partition::remote_log::cold::ColdReads;
-use loggos_broker::partition::remote_log::{Settler, Settling, TieringError, Upload, UploadKind};
+use loggos_broker::partition::remote_log::{
+    DiskSpace, HeadCommit, Settler, Settling, TieringError, Upload, UploadKind,
+};
 use loggos_broker::partition::retention::expiry_time;
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
 use loggos_registry::clock;
-use loggos_tier::heads::{Leadership, StoredHead};
+use loggos_tier::heads::StoredHead;
 use loggos_tier::{Head, History};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use crate::Bug;
 use crate::faults::Scenario;
 use crate::world::{Address, BrokerEvent, Event, PARTITIONS, World};
 use backup::Backup;
@@ -42,7 +44,7 @@ pub use oracle::Known;
 use store::FaultyStore;
 
 /// How long an upload may take.
-const UPLOAD_TIMEOUT_MS: i64 = 700;
+const UPLOAD_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// What the brokers share.
 pub struct Tier {
@@ -84,8 +86,7 @@ pub fn topic_configs(scenario: Scenario, is_compacted: bool, rng: &mut SmallRng)
 pub struct HeadRequest {
     id: PartitionId,
     purpose: Purpose,
-    /// The version of the head to replace, and its replacement.
-    commit: Option<(Leadership, Option<i32>, Head)>,
+    commit: Option<HeadCommit>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -103,7 +104,8 @@ enum Purpose {
 pub struct Tasks {
     history: Arc<History>,
     cold: Option<Cold>,
-    settling: BTreeMap<PartitionId, (LeaderEpoch, StoredHead)>,
+    /// Each with the tiered end that it has read.
+    settling: BTreeMap<PartitionId, (Settler, Offset)>,
     uploads: BTreeMap<PartitionId, Uploading>,
 }
 
@@ -121,7 +123,7 @@ struct Uploading {
     /// Each part's head, and when its PUT ends and whether well.
     parts: VecDeque<(Head, (i64, bool))>,
     is_committing: bool,
-    deadline: i64,
+    began: i64,
 }
 
 impl World {
@@ -170,31 +172,23 @@ impl World {
         }
     }
 
-    /// As one attempt of `Tier::change_head`; false if there is nothing to commit.
+    /// Sends the commit of a head; false if there is nothing to commit.
     fn change_head(
         &mut self,
         (broker, partition): (BrokerId, &Partition),
         (epoch, purpose): (LeaderEpoch, Purpose),
         change: impl Fn(Head) -> Option<Head>,
     ) -> bool {
-        let Some((leader, stored)) = partition.remote.leadership(epoch) else { return false };
-        let Some(head) = change(stored.head) else { return false };
-        if self.bug == Some(Bug::EvictsBeforeCommit) {
-            partition
-                .remote
-                .learn_head(StoredHead { head, version: Some(stored.version.map_or(0, |at| at + 1)) });
-        }
-        let commit = Some((leader, stored.version, head));
-        self.request_head(broker, HeadRequest { id: partition.id(), purpose, commit });
+        let Some(commit) = partition.remote.propose(epoch, change) else { return false };
+        self.request_head(broker, HeadRequest { id: partition.id(), purpose, commit: Some(commit) });
         true
     }
 
-    /// As `heads::commit` and `heads::read` at the coordinator.
+    /// The coordinator applies a request's commit if its conditions hold, and responds with the head.
     pub fn serve_head(&mut self, from: Address, request: Box<HeadRequest>) {
         let (id, before) = (request.id, self.tier.heads[&request.id]);
-        if let Some((leader, version, head)) = &request.commit {
-            let is_leader = self.registry.partition(id).state_version == Some(leader.state_version);
-            if (is_leader || self.bug == Some(Bug::CommitsUnfenced)) && *version == before.version {
+        if let Some(HeadCommit { leader, version, head }) = &request.commit {
+            if self.registry.passes(id, &leader.check()) && *version == before.version {
                 self.trace(format_args!("broker {} commits {id}: {head:?}", from.broker));
                 let version = Some(version.map_or(0, |version| version + 1));
                 self.tier.heads.insert(id, StoredHead { head: *head, version });
@@ -209,18 +203,17 @@ impl World {
         }
     }
 
-    pub fn take_head(&mut self, broker: BrokerId, request: &HeadRequest, mut stored: StoredHead) {
+    pub fn take_head(&mut self, broker: BrokerId, request: &HeadRequest, stored: StoredHead) {
         let (id, is_hung) = (request.id, self.is_hung(broker));
         let Some(partition) = self.process(broker).partition(id) else { return };
-        partition.remote.learn_head(stored);
-        let is_committed = request.commit.as_ref().is_some_and(|(_, _, head)| *head == stored.head);
+        let is_committed =
+            request.commit.as_ref().is_some_and(|commit| partition.remote.conclude(commit, stored));
         match request.purpose {
-            Purpose::Read(Some(epoch)) if partition.remote.unsettled_epoch() == Some(epoch) => {
-                if self.bug == Some(Bug::TrustsShortLog) && partition.log().log_end() < stored.head.end {
-                    stored.head = stored.head.emptied(partition.log().log_start());
-                }
-                if !Settler::new(&partition.remote, epoch, stored).try_settle() {
-                    self.process(broker).tier.settling.insert(id, (epoch, stored));
+            Purpose::Read(epoch) => {
+                // Several reads are in flight here, so an earlier one may have settled the leader.
+                let unsettled = epoch.filter(|epoch| partition.remote.unsettled_epoch() == Some(*epoch));
+                if let Some(settler) = Settler::after_read(&partition.remote, unsettled, stored) {
+                    self.process(broker).tier.settling.insert(id, (settler, stored.head.end));
                 }
             }
             Purpose::Upload(built) => {
@@ -244,16 +237,15 @@ impl World {
 
     fn settle(&mut self, broker: BrokerId, partition: &Partition) {
         let (id, end) = (partition.id(), partition.log().log_end());
-        let Some((epoch, stored)) = self.process(broker).tier.settling.remove(&id) else { return };
-        let settled =
-            Settler::new(&partition.remote, epoch, stored).settle(&self.history_of(broker), clock::now());
+        let Some((settler, tiered_end)) = self.process(broker).tier.settling.remove(&id) else { return };
+        let settled = settler.settle(&self.history_of(broker), clock::now());
         self.trace(format_args!("broker {broker} settles {:?} from {end}: {settled:?}", partition.log()));
         match settled {
             Ok(Settling::Downloading) => {
                 self.count("downloaded");
-                self.process(broker).tier.settling.insert(id, (epoch, stored));
+                self.process(broker).tier.settling.insert(id, (settler, tiered_end));
             }
-            Ok(Settling::Done) if end < stored.head.end => self.count("restarted from the tier"),
+            Ok(Settling::Done) if end < tiered_end => self.count("restarted from the tier"),
             // A leader on a disk that was rolled back may need the store.
             Err(TieringError::Tier(_)) if self.plan.scenario == Scenario::Corruption => {
                 self.faults.changed_at = self.now;
@@ -269,9 +261,9 @@ impl World {
         while !running.is_committing
             && let Some(&(head, (_, is_stored))) = running.parts.front().filter(|(_, (at, _))| *at <= now)
         {
-            if !is_stored && self.bug != Some(Bug::CommitsFailedUploads) {
-                return;
-            } else if !running.upload.may_commit(&head) {
+            let put = if is_stored { Ok(()) } else { Err(()) };
+            let Ok(may_commit) = running.upload.may_commit(&head, put) else { return };
+            if !may_commit {
                 running.parts.pop_front();
                 continue;
             }
@@ -281,9 +273,10 @@ impl World {
             }
             running.is_committing = true;
         }
-        if !running.parts.is_empty()
-            && (now < running.deadline || self.bug == Some(Bug::UploadsWithoutTimeout))
-        {
+
+        let elapsed = Duration::from_millis(now.abs_diff(running.began));
+        let timeout = Upload::put_timeout(&self.history_of(broker), UPLOAD_TIMEOUT);
+        if !running.parts.is_empty() && elapsed < timeout {
             self.process(broker).tier.uploads.insert(id, running);
         }
     }
@@ -293,22 +286,20 @@ impl World {
             partition.remote.request_upload();
         }
         let kind = partition.remote.backlog(clock::now()).ok()?.due?;
-        if self.bug == Some(Bug::ForgetsEvictedProducers) {
-            self.inherit_producers(broker, partition);
-        }
         let mut upload = Upload::begin(partition, kind, 1, &self.history_of(broker)).ok()??;
         upload.part_bytes = self.rng.random_range(if kind == UploadKind::Rewrite { 900 } else { 200 }..3_000);
         let mut parts = VecDeque::new();
         while let Ok(Some(built)) = upload.next(&mut Vec::new(), self.rng.random(), clock::now()) {
             parts.push_back((built.head, self.put(built.name.to_string(), built.content)));
         }
-        Some(Uploading { upload, parts, is_committing: false, deadline: self.now + UPLOAD_TIMEOUT_MS })
+        Some(Uploading { upload, parts, is_committing: false, began: self.now })
     }
 
     fn evict(&mut self, partition: &Partition) {
-        let _ = partition.remote.follow_head_start();
-        let start = partition.log().log_start();
-        let _ = partition.remote.evict(self.rng.random_bool(0.1), clock::now());
+        // The records before the head's start are deleted, and don't count as evicted.
+        let start = partition.log().log_start().max(partition.remote.head().unwrap_or_default().start);
+        let disk = DiskSpace { total_bytes: u64::MAX, is_short: self.rng.random_bool(0.1) };
+        let _ = partition.remote.trim(disk, true);
         if partition.log().log_start() > start {
             self.trace(format_args!("{:?} evicts before {}", partition.log(), partition.log().log_start()));
             self.count("evicted");
@@ -317,8 +308,7 @@ impl World {
 
     fn expire(&mut self, broker: BrokerId, partition: &Partition) {
         let Some((epoch, head)) = partition.remote.led_head() else { return };
-        let early_ms = if self.bug == Some(Bug::ExpiresEarly) { 500 } else { 0 };
-        let now = Timestamp::new(expiry_time().raw() + early_ms);
+        let now = expiry_time();
         let expired = if self.rng.random() {
             partition.retention.expire_locally(head, now).ok().flatten()
         } else {
@@ -334,14 +324,12 @@ impl World {
         if !partition.remote.may_inherit_producers() {
             return;
         }
-        if self.bug == Some(Bug::ForgetsEvictedProducers) {
-            partition.log().inherit_producers(None, partition.log().log_end());
-        } else if partition.remote.inherit_producers(&self.history_of(broker)).is_ok() {
+        if partition.remote.inherit_producers(&self.history_of(broker)).is_ok() {
             self.count("producers inherited");
         }
     }
 
-    /// As the handler of DeleteRecords, for a partition that may have a head.
+    /// Delivers DeleteRecords to a partition that may have a head.
     pub fn delete_tiered_records(&mut self, broker: BrokerId, partition: &Partition, offset: Offset) {
         let Some((epoch, _)) =
             partition.remote.led_head().filter(|_| partition.retention.deletion_point(offset).is_ok())
@@ -350,10 +338,10 @@ impl World {
         };
         let history = self.histories.get_mut(&partition.id()).unwrap();
         history.deleted_end = history.deleted_end.max(offset);
-        if self.bug == Some(Bug::DeletesOnlyLocally) {
+        if !partition.retention.deletes_in_head() {
             return self.delete_locally(partition, offset);
         }
-        let change = |current: Head| Some(current.starting_at(offset));
+        let change = |current: Head| Some(current.deleting_before(offset));
         self.change_head((broker, partition), (epoch, Purpose::Delete(offset)), change);
     }
 

@@ -15,7 +15,6 @@ use loggos_tier::{Head, History, ownership};
 use parking_lot::Mutex;
 use rand::RngExt;
 
-use crate::Bug;
 use crate::clients::filter;
 use crate::invariant::Invariant::ReachableObjectsExist;
 use crate::invariant::ensure;
@@ -73,10 +72,7 @@ impl World {
         let decisions = Arc::new(Decisions::of(&snapshot, &nodes).unwrap());
         let converter = Converter { history: Arc::new(history), decisions, is_read_only: false };
         let heads = PARTITIONS.map(|id| {
-            let mut old = topic.partitions[&id].clone();
-            if self.bug == Some(Bug::RestoresWholeTails) {
-                old.tail.previous_end = old.tail.end;
-            }
+            let old = topic.partitions[&id].clone();
             let (partition, writer) = (TopicPartition::new(TOPIC, id), (generation, old.leader_epoch));
             let conversion = Conversion { partition, old, topic_id, writer, reads_all: false };
             let converted = converter.convert(&conversion, self.rng.random()).unwrap();
@@ -106,12 +102,8 @@ impl World {
         if self.tier.backup.successor.is_some() || self.tier.backup.catalog.newest.kept.is_empty() {
             return;
         }
-        let claim = if self.bug == Some(Bug::RestoresWithoutClaim) {
-            self.tier.backup.catalog.newest.clone()
-        } else {
-            let (token, now) = (self.rng.random(), clock::now());
-            ownership::claim_for_restore(self.tier.store.intact.as_ref(), "second", token, now).unwrap()
-        };
+        let store = self.tier.store.intact.as_ref();
+        let claim = ownership::claim_for_restore(store, "second", self.rng.random(), clock::now()).unwrap();
         let (number, history) = (self.any(&claim.kept).number, self.tier.store.history());
         let restored = self.restore(self.tier.store.history(), number, (TOPIC_ID, claim.generation));
         self.tier.backup.successor =

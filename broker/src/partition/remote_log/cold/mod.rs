@@ -31,6 +31,7 @@ use tokio::sync::Notify;
 
 use crate::log::{CachedPart, LogDir, LogError, PartFiles};
 use crate::partition::{Partition, Read, ReadRequest, code_of};
+use crate::planted::Bug;
 use cache::{Cache, Demand};
 use download::Work;
 use query::{AHEAD_PARTS_MAX, Query};
@@ -247,7 +248,8 @@ impl ColdReads {
         let limit = (request.max_bytes, request.at_least_one);
         let found = self.with_part(evicted, part, |cached| {
             let Some((slice, is_last)) = cached.read(from..evicted.upto, limit)? else { return Ok(None) };
-            let aborted = if request.read_committed { cached.aborted_in(&slice, from) } else { Vec::new() };
+            let lists_aborted = request.read_committed && !Bug::ServesColdAborted.is_planted();
+            let aborted = if lists_aborted { cached.aborted_in(&slice, from) } else { Vec::new() };
             Ok(Some((slice, aborted, is_last)))
         })?;
 
