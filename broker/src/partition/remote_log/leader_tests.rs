@@ -63,6 +63,18 @@ fn successor(history: &History, head: Head, policy: &str) -> (Arc<Partition>, Lo
 }
 
 #[test]
+fn a_leader_that_has_read_its_successors_head_proposes_no_part() {
+    let history = History::new(Arc::new(MemoryStore::default()));
+    let (leader, _dir) = successor(&history, Head::default(), "delete");
+    let (epoch, head) = leader.remote.led_head().unwrap();
+    let stamped = |leader_epoch| Head { stamp: (1, leader_epoch, 1).into(), ..head };
+    assert!(leader.remote.propose(epoch, |_| Some(stamped(epoch))).is_some());
+
+    leader.remote.learn_head(StoredHead { head: stamped(epoch.next()), version: Some(1) });
+    assert!(leader.remote.propose(epoch, |_| Some(stamped(epoch))).is_none());
+}
+
+#[test]
 fn a_transaction_whose_marker_was_lost_keeps_its_outcome_in_a_compacted_log() {
     for outcomes in [[true, false], [false, true]] {
         let history = History::new(Arc::new(MemoryStore::default()));

@@ -203,7 +203,11 @@ impl RemoteLog {
     ) -> Option<HeadCommit> {
         let (leader, stored) = self.leadership(epoch)?;
         let head = change(stored.head)?;
-        assert!(head.start >= stored.head.start && head.stamp >= stored.head.stamp, "a head goes back");
+        if head.stamp < stored.head.stamp {
+            // This leader is deposed, and has read its successor's head before its own new role.
+            return None;
+        }
+        assert!(head.start >= stored.head.start, "a head goes back");
 
         if Bug::EvictsBeforeCommit.is_planted() {
             self.learn_head(StoredHead { head, version: Some(stored.version.map_or(0, |at| at + 1)) });
