@@ -7,6 +7,7 @@
 //! | `writer`, `flush` | appends, and the route by which they are flushed |
 //! | `segment_list`, `tail` | [`Segments`]; the positions of the last batches |
 //! | `break_even`, `sync_pool` | when appends bypass the journal, and the threads that sync them |
+//! | `round_pacing` | when the next round of those syncs may begin |
 //! | `throughput`, `scarcity` | what the disk sustains, and whether it lacks bandwidth or operations |
 //! | `truncation` | truncation at the end |
 //! | `retention` | expired and deleted records at the start; those that the tier has |
@@ -71,6 +72,7 @@ mod replica_dir;
 mod restore;
 mod retention;
 mod room;
+mod round_pacing;
 mod scarcity;
 mod scrub;
 mod segment;

@@ -17,6 +17,7 @@ use loggos_sync::thread::{self, JoinHandle};
 use loggos_sync::{Condvar, Instant, Mutex, MutexGuard, unlocked};
 
 use crate::parallel::WAITING_STACK_BYTES;
+use crate::round_pacing::RoundPacing;
 use crate::throughput::Throughput;
 use crate::{Log, LogError};
 
@@ -32,15 +33,6 @@ const DEPTH_MAX: usize = 16;
 const WINDOW_BYTES_PER_SYNC: usize = 4 << 20;
 /// Producers wait while more than so many windows wait for a sync.
 const BACKLOG_WINDOWS_MAX: usize = 2;
-/// How long producers get to refill the backlog after a round, and how often that is checked.
-const REFILL_TIMEOUT: Duration = Duration::from_millis(12);
-const REFILL_CHECK: Duration = Duration::from_millis(1);
-/// A round with so many bytes for each log is efficient, and waits for no more.
-const AMPLE_BYTES_PER_LOG: usize = 192 << 10;
-/// A round of few logs counts as so many, because it still takes the operations of a commit.
-const ROUND_LOGS_MIN: usize = 12;
-/// The longest time that the next round leaves to a round of many logs.
-const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// A log between the two halves of its bypass.
 type Synced = (Arc<Log>, Result<(), LogError>);
@@ -59,10 +51,7 @@ pub(super) struct SyncPool {
 struct SyncQueue {
     queue: VecDeque<Arc<Log>>,
     round: Option<Round>,
-    next_round_at: Option<Instant>,
-    /// The backlog that producers have lately kept in flight, and until when the next round waits for it.
-    usual_backlog: usize,
-    refill_until: Option<Instant>,
+    pacing: RoundPacing,
     /// Whether a thread waits for the next round.
     has_timer: bool,
     /// They start as they are needed.
@@ -173,21 +162,10 @@ impl SyncPool {
         watched(state, move || log.finish_sync(self.timed_sync(&log)));
     }
 
-    /// Until when the next round has to wait, if at all.
-    fn delay_of_round(&self, state: &SyncQueue) -> Option<Instant> {
-        let now = Instant::now();
-        if state.next_round_at > Some(now) {
-            return state.next_round_at;
-        }
-
-        let ample = AMPLE_BYTES_PER_LOG * state.queue.len().max(ROUND_LOGS_MIN);
-        let is_refilled = self.backlog.load(Ordering::Acquire) >= state.usual_backlog.min(ample);
-        if !is_refilled && state.refill_until > Some(now) { Some(now + REFILL_CHECK) } else { None }
-    }
-
     /// Waits for the next round's time, and begins it with all logs that are queued by then.
     fn begin_round(self: &Arc<Self>, state: &mut Locked<'_>, interval: Duration) {
-        if let Some(due) = self.delay_of_round(state) {
+        let backlog = self.backlog.load(Ordering::Acquire);
+        if let Some(due) = state.pacing.delayed_until(state.queue.len(), backlog, Instant::now()) {
             state.has_timer = true;
             self.requested.wait_until(state, due);
             state.has_timer = false;
@@ -197,8 +175,7 @@ impl SyncPool {
         let logs: Vec<_> = state.queue.drain(..).collect();
         let size = logs.len();
         state.round = Some(Round { size, ready: Vec::new(), synced: Vec::new() });
-        let disk_time = interval * size.max(ROUND_LOGS_MIN) as u32;
-        state.next_round_at = Some(Instant::now() + disk_time.min(ROUND_INTERVAL_MAX));
+        state.pacing.note_begin(size, interval, Instant::now());
 
         // With all data under way, the first sync's commit also has the other files' new lengths.
         for log in &logs {
@@ -224,9 +201,7 @@ impl SyncPool {
         }
 
         let synced = std::mem::take(&mut round.synced);
-        // The peak fades, so that producers that have left are soon not waited for.
-        let peak = state.usual_backlog.max(self.backlog.load(Ordering::Acquire));
-        state.usual_backlog = peak - peak / 64;
+        let backlog = self.backlog.load(Ordering::Acquire);
 
         watched(state, move || {
             for (log, result) in synced {
@@ -234,7 +209,7 @@ impl SyncPool {
             }
         });
         state.round = None;
-        state.refill_until = Some(Instant::now() + REFILL_TIMEOUT);
+        state.pacing.note_end(backlog, Instant::now());
     }
 
     fn timed_sync(&self, log: &Log) -> Result<(), LogError> {
