@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::config::BalanceMode;
 use crate::log_dirs::relief::{self, Usage};
 use crate::log_dirs::{Directory, PartitionKey};
-use crate::partition::{Partition, Table};
+use crate::partition::Table;
 
 /// The pause before each decision, in which the space that the last move has freed is measured.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ async fn move_replica(table: &Table, key: PartitionKey, target: &Directory) {
 
     while table.moves_to(target).iter().any(|(moving, _)| *moving == key) {
         let may_continue = is_enabled(table)
-            && may_move(table, &partition)
+            && table.may_move(&partition)
             && may_receive(table, target)
             && !is_nearly_full(target);
         if !may_continue {
@@ -70,25 +70,13 @@ fn usage(
     }
 
     let mut partitions = table.all_in(dir);
-    partitions.retain(|partition| !recent.contains_key(&partition.key()) && may_move(table, partition));
+    partitions.retain(|partition| !recent.contains_key(&partition.key()) && table.may_move(partition));
     let replicas = partitions.iter().map(|partition| (partition.key(), partition.log().size())).collect();
     Some(Usage { index: dir.index, disk: disk(dir)?, may_receive: may_receive(table, dir), replicas })
 }
 
 fn is_enabled(table: &Table) -> bool {
     !matches!(table.configs().loggos_balance_mode, BalanceMode::Off)
-}
-
-/// False for a replica that the mover would wait for, perhaps for ever.
-fn may_move(table: &Table, partition: &Partition) -> bool {
-    let view = table.view();
-    let state =
-        view.topic_by_id(partition.topic_id()).and_then(|topic| topic.partitions.get(&partition.id()));
-    let log = partition.log();
-
-    state.is_some_and(|state| !state.awaited.contains_key(&table.me()))
-        && !log.isolation().is_hung()
-        && !log.integrity().needs_repair()
 }
 
 fn may_receive(table: &Table, dir: &Directory) -> bool {

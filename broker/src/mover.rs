@@ -16,7 +16,7 @@ use crate::log::{FutureLog, LogError};
 use crate::log_dirs::{Directory, PartitionKey};
 use crate::partition::table::Move;
 use crate::partition::{Partition, Table};
-use crate::tasks;
+use crate::tasks::blocking;
 
 loggos_metrics::declare! {
     MOVED_BYTES_TOTAL: Counter(Bytes) = "loggos_log_dir_moved_bytes_total",
@@ -49,7 +49,7 @@ impl Copying {
         work: fn(&mut FutureLog) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
         let future = Arc::clone(&self.future);
-        blocking(move || work(&mut future.lock())).await
+        blocking(LogError::Closed, move || work(&mut future.lock())).await
     }
 }
 
@@ -99,7 +99,7 @@ impl Mover {
                 Some(partition) if !self.target.owns(partition.log()) => {
                     let target = Arc::clone(&self.target);
                     let source = Arc::clone(partition.log());
-                    match blocking(move || target.create_future(&source)).await {
+                    match blocking(LogError::Closed, move || target.create_future(&source)).await {
                         Ok(future) => {
                             let future = Arc::new(Mutex::new(future));
                             copies.insert(key, Copying { partition, future, has_caught_up: false });
@@ -115,17 +115,9 @@ impl Mover {
     }
 
     fn may_copy(&self, partition: &Partition) -> bool {
-        let view = self.table.view();
-        let state =
-            view.topic_by_id(partition.topic_id()).and_then(|topic| topic.partitions.get(&partition.id()));
-        // The target may know the awaited incarnation, and would then vouch for a stale copy.
-        let is_awaited = state.is_none_or(|state| state.awaited.contains_key(&self.table.me()));
-        let log = partition.log();
         let rate = self.table.configs().replica_alter_log_dirs_io_max_bytes_per_second as f64;
 
-        !is_awaited
-            && !log.isolation().is_hung()
-            && !log.integrity().needs_repair()
+        self.table.may_move(partition)
             // After its switch a leader needs the registry, for a new epoch.
             && self.table.lease().holds(clock::moment())
             && self.throttle.lock().has_token(rate, Instant::now())
@@ -161,7 +153,7 @@ impl Mover {
         if !copying.has_caught_up {
             // This leaves little to the switch's checkpoint, during which the replica takes no appends.
             let target = Arc::clone(&self.target);
-            blocking(move || target.checkpoint()).await?;
+            blocking(LogError::Closed, move || target.checkpoint()).await?;
             copying.has_caught_up = true;
             return Ok(false);
         }
@@ -202,8 +194,10 @@ impl Mover {
             let copy = copying.run(FutureLog::complete).await?;
             let table = Arc::clone(&self.table);
             let source = Arc::clone(partition);
-            blocking(move || if table.close_for_switch(&source) { Ok(copy) } else { Err(LogError::Closed) })
-                .await
+            blocking(LogError::Closed, move || {
+                if table.close_for_switch(&source) { Ok(copy) } else { Err(LogError::Closed) }
+            })
+            .await
         };
         let copy = match completed.await {
             Ok(copy) => copy,
@@ -222,7 +216,7 @@ impl Mover {
             let table = Arc::clone(&self.table);
             let source = Arc::clone(partition);
             let copy = Arc::clone(&copy);
-            match blocking(move || table.finish_switch(&source, &copy)).await {
+            match blocking(LogError::Closed, move || table.finish_switch(&source, &copy)).await {
                 Ok(epoch) => {
                     tracing::info!(log = %partition.log().id(), dir = self.target.name, "moved a replica to another log directory");
                     self.renew_leadership(partition, epoch).await;
@@ -283,10 +277,4 @@ async fn settle(is_settled: impl Fn() -> bool) {
             return;
         }
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, LogError> + Send + 'static,
-) -> Result<T, LogError> {
-    tasks::spawn_blocking(work).await.unwrap_or(Err(LogError::Closed))
 }

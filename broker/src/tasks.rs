@@ -94,6 +94,15 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     tokio::task::spawn_blocking(blocking_child(work))
 }
 
+/// Awaits fallible work on a thread that may block. Fails with `interrupted` if the work panics, or if the
+/// runtime stops before it begins.
+pub(crate) async fn blocking<T: Send + 'static, E: Send + 'static>(
+    interrupted: E,
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, E> {
+    spawn_blocking(work).await.unwrap_or(Err(interrupted))
+}
+
 /// Runs blocking work of the current task on a background thread. For work that no request waits for.
 pub(crate) fn spawn_in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,

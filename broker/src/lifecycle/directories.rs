@@ -98,13 +98,13 @@ fn check_list_not_forgotten(default: &Path) -> Result<(), DirectoryError> {
 async fn recover_listed(
     options: &BrokerOptions,
     mut log_options: LogDirOptions,
-    patience: Duration,
+    hang_timeout: Duration,
     failed: &[OfflineDirectory],
 ) -> Result<(Vec<Recovered>, Vec<OfflineDirectory>), BrokerError> {
     let paths: Vec<PathBuf> = options.log_dirs.iter().map(|path| name_of(path).into()).collect();
     check_apart(paths.iter())?;
     let mounts = Mounts::read(options.state_dir());
-    let inspected = inspect_all(options, &paths, &mounts, patience).await?;
+    let inspected = inspect_all(options, &paths, &mounts, hang_timeout).await?;
 
     log_options.open_files /= paths.len();
     let (tried, inspected): (Vec<&PathBuf>, Vec<_>) =
@@ -115,7 +115,7 @@ async fn recover_listed(
             inspected?;
             let own_path = path.clone();
             let journal_dir = options.journal_dir.clone();
-            unless_hung(path, patience, move || recover(&own_path, journal_dir.as_deref(), log_options))
+            unless_hung(path, hang_timeout, move || recover(&own_path, journal_dir.as_deref(), log_options))
                 .await?
         });
     }
@@ -167,12 +167,12 @@ async fn inspect_all(
     options: &BrokerOptions,
     paths: &[PathBuf],
     mounts: &Mounts,
-    patience: Duration,
+    hang_timeout: Duration,
 ) -> Result<Vec<Result<(), BrokerError>>, BrokerError> {
     let inspecting = paths.iter().map(|path| {
         let own_path = path.clone();
         let mounts = mounts.clone();
-        within(path, patience, move || inspect(&own_path, &mounts))
+        within(path, hang_timeout, move || inspect(&own_path, &mounts))
     });
     let mut inspected = Vec::new();
     for outcome in join_all(inspecting).await {
@@ -276,20 +276,20 @@ fn recover(
     Ok(Recovered { logs, is_shared, unfinished_moves })
 }
 
-/// Runs short work on the disk of `path`, and abandons it after `patience`.
+/// Runs short work on the disk of `path`, and abandons it after `hang_timeout`.
 async fn within<T: Send + 'static>(
     path: &Path,
-    patience: Duration,
+    hang_timeout: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BrokerError> {
-    let done = timeout(patience, tasks::spawn_blocking(work)).await;
+    let done = timeout(hang_timeout, tasks::spawn_blocking(work)).await;
     done.map_err(|_| DirectoryError::Hung(path.to_owned()))?.map_err(|_| BrokerError::Interrupted)
 }
 
-/// Runs work that may take any time, and abandons it once a probe of its disk outlasts `patience`.
+/// Runs work that may take any time, and abandons it once a probe of its disk outlasts `hang_timeout`.
 async fn unless_hung<T: Send + 'static>(
     path: &Path,
-    patience: Duration,
+    hang_timeout: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BrokerError> {
     let mut working = tasks::spawn_blocking(work);
@@ -298,7 +298,7 @@ async fn unless_hung<T: Send + 'static>(
             return done.map_err(|_| BrokerError::Interrupted);
         }
         let probed = path.to_owned();
-        within(path, patience, move || drop(probe(&probed))).await?;
+        within(path, hang_timeout, move || drop(probe(&probed))).await?;
     }
 }
 

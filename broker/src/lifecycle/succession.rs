@@ -70,7 +70,7 @@ impl Succession {
         for dir in &dirs.open {
             let dir = Arc::clone(dir);
             let keys = Vec::from_iter(duplicates.keys().copied());
-            blocking(move || Ok(dir.recover(&keys)?)).await?;
+            tasks::blocking(BrokerError::Interrupted, move || Ok(dir.recover(&keys)?)).await?;
         }
 
         let me = self.identities[0].broker_id;
@@ -102,7 +102,7 @@ impl Succession {
                 let Some(left) = strays.first() else { return Ok(()) };
                 Err(DirectoryError::Duplicate { dir: dir.name.clone(), log: left.id().to_string() }.into())
             };
-            blocking(set_aside).await?;
+            tasks::blocking(BrokerError::Interrupted, set_aside).await?;
         }
         Ok(())
     }
@@ -143,12 +143,6 @@ pub(super) fn commit(files: &[IdentityFiles]) -> Result<(), BrokerError> {
         tracing::warn!(%error, "can't commit a log directory's identity; retrying at the shutdown");
     }
     Ok(())
-}
-
-async fn blocking(
-    work: impl FnOnce() -> Result<(), BrokerError> + Send + 'static,
-) -> Result<(), BrokerError> {
-    tasks::spawn_blocking(work).await.map_err(|_| BrokerError::Interrupted)?
 }
 
 /// The incarnations of broker `id` that each directory holds, including the new one; and whether all are

@@ -51,6 +51,18 @@ impl Table {
             .collect()
     }
 
+    /// Whether a replica is fit to be copied. The move of any other waits, perhaps for ever.
+    pub(crate) fn may_move(&self, partition: &Partition) -> bool {
+        let view = self.view();
+        let state =
+            view.topic_by_id(partition.topic_id()).and_then(|topic| topic.partitions.get(&partition.id()));
+        // The target may know the awaited incarnation, and would then vouch for a stale copy.
+        let is_awaited = state.is_none_or(|state| state.awaited.contains_key(&self.me()));
+        let log = partition.log();
+
+        !is_awaited && !log.isolation().is_hung() && !log.integrity().needs_repair()
+    }
+
     pub(crate) fn is_moving(&self, key: PartitionKey) -> bool {
         self.layout.lock().moves.contains_key(&key)
     }
