@@ -604,7 +604,7 @@ fn log_options(configs: &BrokerConfig, descriptors: Descriptors, dirs: usize) ->
             Journal::Direct => JournalMode::Journal,
             Journal::None => JournalMode::None,
         },
-        bypass_bytes: None,
+        bypass_bytes: fixed_bypass_bytes(),
         is_bandwidth_scarce: false,
         journal_bytes: configs.loggos_journal_bytes,
         checkpoint_interval: configs.loggos_checkpoint_interval,
@@ -613,6 +613,15 @@ fn log_options(configs: &BrokerConfig, descriptors: Descriptors, dirs: usize) ->
         defer_from: deferred_logs::DEFER_FROM,
         inline: false,
     }
+}
+
+/// In a debug build, `LOGGOS_BYPASS_BYTES` replaces the measurement of the disk, which then counts as fast.
+/// The load of a test is too light to reach direct writes otherwise.
+fn fixed_bypass_bytes() -> Option<usize> {
+    if !cfg!(debug_assertions) {
+        return None;
+    }
+    std::env::var("LOGGOS_BYPASS_BYTES").ok()?.parse().ok()
 }
 
 /// Applies the latest metadata to the partitions of `dir`, whenever it or the broker epoch changes.

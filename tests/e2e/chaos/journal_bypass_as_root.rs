@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use loggos_harness::{Server, http_get, loggos_ok};
+use loggos_harness::{Addresses, Server, http_get, loggos_ok};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use crate::support::disk_image::Image;
@@ -59,6 +59,14 @@ impl MixedLoad {
     }
 }
 
+/// Only a fast disk gets direct writes, and this load is too light to measure one. Needs a debug build.
+fn start_with_fast_disk(image: &Image) -> Server {
+    let wrapper = ["env", "LOGGOS_BYPASS_BYTES=524288"].map(str::to_owned).to_vec();
+    let mut server = Server::at(&image.path().join("data"), Addresses::free(), wrapper, &[]);
+    server.restart();
+    server
+}
+
 fn flushed_bytes(server: &Server, route: &str) -> usize {
     let (_, text) = http_get(server.addresses().http, "/metrics");
     let series = format!("loggos_flushed_bytes_total{{route=\"{route}\"}} ");
@@ -75,7 +83,7 @@ fn a_power_cut_during_a_change_of_route_loses_nothing_acknowledged() {
     let kills = loggos_seeds::number("LOGGOS_KILLS");
     for round in 0..kills.map_or(2, |kills| kills / 10) {
         let Some(image) = Image::new(IMAGE_MIB) else { return };
-        let mut server = Server::start_in(&image.path().join("data"), &[]);
+        let mut server = start_with_fast_disk(&image);
         let load = MixedLoad::start(&server);
         load.small.wait_for(1);
         if round % 2 == 1 {

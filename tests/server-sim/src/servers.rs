@@ -76,6 +76,12 @@ pub fn start_with_journal(world: &World, host: Host, journal_dir: Option<&str>) 
     command.arg0("loggos").args(arguments.split(' ')).env_clear();
     command.envs(std::env::vars().filter(|(name, _)| INHERITED.contains(&name.as_str())));
     command.envs(world.plan.planted_bug.map(|bug| ("LOGGOS_PLANTED_BUG", bug)));
+    if world.one_in(4) {
+        // No simulated load is heavy enough for a disk to be measured as fast, which direct writes need.
+        let bypass_bytes: usize = world.pick(&[8 << 10, 64 << 10]);
+        world.note(format_args!("server-{host} has fast disks, and bypasses from {bypass_bytes} bytes"));
+        command.env("LOGGOS_BYPASS_BYTES", bypass_bytes.to_string());
+    }
     // Hides the processor's own random numbers, RDRAND and RDSEED, from the cryptographic library.
     command.env("OPENSSL_ia32cap", "~0x4000000000000000:~0x40000");
     world.kernel().start(host, command);

@@ -80,6 +80,8 @@ impl World {
             loggos_seeds::reached(name, count);
         }
         let kernel = self.kernel();
+        let direct_writes = kernel.machines.iter().map(|machine| machine.hardware.direct_writes).sum();
+        loggos_seeds::reached("direct writes to segments", direct_writes);
         loggos_seeds::reached("system calls", kernel.calls);
         loggos_seeds::reached("virtual seconds", kernel.agenda.now().as_secs());
         kernel.trace.finish()

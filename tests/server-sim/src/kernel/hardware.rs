@@ -17,6 +17,8 @@ pub struct Hardware {
     pub cores: usize,
     pub memory_bytes: u64,
     pub boots: u64,
+    /// How many writes to segments have avoided the page cache.
+    pub direct_writes: u64,
     /// Differs from [`EPOCH`] while the wall clock is wrong.
     pub epoch: Duration,
     /// No thread runs, as in a virtual machine that is being migrated.
@@ -36,6 +38,7 @@ impl Hardware {
             cores: *[1, 2, 2, 4].choose(rng).unwrap(),
             memory_bytes: *[512 << 20, 2 << 30, 64 << 30].choose(rng).unwrap(),
             boots: 0,
+            direct_writes: 0,
             epoch: EPOCH,
             is_paused: false,
             sync_time: Duration::from_micros(*[100, 1_000, 6_000].choose(rng).unwrap()),

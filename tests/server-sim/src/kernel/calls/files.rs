@@ -85,6 +85,11 @@ impl Caller<'_> {
             file.position.set(end);
         }
 
+        let is_direct = file.flags & libc::O_DIRECT != 0;
+        if is_direct && disk.path_of(file.inode).is_ok_and(|path| path.ends_with(".log")) {
+            self.hardware.direct_writes += 1;
+        }
+
         if file.flags & libc::O_DSYNC != 0 {
             // Until the call returns, a power cut may tear the write.
             self.process.durable_writes.insert((file.inode, start, end));
