@@ -2,7 +2,7 @@
 //! ZooKeeper's AdminServer (3.9's `admin/Commands`) beside our own, and changes of the membership and the
 //! leader. `loggos coordinator status` and its sibling commands call these routes.
 //!
-//! Queries are GET, changes are POST.
+//! Queries are GET, changes are POST. ZooKeeper's own changes are GET too: see [`is_change`].
 
 use axum::Router;
 use axum::extract::{Path, Query, State};
@@ -13,6 +13,8 @@ use loggos_coordinator::{EnsembleStatus, Operator, OperatorError};
 use loggos_protocol::address;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+
+use crate::link;
 
 type Response = (StatusCode, Json<Value>);
 
@@ -77,12 +79,23 @@ pub fn router(operator: Operator) -> Router {
         .with_state(operator)
 }
 
+/// Whether a GET of `path` changes the server, and so needs the permission of a POST.
+pub fn is_change(path: &str) -> bool {
+    // The router decodes the name too.
+    let Some(name) = path.strip_prefix("/commands/").and_then(link::decode) else { return false };
+    matches!(primary_name(&name), "stat_reset" | "connection_stat_reset" | "set_trace_mask")
+}
+
+fn primary_name(name: &str) -> &str {
+    ALIASES.iter().find(|(short, _)| *short == name).map_or(name, |(_, primary)| *primary)
+}
+
 async fn query(
     State(operator): State<Operator>,
     Path(name): Path<String>,
     Query(mask): Query<Mask>,
 ) -> Response {
-    let name = ALIASES.iter().find(|(short, _)| *short == name).map_or(name.as_str(), |(_, name)| *name);
+    let name = primary_name(&name);
     let Some(status) = operator.status().await else {
         return (StatusCode::SERVICE_UNAVAILABLE, Json(failed(name, "the coordination server has stopped")));
     };

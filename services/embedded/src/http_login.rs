@@ -17,6 +17,7 @@ use futures::{FutureExt, StreamExt};
 use loggos_broker::BrokerHandle;
 use loggos_broker::authentication::{Authentication, Authenticator, Grant, log_failed_handshake};
 use loggos_broker::security::{Identity, Principal, Security};
+use loggos_console::coordinator_routes;
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_runtime::http;
 use loggos_schema_registry::{Permission, Rights};
@@ -117,6 +118,7 @@ impl Route {
             (_, Some("ui" | "api")) => Self::AsCaller,
             (_, Some(first)) if api::serves(first) => Self::AsCaller,
             _ if !request.method().is_safe() => Self::Cluster(Operation::Alter),
+            _ if coordinator_routes::is_change(path) => Self::Cluster(Operation::Alter),
             ("/metrics", _) => Self::Metrics,
             _ => Self::Cluster(Operation::Describe),
         }
@@ -437,4 +439,28 @@ fn until(mut ended: oneshot::Receiver<Rejection>, body: Body) -> Body {
         }
         chunks.poll_next_unpin(context)
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn needs(method: &str, command: &str, operation: Operation) -> bool {
+        let request = axum::http::Request::builder().method(method).uri(format!("/commands/{command}"));
+        Route::of(&request.body(Body::empty()).unwrap()) == Route::Cluster(operation)
+    }
+
+    #[test]
+    fn a_command_that_changes_the_server_needs_alter_by_any_name_and_method() {
+        let changes = "stat_reset srst connection_stat_reset crst set_trace_mask stmk?traceMask=1 %73rst";
+        for method in ["GET", "HEAD"] {
+            for command in changes.split(' ') {
+                assert!(needs(method, command, Operation::Alter), "{method} {command}");
+            }
+            for command in ["status", "stat", "get_trace_mask"] {
+                assert!(needs(method, command, Operation::Describe), "{method} {command}");
+            }
+        }
+        assert!(needs("POST", "transfer", Operation::Alter));
+    }
 }
