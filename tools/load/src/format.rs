@@ -119,7 +119,7 @@ fn object(partition: i32, record: &Record) -> Map<String, Value> {
     put(&mut object, "value", record.value.as_ref());
     let headers = record.headers.iter().map(|header| {
         let mut object = Map::new();
-        object.insert("key".to_owned(), header.key_text().into());
+        put(&mut object, "key", Some(&header.key));
         put(&mut object, "value", header.value.as_ref());
         Value::Object(object)
     });
@@ -157,4 +157,28 @@ fn with_decoded(
         }
     }
     Ok(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::batch::RecordHeader;
+    use loggos_protocol::ids::{Offset, Timestamp};
+    use loggos_runtime::record_json;
+
+    use super::*;
+
+    #[test]
+    fn jsonl_keeps_a_header_name_that_is_not_utf8() {
+        let header = |name: &'static [u8]| RecordHeader { key: Bytes::from_static(name), value: None };
+        let headers = vec![header(b"text"), header(b"\xff")];
+        let record =
+            Record { offset: Offset::ZERO, timestamp: Timestamp::new(0), key: None, value: None, headers };
+
+        let line = Value::Object(object(0, &record));
+        assert_eq!(line["headers"][0]["key"], "text");
+        assert_eq!(line["headers"][1]["key_base64"], "/w==");
+
+        let parsed = record_json::parse(&serde_json::to_vec(&line).unwrap()).unwrap();
+        assert_eq!(parsed.message.headers, record.headers);
+    }
 }
