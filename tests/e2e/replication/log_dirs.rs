@@ -165,7 +165,8 @@ fn a_missing_wiped_or_swapped_disk_costs_only_its_own_replicas() {
     scene.restart(&[2, 1, 0], &[]);
     scene.server.logs(&["is not mounted"]);
     assert_eq!((scene.produce("alone1"), scene.produce("both0")), (1, 1));
-    assert!(scene.state("alone0").leader_id.0 < 0 && scene.homes("both0", false).is_empty());
+    eventually("alone0 has no leader", || scene.state("alone0").leader_id.0 < 0);
+    assert!(scene.homes("both0", false).is_empty());
 
     // A wiped disk's are, except for one that no other broker has.
     scene.server.kill();
