@@ -139,6 +139,9 @@ pub fn is_sensitive(name: &str) -> bool {
         "certificate.chain",
         "truststore.certificates",
     ];
+
+    // An unknown TLS or SASL name may be a mistyped secret. Connection limits are exempt, because a
+    // listener's name alone can make them match: `listener.name.ssl.max.connections`.
     let is_misspelled = !name.contains(".max.connection")
         && (name.contains("ssl.") || name.contains("sasl."))
         && !LISTENER_KEYS.iter().chain(super::IGNORED_KEYS).any(|key| name.ends_with(key.name));
