@@ -1,4 +1,8 @@
 //! A read-only view of a member-run group, from the registry, for Kafka's tools.
+//!
+//! Such a group has no coordinator. Like Kafka's old ZooKeeper consumers, its members register, claim
+//! partitions and commit in the registry themselves. The records built here are only shown, so the generation
+//! and the timeouts can be placeholders.
 
 use std::time::Instant;
 

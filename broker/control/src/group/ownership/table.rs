@@ -3,6 +3,11 @@
 //!
 //! Each group has its own lock, held while its machine steps and the change is written, so no group waits for
 //! another.
+//!
+//! Two brokers whose views differ may both take a group for theirs. A claim raises the version of the group's
+//! node before it reads the members and offsets, and writes require that version. So the earlier coordinator
+//! can persist nothing more, and the later one loads all that it has persisted. The claim of a new group
+//! writes nothing: only one broker can create its node.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

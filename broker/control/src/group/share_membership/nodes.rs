@@ -213,6 +213,9 @@ impl ShareNodes {
             let known = self.topics.entry(id).or_insert_with(|| {
                 let partitions = if is_awaited { 0 } else { topics.partitions(id) };
                 let record = ShareTopicRecord { version: 1, topic: topic.clone(), partitions };
+
+                // A recreated node repeats its versions. With a new name, a partition leader that still has
+                // the deleted state can't write it back.
                 let node = path::share_topic_name(id, rand::random());
                 ops.push(Op::create(path::share_topic(&self.group, &node), record.to_bytes()));
                 ShareTopic { node, record, partitions: BTreeSet::new() }

@@ -362,6 +362,9 @@ impl Groups {
     /// Replaces a share partition's state. The node's new version fences the leader that had claimed it.
     async fn reset(&self, claimed: &GroupNodes, path: String, data: Vec<u8>) -> Result<(), RegistryError> {
         let session = self.store.session();
+
+        // A large state is in this child, and the node has only the changes to it. The new value is whole, so
+        // the child goes in the same write.
         let base = path::share_base(&path);
         for _ in 0..ATTEMPTS {
             let version = session.get_latest(&path).await?.ok_or(RegistryError::Absent)?.version;

@@ -72,6 +72,8 @@ impl StreamsMember {
     }
 
     /// Whether this member keeps a member of `process` from getting a task in `role`.
+    /// A task has one active owner. And a process holds it only once in any role, because its threads share a
+    /// state directory.
     pub(super) fn blocks(&self, task: TaskId, role: Role, process: &str) -> bool {
         self.stored.held.get(&task).is_some_and(|held| {
             self.stored.process == process || (held.role, role) == (Role::Active, Role::Active)
