@@ -1,5 +1,10 @@
 //! Work on all transactional ids, by scanning the registry: finishing a lost coordinator's transactions,
 //! evicting idle ids, listing, and recognizing orphans. No producer waits for a scan.
+//!
+//! Ids are hashed into buckets, and each bucket has one coordinator. An orphan is a transaction that is open
+//! in a partition, although no record lists that partition, as after an unclean election or a restore of the
+//! registry. No marker will come for it, so it would hold the last stable offset for ever. It is committed
+//! only if a record proves that decision, and aborted otherwise.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -105,6 +110,9 @@ impl Transactions {
                     interval.min(EVICT_EVERY).min((self.groups.configs)().loggos_transaction_ids_min_idle);
             }
 
+            // A routine scan runs only if `needs_scan` is set, so an idle broker reads nothing. Scans for
+            // changed brokers or too many ids always run. A failed scan keeps the schedule, and so is
+            // retried.
             let has_changed = brokers != scanned_for;
             let is_routine = !has_changed && interval == SCAN_EVERY;
             let mut must_scan = false;

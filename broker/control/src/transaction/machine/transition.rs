@@ -6,6 +6,10 @@
 //!    ^                 ^------------------------- Add ---------------------------------|
 //!    '------------------------------------------- Init --------------------------------'
 //! ```
+//!
+//! A record's `previous` is its producer before the last epoch bump, while that may not have heard of the
+//! bump. A request from it counts as a retry, and bumps nothing. A new instance's `Init` leaves no
+//! `previous`, so the instance that it replaces is fenced for good.
 
 use loggos_protocol::ids::{ProducerEpoch, ProducerId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
@@ -204,6 +208,9 @@ impl Transition<'_> {
 fn decide(record: &mut TransactionRecord, producer: Producer, outcome: Outcome) {
     assert_eq!(record.state, Ongoing, "a transaction is decided only once");
     record.state = Prepare(Marker { producer, number: record.number, outcome });
+
+    // The first of an unbroken run of commits. It proves the outcome of an earlier transaction to a partition
+    // that has lost the marker.
     record.commits_since =
         (outcome == Outcome::Commit).then(|| record.commits_since.unwrap_or(record.number));
 }
