@@ -1,5 +1,8 @@
 //! A local copy of a part of the tier. It is a segment without a log, so its slices are sent like any other.
 //! Its file is never synced, and its index is only in memory.
+//!
+//! A part is a run of one partition's batches in tiered storage. The tier keeps the original, so a lost or
+//! bad copy costs only a download. A file whose removal fails goes at the next start.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -257,6 +260,9 @@ impl CachedPart {
 
         let readable = if offsets.end < self.end { find(offsets.end)?.position } else { segment.len() };
         let mut end = readable.min(position.saturating_add(max_bytes as u64)).max(first.end());
+
+        // Clients discard a partial last batch. With large batches, sending it costs more than the lookup
+        // that leaves it out.
         if first_len >= LARGE_BATCH_BYTES && first.end() < end && end < readable {
             let last = segment.find_ending_at(end, INDEX_INTERVAL).map_err(failed)?;
             if let Some(last) = last

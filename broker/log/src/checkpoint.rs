@@ -20,6 +20,7 @@ pub(super) const FILE: &str = "checkpoint";
 pub(super) const TEMPORARY_FILE: &str = "checkpoint.new";
 const VERSION: u32 = 1;
 /// The version in a directory with [`SHARED_FILE`]. Only the number differs.
+/// It makes older releases refuse the directory, which they would take for all of the broker's data.
 const SHARED_VERSION: u32 = 2;
 /// An empty file in a directory that is or was one of several.
 const SHARED_FILE: &str = "shared";

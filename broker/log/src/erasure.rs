@@ -95,6 +95,8 @@ impl Cleaner<'_> {
                 output.remove(&BatchHeader { last_offset_delta, ..header });
                 output.keep(&rest).map_err(failed)?;
             } else {
+                // Also a batch across the log start that can't be decoded: it stays whole for the sake of its
+                // later records.
                 output.keep(&batch).map_err(failed)?;
             }
 

@@ -243,6 +243,8 @@ impl SegmentFile {
             let len = len.min(shared.len()?);
             for position in (0..len).step_by(COPY_BYTES as usize) {
                 let mut bytes = vec![0; COPY_BYTES.min(len - position) as usize];
+
+                // Unreadable pages become zeros, so their batches fail their checksums like any corrupt ones.
                 read_lossy(shared, &mut bytes, position)?;
                 copy.write_all_at(&[IoSlice::new(&bytes)], position)?;
             }
@@ -440,6 +442,7 @@ impl SegmentFile {
             return Ok(());
         }
 
+        // A closed file was synced when it was closed, or by `sync_while_closed` above.
         if let Some(file) = self.if_open() {
             file.drain_direct()
                 .and_then(|()| file.sync_data())

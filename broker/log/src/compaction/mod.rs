@@ -10,6 +10,10 @@
 //!
 //! A cleaning is [`Cleaner::prepare_cleaning`], a checkpoint and [`Cleaner::clean`]. Appends and reads
 //! continue throughout. One cleaning runs at a time.
+//!
+//! A swap replaces segments by their cleaned file. `lock_files` first completes a swap that has failed
+//! halfway, which is why its guard is sometimes dropped at once. A checkpoint records only the logs that have
+//! changed, so a step that must be recorded raises the writer's `changes`.
 
 mod filter;
 mod offset_map;
@@ -201,6 +205,10 @@ impl Compaction {
         }
 
         let mut state = self.state.lock();
+
+        // A sparse batch lacks records, which the leader may have removed for later ones anywhere below its
+        // high watermark. As this log copies those, they count as cleaned here too: truncating them would
+        // leave their keys without a record.
         if state.has_copied_sparse {
             state.has_copied_sparse = false;
             state.leader_cleaned_before = high_watermark;

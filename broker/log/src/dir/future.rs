@@ -10,6 +10,9 @@
 //! | Freeze the source, complete the copy, and rename it to `<name>/` | A directory that no log owns, named by `future/<name>/`; it removes both |
 //! | Write a checkpoint with the new log | Two logs that both have every flushed record |
 //! | Delete the source, and only then append to the new log | The new log |
+//!
+//! `future/<name>/` is the move's *marker*. It outlasts the rename, and shows that a `<name>/` which no log
+//! owns is only a copy.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

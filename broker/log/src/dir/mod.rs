@@ -10,6 +10,11 @@
 //! <dir>/cache/        copies of the tier's parts; removed at a start
 //! <dir>/<topic>-<partition>/replica.json, <base offset>.log, <base offset>.index
 //! ```
+//!
+//! The replay fence is a file that each checkpoint leaves beside the journal, named after its position. The
+//! segments have the effect of all earlier entries, so no replay applies those, even without a checkpoint. If
+//! the journal may have lost entries, `lose_entries` marks all logs as suspect: they may lack acknowledged
+//! records.
 
 mod checkpointing;
 mod deferred;
@@ -238,6 +243,8 @@ impl LogDir {
             _lock: lock,
         });
 
+        // Tails are the batches that segments had after their last journal entry. If recovery has repaired
+        // and truncated nothing, journalling them can take the place of a checkpoint.
         let is_durable = match tails {
             Some(tails) if changed => inner.resume(&tails)?,
             _ => !changed,

@@ -248,6 +248,8 @@ impl Writer<'_> {
         let mut offset = base;
         let mut position = 0;
 
+        // The link has the whole file, and whatever Kafka appends to it. The checkpoint stores the linked
+        // part's length, and the log ignores the bytes beyond it. The rest is copied into the next segment.
         if let Some(linked) = linked
             && self.disk.hard_link(&segment.file.path, &path).is_ok()
         {
