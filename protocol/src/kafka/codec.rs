@@ -270,6 +270,10 @@ fn decode_guarded<T: Decodable>(
 ) -> Result<T, WireError> {
     let mut guarded = GuardedBytes::new(bytes.clone(), flexible, fields);
     let decoded = T::decode(&mut guarded, version).map_err(|error| malformed(what, &error));
+
+    // The guard caps every number that could be a false array length, for which the decoder would reserve
+    // memory. A false length makes the decoding fail. So `Altered` with success means that only plain
+    // integers were capped, and a second pass without caps safely reads their true values.
     match (guarded.verdict(), decoded) {
         (Verdict::Excessive, _) => Err(WireError::TooManyElements { what }),
         (Verdict::Altered, Ok(_)) => T::decode(&mut GuardedBytes::trusted(bytes.clone(), fields), version)

@@ -93,7 +93,9 @@ impl TransactionKey {
             Some((TransactionState::Prepare(marker), _)) if marker.producer.id == self.producer => {
                 Some(marker.outcome)
             }
-            // The group has had its marker, so whatever is left was no part of the transaction.
+            // Offsets are stored only after their transaction was seen ongoing, so this record is past it. A
+            // transaction completes only once the group has its marker, which has applied the offsets of a
+            // commit. Whatever is still pending was no part of the transaction.
             _ => Some(Outcome::Abort),
         }
     }
