@@ -3,6 +3,9 @@
 //! leader. `loggos coordinator status` and its sibling commands call these routes.
 //!
 //! Queries are GET, changes are POST. ZooKeeper's own changes are GET too: see [`is_change`].
+//!
+//! These handlers check no rights, because the HTTP port has done so: in a secured cluster a query needs
+//! Describe on the cluster, and a change needs Alter. The port also rejects requests from other sites.
 
 use axum::Router;
 use axum::extract::{Path, Query, State};

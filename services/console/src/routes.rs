@@ -1,4 +1,7 @@
 //! Parses a request, dispatches it to its handler, and adds the security headers.
+//!
+//! The HTTP port has checked any login before. For `/ui/` and `/api/` it also checks `Host` and `Origin`, so
+//! forms need no token against cross-site requests.
 
 use std::sync::Arc;
 

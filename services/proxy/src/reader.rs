@@ -76,15 +76,20 @@ impl Reader {
             let mut page = Page::new(&self.call.proxy.responses, self.max_bytes);
             let outcome = self.fill(&mut page).await;
             if outcome.is_err() {
+                // A leader may have moved. This time is past, so the next fill refreshes the metadata.
                 self.refresh_at = began;
             }
 
+            // An empty page tells the client that it has caught up. So `timeout` alone applies only if all
+            // partitions are at their ends.
             let deadline = began + if matches!(outcome, Ok(true)) { timeout } else { timeout.max(GRACE) };
             let is_late = Instant::now() >= deadline;
             match outcome {
                 // Records before a corrupt batch are delivered; other permanent errors must not hide.
                 Err(Error::Client(ClientError::Batch(_))) if page.records > 0 => {}
                 Err(error) if !error.is_transient() || (is_late && page.records == 0) => return Err(error),
+                // The cursor has passed these records, so a transient error must not discard them. A
+                // partition that failed keeps its position for the next page.
                 _ if page.records > 0 || is_late => {}
                 outcome => {
                     drop(page);

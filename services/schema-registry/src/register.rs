@@ -1,4 +1,8 @@
 //! Finds a schema in a subject, checks its compatibility, and gives it an id and a version. Pure.
+//!
+//! Two brokers never give one id or version to different schemas: the store appends a decision only at the
+//! offset where its state ended, and otherwise decides again. The store also checks the right that a decision
+//! `needs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,7 +71,9 @@ impl View<'_> {
 /// What counts as the same schema; each includes those before it.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Sameness {
+    /// Any spelling of one schema.
     Canonical,
+    /// Also ignores what `normalize=true` changes.
     Normal,
     /// A file and its descriptor, although their nested messages may have other indexes. A registration
     /// rather gives the descriptor a version of its own, by which every client reads such records right.
@@ -327,6 +333,7 @@ impl Request {
         let sameness =
             if self.normalize || self.is_descriptor() { Sameness::Normal } else { Sameness::Canonical };
         let existing = match self.find(view, false, sameness) {
+            // Only an import may give an id, and it also takes texts that can't be parsed here.
             Err(Error::InvalidSchema(_)) if given_id >= 0 => None,
             found => found?,
         };

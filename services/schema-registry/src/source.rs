@@ -90,6 +90,7 @@ impl Source {
         let api = match self {
             Self::Store(store, rights) => return Ok(stored(store, subject, id, &**rights).await?),
             Self::Cluster(_, brokers) if brokers.have_responded.load(Relaxed) => Api::Brokers(brokers),
+            // This store reads `_schemas` as the tool's user, who sees every schema if that succeeds.
             Self::Cluster(store, brokers) => match stored(store, subject, id, &Unrestricted).await {
                 Err(Error::TopicDenied(_)) => Api::Brokers(brokers),
                 outcome => return Ok(outcome?),
@@ -185,6 +186,8 @@ impl Api<'_> {
             Err(DecodeError::NotFound(_)) if matches!(self, Self::Remote(_)) => {
                 query.clear();
                 match self.get(&format!("/schemas/ids/{id}")).await {
+                    // The key's own subject lacks the id, so its bytes may only look like one. A denial would
+                    // end the tool; this way the key stays undecoded.
                     Err(DecodeError::Denied(why)) if usage == Usage::Key => {
                         return Err(DecodeError::NotFound(why));
                     }
@@ -194,6 +197,8 @@ impl Api<'_> {
             found => found?,
         };
 
+        // `usage` is Loggos' own parameter. With another server, the id's subjects show here whether the
+        // bytes are likely to be an id at all. They share one schema, so any common GUID will do.
         let doubt = match doubts {
             Some(mut doubts) => doubts.pop(),
             None if usage == Usage::Framed => None,

@@ -1,4 +1,7 @@
 //! The parts of a group's page that only a queue has: its dead-letter topic and its settings.
+//!
+//! A queue is a share group. A letter is the copy of a record that has failed for good, and a redrive returns
+//! such records to the group.
 
 use loggos_inspect::model::config::Config;
 use loggos_inspect::model::group::Group;
