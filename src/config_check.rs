@@ -57,6 +57,8 @@ pub fn for_import(file: &Path) -> Result<loggos_import::kafka::Settings, Failure
         _ => return Err(Failure::Usage(format!("--config: {} has no settings of Kafka", file.display()))),
     };
 
+    // `SHARED_ZOOKEEPER` keeps empty brokers from each founding a cluster of their own. It doesn't apply to
+    // an imported directory, which has its own check for that at its first start.
     let refused = translation
         .findings
         .iter()

@@ -192,7 +192,9 @@ fn fit_to_data(translation: &mut Translation, own_dir: &Path, role: Role) {
     }
 
     if foreign_data::is_ours(&dir) {
-        // Its cluster exists, or the import's own check decides.
+        // `SHARED_ZOOKEEPER` keeps empty brokers, which ignore `zookeeper.connect`, from each founding a
+        // cluster of their own. This one has its cluster already, or is imported and checked for that at its
+        // first start.
         for Finding { outcome, .. } in &mut translation.findings {
             if matches!(outcome, Outcome::Error(text) if text == SHARED_ZOOKEEPER) {
                 *outcome = Outcome::Warning(SHARED_ZOOKEEPER.to_owned());

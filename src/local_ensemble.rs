@@ -1,4 +1,7 @@
 //! Starts the coordination server of a combined server, and points its broker at that ensemble.
+//!
+//! A member is unusable if it can't go on with its directory, for instance because that is an old copy or the
+//! member was removed. It may learn that only from the other servers, after it has started.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;

@@ -50,10 +50,13 @@ pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) 
         secret_file: (!common.secret.is_empty()).then(|| common.secret.clone().into()),
         coordinator_config: (!coordinator_config.is_empty()).then(|| coordinator_config.into()),
         secure: common.secure,
+        // A server writes this file once it is up. Until then, a wrong `--secret` can still be corrected.
         is_unused: !common.data_dir.join(data_dir::ADDRESSES_FILE).exists(),
         is_exposed,
         names: names.into_iter().collect(),
     };
+
+    // This is a secret in place of its path. The error about a missing file would print it.
     if common.secret.starts_with("loggos-") && common.secret.contains(':') {
         return Err(StartError::InlineSecret);
     }

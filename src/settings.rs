@@ -50,6 +50,8 @@ pub fn parse(pieces: &[String]) -> Result<Settings, SettingError> {
         let starts_pair =
             pair.is_some_and(|(key, _)| is_key(key) && (key.contains('.') || key == "listeners"));
         match (pair, pairs.last_mut()) {
+            // Passwords, JAAS configs and `super.users` may contain both `;` and `=`. So a piece continues
+            // such a value unless it begins like a broker config: with a dotted name, or `listeners`.
             (_, Some((key, value))) if !starts_pair && (is_sensitive(key) || *key == "super.users") => {
                 *value = format!("{value};{piece}");
             }

@@ -86,7 +86,8 @@ pub struct CoordinatorPart {
     ensemble: EnsembleOptions,
     deployment: Deployment,
     restart: Restart,
-    /// Why it must join anew, until it does.
+    /// Why it can't go on with its directory, such as an old copy or a removal from the ensemble, until it
+    /// has joined anew. The disk itself works, so the first attempt waits for no probe.
     unusable: Option<Unusable>,
 }
 
@@ -185,6 +186,9 @@ impl Parts {
         }
 
         let broker = self.broker.as_ref().and_then(|part| part.handle.as_ref());
+
+        // Not while the broker is down for a restart: the guard would take this for a server without a
+        // broker, which has no users or ACLs to check.
         if broker.is_some() == self.broker.is_some() {
             self.guard.started(broker);
         }
