@@ -1,5 +1,9 @@
 //! Executes the reassignments that spread a topic or drain brokers. `loggos-planner` chooses them on the
 //! client's side, so they work without a balancer too.
+//!
+//! The balancer is the part of Loggos' brokers that moves replicas by itself. A pin tells it that a user has
+//! chosen a partition's replicas. Pins and throttles travel in a tagged field of AlterPartitionReassignments,
+//! so brokers without a balancer get the request untagged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

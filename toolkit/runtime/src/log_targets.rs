@@ -45,6 +45,8 @@ pub fn filter(directives: &[&str]) -> String {
 
     let mut all = Vec::new();
     for (old, new) in MOVED {
+        // A directive for a former parent, such as `loggos_broker`, follows the module that has left it. But
+        // not if another selects the module by its present path, which the copy could override.
         let has_own = given.iter().any(|(target, _)| new.starts_with(target) && !old.starts_with(target));
         for (target, level) in &given {
             if let Some(below) = target.strip_prefix(old) {

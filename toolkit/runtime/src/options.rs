@@ -76,6 +76,9 @@ impl Bootstrap {
     pub async fn connect(&self) -> Result<(Cluster, Access), Failure> {
         let mut access = self.credentials.resolve_for(&self.bootstrap)?;
         let mut cluster = self.reach(&access).await;
+
+        // No option named this identity: it comes from a data directory that was found on this machine, and
+        // may be another cluster's. The second attempt is anonymous, so it exposes no credentials.
         if cluster.is_err() && access.is_guess {
             access = Access::default();
             cluster = self.reach(&access).await;

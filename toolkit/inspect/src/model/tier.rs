@@ -107,6 +107,8 @@ impl Tiering {
         let lost = Vec::from_iter(self.brokers.values().flat_map(|store| &store.lost_objects));
         self.topics.iter().filter_map(move |(topic, partitions)| {
             let stuck = partitions.iter().filter_map(|(id, one)| Some((id, one.obstacle.as_ref()?)));
+
+            // An obstacle that is a lost object has its own finding, `tier_lost_object`.
             let mut stuck = stuck.filter(|(_, why)| !lost.iter().any(|lost| lost.ends_with(why.as_str())));
             let (first, obstacle) = stuck.next()?;
 
