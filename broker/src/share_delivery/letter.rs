@@ -1,4 +1,11 @@
 //! Builds a batch of dead letters. Source batches are decompressed as a stream, one record at a time.
+//!
+//! A *letter* stands in the dead-letter topic (the *target*) for a record that a share group has given up. It
+//! has a copy of the record, if that is configured and possible. A *claim* is one share group's state of one
+//! partition, while this broker leads that.
+//!
+//! A batch is *pending* from just before it is sent until its outcome is known. The state stores its offsets,
+//! producer id and sequence, so any leader builds it again, and the target drops the duplicate.
 
 use std::sync::Arc;
 
@@ -67,6 +74,8 @@ impl LetterBatch {
         // Only the claim that took a producer id numbers new batches with it, so none passes for another.
         let next = (self.batch.header.producer_id, self.batch.header.last_sequence().plus(1));
         *claim.producer.lock() = self.letters.pending.is_none().then_some(next);
+
+        // If the claim has ended, the records stay unfinished, and the next claim sends their letters again.
         let _ = claim.change(|state| state.archive_letters(&self.letters, &self.fates));
     }
 }
@@ -121,6 +130,8 @@ impl Shares {
             } else {
                 match self.read_batch(claim, offset) {
                     Ok(source) => draft.copy(&source),
+                    // A repeated batch must be whole to count as a duplicate. A new one may end early, and
+                    // leaves the rest to the next.
                     Err(error) if is_repeated || draft.fates.is_empty() => return Err(error),
                     Err(_) => break,
                 }

@@ -1,4 +1,11 @@
 //! Reads the stored states of new claims, and fits them to the log. The claim itself is the first write.
+//!
+//! A *claim* is one share group's state of one partition, while this broker leads that. The state is stored
+//! in a node of the registry. A large one is in a child, its *base*, and the node holds the changes since.
+//!
+//! A former leader may still write after the read. The first write then fails, because it requires the
+//! version that was read, and nothing is delivered before it. A claim that ends with `LOST` is begun anew by
+//! the next fetch or sweep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -166,6 +173,9 @@ fn resolve_start(cold: &ColdReads, claim: &Claim, reset: OffsetReset) -> Result<
 fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Unready> {
     let partition = &claim.partition;
     let mut end = partition.log().log_end();
+
+    // The log may have grown again since a truncation. As for a follower, it agrees with what was delivered
+    // only up to its end of the last delivered record's epoch.
     if stored.end_epoch > LeaderEpoch::NONE && stored.end_epoch < claim.epoch() {
         end = end.min(cold.epoch_end(partition, stored.end_epoch)?.1);
     }

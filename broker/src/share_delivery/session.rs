@@ -1,5 +1,8 @@
 //! Share sessions: the partitions that a member fetches from this broker. When a session or its connection
 //! ends, the member's records return at once.
+//!
+//! A *claim* is one share group's state of one partition, while this broker leads that. A session attaches to
+//! one for each partition that it fetches.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -80,6 +83,7 @@ impl Shares {
             return Err(Failure::new(ErrorCode::SHARE_SESSION_LIMIT_REACHED, message));
         }
 
+        // The new session fetches only what it names, but must release the old one's records when it ends.
         let mut entries = sessions.get(&key).map(|replaced| replaced.end()).unwrap_or_default();
         entries.values_mut().for_each(|entry| entry.is_forgotten = true);
         let state = Mutex::new(SessionState { entries, ..SessionState::default() });
@@ -173,6 +177,9 @@ impl Shares {
         }
 
         let Attachment { claim, sequence } = entry.claim.as_ref().ok_or(Unready::Pending)?;
+
+        // The attachment's sequence numbers a write of the state. Its success shows that the group's offsets
+        // were not reset before this session came. A lost claim is replaced at the next call.
         match claim.durable() {
             Ok(durable) if durable >= *sequence => Ok(Arc::clone(claim)),
             Ok(_) | Err(LOST) => Err(Unready::Pending),
@@ -206,6 +213,7 @@ impl Session {
     }
 
     fn attach(&self, claim: Arc<Claim>) -> Attachment {
+        // A woken fetch checks all its partitions, so they share the token 0.
         claim.partition.unwatch(&self.watch, 0);
         claim.partition.watch(&self.watch, 0, false);
         claim.attach(&self.watch)

@@ -1,5 +1,10 @@
 //! Writes the claims' states to the registry in rounds: while one `multi` is in flight, the changes of all
 //! partitions accumulate for the next. A claim that is fenced doesn't affect the others.
+//!
+//! A *claim* is one share group's state of one partition, while this broker leads that. It is stored in one
+//! node, and a large one also in that node's child, its *base*. Only `Claim::written` confirms
+//! acknowledgements. So it is always safe to end a claim as `LOST`: the next one reads the node, and at worst
+//! delivers records again.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -114,6 +119,8 @@ async fn attempt(registry: &Registry, round: &mut Vec<Pending>) -> Result<(), Re
     for (at, (pending, node)) in std::mem::take(round).into_iter().zip(nodes).enumerate() {
         match pending.write.outcome(node.as_ref().map(|node| (node.version, &node.data[..]))) {
             Outcome::Written => pending.claim.written(pending.write.sequence),
+            // The refused write is never repeated, even if its node is unchanged, as after a failed check of
+            // the leadership. So each refusal shortens the round.
             Outcome::NotWritten if at != refused && pending.claim.is_current() => round.push(pending),
             Outcome::NotWritten | Outcome::Fenced => pending.claim.end(LOST),
         }

@@ -21,6 +21,7 @@ const INTERVAL_PER_PARTITION: Duration = Duration::from_millis(1);
 const EXPIRIES_PER_PRUNING: usize = 1000;
 
 pub(super) async fn run(table: &Table, services: &Services) {
+    // The assignor lends partitions with a backlog to further members of their group.
     let lend = async {
         let mut logs = BTreeMap::new();
         let mut partitions = 0;
@@ -99,6 +100,7 @@ async fn expire_if_abandoned(
         return None;
     }
 
+    // An expired group leaves a tombstone with its start offsets, so members that return skip nothing.
     // An older group coordinator would ignore the tombstone.
     services.admin.require(Feature::ShareRetention).await.ok()?;
     let paths = services.groups.share_partitions(group).await.ok()?;
@@ -107,8 +109,11 @@ async fn expire_if_abandoned(
 
     let mut finished = BTreeMap::new();
     for (key, state) in states {
+        // An unreadable state or a silent leader keeps the group. Without a state, delivery has never begun.
         let Some(stored) = state.ok()? else { continue };
-        // Not the lag, which leaves out deleted records that are yet to be counted.
+
+        // `runs` are the unfinished records before `end`, up to which delivery has come.
+        // The lag wouldn't do: it leaves out deleted records that are yet to be counted.
         if !stored.runs.is_empty() || stored.end < logs.get(&key)?.end {
             return None;
         }

@@ -1,5 +1,9 @@
 //! A leader's work for groups whose members are away. When it begins to lead or its log start moves, it reads
 //! all groups' states of that partition, and claims those with deleted records or unwritten letters.
+//!
+//! To *claim* a state is to load it as a share fetch would. The claim then counts the unfinished records that
+//! retention has deleted, and writes the dead letters that are due. A state that a sweep misses or can't
+//! decode is left unchanged, so that work only waits for the next fetch or sweep.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -129,6 +133,7 @@ impl Shares {
     }
 
     pub(super) fn sweep_again(&self, partition: &Partition) {
+        // No log starts at -1, so `take_unswept` returns the partition again.
         partition.swept_start.store(-1, Ordering::Release);
         self.table.log_starts.notify_one();
     }
