@@ -1,5 +1,10 @@
 //! Follows which of this broker's partitions are tiered, and reads their heads: at once for a new leader,
 //! which waits for that, and now and then for all, since followers compact and erase by them.
+//!
+//! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. A new
+//! leader serves only once it is *settled*: its log continues the head, so it gives no tiered offset to
+//! another record. After a clean election that holds already. Otherwise `Settler` restarts the log, and
+//! downloads a compacted one. After any failure the leader stays unsettled, so the next pass tries again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

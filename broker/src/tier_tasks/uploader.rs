@@ -1,5 +1,10 @@
 //! Uploads the parts of the partitions that this broker leads. Partitions take turns, and the parts in flight
 //! share a budget of memory.
+//!
+//! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. A part
+//! counts only once it is *committed*, by moving the head over it, which a deposed leader can't do. Eviction
+//! stops at the head. So a turn may end at any point: it leaves only garbage, and the next one goes on from
+//! the head.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -185,6 +190,8 @@ impl Uploader {
 
         let mut in_flight = VecDeque::new();
         let mut has_uploaded = false;
+
+        // A rewrite replaces tiered records, and can be committed only as a whole.
         let parts_max = if kind == UploadKind::Rewrite { usize::MAX } else { TURN_PARTS };
         for _ in 0..parts_max {
             let mut memory = match tokio::time::timeout(WORK_DEADLINE, self.memory.reserve(bytes)).await {
@@ -210,6 +217,8 @@ impl Uploader {
             let built;
             (upload, built, memory) = next?;
             let Some(built) = built else { break };
+
+            // The cluster no longer owns the store in the generation that these parts are named for.
             if self.tier.generation() != Some(generation) {
                 break;
             }

@@ -1,4 +1,9 @@
 //! After a round the controller reads the roots of garbage collection, which then runs beside later rounds.
+//!
+//! A *round* takes a snapshot of the cluster. A partition's *head* is the registry's pointer to its *parts*,
+//! the objects with its tiered records. The *roots* are the heads and the kept snapshots. The collector
+//! spares what they reach, so none may be missed. They are therefore discarded if another round has begun, or
+//! if the session has changed its connection, whose server may lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -149,6 +154,8 @@ impl Backup {
                 forks.push(id);
             }
         }
+
+        // A fork may have copied one of those heads between the read and its removal.
         if has_removed {
             (heads, topics) = heads_and_topics(session).await?;
         }

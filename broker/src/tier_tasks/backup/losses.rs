@@ -1,5 +1,9 @@
 //! After a listing has missed objects, each leader finds out which are its own. The uploader then repairs
 //! what the log still has.
+//!
+//! The *listing* is the controller's scan of the object store, and is identified by its time. A leader
+//! suspects losses, and evicts no local segment, until its check for that listing has succeeded. So a failed
+//! check is repeated, and the local copies stay meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;

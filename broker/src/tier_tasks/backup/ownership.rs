@@ -1,5 +1,9 @@
 //! Checks that this broker's store has the cluster's snapshots and no others, after each snapshot and at
 //! least once per interval. The controller also claims an empty store, and enters snapshots in the catalog.
+//!
+//! The *catalog* is the registry's list of the snapshots. They take consecutive numbers in the store by
+//! conditional writes, and the cluster whose catalog knows the highest one owns the store. A *claim* is an
+//! empty snapshot that takes the next number. Only the owner uploads, evicts and collects garbage.
 
 use std::time::Duration;
 
@@ -40,6 +44,7 @@ impl Backup {
                 number > checked.number || checked.next.is_none_or(|next| next <= Instant::now())
             };
             if is_due {
+                // The check itself publishes its result, and sets the time of the next one.
                 let _ = self.check_ownership().await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,4 +1,9 @@
 //! A broker's part in a round: it packs the tails that it leads, and reports them in a node.
+//!
+//! A *round* takes a snapshot of the cluster. A partition's *tail* is its committed records that are not
+//! tiered yet, and a *pack* is an object with pieces of many tails. A report is written only after its packs
+//! are stored. A partition or a whole report may be left out: the controller then marks the snapshot as
+//! inexact.
 
 use std::time::{Duration, Instant};
 
@@ -65,6 +70,8 @@ impl Backup {
             let led = self.led(&self.metadata.view());
             let ready = led.iter().filter_map(|(topic_id, id)| self.tier.table.get_by_id(*topic_id, *id));
             let ready: Vec<_> = ready.filter(|partition| partition.remote.can_pack()).collect();
+
+            // After a start, some logs are still to be recovered. The wait for them is longer.
             if led.iter().any(|(topic_id, id)| {
                 self.tier.table.dirs().open.iter().any(|dir| dir.is_deferred(*topic_id, *id))
             }) {
@@ -91,6 +98,8 @@ impl Backup {
                     Some(packs) if !partition.config().remote_log_copy_disable => Some(packs),
                     _ => None,
                 };
+
+                // A tail that has lost a pack is not continued, but packed anew from the log.
                 let before = before.filter(|before| packs.is_none_or(|packs| before.tail.is_within(packs)));
                 let is_late = began.elapsed() >= PACKING_MAX || !is_owner();
                 report.tails.extend(partition.remote.pack_tail(before, &mut packer, is_late)?);

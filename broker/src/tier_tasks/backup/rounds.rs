@@ -1,5 +1,11 @@
 //! The controller leads the rounds. The version of the round's node fences a former controller, which could
 //! otherwise write a snapshot of heads whose parts are collected.
+//!
+//! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. Its
+//! *tail* is the committed records after those. A *round* reads the registry, has the leaders upload their
+//! tails in *packs*, and stores both as a snapshot. In that order, the tails have every record of the
+//! transactions that the registry has committed. A tail without a report makes the snapshot inexact, so a
+//! round need not wait for every leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -49,6 +55,8 @@ impl Backup {
                 continue;
             }
 
+            // Requests for a snapshot are counted. `served` covers the time until `seen` shows the last
+            // response.
             let (request, answered, purpose, problems) = {
                 let seen = self.seen.borrow();
                 let collection = &seen.status.collection;
@@ -110,6 +118,8 @@ impl Backup {
             Err(BackupError::Task(TaskError::Tiering(TieringError::Tier(error)))) if error.is_data_loss() => {
                 tracing::warn!(%error, "packing all tails anew");
                 number = None;
+
+                // What was deleted since the lost snapshot is unknown, so the worst is assumed.
                 draft.deletion = Some(PinCause::TopicDeletion);
                 self.previous(None).await?
             }

@@ -1,5 +1,9 @@
 //! A fork of a snapshot, whose tails become parts. Those bear the id of no topic, and garbage collection
 //! spares them while that id has a node among the heads.
+//!
+//! A *fork* is a new topic that shares another's tiered records. A partition's *head* is the registry's
+//! pointer to its *parts*, the objects with its tiered records. Its *tail* is what a snapshot has after
+//! those.
 
 use std::sync::Arc;
 
@@ -43,6 +47,8 @@ pub(super) struct Guard {
 }
 
 impl Guard {
+    /// The conditions for writing the fork's heads. While the catalog is unchanged it keeps the snapshot, and
+    /// so the old parts. The second check shows that the new parts are still spared.
     pub(super) async fn checks(&self, registry: &Registry) -> Result<Vec<Op>, AdminError> {
         let (catalog, version) = catalog::read(registry).await?;
         if !catalog.newest.kept.iter().any(|kept| kept.number == self.snapshot) {
@@ -84,6 +90,9 @@ impl Forker<'_> {
                 let secret = credentials.as_ref().map(|credentials| credentials.secret());
                 let nodes = snapshot::load_nodes(&store, summary.number, secret)?;
                 let node = |path: String| nodes.get(&path).map_or(&[][..], Vec::as_slice);
+
+                // A snapshot with an undecodable node gives way to an older one. The fork's report names the
+                // one that was taken.
                 let Ok(record) = TopicRecord::from_bytes(node(path::topic(&wanted))) else { continue };
                 let Ok(mut configs) = ConfigRecord::from_bytes(node(path::topic_config(&wanted))) else {
                     continue;
