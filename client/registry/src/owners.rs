@@ -40,6 +40,8 @@ impl Registry {
             .filter(|(partition, _)| !mine.contains(*partition) && !others.contains(*partition))
             .collect();
 
+        // Free partitions may be left after the last attempt. Like those that others own, they are missing
+        // from the result, so the member doesn't read them and claims them again later.
         for _ in 0..ATTEMPTS {
             if free.is_empty() {
                 return Ok(mine);

@@ -1,5 +1,10 @@
 //! One partition's batches, oldest first: in flight, waiting and open. `accumulator` states the rules for
 //! them. Pure.
+//!
+//! A batch keeps its sequence number over retries, so the broker drops a duplicate. A numbered batch that
+//! fails leaves a gap, which the broker would reject, so the queue then starts over in the next producer
+//! epoch. No duplicate is detected across epochs, so a batch that may be written fails then, and is not sent
+//! again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

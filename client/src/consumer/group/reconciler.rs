@@ -1,5 +1,9 @@
 //! Applies a group consumer's assignments. A revoked partition stops being delivered. Then the application
 //! polls again, its hook runs, the offset is committed, and only then does a heartbeat release the partition.
+//!
+//! The *baseline* is each topic's partition count when the group subscribed. With the reset policy `Latest`,
+//! a partition beyond it starts at its beginning, because all its records are newer than the subscription.
+//! Members pass it on in the metadata of the committed offset of each topic's first partition.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Requests to the group coordinator: heartbeats, commits and committed offsets.
+//!
+//! The *baseline* is each topic's partition count when the group subscribed. With the reset policy `Latest`,
+//! a partition beyond it starts at its beginning, because all its records are newer than the subscription.
+//! Members pass it on in the metadata of the committed offset of each topic's first partition, its *keeper*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,6 +2,10 @@
 //!
 //! It does one thing at a time, so a commit never overtakes a revocation, and a command waits for the current
 //! step. A revoked partition is released once its own stream has been polled, while the rebalance goes on.
+//!
+//! The *baseline* is each topic's partition count when the group subscribed. With the reset policy `Latest`,
+//! a partition beyond it starts at its beginning, because all its records are newer than the subscription.
+//! Members pass it on in the metadata of the committed offset of each topic's first partition, its *keeper*.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -470,6 +474,8 @@ impl Member {
         // Never commit these again: after the release, the next owner may have advanced.
         self.prefetch.remove(&lost, CursorState::Lost);
         self.prefetch.remove(&partitions, CursorState::Closed);
+
+        // `read` leaves a renumbered topic out until its cursors are gone, so it has to run again.
         if !self.renumbered.is_empty() {
             self.step(Event::Changed);
         }
