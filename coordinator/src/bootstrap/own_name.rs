@@ -2,6 +2,8 @@
 //!
 //! A host name and an IP address can't be compared as text. So a server connects to a name, and takes it for
 //! its own if it finds its own `boot` there.
+//!
+//! `boot` is a random number that each process draws at its start, and reports to whoever requests its info.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Times lock-delays by the monotonic clock. Every server does, so that a new leader continues them. Pure.
+//!
+//! A session with a *lock-delay* leaves its ephemeral nodes *lingering* for that long after its expiry, so
+//! that its requests in flight end before another client gets its locks (Burrows 2006 §2.4). The tree knows
+//! only the wall-clock time of its entries, and a jump of that clock must not shorten the delay.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,12 @@
 //! Handles what other servers send, and ends a member that proves unusable (docs/decisions/0071).
+//!
+//! Each connection begins with an introduction, from which the roster finds two conflicts: an *old copy* of a
+//! directory may have forgotten its votes, and a *diverged* server has applied another history. Their
+//! messages are dropped, which Paxos always allows, and a *refusal* tells them why. It names one process by
+//! its random `boot` number.
+//!
+//! Ending as unusable deletes nothing. The server joins under a new id, and sets its files aside only after
+//! that, when its admission has shown that a majority lives without it.
 
 use std::time::Instant;
 
@@ -174,6 +182,9 @@ impl Driver {
 
         for call in self.calls.take() {
             let own = self.replica.identity;
+
+            // A member that has lost its disk may have founded an ensemble by mistake. Only a new one stops
+            // for another ensemble's call, so that no stray caller ends an established server.
             let is_new = self.replica.config().was_always_alone() && Instant::now() < self.new_until;
             if is_new && call.hello.ensemble != own.ensemble {
                 tracing::error!(caller = %call.from.ip(), cell = %call.hello.ensemble, "another ensemble calls");

@@ -12,6 +12,11 @@
 //!
 //! A write of the engine is durable in the order of its parts: the promise first, then the records. Writes
 //! become durable in the order in which they were handed over.
+//!
+//! Three terms recur. A *hint* is an entry among the votes that says how far the chosen prefix reaches. The
+//! *uncertainty marker* is stored with the promise once votes are found corrupt: above its slot, the server
+//! must not claim to have accepted nothing, also after a restart. The *reserve* is a file whose space is
+//! given up when the disk is full.
 
 pub(crate) mod aside;
 mod block;

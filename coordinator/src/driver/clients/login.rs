@@ -204,9 +204,11 @@ fn id(scheme: &str, id: &str) -> Id {
 /// The user that a certificate logs in as.
 fn holder(replica: &Replica, subject: &Subject) -> Option<User> {
     match subject {
+        // An older certificate was issued to a deleted or replaced user of this name.
         Subject::RegistryUser { name, issued_at } => {
             find_user(replica, name).filter(|user| user.record.not_before <= *issued_at)
         }
+        // An earlier version's certificate doesn't say whether it is for a Kafka user or a registry user.
         // It must date from this user's creation, when no Kafka user of that name could have been given it.
         Subject::UnmarkedUser { name, issued_at } => {
             let user = find_user(replica, name)?;

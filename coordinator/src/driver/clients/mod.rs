@@ -12,6 +12,10 @@
 //!
 //! A command is kept until it is applied, and is proposed again after a change of leader or a timeout. The
 //! session's fence and the command's number make duplicates harmless.
+//!
+//! A *fence* is a random number that identifies a session's connection, and the tree stores the current one.
+//! It applies a command only with that fence and the connection's next number, and marks any other as
+//! `skipped`. So each command takes effect at most once, in order, and never after its session has moved.
 
 mod client;
 mod failed_logins;

@@ -5,6 +5,9 @@
 //! can only change the role of a server that has joined, at the addresses that it announced. The error codes
 //! follow `PrepRequestProcessor`, `QuorumPeer.QuorumServer` and `QuorumPeerConfig.parseDynamicConfig` of
 //! ZooKeeper 3.9.
+//!
+//! A *witness* votes, but holds no tree. An *aspirant* is a witness without a vote, for which ZooKeeper has
+//! no role. So a `reconfig` that doesn't name it leaves it as it is.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
