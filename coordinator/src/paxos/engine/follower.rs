@@ -1,4 +1,7 @@
 //! The follower: votes on proposals (phase 2b), follows the commit index, and acknowledges heartbeats.
+//!
+//! A *witness* votes, but keeps no log: it holds each vote until every full voter knows the chosen value. An
+//! acceptor is *uncertain* after corruption may have destroyed some of its votes.
 
 use std::time::Duration;
 
@@ -101,6 +104,8 @@ impl Engine {
     }
 
     /// A vote for a slot whose value is known to be chosen: it needs no record, only the promise.
+    ///
+    /// The value is durable on the majority that chose it, where every later phase 1 finds it.
     fn vote_for_chosen(&mut self, ballot: Ballot, slot: Slot, value: &Value) -> Acceptance {
         if ballot < self.acceptor.promised() {
             return Acceptance::Rejected;
@@ -142,6 +147,7 @@ impl Engine {
     /// Handles the commit index of the leader at `ballot`.
     fn on_commit_index(&mut self, step: &mut Step<'_>, ballot: Ballot, chosen_upto: Slot) -> Outcome {
         if self.is_witness() {
+            // A leader sends a witness not its own commit index, but the lowest that a full voter has stored.
             self.release_upto(step, chosen_upto);
             return Ok(());
         }

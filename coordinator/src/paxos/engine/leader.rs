@@ -1,4 +1,7 @@
 //! The leader: proposes (phase 2a), counts votes, and tracks the progress of its followers.
+//!
+//! A slot is *open* until it joins the chosen prefix. A *witness* votes, but keeps no log. An *uncertain*
+//! voter may have lost votes to corruption, so its promise can't show that a slot is free.
 
 use std::collections::BTreeMap;
 
@@ -301,6 +304,8 @@ impl Engine {
         let Phase::Leader(leading) = &mut self.state else { return };
         leading.proposer.chosen(upto);
 
+        // `LeaderStart` is this leader's first own value, proposed after all that an earlier leader may have
+        // chosen. Once the prefix includes it, every acknowledged write is applied here.
         let start = leading.proposer.start();
         if !leading.started && start != Slot::ZERO && start <= upto {
             leading.started = true;

@@ -58,6 +58,9 @@ impl Engine {
 
     /// Whether `candidate` may lead, as far as this server knows. A removed server finds out through the
     /// chosen prefix in the rejection.
+    ///
+    /// A witness applies no log, so its memberships may be outdated, and it rules out nobody. That is safe:
+    /// this decides only a pre-vote.
     fn is_eligible_candidate(&self, candidate: ServerId) -> bool {
         self.is_witness()
             || self.configs.open(self.learner.chosen_upto()).any(|config| config.may_lead(candidate))
@@ -86,6 +89,9 @@ impl Engine {
         let lease_left = self.grant.left(ballot, step.at());
         let promised = self.acceptor.promised();
         let chosen_upto = self.learner.chosen_upto();
+
+        // A promise carries every chosen value that the candidate lacks. One that lacks more than `alpha`
+        // slots must fetch them first, which bounds the promise. A witness has no such values to send.
         let is_candidate_behind = self.has_released(from_slot)
             || (!self.is_witness() && chosen_upto.since(from_slot) > self.options.alpha);
         let is_blocked_by_lease = ballot > promised && lease_left > Duration::ZERO;
