@@ -1,5 +1,8 @@
 //! The security steps of a server's start: when `--secure` takes effect, and when the server must have its
 //! secret.
+//!
+//! A *call* is a connection from a server that takes this one for a member of its ensemble. An empty
+//! directory that is called belongs to a member that has lost its disk, and must not found a second ensemble.
 
 use std::time::{Duration, Instant};
 

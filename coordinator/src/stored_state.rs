@@ -34,6 +34,8 @@ impl Owner {
         disk.create_dir_durably(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         aside::resume(&disk, dir)?;
 
+        // This mark says that another ensemble took the newly founded server for its member. It has probably
+        // lost its disk, and would serve a second tree beside that ensemble's.
         let path = dir.join(CALLED);
         if disk.exists(&path).map_err(|e| LedgerError::io("look into", dir, &e))? {
             return Err(LedgerError::Called { path });
@@ -41,6 +43,9 @@ impl Owner {
 
         let mut file = IdentityFile::open(&disk, dir, rand::random_range(1..=u64::MAX));
         let identity = file.as_ref().map(|file| file.get().clone()).unwrap_or_default();
+
+        // The last membership has a file of its own. If that names a member and the identity doesn't, the
+        // identity was lost, and the directory must not pass for a new one.
         let last_known = match read_last_membership(&disk, dir) {
             Some(last) if (last.ensemble, last.server) == (identity.ensemble, identity.server) => {
                 Identity { entry: last.entry, ..identity }

@@ -156,6 +156,8 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
     let hello = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
     let hello = Hello::decode(hello).map_err(io::Error::other)?;
 
+    // A *call* is a server that dials this one as a member. It can show a sole voter that it is an old copy
+    // or has lost its disk, and so stop it. Hence only a peer that may connect or join counts.
     let is_call = hello.channel == Channel::Agreement && !hello.from.is_none();
     if is_call && (is_allowed() || admits_strangers(trust)) {
         shared.calls.push(Call { hello, from: caller });

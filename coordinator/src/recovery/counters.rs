@@ -40,6 +40,8 @@ pub(super) fn raise(tree: &mut Tree) {
             rewrite(tree, &path, |state| add(state.get_mut("leader_epoch")?));
         }
         rewrite(tree, &format!("{root}{CONTROLLER_EPOCH}"), add);
+
+        // Broker ids are generated from this node's version, which `overwrite` raises by its last argument.
         tree.overwrite(&format!("{root}{SEQID}"), b"", BROKER_ID_GAP);
 
         let path = format!("{root}{PRODUCER_IDS}");

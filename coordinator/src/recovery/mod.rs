@@ -111,6 +111,7 @@ impl Survivor {
             Some(_) => {}
         }
 
+        // The 0 leaves out all records that the snapshot covers, so the replay below applies no slot twice.
         let (ledger, memory) = Ledger::open(Arc::clone(disk), dir, 0, true)?;
         let alpha = Options::default().alpha;
         let mut state = Restored::from_snapshot(memory.snapshot.as_ref(), identity, dir, alpha)?;
@@ -224,6 +225,9 @@ impl Survivor {
         let ensemble = identity.ensemble.successor(rand::random());
         self.file.store(Identity { ensemble, ..identity })?;
         let head = encode_history(&history);
+
+        // A membership governs only `alpha` slots after its own. The snapshot skips those slots, which the
+        // lost majority would have had to choose.
         self.ledger.reset(history.governs_from(chosen_at), &head, &self.tree.snapshot())?;
         self.ledger.close();
         Ok(ensemble)
@@ -240,6 +244,7 @@ fn replay(Restored { tree, applied, configs }: &mut Restored, record: &Record) {
         }
         Value::Noop | Value::Config { .. } => {}
         Value::Batch(batch) => {
+            // A running server skips a malformed entry too.
             for command in batch.entries.iter().filter_map(|bytes| Command::decode(bytes).ok()) {
                 tree.apply(&Entry { time_ms: batch.time.raw(), command });
             }

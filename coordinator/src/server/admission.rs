@@ -35,6 +35,8 @@ impl Capacity {
 
     fn within(requested: usize, limit: usize) -> Self {
         let available = limit - (limit / 3).min(RESERVE_MAX);
+
+        // `total` adds an eighth, or at least `EXTRA_MIN`, which must fit into the available descriptors too.
         Self { ordinary: requested.min(available.saturating_sub(EXTRA_MIN) / 9 * 8) }
     }
 

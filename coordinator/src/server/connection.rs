@@ -186,6 +186,9 @@ fn is_allowed(stream: &Stream, trust: &Trust) -> bool {
 fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust, connect: &ConnectRequest) -> Transport {
     let name = stream.peer_certificates().first().and_then(|leaf| principal::subject(leaf));
     let subject = tls::subject(stream, trust.credentials());
+
+    // A broker marks itself by the last digits of its session timeout, which any client can imitate. The mark
+    // grants no access to nodes, only priority and exemption from the limits on ordinary clients.
     let may_be_broker = trust.mode() != Mode::Required || subject == Some(Subject::Server);
     let is_broker = may_be_broker && broker_session::is_marked(connect.timeout_ms);
     Transport {

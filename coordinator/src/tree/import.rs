@@ -95,6 +95,8 @@ impl Tree {
 
         let mut tree = Self { zxid, ..Self::empty() };
         for ImportedSession { id, timeout_ms, password } in sessions {
+            // A fence names the connection that a session is attached to. There is none yet, and the client's
+            // reconnect replaces this placeholder.
             let fence = Fence(1);
             let ephemerals = OrdSet::new();
             let session =
@@ -129,6 +131,7 @@ impl Tree {
             return Err(ImportError::NoParent(path.to_owned()));
         }
 
+        // With the parent checked, only an ephemeral node's missing session can make this fail.
         self.restore_node(path.to_owned(), node).map_err(|_| ImportError::NoSession(path.to_owned()))
     }
 }

@@ -30,6 +30,8 @@ pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
         | Request::CloseSession
         | Request::WhoAmI => true,
         _ if user.is_none() => false,
+
+        // These show only the session's own nodes and watches, or nothing at all.
         Request::Sync { .. }
         | Request::GetEphemerals { .. }
         | Request::CheckWatches { .. }

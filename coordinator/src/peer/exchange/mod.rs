@@ -227,6 +227,9 @@ impl SecretExchange {
         let Some(record) = record else { return Ok(()) };
 
         // A record that doesn't open is forged, or is replayed from the log and older than the secret.
+        //
+        // Every genuine write of the node raises the epoch, so a record of epoch 0 is a planted copy. It
+        // could undo `--secure`, which changes the mode within that epoch.
         if let Some(policy) = self.open(&record).filter(|policy| policy.epoch > 0) {
             self.apply(Some(policy)).await?;
         }
@@ -304,6 +307,8 @@ async fn poll(list: &ServerList, own: &Announcement) -> Vec<Option<Announcement>
 }
 
 /// Fetches a server's announcement, without TLS. An older version closes the connection instead.
+///
+/// It holds no secret in the clear: a *grant* is the policy, encrypted for one listed server.
 pub(crate) async fn announcement_of(address: &str, needs_secret: bool) -> io::Result<Announcement> {
     let data = request_data(&Trust::default(), address, &PeerRequest::Announcement { needs_secret }).await?;
     Ok(serde_json::from_slice(&data)?)

@@ -162,5 +162,8 @@ fn safe_peer_tls(own: &Announcement, listed: &[Option<Announcement>]) -> PeerTls
     } else {
         PeerTls::Off
     };
+
+    // A server that is further on has seen that step agreed, or has followed one that did. States never go
+    // back, so following it needs no response from the others.
     agreed.max(reached.unwrap_or_default())
 }
