@@ -25,5 +25,8 @@ pub fn admits(draft: &Draft<'_>, slot: usize, node: usize, reason: Reason) -> bo
     if to_broker.count > 0 && to_broker.bytes.saturating_add(slot.bytes) > BYTES_PER_BROKER {
         return false;
     }
+
+    // Brokers on one machine may report the same free space. So a copy to a tight disk waits until it also
+    // fits beside the copies in flight to those brokers.
     space::room(draft, node, slot.bytes) == Ok(Room::Ample) || space::fits_if_shared(draft, node, slot.bytes)
 }
