@@ -374,6 +374,10 @@ impl<'a> Check<'a> {
         for (pattern, schema) in reader.named("patternProperties") {
             let mut written: Vec<_> =
                 writer.each().filter_map(|part| part.member("patternProperties", pattern)).collect();
+
+            // The writer's own schema for this pattern binds every name that matches it. Without one, such a
+            // name may be a declared property, match any other pattern, or be additional. Each case needs a
+            // proof.
             let cases = if written.is_empty() {
                 written.extend(
                     writer.each().flat_map(|part| part.named("patternProperties")).map(|(_, own)| own),
