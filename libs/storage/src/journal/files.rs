@@ -2,6 +2,10 @@
 //! has had all its blocks written once, so that a write into it changes no file system metadata; it is
 //! written directly. A *plain* file takes buffered writes, each followed by fdatasync: a first start waits
 //! for nothing, and a small server writes little.
+//!
+//! The journal's owner *releases* entries once they are durable elsewhere. Here `released` is the number of
+//! the first file that is still needed, so only earlier ones may be reused or removed. A *ring* has a bounded
+//! number of files, and waits for a release when it is full. A *chain* grows instead.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;

@@ -1,5 +1,9 @@
 //! The appends that wait, and the groups in flight. Groups finish in any order, and are acknowledged in the
 //! order in which they began.
+//!
+//! The queue is *starved* once a group has found no room. Ordinary appends then wait until old entries are
+//! released. A *change* is an append with a `Claim`. Its caller holds locks that the release may need, so it
+//! must never wait: it is tried with the room that it claims, or refused before any of it is written.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -168,6 +172,8 @@ impl Queue {
         let was_starved = std::mem::replace(&mut self.is_starved, true);
         let had_claim = group.claim.is_some();
         let has_exceeded_ring = group.exceeds_ring;
+
+        // A group with a claim is a single change, which has now failed with all the room that it may take.
         if had_claim {
             self.refuse(group.appends.remove(0));
         }

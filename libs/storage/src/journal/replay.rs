@@ -2,6 +2,10 @@
 //! which writing resumes. A crash may leave any of the groups in flight torn, and later ones intact; none of
 //! those was acknowledged, so the journal ends before them. A group is missing by corruption if a later one
 //! began after its acknowledgement.
+//!
+//! A *group* is the entries of one write, and names its predecessor. `from` is the end of the *released*
+//! groups, which are durable elsewhere. A *ring* is a journal of bounded size, and a *chain* one that grows.
+//! Both reuse released files, whose old groups are skipped because their numbers are lower.
 
 use std::path::{Path, PathBuf};
 
