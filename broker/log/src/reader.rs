@@ -173,6 +173,8 @@ impl LogSlice {
     /// Whether these bytes were written or checked since the start.
     fn was_checked(&self) -> bool {
         let end = self.position + self.len as u64;
+
+        // A full disk may have dropped written bytes, from `lost_from` on.
         self.segment.lost_from().is_none_or(|lost| lost >= end)
             && self.segment.unchecked.lock().covers(self.position, end)
     }
@@ -304,6 +306,8 @@ impl LogSlice {
     }
 
     /// Ends the slice before two empty batches in a row, also those that a later check finds.
+    ///
+    /// kafka-go can't parse such a pair. The slice keeps its first batch, so its reader still advances.
     pub fn avoid_empty_pairs(&mut self) {
         self.avoids_empty_pairs = true;
         self.end_before_empty_pair();

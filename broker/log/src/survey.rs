@@ -1,4 +1,8 @@
 //! Finds the holes of reported segments, and the part of a suspect log that is uncertain.
+//!
+//! A segment is *reported* when a read finds corruption in it, and its *holes* are the offsets without an
+//! intact batch. A log is *suspect* if recovery may have missed some of its journal entries. It may then lack
+//! its end, or still have records that were truncated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -98,6 +102,9 @@ impl Repairer<'_> {
         let log = self.log;
         let integrity = log.integrity.lock().clone();
         let start = log.log_start();
+
+        // Without a checkpoint, recovery takes the first segment's base for the log start, although earlier
+        // segments may be lost. A start inside that segment was set by a deletion, and so is real.
         let starts_with_segment = log.segments.read().first().is_none_or(|first| first.base >= start);
         if integrity.is_start_unknown && leader_start < start && starts_with_segment {
             return Uncertain::Start;

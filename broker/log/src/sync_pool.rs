@@ -1,6 +1,11 @@
 //! The threads that sync the segments of logs which bypass the journal, and the bound on the bytes that wait
 //! for them.
 //!
+//! A *bypass* has two halves. `sync_held` makes a log's waiting batches durable in their segments.
+//! `finish_sync` then journals references to them, which acknowledge them, or handles the sync's error. So
+//! the pool only has to run both, in that order, for each queued log. A *window* is the number of bytes in
+//! flight that keeps the disk busy.
+//!
 //! A sync normally begins at once. While the disk's bandwidth is scarce, the logs are synced in *rounds*
 //! instead. Small batches add up between two rounds, and the syncs of a round share the file system's commit
 //! and one write of the journal (docs/decisions/0077).

@@ -25,6 +25,7 @@ impl Writer {
         );
         assert!(position == 0 || end > log.log_start(), "a log without records keeps no bytes");
 
+        // An imported segment may share its file with Kafka, so only a copy of it is truncated.
         let kept = log.segments.read().iter().find(|kept| kept.base == segment && position > 0).cloned();
         if let Some(kept) = kept {
             // Before the journal has the truncation, because a copy may find the disk full.

@@ -1,5 +1,9 @@
 //! Recovery at start, from the checkpoint, the journal after it, and segments that may hold more or less than
 //! both (rules 6 and 7 of docs/decisions/0006). Nothing older than the checkpoint is scanned.
+//!
+//! A *deferred* log is one of very many: its directory is visited after the start, unless the replay needs
+//! it. An *adopted* log is one that no checkpoint describes, so its state comes from a scan of its segments.
+//! A *suspect* log may have lost its end, and must not be elected while there is another candidate.
 
 mod one_log;
 
@@ -373,6 +377,9 @@ impl Recovery {
     }
 
     /// Whether the files and the known state have the effect of an entry in the group that ends at `lsn`.
+    ///
+    /// An adopted log skips the entries before the fence, because its scan has found their effect. Repeating
+    /// one could do harm: an old truncation would remove batches that have bypassed the journal since.
     fn is_applied(&self, replica: Replica, change: &Change, lsn: Lsn) -> bool {
         let is_fenced = lsn <= self.fence;
         match (self.logs.get(&replica), change) {

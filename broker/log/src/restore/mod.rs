@@ -1,6 +1,10 @@
 //! The recovery of one log: its state from the checkpoint, the replay of its batches and changes, and the
 //! intact part of the tail after them (rules 6 and 7 of docs/decisions/0006). Corruption becomes holes, and
 //! never shortens the log (docs/decisions/0028).
+//!
+//! A *hole* is a range of offsets whose batches are corrupt or missing; a repair fetches them from another
+//! replica. The journal has either a batch's bytes, or a *reference* to a batch that was synced in its
+//! segment.
 
 mod finish;
 
@@ -236,6 +240,8 @@ impl Recovering {
         Ok(true)
     }
 
+    /// Ends the replay of this log's batches and truncations. The journal no longer fits the segments, so it
+    /// could overwrite intact batches. `finish` scans for those instead, and the log stays suspect.
     fn diverge(&mut self) {
         self.suspect();
         self.has_diverged = true;
@@ -416,6 +422,7 @@ impl Recovering {
                 let mut scanner = Scanner::new(&segment, segment.len());
                 while self.end < upto {
                     if self.is_adopted && Some(self.end) == next && segment.may_end_at(self.location.1) {
+                        // An imported segment shares its file with Kafka, which may have appended to it.
                         // The rest of the file is Kafka's.
                         segment.end_at(self.location.1);
                         break;
