@@ -1,5 +1,11 @@
 //! One group's delivery of one partition, for as long as one leader has claimed it.
 //!
+//! The state is stored in one node of the registry, and a *sequence* numbers a write of it. Each write
+//! requires the node's last version, so a new leader's first write, its *claim*, fences the old leader.
+//!
+//! A *run* is a range of unfinished records in one state. A record before `end` that is in no run is
+//! finished. An *archiving* record waits until the dead-letter topic has a record for it, its *letter*.
+//!
 //! Changes apply in memory at once and are never rolled back. A method that returns a sequence may be
 //! confirmed once that is [durable](SharePartition::durable); a leader that is fenced drops the whole state.
 

@@ -1,5 +1,9 @@
 //! Turns a state into writes. A large state goes into the child `base`, and the node then holds only the
 //! changes, so an acknowledgement costs a small write however many records wait.
+//!
+//! The *node* is the share partition's node in the registry, and a *sequence* numbers a write of it. `take`
+//! assumes that its write succeeds, and nothing undoes that. This is safe because no other write follows
+//! before `written`: the caller repeats the same one, or drops this writer with the whole state.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
 //! Reads a partition's batches for a share fetch, and acquires their records. The state is locked for one
 //! batch at a time, and never while the disk is read.
+//!
+//! A *claim* is a group's delivery state of one partition, which this leader has taken over from the
+//! registry. Locks are not stored, so if a claim ends, the next one delivers its acquired records again.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -117,6 +120,7 @@ impl Shares {
         let result = self.fill(session, &claim, budget, &mut delivery).await;
         if delivery.acquired.is_empty() {
             return match result {
+                // This broker still leads, so the fetch tries again, with a new claim if this one has ended.
                 Err(Unready::Failed(LOST)) if claim.is_current() => Err(Unready::Pending),
                 result => result.map(|()| delivery),
             };
@@ -124,6 +128,7 @@ impl Shares {
 
         if session.has_ended() {
             // It has ended during this call, after it released its records.
+            // An error means that the claim has ended, and its locks with it.
             let _ = claim.change(|state| state.revoke_all(&session.member));
             return Ok(Delivery::default());
         }
