@@ -1,4 +1,8 @@
 //! How far retention waits for share groups (docs/decisions/0064). The same rule serves segments and parts.
+//!
+//! A *hold* keeps the records from a group's first unfinished offset on. Those starts are read from the
+//! registry before each retention check. A *redrive* reopens finished records, and so can lower a start after
+//! it was read. All holds therefore reach down to the reopened offset for a while, which only keeps more.
 
 use loggos_protocol::ids::{GroupId, Offset};
 use loggos_registry::{clock, lease::Moment};

@@ -1,4 +1,8 @@
 //! A replica as the leader: which requests it may serve, and what it knows of its followers.
+//!
+//! The broker's *lease* is the time for which its session in the coordinator is certain to last. Without it,
+//! another broker may lead already. An append that waits for its commit is safe even then, because every
+//! cleanly elected successor has the committed records.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -66,6 +70,7 @@ impl Leader {
 
     /// As [`Leader::check_leased`], for an append that is acknowledged only when it is committed.
     pub(crate) fn check_writable(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        // This is set if the topic allows unclean elections, whose winner may lack committed records.
         let needs_lease = self.replica.progress.needs_lease.load(Ordering::Relaxed);
         let is_confirmed = if needs_lease { self.replica.has_lease() } else { self.is_confirmed() };
         // Produce has no leader epoch, so its clients don't expect the errors about one.
@@ -88,6 +93,7 @@ impl Leader {
             (replication.leads(), replication.role().leader_epoch)
         };
 
+        // A tiered partition's new leader is settled once its log is known to continue the tier's records.
         if !leads || !may_act || !self.remote.is_settled(epoch) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
@@ -102,6 +108,8 @@ impl Leader {
             || fencing.is_followed_by(self.replica.replication().in_sync_followers(), clock::moment())
     }
 
+    /// Whether nothing has shown yet that this leader's recovered log has every committed record. It may be
+    /// from a restored snapshot, so an append could reuse the offsets of records that a follower still has.
     pub(crate) fn awaits_comparison(&self) -> bool {
         self.replica.replication().awaits_comparison()
     }

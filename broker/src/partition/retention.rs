@@ -1,5 +1,9 @@
 //! Advances a partition's log start offset, by retention or DeleteRecords. With a tier it moves in the
 //! head first, so that no later leader brings deleted records back.
+//!
+//! The *head* is the partition's record in the registry of which offsets the object store has, in objects
+//! called *parts*. It has a `root` exactly if there are any. The functions here only compute the next head,
+//! which their caller commits.
 
 use std::sync::Arc;
 
@@ -128,6 +132,7 @@ impl Retention {
         let expired = if self.replica.config().remote_storage_enable {
             self.expired_segments(now, &adapt)?.map_or(head, |start| head.starting_at(start))
         } else if head.root.is_some() {
+            // Tiering can be disabled only with `remote.log.delete.on.disable`, which asks for this deletion.
             self.remote.empty(head)
         } else {
             head

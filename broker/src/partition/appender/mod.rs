@@ -164,8 +164,14 @@ impl Appender {
         }
 
         self.replica.check_responsive().map_err(AppendError::Other)?;
+
+        // The turn is the lock that truncations and changes of role wait for. It is held until the waiter is
+        // registered, so a later loss of the leadership fails that waiter.
         let turn = self.replica.shared_turn();
         let epoch = self.leader.check_writable(epoch).map_err(AppendError::Other)?;
+
+        // Until the producer state of evicted batches is read from the tier, the log would append their
+        // retries twice. The producer retries after this error.
         if self.remote.may_repeat_evicted(&header) {
             return Err(AppendError::Other(ErrorCode::NOT_LEADER_OR_FOLLOWER));
         }

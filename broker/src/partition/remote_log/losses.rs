@@ -1,4 +1,9 @@
 //! What a leader knows of its lost parts. It uploads the log anew from the first lost offset that it has.
+//!
+//! A *part* is an object in the store with a range of the log, and the *head* says which offsets the parts
+//! should have. A lost part's records may survive only in the local logs, so local retention stops at
+//! `repair_start` until that upload, a *rewrite*, is committed. A check that began before a rewrite is
+//! dropped, because it would report the replaced parts as lost again.
 
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_tier::loss::{self, Loss};

@@ -2,6 +2,10 @@
 //! on, and the head those before the *tiered end*. The leader evicts only below a committed head, and its
 //! followers follow its local start unless their disks fill.
 //!
+//! The *head* is the partition's record in the registry. It says that the object store has the offsets
+//! `start..end`, in objects called *parts*, and has a `root` exactly if there are any. A new leader serves
+//! only once it is *settled*: it has read the head, and made sure that its log continues it.
+//!
 //! | file | job |
 //! |---|---|
 //! | `mod` | [`RemoteLog`]: the head as this replica knows it |

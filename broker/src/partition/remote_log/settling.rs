@@ -1,6 +1,9 @@
 //! A new leader compares its log with the head before it serves. If the log ends before the tiered end or
 //! differs there, the tier wins: its records were committed, and consumers may have read them. That follows
 //! an unclean election, and it is how a fork and a restored partition begin.
+//!
+//! The *head* is the partition's record in the registry of which offsets the tier has. A read-only restore
+//! also has a *tail*: the backup's records after the tiered end, which the leader loads into its log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -96,6 +99,8 @@ impl Settler {
             return Ok(Settling::LacksTail);
         }
 
+        // A transaction with a tiered record is decided. If it is open here, this log lacks its marker.
+        // The tier's list of aborted transactions gives the outcome.
         let mut markers = Vec::new();
         for (offset, marker) in self.undecided() {
             // Only a part with a record of the transaction is certain to list it.

@@ -1,4 +1,10 @@
 //! A leader's part in a snapshot: it packs the committed records that no part or earlier pack has.
+//!
+//! A snapshot is a backup in the object store. The tier's *parts* have a partition's records up to
+//! `head.end`. Those from there to the high watermark are its *tail*, and are copied into objects called
+//! *packs*. The previous snapshot's tail is reused if the log has its last record in the same leader epoch,
+//! because the two then agree up to there. A tail that ends early is reported with the reason, its
+//! *shortfall*.
 
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_tier::pack::{PACK_BYTES, Packer};

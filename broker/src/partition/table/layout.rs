@@ -1,5 +1,8 @@
 //! The part of a view that concerns all log directories: the configs, the leaders, and where new replicas go.
 //! Nothing here waits for a disk.
+//!
+//! A replica's *home* is the one directory that may create, serve and delete its log. The home outlasts the
+//! assignment until the log is gone, so a replica that is assigned again can't get a second log elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,6 +36,8 @@ impl Layout {
                 for key in dir.partitions() {
                     assert!(layout.placement.home(key).is_none(), "a start leaves one copy of a replica");
                     layout.placement.insert(key, dir.index);
+
+                    // No view is known yet. The first one takes the assigned replicas out again.
                     layout.leaving.insert(key);
                 }
             }
