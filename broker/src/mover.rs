@@ -1,4 +1,8 @@
 //! Moves replicas to one log directory from the others, one at a time (KIP-113, docs/decisions/0078).
+//!
+//! A replica is copied into a *future log* while it serves. The *switch* then freezes the source, makes the
+//! copy complete and durable, deletes the source, and only then serves the copy. Nothing is appended while
+//! both logs exist, so after a crash either has every acknowledged record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -202,6 +206,7 @@ impl Mover {
         let copy = match completed.await {
             Ok(copy) => copy,
             Err(error) => {
+                // The source stays frozen until the copy is deleted, because a start would prefer the copy.
                 // On a failed target this lasts until the restart, and the replica steps aside with that
                 // disk.
                 while copying.run(FutureLog::discard).await.is_err() {
@@ -235,6 +240,8 @@ impl Mover {
 
     /// Raises the leader epoch past `ended`, if this broker leads. Leader, ISR and ELR stay, and the write is
     /// conditional on the state that they are from, so it undoes no other change.
+    ///
+    /// The moved replica doesn't lead in `ended`, because it has forgotten the ISR changes in flight.
     async fn renew_leadership(&self, moved: &Partition, ended: LeaderEpoch) {
         loop {
             let view = self.table.view();

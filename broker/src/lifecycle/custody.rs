@@ -1,5 +1,9 @@
 //! Which replicas a broker's log directories still hold of an incarnation (docs/decisions/0078). Pure.
 //!
+//! An *incarnation* is one registered run of a broker, with a random name. A directory *knows* it if its
+//! identity file has that name. A partition *awaits* it if the broker has returned without the replica that
+//! it had then, whose records the next leader may need.
+//!
 //! A directory *vouches* for a replica of an incarnation if it knows that incarnation and has a log of the
 //! partition. That log has all that the broker had acknowledged, because of three rules:
 //!
@@ -79,6 +83,9 @@ impl Custody {
 
     /// Keeps one of a partition's `copies`, each a directory and its log's incarnation, and returns the other
     /// directories. `needed` is the broker's incarnation that the partition awaits, or else its last.
+    ///
+    /// A copy whose directory knows `needed` wins. Two such copies are from an interrupted move, and both
+    /// have every acknowledged record (rule 2). The move's target stays: its log has the higher incarnation.
     pub fn keep_one(&mut self, key: PartitionKey, mut copies: Vec<(usize, u64)>, needed: &str) -> Vec<usize> {
         copies.sort_by_key(|(dir, created)| (self.holdings[*dir].incarnations.contains(needed), *created));
         copies.pop();

@@ -156,6 +156,7 @@ async fn recover_listed(
 /// Whether an error shows a mistake of the operator, and no fault of one disk.
 fn refuses_start(error: &LogError) -> bool {
     match error {
+        // Another process holds the directory's lock.
         LogError::Io { source, .. } => source.kind() == io::ErrorKind::WouldBlock,
         LogError::Full { .. } | LogError::Journal(_) | LogError::Corrupt { .. } => false,
         _ => true,
@@ -192,6 +193,9 @@ async fn inspect_all(
     {
         return Err(DirectoryError::DefaultUnlisted(options.data_dir.clone()).into());
     }
+
+    // The owner is the one that most directories name, preferably among those with `--broker-id`. The
+    // directories of any other owner stay offline, so a wrongly mounted disk keeps its logs.
     if owners.iter().any(|(_, id)| Some(*id) == options.broker_id) {
         owners.retain(|(_, id)| Some(*id) == options.broker_id);
     }

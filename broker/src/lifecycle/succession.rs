@@ -1,4 +1,9 @@
 //! Carries the log directories from the broker's earlier incarnations into a new one, as `custody` decides.
+//!
+//! An *incarnation* is one registered run of a broker, with a random name. The registry has the latest name,
+//! and a directory that has it too is trusted to hold what its logs acknowledged then. Hence the order of a
+//! start: `remove_duplicates`, so that no outdated copy gains that trust; `prepare`, so that no crash leaves
+//! the name only in the registry; the registration; and `commit`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,6 +45,8 @@ impl Succession {
         for (dir, incarnations) in dirs.open.iter().zip(all) {
             let mut identity = Identity::new(id, cluster_id.to_owned(), incarnations.clone());
             identity.directory_id = found[dir.index].directory_id().or_else(|| dirs.is_shared.then(random));
+
+            // Only a lone directory can lack an id, so equal ids mean that one is a copy.
             if let Some(twin) =
                 identities.iter().position(|other| other.directory_id == identity.directory_id)
             {
