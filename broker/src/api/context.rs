@@ -119,9 +119,14 @@ impl Context {
                 Ok(after)
             }
             Entity::Topic(name) => {
+                // An implied config is one that Loggos has stored for the topic, and it outlasts a change of
+                // the overrides. So one that is to be deleted is first marked as an override.
                 let own = layers::overrides(&before);
                 layers::mark_overrides(&mut before, |name| own.contains_key(name) || deleted.contains(&name));
                 let overrides = change(own)?;
+
+                // `remote.log.delete.on.disable` must stay until the tiered records are deleted. Without it a
+                // new leader would not delete them, and they would return when tiering is enabled again.
                 let must_stay = has_history == Some(true) && disabling::is_under_way(&before);
                 disabling::check(self.admin.with_overrides(name, &before, &overrides), must_stay)
             }
@@ -141,6 +146,8 @@ impl Context {
                     tracing::warn!(config = key.name, why = key.doc, "a dynamic broker config has no effect");
                 }
             }
+
+            // A timeout is no error: the change is stored, and another may have replaced it already.
             self.wait_for_view(CONFIGS_DEADLINE, |view| entity.configs(view) == Some(&after)).await;
         }
         Ok(())
