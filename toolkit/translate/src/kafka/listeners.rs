@@ -165,6 +165,7 @@ fn split_off_controller(
     let controller =
         clients.iter().find(|listener| controller_names.first() == Some(&listener.name)).cloned();
 
+    // The broker refuses a listener of this name, so it counts as the controller's even if it isn't listed.
     controller_names.push("CONTROLLER".to_owned());
     clients.retain(|listener| !controller_names.contains(&listener.name));
     Listeners { origin, clients, controller, is_controller_secured, controller_names }

@@ -25,6 +25,8 @@ const MODULES: [&str; 3] = [
 const ANONYMOUS: &str = "User:ANONYMOUS";
 
 pub(super) fn translate(translator: &mut Translator<'_>, listeners: &Listeners, jaas: Option<Setting>) {
+    // Bitnami's image has other defaults than Kafka: it enables PLAIN and SCRAM instead of GSSAPI, and
+    // requires client certificates.
     let is_bitnami = translator.input.variables.keys().any(|name| name.starts_with(BITNAMI));
     drop_unused(translator, listeners);
     mechanisms(translator, listeners, is_bitnami);
