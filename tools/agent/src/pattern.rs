@@ -73,6 +73,8 @@ impl Pattern {
     }
 }
 
+/// Whether `parts` match the path `names`, leaving no part over. With `below` the path is a directory, and
+/// some part must be left over for what is in it.
 fn matches<'a>(parts: &[Part], mut names: impl Iterator<Item = &'a str> + Clone, below: bool) -> bool {
     let all = names.clone();
     let Some(name) = names.next() else { return parts.is_empty() != below };

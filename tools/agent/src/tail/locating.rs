@@ -1,4 +1,9 @@
 //! Starts a log, locates its files after a change, and removes it when they have gone. Pure.
+//!
+//! A *log* is a followed path, with the files that have been at it. Its *siblings* are the files whose names
+//! may be rotated ones of it. It reads no *foreign* sibling, and none that was last written before its
+//! *cutoff*, which it has only until its siblings are first listed. A *stale* log reads nothing until its
+//! files have been located, so a search that fails only delays it.
 
 use std::io;
 use std::sync::Arc;
@@ -150,6 +155,8 @@ impl<D: Disk> Tail<D> {
             {
                 sibling.name.scheme.stamp = Stamp::Other;
             }
+
+            // A new log leaves a sibling that an input selects to be followed as a log of its own.
             sibling.is_foreign =
                 (is_new && sibling.is_selected) || self.owner(&sibling.at, &log.path).is_some();
             if !sibling.is_foreign {

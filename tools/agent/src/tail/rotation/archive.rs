@@ -1,5 +1,14 @@
 //! Recognises the siblings that need no reading: files in a log's archive, also after compression or a
 //! restore. Pure.
+//!
+//! A *sibling* is a file whose name may be a rotated one of the log. The *archive* lists those that were
+//! read, are copies, or are not this log's to read. A fingerprint (`print`) is a position, with checksums of
+//! the file's first bytes and of those before the position. It is *distinctive* if the position lies too far
+//! in for a shared banner to explain a match.
+//!
+//! Entries are matched by inode first. Those that have *vanished* are then matched by contents, each to one
+//! sibling at most. Other siblings with data become candidates for reading, unless they are another log's or
+//! older than the `cutoff`, before which a new log reads no rotated files.
 
 use std::collections::BTreeMap;
 use std::io;
