@@ -1,4 +1,9 @@
 //! The heads of the restored partitions.
+//!
+//! A partition's *head* is the registry node that points to its uploaded objects, the *parts*. Its *tail* is
+//! the later records that a snapshot holds. New leaders begin from a head, so the tails become parts too.
+//! These have the new owner's *generation*, so the old cluster neither reads nor collects them. A read-only
+//! restore may upload nothing, and leaves each leader a `PendingTail` to read instead.
 
 use std::sync::Arc;
 
@@ -55,6 +60,7 @@ pub async fn convert(
                 old: old.clone(),
                 topic_id,
                 writer,
+                // A corrupt part would keep a compacted partition from serving, so it must be found now.
                 reads_all: reads_all || is_compacted,
             });
         }

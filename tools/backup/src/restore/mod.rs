@@ -1,5 +1,10 @@
 //! `loggos restore`: fills an empty cluster from a snapshot (docs/decisions/0051).
 //!
+//! One cluster owns a store, and numbers its snapshots consecutively. A restore fences it with a *claim*: an
+//! empty snapshot that takes its next number for good, and begins a new *generation* of objects. The
+//! *catalog* is the registry's copy of the newest header, by which the new cluster knows that it owns the
+//! store. Each step keeps what it finds, so a failed restore can be repeated.
+//!
 //! | file | job |
 //! |---|---|
 //! | `mod` | the sequence |
@@ -197,6 +202,8 @@ impl Restore {
         let begun = self.progress().await?;
         let (catalog, _) = catalog::read(&target.registry).await?;
 
+        // A new cluster has an empty catalog. A restore's last write clears `is_restoring`, and a cluster
+        // that takes its own snapshots never sets it.
         let is_done = (catalog.newest.number > 0 || catalog.is_read_only) && !catalog.is_restoring;
         let (ends, missing) = match begun {
             None if is_done => return Err(RestoreError::OwnsStore),
@@ -503,6 +510,9 @@ impl Restore {
         let registry = &self.target.registry;
         writer::retry(async || {
             let (found, version) = catalog::read(registry).await?;
+
+            // A concurrent command may have finished, and the cluster taken snapshots since. Its catalog must
+            // not be set back.
             if found.is_restoring
                 || found.newest.number < new.newest.number
                 || (new.is_read_only && !found.is_read_only)

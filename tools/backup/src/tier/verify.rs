@@ -1,4 +1,8 @@
 //! `loggos tier verify`: checks the objects that a snapshot reaches. It needs no cluster and no secret.
+//!
+//! A snapshot has a *head* and a *tail* for each partition. The head leads through a tree of *pages* to the
+//! *parts*, the objects with the uploaded batches. The tail has the later records, in further parts and in
+//! *packs*, which partitions share. Objects never change, so a later pass skips those that were found intact.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
