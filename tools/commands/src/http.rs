@@ -74,6 +74,9 @@ impl Server {
             Some(sasl) => Some(sasl.http_authorization().await.map_err(Error::Login)?),
             None => None,
         };
+
+        // A guessed identity comes from a data directory that no option named, and may be another cluster's.
+        // The second attempt has no TLS, and so sends no login.
         let stream = match self.connect(access).await {
             Err(_) if access.is_guess => self.connect(&Access::default()).await?,
             connected => connected?,

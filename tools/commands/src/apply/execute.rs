@@ -120,7 +120,8 @@ async fn set_password(admin: &Admin, user: &str, password: &Password) -> Result<
     let cluster_id = admin.describe_cluster().await?.cluster_id;
     let iterations = *ITERATIONS.start();
     let upsertion = |hash: Hash| {
-        // In the form of a decoy's salt.
+        // Brokers make up a salt of this form for an unknown user. Another form would show anybody who tries
+        // to log in that this user exists.
         let unique = hash.salted_password(user, cluster_id.as_bytes(), 1);
         let salt = BASE64_URL_SAFE_NO_PAD.encode(&unique[..24]).into_bytes();
         ScramCredentialUpsertion::default()

@@ -1,4 +1,6 @@
 //! How a server leaves the ensemble, so that an odd number of voters with a working majority remains. Pure.
+//!
+//! A *spare* is a member without a vote: a learner or an aspirant.
 
 use std::collections::BTreeSet;
 
@@ -28,6 +30,7 @@ pub struct Member {
     pub client: String,
     pub zone: String,
     pub broker: Option<BrokerId>,
+    /// An operator has removed its former id, so it gets no vote unless one asks for that.
     #[serde(default)]
     pub dismissed: bool,
 }
@@ -35,9 +38,13 @@ pub struct Member {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
+    /// Votes and holds the state: a full voter.
     Voter,
+    /// Holds the state, and becomes a full voter if it is promoted.
     Learner,
+    /// Votes, but holds no state.
     Witness,
+    /// Becomes a witness if it is promoted.
     Aspirant,
 }
 

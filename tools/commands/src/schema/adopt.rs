@@ -53,7 +53,8 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let change = [ConfigChange::Set(WRITABLE.to_owned(), true.to_string())];
     Admin::new(cluster).alter_configs(&ConfigOwner::Topic(TOPIC.into()), &change).await?;
 
-    // Compaction will remove the last traces of the ids that were deleted permanently.
+    // Compaction will remove the last traces of the ids that were deleted permanently. Skipping zero ids
+    // stores the greatest one in a record of its own, so that none is given twice.
     let mut attempts = 1..ATTEMPTS;
     let greatest = loop {
         match store.skip_ids(0).await {
