@@ -64,6 +64,7 @@ fn transaction(value: &[u8]) -> Decoded<Option<TransactionRecord>> {
         0 => TransactionState::Empty,
         1 => TransactionState::Ongoing,
         2 => prepare(Outcome::Commit),
+        // 7 is PrepareEpochFence, which Kafka ends with an abort.
         3 | 7 => prepare(Outcome::Abort),
         4 => TransactionState::Complete(Outcome::Commit),
         5 => TransactionState::Complete(Outcome::Abort),
@@ -85,6 +86,9 @@ fn transaction(value: &[u8]) -> Decoded<Option<TransactionRecord>> {
     if !record.state.is_unfinished() {
         return Ok(Some(record));
     }
+
+    // The offsets topic is not imported. In its place, `registry` makes each group with a pending offset of
+    // this transaction a participant.
     for (topic, partitions) in topics.iter().filter(|(topic, _)| topic.as_str() != OFFSETS_TOPIC) {
         for partition in partitions {
             record.participants.insert(Participant::Partition(topic.clone(), PartitionId::new(*partition)));
