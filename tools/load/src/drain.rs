@@ -1,4 +1,11 @@
 //! Loads one partition into its files, from its manifest's offset on.
+//!
+//! A *span* is the offsets of one file, or of one in each time directory. It is *declared* in the manifest,
+//! then made visible, then *committed*, which advances the manifest's offset. So a kill leaves at most one
+//! span uncertain, and the next run completes exactly that one. Each `swap` of the manifest is a
+//! compare-and-set, so a run that has lost the partition can declare nothing more.
+//!
+//! A rewind *sets aside* the files that it replaces, under hidden names, until their offsets are reloaded.
 
 use std::collections::BTreeMap;
 use std::io;
