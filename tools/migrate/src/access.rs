@@ -1,4 +1,10 @@
 //! A cluster's ACLs and quotas, and the changes that bring the source's to the target. Pure.
+//!
+//! Each entry is compared in both clusters and in the record of its last copy, and follows only if the source
+//! alone has changed it. A topic is *promoted* once its applications may use the target. Operators may then
+//! revoke rights in the source to fence it, and a copy of that would lock the applications out. So an ACL for
+//! promoted topics alone no longer follows. If it also concerns topics that await promotion, a restriction is
+//! left for the operator to decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 

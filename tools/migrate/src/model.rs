@@ -1,4 +1,8 @@
 //! A cluster's topics and groups at one moment, and the phase of each topic. Pure.
+//!
+//! A *closed* topic takes a batch only at an offset that its writer gives, so a mirror can write it and
+//! ordinary producers can't. A *promotion* opens the new cluster's copy for producers. A topic *returns* when
+//! its later records are copied back to the old cluster, and it is closed again. Both are *cutovers*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
