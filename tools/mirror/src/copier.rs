@@ -2,6 +2,11 @@
 //! a bounded queue per partition between them.
 //!
 //! Errors that pass are retried here. Any other stops only its partition, until it is started anew.
+//!
+//! A record keeps its offset, so the target's end is the only progress. A *piece* is one write: a batch, or
+//! markers that fill a gap. Pieces are queued without gaps, and sent until they are acknowledged. A target
+//! with *given offsets* appends a batch only at the offset that it names, and so none twice or out of order.
+//! Any other target gets one piece at a time, and the writer checks where it has landed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;

@@ -130,7 +130,8 @@ impl TopicPlan {
 
             let earlier = before.and_then(|before| before.get(name).map(String::as_str).or(default_of(name)));
             let (changed, _) = reconcile(Some(&planned.as_str()), Some(&value), &Copied::settled(earlier));
-            // A 2 that its user has set under 0.3.0 is described as the broker's.
+            // Release 0.3.0 didn't record whether a user or Loggos had set min.insync.replicas=2, so `is_own`
+            // is false for both. If a higher value was copied before, a user must have lowered it.
             let was_lowered = value == "2" && earlier.is_some_and(|earlier| is_safer(name, earlier, value));
             if changed != Changed::Source
                 && (*is_own

@@ -1,4 +1,9 @@
 //! Decides in each pass whether a topic is mirrored, and keeps its copy's partitions and configs in step.
+//!
+//! A cluster stores an *origin* for each copy that it holds: the clusters that the topic has passed, the ids
+//! of original and copy, and whether the copy was fenced against producers. `theirs` is the source's origin,
+//! if the source's topic is itself a copy, and `ours` is the target's. After a way back both exist, and the
+//! topic with more `reversals` is the copy.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,9 @@
 //! One pass: finds topics and partitions, starts and releases their copies, and mirrors log starts and the
 //! offsets of groups.
+//!
+//! A copy's *origin* is the target's record of where it has come from. Its *padding* fills the offsets before
+//! the source's log start, so that records keep their offsets. A target with *given offsets* appends a batch
+//! only at the offset that it names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +40,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 impl Session<'_> {
     pub(super) async fn pass(&mut self) -> Result<(), SourceError> {
         // The assignment and the copier's progress must be older than the target's ends, and those older
-        // than the source's.
+        // than the source's. Then a partition resumes after what its last writer has stored, and a true copy
+        // never seems to be ahead of its source.
         let assigned = self.member.map(Membership::assigned);
         let now = clock::now();
         self.learn();
