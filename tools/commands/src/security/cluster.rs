@@ -173,7 +173,8 @@ impl SecuredCluster {
     /// secret, only `recipients` learn the new one.
     pub async fn change_for(&self, policy: Policy, recipients: &[Recipient]) -> Result<(), Failure> {
         // The write is a compare-and-set that fails if the stored epoch has passed `self.policy`'s. So no
-        // command undoes a change that it has not seen.
+        // command undoes a change that it has not seen, except a replacement of the secret, whose epoch it
+        // can't read. The replacing command checks for that, and fails.
         let policy = Policy { epoch: self.policy.epoch + 1, ..policy };
         self.registry.set_policy_for(&self.policy, &policy, recipients).await.map_err(
             |error| match error {
