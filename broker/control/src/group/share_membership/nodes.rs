@@ -253,8 +253,12 @@ impl ShareNodes {
             unknown.map(|(id, known)| (*id, known.record.topic.clone())).collect();
 
         for (id, name) in unknown {
-            let node = store.session().get(&path::topic(&name)).await?;
-            let current = node.and_then(|node| TopicRecord::from_bytes(&node.data).ok());
+            // Neither a lagging server nor an unreadable record proves a deletion.
+            let node = store.session().get_latest(&path::topic(&name)).await?;
+            let Ok(current) = node.map(|node| TopicRecord::from_bytes(&node.data)).transpose() else {
+                continue;
+            };
+
             if current.is_none_or(|record| record.id().unwrap_or_default() != id) {
                 // The name is stored first, so that the group follows a recreated topic even after a crash
                 // here.
