@@ -65,8 +65,8 @@ impl Block {
                 block.number = number;
                 // A write was interrupted between the copies, so the first may be in the page cache alone.
                 // Its value counts from now on. Writing the same bytes over it can't tear it.
-                let lacks_second = length <= copy_len as u64;
-                if lacks_second || block.read(1)?.is_some_and(|(second, _)| second < number) {
+                // A torn second copy is mended too, or the next write would risk the only intact one.
+                if block.read(1)?.is_none_or(|(second, _)| second < number) {
                     block.write_copies(&payload)?;
                 }
                 Ok((block, Some(payload)))
@@ -139,7 +139,8 @@ impl Block {
     pub fn repair(&mut self, payload: &[u8]) -> Result<bool, LedgerError> {
         for copy in 0..2 {
             if self.read(copy)?.is_none() {
-                self.write(payload)?;
+                // The number stays, so that a torn write leaves the intact copy's bytes as they are.
+                self.write_copies(payload)?;
                 return Ok(true);
             }
         }
@@ -249,8 +250,25 @@ mod tests {
             disk.break_sector(Path::new("/block"), broken);
             let (mut block, found) = open(&disk).expect("one copy");
             assert_eq!(found.as_deref(), Some(&b"payload"[..]));
-            assert!(block.repair(b"payload").expect("writing makes it readable"));
+            let is_repaired_now = block.repair(b"payload").expect("writing makes it readable");
+            assert_eq!(is_repaired_now, broken == 0, "`open` repairs the second copy");
             assert!(!block.repair(b"payload").expect("a healthy disk"));
+        }
+    }
+
+    #[test]
+    fn a_crash_beside_a_torn_second_copy_leaves_a_value() {
+        for seed in 0..100 {
+            let disk = SimDisk::new(seed, Faults::default());
+            open(&disk).expect("new").0.write(&[1; 2000]).expect("a healthy disk");
+            disk.sync_dir(Path::new("/")).expect("a healthy disk");
+            disk.rot(Path::new("/block"), LEN + 25);
+
+            disk.set_faults(Faults { crash_at: Some(disk.steps() + 1 + seed % 8), ..Faults::default() });
+            let _ = open(&disk).and_then(|(mut block, _)| block.write(&[2; 2000]));
+
+            let (_, found) = open(&disk.after_crash(seed, Faults::default())).expect("a whole copy");
+            assert!(found.is_some(), "seed {seed}");
         }
     }
 
