@@ -101,6 +101,8 @@ impl Partition {
                 is_lost &= is_complete
                     || matches!(supplied.error, ErrorCode::CORRUPT_MESSAGE | ErrorCode::BROKER_NOT_AVAILABLE);
             }
+
+            is_lost &= !self.remote.can_supply(&missing);
             if is_lost && accepts_loss { self.give_up(missing) } else { Vec::new() }
         })?;
 

@@ -52,7 +52,7 @@ impl RemoteLog {
 
         let upto =
             if is_short && !self.replica.leads() { self.followed_tiered_end() } else { self.evictable_end() };
-        let upto = self.repair_start().map_or(upto, |start| start.min(upto));
+        let upto = self.before_losses(upto);
         self.move_local_start(|| self.log.retention().evict(upto, retention, now))
     }
 
@@ -95,7 +95,7 @@ impl RemoteLog {
     /// Evicts the corrupt offsets that the tier has, since other replicas may have evicted them too; returns
     /// whether there were any.
     pub(in crate::partition) fn evict_holes(&self) -> Result<bool, LogError> {
-        let upto = self.evictable_end();
+        let upto = self.before_losses(self.evictable_end());
         let hole = self.log.integrity().holes().into_iter().rfind(|hole| hole.start < upto);
         let Some(hole) = hole else { return Ok(false) };
         if self.log.compaction().is_compacted() {
@@ -104,6 +104,11 @@ impl RemoteLog {
 
         self.move_local_start(|| self.log.retention().delete_records_before(hole.end.min(upto)))?;
         Ok(true)
+    }
+
+    /// Lowers `upto` to the first local record that the store has lost, since this may be its last copy.
+    fn before_losses(&self, upto: Offset) -> Offset {
+        self.repair_start().map_or(upto, |start| start.min(upto))
     }
 
     /// The offset before which the tier has a leader's records; 0 for a follower.

@@ -50,10 +50,14 @@ pub(super) fn lone_leader(
 
 /// The leader after `head`, which was elected with an empty disk.
 fn successor(history: &History, head: Head, policy: &str) -> (Arc<Partition>, LogDir) {
+    successor_on(&SimDisk::new(0, Faults::default()), history, head, policy)
+}
+
+fn successor_on(disk: &SimDisk, history: &History, head: Head, policy: &str) -> (Arc<Partition>, LogDir) {
     let configs = [("remote.storage.enable", "true"), ("cleanup.policy", policy)];
     let configs = BTreeMap::from(configs.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let config = Arc::new(TopicConfig::new(&configs, &BrokerConfig::default()));
-    let dir = open(Arc::new(SimDisk::new(0, Faults::default())));
+    let dir = open(Arc::new(disk.clone()));
     let epoch = head.last_epoch.next();
     let id = (TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0));
     let leader = lone_leader(dir.create(&[id], &config).unwrap().remove(0), config, epoch);
@@ -72,6 +76,43 @@ fn a_leader_that_has_read_its_successors_head_proposes_no_part() {
 
     leader.remote.learn_head(StoredHead { head: stamped(epoch.next()), version: Some(1) });
     assert!(leader.remote.propose(epoch, |_| Some(stamped(epoch))).is_none());
+}
+
+#[test]
+fn evicting_a_corrupt_batch_spares_earlier_records_that_the_store_has_lost() {
+    for is_first_part_lost in [false, true] {
+        let disk = SimDisk::new(0, Faults::default());
+        let history = History::new(Arc::new(MemoryStore::default()));
+        let (leader, dir) = successor_on(&disk, &history, Head::default(), "delete");
+        let now = clock::now();
+
+        for _ in 0..3 {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            builder.push(&RecordView { timestamp: now, key: None, value: Some(&[0; 1000]), headers: &[] });
+            leader.appender.append(builder.build(), Acks::All, now).unwrap();
+        }
+        leader.log().flush();
+        dir.checkpoint().unwrap();
+
+        let mut upload = Upload::begin(&leader, UploadKind::Everything, 1, &history).unwrap().unwrap();
+        upload.part_bytes = 1;
+        for version in 1..=3 {
+            let built = upload.next(&mut Vec::new(), 0, now).unwrap().unwrap();
+            if version > 1 || !is_first_part_lost {
+                history.store().put(&built.name.to_string(), built.content).unwrap();
+            }
+            leader.remote.learn_head(StoredHead { head: built.head, version: Some(version) });
+        }
+        leader.remote.check_parts(&history, None).unwrap();
+
+        disk.rot(Path::new("/data/t-0/00000000000000000000.log"), 1500);
+        leader.log().repairer().scrub(Offset::new(1), 1).unwrap();
+        leader.log().repairer().survey().unwrap();
+        leader.remote.evict_holes().unwrap();
+
+        let expected = if is_first_part_lost { 0 } else { 2 };
+        assert_eq!(leader.log().log_start(), Offset::new(expected));
+    }
 }
 
 #[test]

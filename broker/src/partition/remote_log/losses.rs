@@ -5,6 +5,8 @@
 //! `repair_start` until that upload, a *rewrite*, is committed. A check that began before a rewrite is
 //! dropped, because it would report the replaced parts as lost again.
 
+use std::ops::Range;
+
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_tier::loss::{self, Loss};
 use loggos_tier::{History, TierError};
@@ -76,20 +78,21 @@ impl RemoteLog {
 
     /// Whether the tier has all corrupt offsets, but evicting those would take the only copy of others.
     pub(in crate::partition) fn must_upload_before_repair(&self) -> bool {
-        let start = self.repair_start();
-        let Some(head) = self.head() else { return false };
-        let Some(start) = start else { return false };
+        let Some(start) = self.repair_start() else { return false };
 
         let holes = self.log.integrity().holes();
-        let losses = self.losses();
-        let are_tiered = holes.iter().all(|hole| {
-            hole.end <= head.end
-                && losses.iter().all(|loss| loss.offsets.end <= hole.start || hole.end <= loss.offsets.start)
-        });
-        are_tiered
+        holes.iter().all(|hole| self.can_supply(hole))
             && holes.last().is_some_and(|last| start < last.start)
-            && !self.log.compaction().is_compacted()
             && !self.replica.config().remote_log_copy_disable
+    }
+
+    /// Whether the tier's copy of `offsets` can stand in for the local one.
+    pub(in crate::partition) fn can_supply(&self, offsets: &Range<Offset>) -> bool {
+        let is_apart = |loss: &Loss| loss.offsets.end <= offsets.start || offsets.end <= loss.offsets.start;
+
+        self.head().is_some_and(|head| head.root.is_some() && offsets.end <= head.end)
+            && self.losses().iter().all(is_apart)
+            && !self.log.compaction().is_compacted()
     }
 
     /// The offset from which an upload repairs the tier.
