@@ -29,6 +29,7 @@ tokio::task_local! {
 #[derive(Clone)]
 pub(super) struct Content {
     pub bytes: Bytes,
+    /// Whether the socket is still taking the body. While it is, the store's `send` extends its timeout.
     pub is_sending: Arc<AtomicBool>,
 }
 
@@ -70,6 +71,8 @@ pub(super) struct Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        // A timeout for the whole request would end a large transfer that makes progress. The store sets its
+        // own timeouts instead, in `within` and `send`.
         let client = ReqwestConnector::default().connect(&options.clone().with_timeout_disabled())?;
         Ok(HttpClient::new(Transport { client, connector: self.clone() }))
     }
@@ -123,6 +126,7 @@ impl HttpService for Transport {
             self.add_checksum(&mut request, &content.bytes)
                 .await
                 .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+            // A body of one chunk reports no progress, and must finish within the store's initial timeout.
             if content.bytes.len() > CHUNK_BYTES {
                 *request.body_mut() = content.into_payload().into();
             }
