@@ -1,5 +1,8 @@
 //! The leader epoch cache (KIP-101): the start offset of each leader epoch, from which a follower finds where
 //! its log diverged. It is stored in the checkpoint. Pure.
+//!
+//! The cache also checks batches after corruption. A *hole* is a range of offsets that corruption has taken
+//! from the log, and that `repair` fills from another replica.
 
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, Offset};
@@ -85,9 +88,13 @@ impl Epochs {
         self.of(header.base_offset) == epoch && (is_exact || self.of(hole_end) == epoch)
     }
 
-    /// Whether all records from `offset` on have the epoch of the one before it.
+    /// Whether all records from `offset` on have one epoch, as does the record before them if there is one.
+    ///
+    /// A log that may have lost a truncation at or after `offset` keeps such records: one leader writes each
+    /// offset once, so they can't be a mix of two histories.
     pub(super) fn is_one_epoch_from(&self, offset: Offset) -> bool {
         let last = self.starts.last();
+        // The first epoch starts with the log, so no record precedes it.
         let is_only = self.starts.len() == 1;
         self.exact_from <= offset
             && last.is_some_and(|(_, start)| *start < offset || (is_only && *start == offset))
