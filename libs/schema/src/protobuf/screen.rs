@@ -28,8 +28,11 @@ fn require(holds: bool, problem: impl FnOnce() -> String) -> Result<(), ParseErr
 pub fn text(text: &str) -> Result<(), ParseError> {
     let bytes = text.as_bytes();
     let mut at = 0;
+    // The closing bracket that each open one expects.
     let mut open = Vec::new();
     let mut weight = 0;
+    // The parts so far of a name like `(custom).a.b`, each of which nests a message; 0 outside such a name.
+    // Only a custom option, in parentheses, can have a recursive type, so the count begins at a `)`.
     let mut option_parts = 0;
     while let Some(&byte) = bytes.get(at) {
         let error = |problem: &str| {
@@ -53,14 +56,17 @@ pub fn text(text: &str) -> Result<(), ParseError> {
             // In ASCII, each of these closing brackets comes two after its opening one.
             (b'{' | b'[' | b'<', _) => open.push(byte + 2),
             (b'(', _) => open.push(b')'),
+            // The guard pops for every closing bracket. One that matches goes on to the arms below.
             (b'}' | b']' | b'>' | b')', _) if open.pop() != Some(byte) => {
                 return Err(error(&format!("'{}' closes nothing", char::from(byte))));
             }
             (b')', _) => option_parts = option_parts.max(1),
+            // Dots within parentheses qualify one name, and nest nothing.
             (b'.', _) if option_parts > 0 && open.last() != Some(&b')') => option_parts += 1,
             _ => {}
         }
 
+        // Each of these ends a name, and costs a fixed weight plus the depth of its path.
         if b";,={".contains(&byte) {
             weight = weight + 8 + open.len();
             option_parts = 0;
@@ -110,6 +116,7 @@ impl Declarations {
     /// Returns the length of the qualified name.
     fn name(&mut self, scope: usize, name: &str) -> Result<usize, ParseError> {
         let len = scope + 1 + name.len();
+        // The fixed cost also bounds the number of short names.
         self.name_bytes += len + 64;
         require(len <= NAME_BYTES, || format!("a qualified name is longer than {NAME_BYTES} bytes"))?;
         require(self.name_bytes <= ALL_NAMES_BYTES, || "the schema has too many declarations".into())?;
