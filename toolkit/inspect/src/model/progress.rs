@@ -1,5 +1,10 @@
 //! Whether a partition of a group stands still, and how sure that is (decision 0046). A consumer that is
 //! slow, sleeps or commits in batches looks like a blocked one for a while, so a verdict needs evidence.
+//!
+//! A false "stuck" offers to skip a good record, so the evidence is a break with the consumer's own habit.
+//! The coordinator keeps that habit as each partition's *pace*: the last commit's step in offsets, and the
+//! longest recent pause between commits. A step or a commit's `interval_ms` of 0 is unknown, as at a first
+//! commit. Apache Kafka reports no paces, nor any other of the *facts* that Loggos' brokers keep.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +20,7 @@ const STALL_MS: i64 = 20_000;
 const COMMIT_INTERVAL_MAX_MS: i64 = 65_000;
 /// The longest commit interval of consumers that commit without joining, as Flink does at its checkpoints.
 const CHECKPOINT_INTERVAL_MAX_MS: i64 = 330_000;
-/// A standstill of this many stall times needs no other evidence. By default that exceeds
+/// A standstill of this many times [`stall_ms`] need not have begun in mid-work. By default that exceeds
 /// `max.poll.interval.ms`.
 const CERTAIN_STALLS: i64 = 16;
 /// How long the pause before a first commit counts, as brokers remember the later ones.
@@ -198,17 +203,21 @@ fn step(group: &Group, row: &PartitionLag) -> Option<i64> {
 }
 
 fn verdict(group: &Group, row: &PartitionLag, work: &Work, waited_ms: i64, now: Timestamp) -> Verdict {
+    // A later commit in another partition's backlog shows that the member was still working then.
     let elsewhere = work.backlog_commit.filter(|other| row.commit.is_none_or(|own| own.since < other.since));
     let idle_ms = elsewhere.map_or(waited_ms, |other| elapsed_ms(other.since, now).min(waited_ms));
     if elsewhere.is_some() && idle_ms < allowed_ms(group, elsewhere) {
         return Verdict::Queued;
     }
 
-    // Brokers that keep no paces give nothing more to go by.
+    // Without a pace or a member there is no habit to compare with, so the standstill alone decides. Members
+    // that keep leaving without a commit are evidence enough.
     if row.pace.is_none() || row.member.is_none() || churn(group, now).is_some() {
         return Verdict::Stuck;
     }
 
+    // The pause must be far longer than any that the member has lately come back from. Even then it may be
+    // sleeping or filling a batch, unless it stopped in mid-work or the pause is very long.
     let is_unusual = idle_ms >= work.pause_ms.saturating_mul(2);
     let is_long = idle_ms >= stall_ms(group).saturating_mul(CERTAIN_STALLS);
     let is_stuck = is_unusual && (is_long || broke_off(group, row, work, now) == Some(true));
@@ -227,6 +236,7 @@ fn broke_off(group: &Group, row: &PartitionLag, work: &Work, now: Timestamp) -> 
         [-BATCH_SPREAD_MS, BATCH_SPREAD_MS].map(|ms| Timestamp::new(commit.since.raw().saturating_add(ms)));
     let batch = work.batches.range(from..=to).map(|(_, offsets)| *offsets).fold(0, i64::saturating_add);
 
+    // A full batch that has only just arrived proves nothing, so an earlier sample must show it too.
     let earlier = group.summary.trend.iter().rfind(|(at, _)| elapsed_ms(*at, now) >= stall_ms(group) / 2);
     let has_waited = earlier.is_none_or(|(_, lag)| *lag >= batch as f64);
     Some(timestamp <= commit.since && work.lag >= batch && has_waited)
