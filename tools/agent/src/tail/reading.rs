@@ -1,4 +1,12 @@
 //! Reads a log's files in the order in which they were written, and retires those that are finished. Pure.
+//!
+//! A *log* is a followed path, with the files that rotation has made of it. Each file has a fingerprint,
+//! `print`, with checksums of its first bytes (the *head*) and of the last bytes read (the *mark*). The read
+//! position is the mark's end, so setting the mark advances it.
+//!
+//! A chunk counts only if the file still matches both checksums. So a file that was truncated and has grown
+//! again is not read on from its old position: the outcome is `Changed`, and the log's files are searched
+//! for again. A compressed file is written once, so only its head is checked, before its first chunk.
 
 use std::io;
 use std::time::Duration;
@@ -179,6 +187,7 @@ impl Turn<'_> {
                     && (!file.framer.is_pending() || self.input.rules.newline_wait.is_none())
             }
             FileState::Missing => {
+                // A shorter, growing file with this head may be a copy that has yet to reach the position.
                 let is_rewritten = self.cursor.live().is_some_and(|live| {
                     live.print.head == file.print.head
                         && live.at.len < file.print.position()
