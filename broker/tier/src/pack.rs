@@ -1,5 +1,13 @@
-//! Packs and tails. A partition's *tail* is what a snapshot has after its head. A *pack* holds pieces of the
-//! tails that one broker leads, so that quiet partitions share a request. Only a restore reads packs.
+//! Packs and tails, which put the records that aren't tiered yet into a snapshot.
+//!
+//! The tier stores a partition's batches in objects called *parts*, and its *head* says which offsets those
+//! cover. Each *round* makes a snapshot of the registry with all heads, from which a cluster can be restored.
+//!
+//! A partition's *tail* is what a snapshot has after its head. A *pack* holds pieces of the tails that one
+//! broker leads, so that quiet partitions share a request. Only a restore reads packs.
+//!
+//! A round reuses the ranges that earlier ones have packed, while uploads move the head on. So a range may
+//! begin with batches that a part has too, and the reader skips those.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
