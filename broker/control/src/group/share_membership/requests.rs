@@ -2,6 +2,10 @@
 //!
 //! Each takes the cache of the share partitions' nodes out of the group, and puts it back once its writes are
 //! done. So a failed or cancelled request leaves no cache that differs from the registry.
+//!
+//! A node's first value decides where the group starts. A partition that is older than the subscription gets
+//! an empty one, which leaves that to `share.auto.offset.reset`. Only a younger one gets [`at_zero`]. A topic
+//! is *awaited* if the group subscribed before it was created, so that all its partitions are younger.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -250,7 +254,8 @@ impl Groups {
         }
 
         if nodes.lacks_record {
-            // The time before an upgrade doesn't count.
+            // These nodes are from a version whose groups never expired. The time for which the group was
+            // empty before the upgrade must not count towards its expiry.
             self.postpone_expiry(group).await?;
         }
         nodes.purge(&self.store, &group.nodes, &topics).await.map_err(|error| failed(group, &error))?;
