@@ -1,5 +1,7 @@
 //! DeleteRecords: advances the log start offset (KIP-107). The response waits until every in-sync replica has
 //! advanced its own, so that no later leader brings the records back.
+//!
+//! A tiered partition also has a start in its *head*, the registry's record of which offsets the tier has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,6 +110,8 @@ fn needs_snapshot(context: &Context, topic: &DeleteRecordsTopic) -> bool {
     !name.as_str().ends_with(REPARTITION) && topic.partitions.iter().any(deletes_tiered)
 }
 
+/// Deletes on this broker, and in the tier. `deletion_point` admits only a leader with a lease, and no offset
+/// beyond the high watermark.
 fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecordsPartition) -> Deleted {
     let name = names::topic(&topic.name);
     if name.as_str() == offsets_topic::TOPIC {
@@ -117,6 +121,7 @@ fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecor
     let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
     let offset = partition.retention.deletion_point(Offset::new(requested.offset))?;
 
+    // The head moves first, or a later leader could serve the deleted records from the tier.
     if partition.retention.deletes_in_head() {
         Handle::current().block_on(context.tier.delete_records(&partition, offset))?;
     }
