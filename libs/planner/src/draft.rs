@@ -1,6 +1,8 @@
 //! The replica lists as planned so far, and the load that they put on each broker.
 //!
 //! Brokers and partitions are numbered from 0, so that a large cluster needs no lookups.
+//!
+//! A [`Reason`] sorts before those of lower priority, so the most urgent of several is their minimum.
 
 use std::collections::BTreeMap;
 
@@ -62,7 +64,7 @@ pub struct Slot<'a> {
     pub target: Members,
     /// The partition's size; 0 if it is unknown.
     pub bytes: u64,
-    /// The highest reason for which this round has changed `target`.
+    /// The most urgent reason for which this round has changed `target`.
     pub reason: Option<Reason>,
 }
 
@@ -89,7 +91,7 @@ pub struct Draft<'a> {
     pub slots: Vec<Slot<'a>>,
     /// The copies in flight to all brokers.
     pub traffic: Traffic,
-    /// The highest reason with a move that is planned, in flight, or expected to be possible soon.
+    /// The most urgent reason with a move that is planned, in flight, or expected to be possible soon.
     pub due: Option<Reason>,
     pub obstacles: Obstacles,
     /// One row of brokers for each topic.
@@ -193,6 +195,7 @@ impl<'a> Draft<'a> {
         if self.mode == Mode::Command {
             None
         } else if partition.is_pinned && reason > Reason::FullDisk {
+            // A user's placement by hand gives way only to a full disk, and to what is more urgent.
             Some(Cause::Pinned)
         } else if partition.leader.is_none() {
             Some(Cause::NoLeader)
