@@ -45,6 +45,8 @@ impl Log {
             let point = self.segments.truncation_point(offset.max(last.base));
             let TruncationPoint { end, segment, position } =
                 point.inspect_err(|error| self.integrity.report(error))?;
+            // A point beyond the log's last byte leaves nothing to copy. The remaining offsets are then in a
+            // hole: corruption has taken their records.
             if segment != last.base || position >= last.len() {
                 break;
             }
@@ -53,6 +55,7 @@ impl Log {
             self.truncate_to(end)?;
         }
 
+        // Every byte from `offset` on is copied by now, so this drops no record.
         self.truncate_to(offset)?;
         if let Err(error) = remove_excess(disk, &all, &target) {
             tracing::debug!(%error, "can't remove older copies of truncated records");
