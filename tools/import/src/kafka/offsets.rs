@@ -23,7 +23,7 @@ pub type Groups = BTreeMap<GroupId, Group>;
 pub struct Group {
     pub protocol_type: String,
     pub generation: i32,
-    /// `share` or `streams`, which Loggos doesn't serve.
+    /// `share` or `streams`, of whose state only the committed offsets are imported.
     pub other_protocol: Option<String>,
     pub offsets: BTreeMap<TopicName, BTreeMap<PartitionId, Commits>>,
 }
