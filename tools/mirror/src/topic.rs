@@ -285,8 +285,9 @@ impl Topic {
             });
         }
 
-        // The copy was not handed over to producers, so its records are those of the deleted source topic,
-        // which the user has chosen to give up.
+        // A copy that is still fenced has only the records of the deleted source topic, which the user has
+        // chosen to give up. One that never had a fence, as in Apache Kafka, doesn't show whether producers
+        // have written it. There, that choice alone permits the deletion.
         if let Err(error) = pass.to.admin.delete_topic(&self.target).await {
             return self.failed(error);
         }
@@ -382,6 +383,8 @@ impl Topic {
         is_given: bool,
     ) -> TopicPlan {
         let mut plan = settings::plan_topic(configs, factor, most_replicas);
+        // Only a fenced target that pads gaps keeps the records' times under any config. Another copy gets
+        // lenient timestamp configs, but an original on the way back keeps its own.
         if !is_given || pass.gaps.0 != Gaps::Padded {
             plan.keep_times(!self.is_returning);
         }
