@@ -1,6 +1,10 @@
 //! The file in each log directory that says who this broker is, and which incarnations the directory holds.
 //! It is valid only after a registration: until then it has a temporary name and isn't trusted.
 //!
+//! An *incarnation* is one registration of the broker. A directory *holds* one if it has all the data that
+//! was written to it then. Its replicas stay in their ISRs only if it holds the registry's latest one. So a
+//! file that lacks an incarnation, as an outdated spare may, never gets a replica elected without its data.
+//!
 //! ```text
 //! broker.json        {"broker_id":1,"cluster_id":"…","lives":["…"],"complete":"…","file":{"inode":7,"born":…},"crc":…}
 //! broker.json.spare  the same, for when that file is corrupt or lost
@@ -85,7 +89,10 @@ pub struct Found {
 }
 
 impl Found {
-    /// A broker marks the checkpoint before it writes a directory id. An import writes only the id.
+    /// Whether the directory's checkpoint is marked as one of several, so that older versions refuse it.
+    ///
+    /// A broker sets that mark before it writes a directory id. An import writes only the id, and is told
+    /// apart by its unnamed incarnation.
     pub fn is_marked_shared(&self) -> bool {
         let mut all = self.known.iter().chain(&self.next);
         all.any(|identity| identity.directory_id.is_some() && !identity.incarnations.is_unnamed())
