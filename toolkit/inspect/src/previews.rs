@@ -34,6 +34,22 @@ impl ConfigPreview {
         self.sentences.push(sentence);
         self.deletes = true;
     }
+
+    /// Adds what compaction deletes from `topics`, which hold the `known` records and whatever is in the
+    /// `unknown` partitions, whose leaders don't respond.
+    fn add_compaction(&mut self, topics: &str, known: Span, unknown: usize, now: Timestamp) {
+        let rule = "Compaction deletes all but the last record of each key.";
+        if unknown > 0 {
+            let partitions = count(unknown, "partition");
+            self.add_loss(format!("{rule} What it deletes in {partitions} of {topics} is unknown."));
+            if known.records > 0 {
+                self.sentences.push(format!("In the rest there are {}.", known.text(now)));
+            }
+        } else {
+            self.sentences.push(format!("{rule} In {topics} there are {}.", known.text(now)));
+            self.deletes |= known.records > 0;
+        }
+    }
 }
 
 impl Inspector {
@@ -324,11 +340,7 @@ impl Inspector {
         let all = self.span(&ranges).await;
 
         if stricter.compacts {
-            let now = all.text(self.now);
-            preview.sentences.push(format!(
-                "Compaction deletes all but the last record of each key. In {of} there are {now}."
-            ));
-            preview.deletes |= all.records > 0;
+            preview.add_compaction(&of, all, ids.len() - ranges.len(), self.now);
         }
 
         if stricter.millis.is_none() && stricter.bytes.is_none() {
@@ -386,5 +398,21 @@ impl Inspector {
             Some((id.clone(), log.start..end.min(log.end)))
         };
         ranges.iter().filter_map(expired).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compaction_is_harmless_only_if_all_partitions_are_known_to_be_empty() {
+        for (records, unknown, deletes) in [(0, 0, false), (0, 1, true), (5, 0, true), (5, 1, true)] {
+            let mut preview = ConfigPreview::default();
+            preview.add_compaction("t", Span { records, written: None }, unknown, Timestamp::new(0));
+
+            assert_eq!(preview.deletes, deletes, "{preview:?}");
+            assert_eq!(preview.sentences.concat().contains("no records"), !deletes, "{preview:?}");
+        }
     }
 }
