@@ -175,21 +175,39 @@ impl Operator {
         self.inputs.send(Input::Admin(pending)).await.map_err(|_| OperatorError::Stopping)?;
         let mut response = receiver.await.map_err(|_| OperatorError::Stopping)?;
 
-        for _ in 0..REDIRECTS_MAX {
-            match response {
-                PeerResponse::Done | PeerResponse::ServerInfo(_) => return Ok(()),
-                PeerResponse::Rejected(message) => return Err(OperatorError::Rejected(message)),
-                PeerResponse::Configured(_) | PeerResponse::Failed(_) | PeerResponse::Data(_) => {
-                    return Err(OperatorError::UnexpectedResponse);
-                }
-                PeerResponse::Redirect(leader) if leader.is_empty() => return Err(OperatorError::NoLeader),
-                PeerResponse::Redirect(leader) => {
-                    let result = send_request(&self.trust, &leader, Some(self.identity), &request).await;
-                    response =
-                        result.map_err(|source| OperatorError::LeaderUnreachable { leader, source })?.0;
-                }
-            }
+        let mut redirects = 0;
+        while let Some(leader) = next_leader(response, redirects)? {
+            let result = send_request(&self.trust, &leader, Some(self.identity), &request).await;
+            response = result.map_err(|source| OperatorError::LeaderUnreachable { leader, source })?.0;
+            redirects += 1;
         }
-        Err(OperatorError::TooManyRedirects)
+        Ok(())
+    }
+}
+
+/// Where a request goes next, given its response after so many `redirects`; `None` if it has succeeded.
+fn next_leader(response: PeerResponse, redirects: usize) -> Result<Option<String>, OperatorError> {
+    match response {
+        PeerResponse::Done | PeerResponse::ServerInfo(_) => Ok(None),
+        PeerResponse::Rejected(message) => Err(OperatorError::Rejected(message)),
+        PeerResponse::Configured(_) | PeerResponse::Failed(_) | PeerResponse::Data(_) => {
+            Err(OperatorError::UnexpectedResponse)
+        }
+        PeerResponse::Redirect(leader) if leader.is_empty() => Err(OperatorError::NoLeader),
+        PeerResponse::Redirect(_) if redirects >= REDIRECTS_MAX => Err(OperatorError::TooManyRedirects),
+        PeerResponse::Redirect(leader) => Ok(Some(leader)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_response_after_the_last_redirect_counts() {
+        let redirect = || PeerResponse::Redirect("leader".to_owned());
+        assert!(matches!(next_leader(redirect(), REDIRECTS_MAX - 1), Ok(Some(_))));
+        assert!(matches!(next_leader(PeerResponse::Done, REDIRECTS_MAX), Ok(None)));
+        assert!(matches!(next_leader(redirect(), REDIRECTS_MAX), Err(OperatorError::TooManyRedirects)));
     }
 }
