@@ -1,6 +1,7 @@
 //! ListOffsets: the earliest or latest offset, or the offset of a timestamp.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::ids::{LeaderEpoch, PartitionId, Timestamp};
@@ -8,6 +9,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::list_offsets_request::ListOffsetsPartition;
 use loggos_protocol::kafka::messages::list_offsets_response::ListOffsetsTopicResponse;
 use loggos_protocol::kafka::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use loggos_registry::clock;
 
 use super::fetch_request::DEBUGGING_REPLICA;
 use super::guard::{Check, Verdict, take_denied};
@@ -34,6 +36,8 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 /// The earliest offset that is not tiered yet (KIP-1023).
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
+/// How often a request that waits for the followers checks on them.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> Verdict<ListOffsetsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
@@ -50,6 +54,10 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
     let accepts_follower = request.replica_id.0 == DEBUGGING_REPLICA;
     if request.topics.iter().any(|topic| topic.name.as_str() == offsets_topic::TOPIC) {
         context.offsets_topic.catch_up().await;
+    }
+
+    if !request.topics.iter().flat_map(|topic| &topic.partitions).all(is_earliest) {
+        wait_for_followers(context).await;
     }
 
     let mut lookups = Vec::new();
@@ -78,6 +86,19 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
         ListOffsetsTopicResponse::new(&topic.name, partitions)
     });
     ListOffsetsResponse::default().with_topics(topics.collect())
+}
+
+/// Without a lease, waits until each follower has fetched again or counts as gone. A successor may have
+/// acknowledged records since their last fetches, and a reader that stops at this log's end would miss them.
+async fn wait_for_followers(context: &RequestContext) {
+    let arrived = clock::moment();
+    while context.table.fencing().has_outdated_confirmation(arrived, clock::moment()) {
+        tokio::time::sleep(CONFIRMATION_INTERVAL).await;
+    }
+}
+
+const fn is_earliest(requested: &ListOffsetsPartition) -> bool {
+    matches!(requested.timestamp, EARLIEST | EARLIEST_LOCAL)
 }
 
 fn list(
@@ -132,7 +153,7 @@ fn check_leader(
     requested: &ListOffsetsPartition,
     version: i16,
 ) -> Result<LeaderEpoch, ErrorCode> {
-    let is_earliest = matches!(requested.timestamp, EARLIEST | EARLIEST_LOCAL);
+    let is_earliest = is_earliest(requested);
     let check = if is_earliest { Leader::check_committed } else { Leader::check_latest };
     let epoch = check(&partition.leader, LeaderEpoch::new(requested.current_leader_epoch))?;
     if !partition.replica.knows_high_watermark() && !is_earliest {

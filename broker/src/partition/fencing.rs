@@ -85,6 +85,15 @@ impl Fencing {
         followers.all(|follower| fetches.get(&follower).is_some_and(|[older, _]| is_recent(*older)))
     }
 
+    /// Whether a request that `arrived` without a lease would be confirmed by a fetch from before it. That
+    /// follower may have turned to a successor in between. This ends after `FOLLOWED_MS` at the latest.
+    pub(crate) fn has_outdated_confirmation(&self, arrived: Moment, now: Moment) -> bool {
+        if self.lease.holds(now) {
+            return false;
+        }
+        self.fetches.lock().values().any(|[older, _]| *older <= arrived && now.since(*older) <= FOLLOWED_MS)
+    }
+
     /// For a broker without a lease: whether clients have had the time to find a successor, if there is one.
     pub(super) fn has_redirected(&self, now: Moment) -> bool {
         now.since(*self.redirected.lock().get_or_insert(now)) > REDIRECT_MS
@@ -106,6 +115,20 @@ mod tests {
         };
         assert_eq!([0, 50, 5_000, 5_050].map(fetched), [false, true, false, true]);
         assert!(!fencing.is_followed_by([TWO, BrokerId::new(3)].into_iter(), Moment::new(5_050)));
+    }
+
+    #[test]
+    fn a_request_without_a_lease_is_confirmed_only_by_later_fetches() {
+        let fencing = Fencing::default();
+        let waits = |now| fencing.has_outdated_confirmation(Moment::new(1_400), Moment::new(now));
+        fencing.follower_confirmed(TWO, Moment::new(1_000));
+        assert_eq!([1_400, 1_500, 1_501].map(waits), [true, true, false]);
+        assert!(!fencing.is_followed_by([TWO].into_iter(), Moment::new(1_501)));
+
+        fencing.lease().extend(Moment::new(1_410));
+        assert!(!waits(1_400));
+        fencing.follower_confirmed(TWO, Moment::new(1_420));
+        assert!(!waits(1_430));
     }
 
     #[test]
