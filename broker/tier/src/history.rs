@@ -1,4 +1,12 @@
 //! Reads manifests and parts from a store, with a bounded cache of pages.
+//!
+//! A *part* is an object with a range of a partition's batches. A *manifest* is a tree of *pages* that lists
+//! the parts in offset order: an entry of level 0 is a part, and a higher one is a page. A partition's *head*
+//! points to the *root* page, and holds the log start offset. Entries that end by that offset are skipped,
+//! because their objects may be deleted. A head's `gaps` are the losses that a restore or a fork accepted.
+//!
+//! Objects are immutable, and a [`Location`] includes the checksum of its bytes, so a cached page is never
+//! stale. What `salvage` finds in place of a lost page is cached apart, so it never passes for that page.
 
 mod salvage;
 
@@ -23,11 +31,12 @@ const CACHE_BYTES: u64 = 8 << 20;
 pub struct History {
     store: Arc<dyn Store>,
     cache: Arc<Mutex<PageCache>>,
-    /// The roots that stand in for lost pages.
+    /// For each lost page, the earlier root from which readers rebuild it. That root may be a guess.
     salvaged: Mutex<PageCache>,
-    /// The roots that stand in for lost pages, and that no failed upload can have written.
+    /// For each lost page, the root just before it, if no failed upload can have written that root. Garbage
+    /// collection uses only these, because a wrong guess would delete committed parts.
     unrivalled: Mutex<PageCache>,
-    /// What `check` has found intact.
+    /// The locations that `check` has found intact, so that a search for losses downloads each only once.
     checked: Mutex<BTreeSet<Location>>,
     /// Whether the store is known to be the one to which the heads refer.
     is_right_store: Arc<AtomicBool>,
@@ -168,6 +177,8 @@ impl History {
         mut visit: impl FnMut(&Entry) -> ControlFlow<T, bool>,
     ) -> Result<Option<T>, E> {
         // A former root, or one that stands in for a page, may list more than its entry covers.
+        // Child pages are clipped to the parent's range, which passes that limit down the tree. A part is
+        // read whole, so it keeps its range. The order is reversed because `pending` is a stack.
         let children = |parent: &Entry| {
             let page = page(parent)?;
             let within =
@@ -199,7 +210,8 @@ impl History {
     /// The parts that end after `offset`, with an entry for each range that only a lost page lists.
     pub(crate) fn leaves(&self, head: &Head, offset: Offset) -> Result<Vec<Entry>, TierError> {
         let mut leaves = Vec::new();
-        // Without `gaps`, salvage marks an accepted loss as `LOST` too, and not as a part.
+        // Salvage disguises an accepted gap as a part, for readers to skip. With `gaps` cleared, every range
+        // that only a lost page lists has the level `Entry::LOST`, so the caller can tell it from a part.
         self.walk::<()>(&Head { gaps: None, ..head.starting_at(offset) }, |entry| {
             if !entry.is_page() {
                 leaves.push(*entry);

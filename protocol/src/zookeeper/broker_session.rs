@@ -1,7 +1,11 @@
 //! Loggos' conventions for a broker's session (docs/decisions/0027).
 //!
 //! A broker negotiates a long session timeout, and declares the shorter one that it needs now in an ephemeral
-//! node. A server that doesn't know the convention waits for the long one, which is always safe.
+//! node. A server that doesn't know the convention waits for the long one.
+//!
+//! That is safe, and only delays failover. A broker leads partitions under a lease that ends within its
+//! declared timeout, and it never declares more than it has negotiated. So by either timeout, the lease has
+//! ended before the session expires and other leaders are elected.
 
 use crate::ids::SessionId;
 
@@ -14,7 +18,8 @@ const MARK: i32 = 991;
 /// A broker negotiates more than this many milliseconds.
 const NEGOTIATED_MIN_MS: i32 = 5000;
 
-/// The timeout to negotiate for a broker that declares `timeout_ms` or more.
+/// The timeout to negotiate for a broker that wants to declare `timeout_ms` or more. The mark replaces the
+/// last three digits, so the result may be up to 8 ms shorter. The broker then declares the shorter value.
 pub fn negotiated_ms(timeout_ms: i32) -> i32 {
     (timeout_ms.max(NEGOTIATED_MIN_MS) / 1000 * 1000).saturating_add(MARK)
 }
