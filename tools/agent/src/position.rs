@@ -1,5 +1,10 @@
 //! How far each input is delivered. The positions of journals and the spool are kept in a file that is
 //! replaced atomically; those of followed files in `checkpoints`.
+//!
+//! A restart reads on from the saved positions, so none may pass a record that could still be lost. The
+//! sender reports a position only once each record up to it is acknowledged, rejected for good, or synced in
+//! the spool. Such positions may arrive out of order, but each is safe by itself. A crash before the next
+//! save only repeats records.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -69,6 +74,7 @@ impl Positions {
         let (mut files, mut restored) = Checkpoints::open(dir)?;
         import(saved.files, &mut files, &mut restored);
         let Saved { clean, journals, spool, .. } = saved;
+        // Starting dirty makes the first save clear `clean` on disk, so that a later crash is noticed.
         Ok((Self { dir: dir.to_owned(), files, restored, journals, spool, dirty: true }, clean))
     }
 
@@ -143,6 +149,7 @@ impl Positions {
 /// Turns the positions of the first release into checkpoints. The next save makes those durable before it
 /// drops the old ones.
 fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: &mut Restored) {
+    // `Saved::import` takes a log's files oldest first: the finished ones, then those still being read.
     legacy.sort_by_key(|file| (!file.done, file.mtime));
     let mut logs: BTreeMap<Arc<str>, tail::Saved> = BTreeMap::new();
     for file in legacy {
@@ -169,6 +176,7 @@ fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: 
         {
             checkpoints.add(Checkpoint::new(restored.version, Arc::clone(&path), &state));
         }
+        // The earlier release has scanned for files, so the next scan must not count as the very first.
         checkpoints.add(Checkpoint::new(restored.version, Arc::default(), &ReadProgress::Scanned));
         restored.has_scanned = true;
         restored.logs.insert(path, log);

@@ -62,6 +62,12 @@ async fn describe(side: &Side, listing: &GroupListing, topics: &Names) -> Result
     Ok(Group { offsets, has_members, has_pending_offsets })
 }
 
+/// Whether the coordinator reports that an open transaction commits the group's offsets for one of `topics`.
+/// With `require_stable`, it responds with `UNSTABLE_OFFSET_COMMIT` for such a partition (KIP-447).
+///
+/// `false` is no proof: a broker before Kafka 3.0 isn't asked, and an error of the whole group lists no
+/// partition. `checks` still finds a transaction that has written to one of `topics`, by its last stable
+/// offset. If another one commits after the offsets are copied, the group reads those records again.
 async fn has_pending_offsets(side: &Side, id: &GroupId, topics: &Names) -> Result<bool, ClientError> {
     if side.admin.cluster().any().await?.version_of(ApiKey::OffsetFetch) < Some(BATCHED_VERSION) {
         return Ok(false);

@@ -1,4 +1,8 @@
 //! The steps of recovery that concern one log alone, so that threads can take them for many logs at once.
+//!
+//! `load` takes a log's flushed state from the checkpoint, `redo` replays the journal entries after it, and
+//! `Recovering::finish` scans the tail. The log end comes from the checkpoint and not from the files, so a
+//! short or absent segment is found as corruption, and never passes for a shorter log.
 
 use std::io;
 use std::path::Path;
@@ -21,7 +25,8 @@ use crate::{LogError, producer_store, replay_fence, swap};
 pub(super) struct Listed {
     pub replica: Replica,
     pub segments: Vec<Arc<Segment>>,
-    /// The replica's replay fence, which it has only where the checkpoint was removed by hand.
+    /// The replica's replay fence: earlier journal entries are skipped, because compaction has moved their
+    /// batches. It has one only where the checkpoint was removed by hand.
     pub since: Lsn,
 }
 
@@ -66,19 +71,23 @@ pub(super) fn load(
         segment.set_times(first, max, is_timed);
     }
 
+    // Bytes that the checkpoint promises and the active segment lacks are only noted here. The journal may
+    // yet show that they were removed on purpose.
     let len = segments.iter().find(|segment| segment.base == record.active).map_or(0, |found| found.len());
     let missing = Missing { segment: record.active, from: len, upto: record.end };
     let producers = match record.producer_snapshot {
         Some(snapshot) => producer_store::load(files.disk().as_ref(), &dir, snapshot)?,
         None => Producers::from_inline(record.producers),
     };
+    // `finish` compares the closed segments with these. An earlier version's checkpoint has no lengths.
     let lengths = record.lengths.iter().copied().map(Some).chain(std::iter::repeat(None));
     let closed =
         record.times.iter().map(|(base, ..)| *base).zip(lengths).filter(|(base, _)| *base < record.active);
 
     let mut compaction = record.compaction;
     if record.exact_epochs_from.is_none() {
-        // An earlier version wrote the checkpoint, and kept neither offset.
+        // An earlier version wrote the checkpoint, and kept neither offset. Assume that records and
+        // tombstones were removed as far as the log is cleaned.
         compaction.cleaned_before = compaction.first_dirty;
         compaction.removed_before = compaction.first_dirty;
     }
@@ -115,6 +124,7 @@ pub(crate) fn recover(
     let has_changed = log.finish(files, now)?;
     check_written(&log)?;
 
+    // Before the log takes appends, no power cut may drop a new segment or bring back a removed one.
     if has_new_names || has_changed {
         for dir in [&log.dir, path] {
             files.disk().sync_dir(dir).map_err(|error| LogError::io("sync", dir, error))?;
@@ -137,6 +147,9 @@ pub(super) fn check_written(log: &Recovering) -> Result<(), LogError> {
 }
 
 /// Replays a log's pending journal entries.
+///
+/// No entry is skipped unnoticed. After a failure, `is_incomplete` makes the whole recovery fail. A log that
+/// has diverged from the journal is marked as suspect, and `finish` scans its segments for intact batches.
 pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut Recovering, now: Timestamp) {
     for change in std::mem::take(&mut log.pending) {
         if log.failure.is_some() {

@@ -1,4 +1,8 @@
 //! The leader's automatic changes of membership, and why a member has no vote. The rules are in `succession`.
+//!
+//! Timeouts decide only which change is proposed. It then takes the path of an operator's change: one at a
+//! time, only if a majority of the new voters is live, and chosen through the log. So a voter that is wrongly
+//! taken for dead loses its vote, but the ensemble loses nothing that was chosen.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -69,7 +73,8 @@ impl Engine {
         members.map(|member| (member.id, self.silences.of(member.id))).collect()
     }
 
-    /// Handles the report of the leader at `ballot`.
+    /// Adopts the silences that the leader at `ballot` has counted. If this server leads next, it continues
+    /// that count, so elections don't keep postponing the replacement of a dead voter.
     pub(super) fn on_silences(&mut self, ballot: Ballot, silences: BTreeMap<ServerId, Duration>) {
         if ballot == self.view.ballot && !self.is_leader() {
             self.silences.adopt(silences);
@@ -89,6 +94,9 @@ impl Engine {
         let mut dead = latest.voters();
         dead.retain(|id| *id != self.identity.server && silent(*id) >= replace_after);
 
+        // The spare in the best zone is worth a wait while it may still catch up, as any member may that was
+        // heard recently. After a second `replace_after` the wait ends: with `catching_up` empty, the best of
+        // the spares that have caught up gets the vote.
         let is_urgent = dead.iter().any(|id| silent(*id) >= replace_after * 2);
         let everyone = latest.members.iter().map(|member| member.id);
         let catching_up = everyone.filter(|id| !is_urgent && silent(*id) < replace_after).collect();
