@@ -1,5 +1,12 @@
 //! Serves a follower's pipelined fetches (docs/decisions/0044). Their responses go out in order, but their
 //! reports of flushes count on arrival, as producers wait for them.
+//!
+//! A *report* is a partition's entry whose fetch offset is the follower's flushed end. Counting it early is
+//! safe, because it needs nothing from the session: it goes through `Partition::read` like any fetch, which
+//! checks the leader epoch, the replica and divergence. A *cursor* is where the next response continues. It
+//! runs ahead of the reports, and never counts as replicated.
+//!
+//! An *urgent* request makes the earlier ones stop waiting for records, so that its own turn comes at once.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -99,6 +106,7 @@ impl FetchPipeline {
                 && let Some(CachedPartition { partition: Some(partition), cursor, .. }) = session.get_mut(key)
             {
                 let stays = cursor.advance(partition.log().offset_after(slice));
+                // Without read-ahead a partition gets records once. The follower then adds it again.
                 if !stays {
                     session.remove(key);
                 }

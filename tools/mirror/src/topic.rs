@@ -4,6 +4,11 @@
 //! of original and copy, and whether the copy was fenced against producers. `theirs` is the source's origin,
 //! if the source's topic is itself a copy, and `ours` is the target's. After a way back both exist, and the
 //! topic with more `reversals` is the copy.
+//!
+//! A *fenced* topic takes batches only at offsets that the writer gives (`GIVEN`), which no producer does. It
+//! is *opened* when the broker assigns offsets again (`ASSIGNED`). On the *way back*, an opened copy's new
+//! records are appended to its original, but only if the original is a prefix of the copy. `--reverse` leaves
+//! the original fenced. `--once` alone *borrows* it: the fence is lifted when the run ends.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +36,8 @@ pub struct Pass<'a> {
     pub from: &'a Survey,
     pub to: &'a Survey,
     pub comparer: &'a Comparer,
-    /// How the target takes gaps with given offsets, and how if it is not Loggos.
+    /// How offsets without a record are written: first to a fenced topic of Loggos, and second to a cluster
+    /// that has no fence, such as Apache Kafka.
     pub gaps: (Gaps, Gaps),
 }
 
@@ -170,9 +176,11 @@ impl Topic {
 
         // Origins expire, so `--reverse` doesn't depend on them.
         if !was_fenced && (returning.is_some() || (source.spec.reverse && ours.is_none())) {
+            // Whether the source's topic is a copy whose fence was lifted, so applications may have used it.
             let was_opened = configs.value(APPEND_OFFSETS) == Some(ASSIGNED)
                 && returning.is_some_and(|theirs| theirs.fenced != Some(false));
-            // A run that was killed has left it fenced.
+            // A borrowing run stores an origin without a fence. If the topic has one nevertheless, that run
+            // was killed before it could lift it, and this run takes over that duty.
             self.is_borrowed |= !source.spec.reverse && mode == Some(GIVEN) && ours.is_some();
             if !self.is_returning && !self.returns(pass, &ids, &in_target, was_opened).await? {
                 return Ok(TopicState::CameFromTarget);
@@ -331,12 +339,16 @@ impl Topic {
     ) -> Result<bool, Trouble> {
         let spec = &pass.source.spec;
         let pairs = self.compare(pass, ids, in_target).await?;
+        // `has_news`: the copy has records that its original lacks. `fork`: the original has records that the
+        // copy lacks, so appending to it can't make the two equal.
         let has_news =
             pairs.iter().any(|(pair, is_same)| !is_same || pair.in_source.end > pair.in_target.end);
         let fork = pairs.iter().find(|(pair, is_same)| !is_same || pair.in_target.end > pair.in_source.end);
         match fork {
             Some((pair, _)) if spec.reverse || has_news => Err(Trouble::Forked(pair.source.clone())),
+            // The copy merely lags behind its original.
             Some(_) => Ok(false),
+            // An endless run would keep the original's producers out, so the user must ask for that.
             None if has_news && !spec.reverse && !spec.once => Err(Trouble::NeedsReverse(self.name.clone())),
             // Even without new records, groups may have moved on.
             None => Ok(spec.reverse

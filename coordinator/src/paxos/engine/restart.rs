@@ -1,4 +1,9 @@
 //! Recovery after a restart: a server's votes and chosen values, from its ledger.
+//!
+//! The *commit hint* is a slot up to which the server knew all chosen values. Up to there, a slot's last
+//! record has the chosen value: a server records a value that it learns unless it has voted for it, and casts
+//! no new vote in a slot that it knows to be chosen. A repair that rewrites both records keeps that order.
+//! A hint that is too low only makes the server learn those slots again.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +16,8 @@ use crate::paxos::value::Value;
 
 /// Rebuilds acceptor and learner from the records, the commit hint and the snapshot.
 pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutations) -> (Acceptor, Learner) {
+    // A vote that raises the promise also writes the promise separately, so `promised` covers every vote that
+    // was sent. Only the planted bug omits that write, and must take the promise from the votes.
     let voted = recovered.records.iter().filter_map(|record| match record {
         Record::Accepted { ballot, .. } => Some(*ballot),
         Record::Learned { .. } => None,
