@@ -1,5 +1,13 @@
 //! Joins the cluster at startup: finds the broker's id in its options, its data directory or the registry,
 //! and registers it.
+//!
+//! An *incarnation*, in the registry a *life*, is one registered run of a broker, with a random name. A log
+//! directory whose identity file has the registry's latest name holds what its logs have acknowledged. An
+//! incarnation is *whole* if all of its directories are here. [`Custody`] lists what each directory holds,
+//! and [`Succession`] gives the directories the new name.
+//!
+//! A registered broker can be elected. So the registration first withdraws the replicas that are corrupt, or
+//! that no directory holds any more, as `replaced_directory` describes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -172,11 +180,13 @@ async fn try_join(
         duplicate_id::give_precedence(registry, start.trust, id).await?;
     }
 
-    // The directories learn the incarnation's name before the registry does. Otherwise a crash in between
-    // would make them look replaced.
+    // Of a partition in several directories, all copies but one are set aside first. Otherwise the new name
+    // would make an outdated copy look current.
     renewing(registry, succession.remove_duplicates(start.dirs, registry)).await?;
     let mut registration = registration(start, succession.identities[0].clone(), succession.custody.clone());
     registration.end_previous(registry).await?;
+    // The directories learn the incarnation's name before the registry does. Otherwise a crash in between
+    // would make them look replaced.
     succession.prepare(start.dirs, &found)?;
     registration.ignores_case = files.iter().any(IdentityFiles::ignores_case);
     let Succession { identities, custody, is_newcomer } = succession;
@@ -223,9 +233,12 @@ async fn try_join(
     // The registration has left the ISRs. A crash before this only makes the next start do that again.
     dirs.iter().try_for_each(|dir| dir.clear_suspicion())?;
 
+    // A partition may wait for a replica of an earlier incarnation. If that replica's directory is back, it
+    // has the awaited records and can be elected, even while other directories are still missing.
     let incarnation = identities[0].incarnations.last();
     replaced_directory::reclaim(registry, &metadata.view(), id, incarnation, &custody).await?;
     // A later registration finds this incarnation whole, or one that no directory here knows.
+    // Neither case needs the start's lists of partitions, which would be outdated by then.
     registration.custody.holdings.iter_mut().for_each(|holding| holding.partitions.clear());
     Ok(Joined { registration, identities, epoch, session, metadata, balance_default })
 }

@@ -1,5 +1,9 @@
 //! Lookups by leader epoch and by time across both tiers. They need the store only if the local log and the
 //! head leave the result open.
+//!
+//! The *head* describes the tier's offsets, `head.start..head.end`. Those before the local log start,
+//! `evicted.upto`, are *evicted*: only the tier has them. A caller's `upto` is the high watermark or the last
+//! stable offset. It bounds only the local search, because only stable records are uploaded.
 
 use std::sync::Arc;
 
@@ -39,6 +43,8 @@ impl ColdReads {
         epoch: LeaderEpoch,
     ) -> Result<(LeaderEpoch, Offset), Unready> {
         let found = match (partition.log.epoch_end(epoch), Evicted::of(partition)) {
+            // All local epochs are above `epoch`, and no tiered one is. So the tier's last epoch is the
+            // largest that qualifies, and it ends where the tier does.
             (None, Some(evicted)) if epoch >= evicted.head.last_epoch => {
                 Some((evicted.head.last_epoch, evicted.head.end))
             }
@@ -113,6 +119,8 @@ impl ColdReads {
             let from = evicted.head.start;
             let local_start = evicted.upto;
             for entry in &self.query(&evicted, Query::GreatestTime { from, upto: local_start }, 0)?.entries {
+                // An entry that reaches beyond the evicted offsets may have its greatest time in a deleted or
+                // a local record, so its part has to be searched.
                 if entry.start >= from && entry.end <= local_start {
                     greatest = greatest.max(entry.max_timestamp);
                 } else if entry.max_timestamp > greatest {
