@@ -70,7 +70,7 @@ fn unsupported(context: &Context, key_type: i8) -> Option<(ErrorCode, &'static s
         TRANSACTION => {
             Some((ErrorCode::COORDINATOR_NOT_AVAILABLE, "transactions are off until all brokers are updated"))
         }
-        _ => Some((ErrorCode::INVALID_REQUEST, "share groups are not served; use a consumer group")),
+        _ => Some((ErrorCode::INVALID_REQUEST, "only groups and transactional ids have a coordinator")),
     }
 }
 
