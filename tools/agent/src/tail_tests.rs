@@ -67,6 +67,27 @@ struct Simulation {
 }
 
 impl Simulation {
+    /// A file system with an empty log, which the writer has open.
+    fn new(setup: Setup, seed: u64) -> Self {
+        let (names, nodes, open, steps, trace) = Default::default();
+        let writer = (0, 0);
+        let clock = 1 << 50;
+        let mut disk = Self {
+            setup,
+            random: StdRng::seed_from_u64(!seed),
+            names,
+            nodes,
+            open,
+            steps,
+            writer,
+            written: 0,
+            clock,
+            trace,
+        };
+        disk.perform(Step::Reopen);
+        disk
+    }
+
     fn node(&mut self, ino: u64) -> &mut Node {
         let node = self.nodes.get_mut(&ino).unwrap();
         node.mtime = self.clock;
@@ -307,22 +328,7 @@ fn play(seed: u64) -> Option<String> {
         banner: [0, 50, 1_500][random.random_range(0..3)],
         padding: [0, 900][random.random_range(0..2)],
     };
-    let (names, nodes, open, steps, trace) = Default::default();
-    let writer = (0, 0);
-    let clock = 1 << 50;
-    let mut disk = Simulation {
-        setup,
-        random: StdRng::seed_from_u64(!seed),
-        names,
-        nodes,
-        open,
-        steps,
-        writer,
-        written: 0,
-        clock,
-        trace,
-    };
-    disk.perform(Step::Reopen);
+    let disk = Simulation::new(setup, seed);
     let mut agent = Agent::start(disk, BTreeMap::new(), Vec::new());
     agent.poll(0, 1);
     let mut committed = (agent.state.clone(), 0);
@@ -381,4 +387,46 @@ fn every_line_arrives_once_and_in_order_whatever_rotation_does() {
             panic!("{failure}");
         }
     });
+}
+
+#[test]
+fn files_last_seen_empty_keep_their_order_after_compression() {
+    let setup = Setup {
+        mode: Mode::RenameAndCreate,
+        pattern: LOG,
+        has_birth: true,
+        compresses: true,
+        banner: 0,
+        padding: 0,
+    };
+    for compressed in 1..=2 {
+        let mut agent = Agent::start(Simulation::new(setup, 0), BTreeMap::new(), Vec::new());
+        agent.poll(0, 1);
+
+        // The agent sees each file while it is empty.
+        let numbers = (1..=compressed + 1).rev();
+        for number in numbers.clone() {
+            agent.tail.disk.perform(Step::Rename(LOG.into(), format!("{LOG}.{number}")));
+            agent.tail.disk.perform(Step::Reopen);
+            agent.poll(10, 1);
+        }
+
+        // While it is stopped, each gets a line, and all but the newest are compressed.
+        let mut disk = agent.tail.disk;
+        for number in numbers {
+            let name = format!("{LOG}.{number}");
+            disk.writer = (disk.names[&name], 0);
+            disk.perform(Step::Write(1));
+            if number > 1 {
+                disk.perform(Step::Create(format!("{name}.gz")));
+                disk.perform(Step::Copy(name.clone(), format!("{name}.gz"), 2));
+                disk.perform(Step::Remove(name));
+            }
+        }
+
+        let mut agent = Agent::start(disk, agent.state, agent.delivered);
+        agent.poll(10, 10);
+        let expected: Vec<_> = (0..=compressed).map(|number| format!("{LOG} {number:06}")).collect();
+        assert_eq!(agent.delivered, expected);
+    }
 }

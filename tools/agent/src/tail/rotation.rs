@@ -50,6 +50,9 @@ pub struct Findings {
     pub truncated: bool,
     /// The path holds the same file as before, truncated or not.
     is_same_file: bool,
+    /// The serial numbers of the generations after a *gap*: a file that was last seen empty and has gone.
+    /// It may have been written and compressed since, so an unseen generation can be older than these.
+    after_gap: Vec<u32>,
     pub unreadable: Vec<(Arc<str>, io::Error)>,
 }
 
@@ -91,11 +94,13 @@ impl Search<'_> {
 
         // The remaining candidates go oldest first, which is the order in which queued ones are read.
         self.log.cursor.scheme =
-            self.rotated_names(all).last().map(|name| name.scheme).or(self.log.cursor.scheme);
+            self.rotated_names(all, &[]).last().map(|name| name.scheme).or(self.log.cursor.scheme);
         self.sort(&mut candidates, all);
+        let older = self.older_counter(all);
         for candidate in candidates {
             self.classify(candidate);
         }
+        self.fill_gaps(all, older);
 
         // If nothing at all is there, the volume may only be unmounted.
         if self.live.is_some() || !all.is_empty() {
@@ -142,7 +147,10 @@ impl Search<'_> {
         }
 
         // If a file that was empty has gone, whatever it held later is found as an unseen generation.
-        files.retain(|file| file.state != FileState::Missing || !file.print.is_blank());
+        let is_gap = |file: &Generation| file.state == FileState::Missing && file.print.is_blank();
+        self.findings.after_gap =
+            files.iter().skip_while(|file| !is_gap(file)).skip(1).map(|file| file.serial).collect();
+        files.retain(|file| !is_gap(file));
         files.sort_by_key(|file| file.state == FileState::Live);
         self.log.cursor.files = files;
         Ok(())
@@ -327,8 +335,13 @@ impl Search<'_> {
         }
     }
 
-    /// The present names of the rotated files that come before any missing one, oldest first.
-    fn rotated_names<'s>(&self, siblings: &'s [Sibling]) -> impl Iterator<Item = &'s RotatedName> {
+    /// The present names of the rotated files that come before any missing one, oldest first. Generations
+    /// whose serial numbers are in `except` are left out.
+    fn rotated_names<'s>(
+        &self,
+        siblings: &'s [Sibling],
+        except: &[u32],
+    ) -> impl Iterator<Item = &'s RotatedName> {
         let read = self.log.archive.iter().filter(|old| old.role == Role::Read).map(|old| old.at.id);
         let rotated = self
             .log
@@ -336,13 +349,52 @@ impl Search<'_> {
             .files
             .iter()
             .take_while(|file| file.state == FileState::Rotated)
+            .filter(|file| !except.contains(&file.serial))
             .map(|file| file.at.id);
         read.chain(rotated).filter_map(|id| Some(&siblings.iter().find(|sibling| sibling.at.id == id)?.name))
     }
 
     fn sort(&self, candidates: &mut [Candidate], siblings: &[Sibling]) {
-        let older = self.rotated_names(siblings).filter_map(RotatedName::counter).max();
-        sort_oldest_first(candidates, |candidate| &candidate.sibling, older);
+        sort_oldest_first(candidates, |candidate| &candidate.sibling, self.older_counter(siblings));
+    }
+
+    /// The counter of a file that was written before all unseen generations.
+    fn older_counter(&self, siblings: &[Sibling]) -> Option<u64> {
+        self.rotated_names(siblings, &self.findings.after_gap).filter_map(RotatedName::counter).max()
+    }
+
+    /// Moves each file that this search has queued ahead of the newer generations after a gap. Generations
+    /// that were known before keep their order, and no position changes.
+    fn fill_gaps(&mut self, siblings: &[Sibling], older: Option<u64>) {
+        let is_after_gap = |file: &Generation| self.findings.after_gap.contains(&file.serial);
+        let Some(gap) = self.log.cursor.files.iter().position(is_after_gap) else { return };
+
+        for index in gap..self.log.cursor.files.len() {
+            let files = &self.log.cursor.files;
+            if files[index].state != FileState::Rotated || is_after_gap(&files[index]) {
+                continue;
+            }
+
+            let Some(queued) = self.sibling_of(&files[index], siblings) else { continue };
+            let is_newer = |known: &Sibling| {
+                let mut pair = [known, queued];
+                sort_oldest_first(&mut pair, |sibling| sibling, older);
+                pair[0].at.id == queued.at.id
+            };
+            let first_newer = files[..index]
+                .iter()
+                .position(|file| is_after_gap(file) && self.sibling_of(file, siblings).is_some_and(is_newer));
+            if let Some(first_newer) = first_newer {
+                self.log.cursor.files[first_newer..=index].rotate_right(1);
+            }
+        }
+    }
+
+    /// The sibling whose name shows a generation's age: its file, or a copy if that is deleted and open.
+    fn sibling_of<'s>(&self, file: &Generation, siblings: &'s [Sibling]) -> Option<&'s Sibling> {
+        let copies = self.log.archive.iter().filter(|old| old.role == Role::CopyOf(file.serial));
+        let mut ids = std::iter::once(file.at.id).chain(copies.map(|old| old.at.id));
+        ids.find_map(|id| siblings.iter().find(|sibling| sibling.at.id == id))
     }
 
     /// Whether a name is evidence enough that the file was once at the log's path.
