@@ -430,3 +430,28 @@ fn files_last_seen_empty_keep_their_order_after_compression() {
         assert_eq!(agent.delivered, expected);
     }
 }
+
+fn replay(seeds: &[u64]) {
+    let failures: Vec<_> = seeds.iter().copied().filter_map(play).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn a_banner_hides_no_truncation_between_a_search_and_a_read() {
+    replay(&[1_000_000_049_110, 1_000_000_078_751, 1_000_000_097_643, 1_000_000_141_747]);
+}
+
+#[test]
+fn files_with_only_a_banner_each_get_their_own_copy() {
+    replay(&[1_000_000_054_687, 1_000_000_090_846, 1_000_000_138_161]);
+}
+
+#[test]
+fn a_missing_file_with_only_a_banner_takes_no_copy_of_a_newer_one() {
+    replay(&[1_000_000_109_513]);
+}
+
+#[test]
+fn an_inode_reused_after_compression_is_not_read_on() {
+    replay(&[1_000_000_008_680]);
+}

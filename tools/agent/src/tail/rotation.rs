@@ -101,6 +101,7 @@ impl Search<'_> {
             self.classify(candidate);
         }
         self.fill_gaps(all, older);
+        self.extend_live_head();
 
         // If nothing at all is there, the volume may only be unmounted.
         if self.live.is_some() || !all.is_empty() {
@@ -109,6 +110,19 @@ impl Search<'_> {
         }
         self.log.archive.splice(..0, vanished.into_iter().map(|old| Archived { absent: true, ..old }));
         Ok(self.findings)
+    }
+
+    /// Extends the live generation's fingerprint over the first bytes that this search saw. A banner alone
+    /// would still match after a truncation before the next read, and the lines in the copy would be skipped.
+    fn extend_live_head(&mut self) {
+        if let Some((_, whole)) = self.live
+            && let Some(file) = self.log.cursor.files.last_mut()
+            && file.state == FileState::Live
+            && whole.head.start() == file.print.head.start()
+            && whole.head.len() > file.print.head.len()
+        {
+            file.print = Fingerprint { mark: file.print.mark, ..*whole };
+        }
     }
 
     fn is_at_path(&self, file: &FileStat) -> bool {
@@ -161,8 +175,9 @@ impl Search<'_> {
         let id = file.at.id;
         let named = siblings.iter().find(|sibling| sibling.at.id.is(id)).map(|sibling| sibling.at.clone());
         // Without a birth time the inode may have been reused, which a short fingerprint can't show. The
-        // order of names can.
-        let is_ambiguous = id.birth == 0 && file.state == FileState::Live && !file.print.is_distinctive();
+        // order of names can. The inode may have been freed if the file was rotated unseen, or was compressed.
+        let may_be_freed = file.state == FileState::Live || self.copies_of(file).any(FileStat::is_compressed);
+        let is_ambiguous = id.birth == 0 && may_be_freed && !file.print.is_distinctive();
         if is_ambiguous
             && siblings.iter().any(|sibling| {
                 sibling.at.id == id && sibling.at.len > file.at.len && self.has_rotated_name(sibling)
@@ -227,7 +242,8 @@ impl Search<'_> {
             }
 
             let at_path = self.replacement(&file.at, &file.print, file.moved < self.now);
-            let copy = candidates.iter().position(|Candidate { sibling, whole, .. }| {
+            let end = self.first_copy_of_newer(index - 1, candidates).unwrap_or(candidates.len());
+            let copy = candidates[..end].iter().position(|Candidate { sibling, whole, .. }| {
                 let is_plausible = file.print.is_distinctive()
                     || sibling.name.scheme.stamp != Stamp::Instance
                     || sibling.at.is_compressed()
@@ -267,6 +283,20 @@ impl Search<'_> {
                 self.log.cursor.files[index - 1] = file;
             }
         }
+    }
+
+    /// The first candidate that a newer missing generation matches with more bytes than the one at `index`
+    /// could. That candidate and those after it share at most a banner with the older generation.
+    fn first_copy_of_newer(&mut self, index: usize, candidates: &[Candidate]) -> Option<usize> {
+        let (file, newer) = self.log.cursor.files[index..].split_first()?;
+        candidates.iter().position(|candidate| {
+            newer.iter().any(|newer| {
+                newer.state == FileState::Missing
+                    && newer.print.head.len() > file.print.head.len()
+                    && file.print.matches(&candidate.sibling.at, self.disk)
+                    && newer.print.matches(&candidate.sibling.at, self.disk)
+            })
+        })
     }
 
     /// The file at the path, if it is a copy of `old` and nothing has been read from it. A short file that
@@ -392,9 +422,13 @@ impl Search<'_> {
 
     /// The sibling whose name shows a generation's age: its file, or a copy if that is deleted and open.
     fn sibling_of<'s>(&self, file: &Generation, siblings: &'s [Sibling]) -> Option<&'s Sibling> {
-        let copies = self.log.archive.iter().filter(|old| old.role == Role::CopyOf(file.serial));
-        let mut ids = std::iter::once(file.at.id).chain(copies.map(|old| old.at.id));
+        let mut ids = std::iter::once(file.at.id).chain(self.copies_of(file).map(|copy| copy.id));
         ids.find_map(|id| siblings.iter().find(|sibling| sibling.at.id == id))
+    }
+
+    /// The archived copies of a generation.
+    fn copies_of(&self, file: &Generation) -> impl Iterator<Item = &FileStat> {
+        self.log.archive.iter().filter(|old| old.role == Role::CopyOf(file.serial)).map(|old| &old.at)
     }
 
     /// Whether a name is evidence enough that the file was once at the log's path.
@@ -452,11 +486,14 @@ impl Search<'_> {
     }
 
     /// The index of the generation that a candidate is a copy of, by preference one of the same length.
+    /// Among equal generations, one without a copy comes first: each needs its own once its file has gone.
     fn original_of(&mut self, candidate: &Candidate) -> Option<usize> {
         let files = &self.log.cursor.files;
         let mut indexes: Vec<_> = (0..files.len()).collect();
         indexes.sort_by_key(|index| {
-            (files[*index].state == FileState::Live, files[*index].at.len != candidate.whole.position())
+            let file = &files[*index];
+            let has_copy = self.copies_of(file).next().is_some();
+            (file.state == FileState::Live, file.at.len != candidate.whole.position(), has_copy)
         });
         indexes.into_iter().find(|index| self.is_copy(*index, candidate))
     }
