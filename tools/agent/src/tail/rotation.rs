@@ -175,7 +175,7 @@ impl Search<'_> {
         let id = file.at.id;
         let named = siblings.iter().find(|sibling| sibling.at.id.is(id)).map(|sibling| sibling.at.clone());
         // Without a birth time the inode may have been reused, which a short fingerprint can't show. The
-        // order of names can. The inode may have been freed if the file was rotated unseen, or was compressed.
+        // order of names can. The inode may have been freed if the file was rotated unseen or compressed.
         let may_be_freed = file.state == FileState::Live || self.copies_of(file).any(FileStat::is_compressed);
         let is_ambiguous = id.birth == 0 && may_be_freed && !file.print.is_distinctive();
         if is_ambiguous
