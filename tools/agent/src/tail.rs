@@ -296,7 +296,7 @@ impl<D: Disk> Tail<D> {
         let may_retire = matches!(outcome, Ok(Outcome::CaughtUp | Outcome::Blocked | Outcome::More));
         let mut retired = Vec::new();
         if may_retire {
-            while let Some(file) = turn.retire(self.rotated_wait) {
+            while let Some(file) = turn.retire(self.rotated_wait, &log.archive) {
                 retired.push(file);
             }
         }

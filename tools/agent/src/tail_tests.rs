@@ -455,3 +455,84 @@ fn a_missing_file_with_only_a_banner_takes_no_copy_of_a_newer_one() {
 fn an_inode_reused_after_compression_is_not_read_on() {
     replay(&[1_000_000_008_680]);
 }
+
+#[test]
+fn a_file_retired_after_compression_is_not_resumed_on_its_reused_inode() {
+    replay(&[4_582_209_203_768]);
+}
+
+/// An agent that has yet to read the banner of a log without birth times.
+fn agent_before_banner() -> Agent {
+    let setup = Setup {
+        mode: Mode::CopyTruncate,
+        pattern: LOG,
+        has_birth: false,
+        compresses: true,
+        banner: 50,
+        padding: 0,
+    };
+    let mut agent = Agent::start(Simulation::new(setup, 0), BTreeMap::new(), Vec::new());
+    agent.poll(0, 1);
+    agent.tail.disk.perform(Step::Write(0));
+    agent
+}
+
+/// Copies one file of the log to a new one. Both are named by their suffixes.
+fn copy(disk: &mut Simulation, from: &str, to: &str) {
+    disk.perform(Step::Create(format!("{LOG}{to}")));
+    disk.perform(Step::Copy(format!("{LOG}{from}"), format!("{LOG}{to}"), 2));
+}
+
+fn assert_delivers_all(mut agent: Agent) {
+    (0..5).for_each(|_| agent.poll(4_000, 10));
+    let disk = &agent.tail.disk;
+    let expected: Vec<_> = (0..disk.written).map(|number| format!("{LOG} {number:06}")).collect();
+    assert_eq!(agent.delivered, expected, "{}", disk.trace.join("\n"));
+}
+
+#[test]
+fn a_read_just_after_a_truncation_keeps_the_old_fingerprint() {
+    let mut agent = agent_before_banner();
+    let path = Arc::from(LOG);
+    agent.tail.locate(&path);
+
+    let disk = &mut agent.tail.disk;
+    disk.perform(Step::Write(1));
+    copy(disk, "", ".1");
+    disk.perform(Step::Truncate);
+    disk.perform(Step::Write(1));
+
+    let input = Arc::clone(&agent.tail.inputs[0]);
+    agent.tail.read(&path, input);
+    assert_delivers_all(agent);
+}
+
+/// Rotates a file with only a banner. After `wait_ms` it is compressed, and the next copy takes its inode.
+fn reuse_inode_after(wait_ms: u64) -> Agent {
+    let mut agent = agent_before_banner();
+    agent.poll(10, 10);
+    copy(&mut agent.tail.disk, "", ".1");
+    agent.tail.disk.perform(Step::Truncate);
+    agent.poll(10, 10);
+    agent.tail.disk.perform(Step::Write(2));
+    agent.poll(wait_ms, 10);
+
+    let disk = &mut agent.tail.disk;
+    disk.open.clear();
+    copy(disk, ".1", ".2.gz");
+    disk.perform(Step::Remove(format!("{LOG}.1")));
+    copy(disk, "", ".1");
+    agent.poll(10, 10);
+    agent.tail.disk.perform(Step::Truncate);
+    agent
+}
+
+#[test]
+fn a_rotated_file_compressed_unseen_is_not_resumed_on_its_reused_inode() {
+    assert_delivers_all(reuse_inode_after(10));
+}
+
+#[test]
+fn a_retired_file_compressed_unseen_is_not_resumed_on_its_reused_inode() {
+    assert_delivers_all(reuse_inode_after(20_000));
+}

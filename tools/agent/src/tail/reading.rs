@@ -56,6 +56,12 @@ impl Turn<'_> {
                 let Some(at) = named.or_else(|| self.disk.restat(&file.at).ok()) else {
                     return Ok(Outcome::Changed);
                 };
+
+                // Only a search can tell late lines from a new file on a reused inode. It clears `at_end`, so
+                // a file that keeps growing is still read.
+                if file.at_end && at.len > file.at.len && at.id.birth == 0 && !file.print.is_distinctive() {
+                    return Ok(Outcome::Changed);
+                }
                 file.move_to(&at, FileState::Rotated, self.now);
             }
         }
@@ -175,7 +181,7 @@ impl Turn<'_> {
 
     /// Removes a file that is finished or can't be found. Returns its archive entry, and whether lines may be
     /// lost.
-    pub fn retire(&mut self, rotated_wait: Duration) -> Option<(Archived, bool)> {
+    pub fn retire(&mut self, rotated_wait: Duration, archive: &[Archived]) -> Option<(Archived, bool)> {
         let mut files = self.cursor.files.iter();
         let index = files.position(|file| match file.state {
             FileState::Live => false,
@@ -198,11 +204,17 @@ impl Turn<'_> {
         })?;
 
         self.flush_line(index);
-        let Generation { at, print, state, at_end, .. } = self.cursor.files.remove(index);
+        let Generation { serial, at, print, state, at_end, .. } = self.cursor.files.remove(index);
         if self.cursor.files.is_empty() && self.input.rules.newline_wait.is_none() {
             self.cursor.assembler.expire(&self.input.rules, Duration::MAX, &mut self.records);
         }
-        Some((Archived { at, print, role: Role::Read, absent: state == FileState::Missing }, !at_end))
+
+        // Compression deletes a file, which frees its inode. Until a search has seen the copy, the entry must
+        // not be absent: the copy of a short file would be taken for a new generation.
+        let was_compressed =
+            archive.iter().any(|old| old.role == Role::CopyOf(serial) && old.at.is_compressed());
+        let absent = state == FileState::Missing || (was_compressed && !at.is_compressed());
+        Some((Archived { at, print, role: Role::Read, absent }, !at_end))
     }
 }
 
@@ -212,7 +224,11 @@ fn check_head(file: &mut Generation, input: &Input, disk: &mut dyn Disk) -> io::
     let head = file_identity::read(disk, &file.at, start, HEAD_LIMIT)?;
     let is_intact = file.print.head.begins(&head);
     if is_intact {
-        file.print.set_head(start, &head);
+        // Bytes past the known length may follow a truncation that a banner hides. With them, the fingerprint
+        // would no longer match the copy that has the unread lines.
+        let end = if file.at.is_compressed() { u64::MAX } else { file.at.len.max(file.print.head.end()) };
+        let known = (end - start).min(head.len() as u64) as usize;
+        file.print.set_head(start, &head[..known]);
         file.framer.prepare(input.encoding, &head);
     }
     Ok(is_intact)

@@ -176,14 +176,18 @@ impl Search<'_> {
         let named = siblings.iter().find(|sibling| sibling.at.id.is(id)).map(|sibling| sibling.at.clone());
         // Without a birth time the inode may have been reused, which a short fingerprint can't show. The
         // order of names can. The inode may have been freed if the file was rotated unseen or compressed.
-        let may_be_freed = file.state == FileState::Live || self.copies_of(file).any(FileStat::is_compressed);
-        let is_ambiguous = id.birth == 0 && may_be_freed && !file.print.is_distinctive();
-        if is_ambiguous
+        let is_ambiguous = id.birth == 0
+            && !file.print.is_distinctive()
             && siblings.iter().any(|sibling| {
                 sibling.at.id == id && sibling.at.len > file.at.len && self.has_rotated_name(sibling)
-            })
-        {
-            return None;
+            });
+        if is_ambiguous {
+            let may_be_freed = file.state == FileState::Live
+                || self.copies_of(file).any(FileStat::is_compressed)
+                || self.has_copy_among(&file.at, &file.print, &self.newly_compressed(siblings));
+            if may_be_freed {
+                return None;
+            }
         }
 
         let at = named

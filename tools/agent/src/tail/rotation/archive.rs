@@ -10,7 +10,7 @@
 //! sibling at most. Other siblings with data become candidates for reading, unless they are another log's or
 //! older than the `cutoff`, before which a new log reads no rotated files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use super::{Candidate, Search};
@@ -26,6 +26,7 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 impl Search<'_> {
     /// Removes the siblings that the archive knows by identity. Returns the entries that weren't found.
     pub(super) fn match_archive(&mut self, siblings: &mut Vec<Sibling>) -> Vec<Archived> {
+        let compressed = self.newly_compressed(siblings);
         let key = |at: &FileStat| (at.id.dev, at.id.ino);
         let mut unknown: BTreeMap<_, _> =
             siblings.drain(..).map(|sibling| (key(&sibling.at), sibling)).collect();
@@ -45,7 +46,10 @@ impl Search<'_> {
                 // A short fingerprint can't show that an inode without a birth time hasn't been reused.
                 _ if at.id.birth == 0
                     && !old.print.is_distinctive()
-                    && (old.absent || old.print.is_blank() || at.is_compressed()) =>
+                    && (old.absent
+                        || old.print.is_blank()
+                        || at.is_compressed()
+                        || self.has_copy_among(&old.at, &old.print, &compressed)) =>
                 {
                     false
                 }
@@ -63,6 +67,23 @@ impl Search<'_> {
 
         siblings.extend(unknown.into_values());
         vanished
+    }
+
+    /// The compressed siblings that the archive doesn't list.
+    pub(super) fn newly_compressed(&self, siblings: &[Sibling]) -> Vec<FileStat> {
+        let known: BTreeSet<_> = self.log.archive.iter().map(|old| (old.at.id, old.at.mtime)).collect();
+        let files = siblings.iter().map(|sibling| &sibling.at);
+        files.filter(|at| at.is_compressed() && !known.contains(&(at.id, at.mtime))).cloned().collect()
+    }
+
+    /// Whether one of `files` matches the fingerprint of `old`, and ends no later than `old` did.
+    pub(super) fn has_copy_among(&mut self, old: &FileStat, print: &Fingerprint, files: &[FileStat]) -> bool {
+        files.iter().any(|file| {
+            let is_copy =
+                print.matches(file, self.disk) && matches!(self.disk.read(file, old.len, &mut [0]), Ok(0));
+            self.disk.close(file.id);
+            is_copy
+        })
     }
 
     /// Whether a generation is missing, or is so short that it may have been truncated without a trace.
