@@ -53,6 +53,8 @@ pub(super) struct World {
     ended: BTreeMap<usize, String>,
     /// The servers whose disks are full or have failed.
     sick: BTreeSet<usize>,
+    /// The ids of the brokers whose disks have been full, failed, hung or corrupt.
+    pub(super) harmed_disks: BTreeSet<i32>,
     /// The faults that have begun and not ended.
     active: Vec<Event>,
     /// What was done to the files of the latest corrupted server.
@@ -169,6 +171,7 @@ impl World {
             topics,
             ended,
             sick,
+            harmed_disks: BTreeSet::new(),
             active,
             corruptions,
             assignments,
@@ -262,6 +265,10 @@ impl World {
     fn begin(&mut self, event: &Event) {
         (0..self.servers.len()).for_each(|at| self.look_after(at));
         self.ended.remove(&event.victim);
+        if matches!(event.fault, Fault::Full | Fault::Fail | Fault::Hang | Fault::Corrupt | Fault::PowerCut) {
+            self.harmed_disks.insert(event.victim as i32 + 1);
+        }
+
         let server = &mut self.servers[event.victim];
         match event.fault {
             Fault::Kill => server.kill(),

@@ -77,7 +77,7 @@ fn survive(
     failures.step("the transactions", || transactions.map(CompactedTransactions::end));
     failures.step("the groups", || ends.map(|ends| groups.map(|group| group.end(&ends))));
     failures.step("the share groups", || queues.into_iter().for_each(ShareConsumers::end));
-    failures.step("the metadata", || truth.end());
+    failures.step("the metadata", || truth.end_after_disk_faults(&world.harmed_disks));
     failures.step("the replicas", || {
         world.wait_in_sync();
         if world.is_tiered() {

@@ -2,7 +2,8 @@
 //! the responses against invariants.
 //!
 //! An isolated broker may be stale, but what it reports was true once: every leader is in the ISR and among
-//! the brokers, the ISR has only replicas, no epoch has two leaders, and epochs never go back.
+//! the brokers, the ISR has only replicas, no epoch has two leaders, and epochs never go back. A live
+//! broker's replica is offline only after a fault of its disk (KIP-112), and then doesn't lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,16 +24,20 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The request timeout.
 const TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// The leader that any broker has reported for each partition and epoch.
+/// What any broker has reported.
 #[derive(Default)]
 struct Said {
+    /// The leader of each partition and epoch.
     leaders: BTreeMap<(i32, i32), i32>,
+    /// The brokers that had an offline replica while they were alive.
+    partly_offline: BTreeSet<i32>,
 }
 
 /// Polls each broker until it is ended.
 pub struct MetadataCheck {
     over: Arc<AtomicBool>,
     responses: Arc<AtomicUsize>,
+    said: Arc<Mutex<Said>>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -69,15 +74,23 @@ impl MetadataCheck {
                 }
             })
         });
-        Self { threads: threads.collect(), over, responses }
+        Self { threads: threads.collect(), over, responses, said }
     }
 
     /// Stops, and panics if an invariant was broken. Returns the number of responses.
     pub fn end(self) -> usize {
+        self.end_after_disk_faults(&BTreeSet::new())
+    }
+
+    /// As [`MetadataCheck::end`], after faults in the disks of the `harmed` brokers.
+    pub fn end_after_disk_faults(self, harmed: &BTreeSet<i32>) -> usize {
         self.over.store(true, Ordering::Release);
         for thread in self.threads {
             thread.join().expect("nobody said what can't be");
         }
+
+        let offline = &self.said.lock().expect("nobody has found a lie").partly_offline;
+        assert!(offline.is_subset(harmed), "{offline:?} had offline replicas, and only {harmed:?} a cause");
         self.responses.load(Ordering::Relaxed)
     }
 }
@@ -102,10 +115,8 @@ fn check(response: &MetadataResponse, epochs: &mut BTreeMap<i32, i32>, said: &mu
             // 0015).
             assert!(isr.is_subset(&replicas), "an impossible ISR: {partition:?}");
             let offline = ids(&partition.offline_replicas);
-            assert!(
-                offline.is_disjoint(&alive) && offline.is_subset(&replicas),
-                "{partition:?} of {alive:?}"
-            );
+            assert!(offline.is_subset(&replicas) && !offline.contains(&leader), "{partition:?}");
+            said.partly_offline.extend(offline.intersection(&alive));
             let code = ErrorCode::new(partition.error_code);
             assert_eq!(code == ErrorCode::LEADER_NOT_AVAILABLE, leader < 0, "{partition:?}");
             let epoch = partition.leader_epoch;
