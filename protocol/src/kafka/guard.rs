@@ -6,8 +6,8 @@
 //!
 //! - If that takes as many bytes, the number was the length of a string or of bytes, and the true length is
 //!   used.
-//! - If it was an array's length, the elements run out of bytes, because the cap exceeds the bytes left and
-//!   each element takes at least one.
+//! - If it was an array's length, the decoding fails. Each element has at least one field, and from then on
+//!   the buffer serves fewer fields than the cap.
 //! - Otherwise it was a plain integer of a non-flexible version. Then the message decodes, every array's
 //!   length was true, and it is safe to decode again without the guard.
 //!
@@ -57,8 +57,6 @@ pub(super) struct GuardedBytes {
 struct Capped {
     announced: usize,
     served: usize,
-    /// Whether the elements, if it's an array's length, may not run out of bytes.
-    fatal: bool,
 }
 
 /// The rest of a number of variable length: `left` more of its bytes, lowest seven bits of `value` first.
@@ -96,8 +94,8 @@ impl GuardedBytes {
     /// Call this once the decoder is done, whether it succeeded or not.
     pub(super) fn verdict(mut self) -> Verdict {
         self.resolve_capped();
-        // Compact lengths can't be mistaken for integers: what was altered there was an array's length.
-        if self.excessive || (self.altered && self.flexible) {
+
+        if self.excessive {
             Verdict::Excessive
         } else if self.altered {
             Verdict::Altered
@@ -108,9 +106,15 @@ impl GuardedBytes {
 
     /// Something other than bytes was read after a capped number, so it wasn't a length of bytes.
     fn resolve_capped(&mut self) {
-        if let Some(capped) = self.capped.take() {
+        let Some(capped) = self.capped.take() else { return };
+
+        if self.flexible {
+            // Compact lengths can't be mistaken for integers, so it was an array's length.
+            self.excessive = true;
+        } else {
             self.altered = true;
-            self.excessive |= capped.fatal;
+            // An array of that length must not decode, or the second pass would trust its announced length.
+            self.fields_left = self.fields_left.min(capped.served - 1);
         }
     }
 
@@ -137,7 +141,7 @@ impl GuardedBytes {
         }
 
         let served = (left + 1).clamp(HARMLESS, ELEMENTS_LIMIT);
-        self.capped = Some(Capped { announced, served, fatal: served <= left });
+        self.capped = Some(Capped { announced, served });
         served
     }
 
@@ -260,8 +264,10 @@ impl ByteBuf for GuardedBytes {
 
 #[cfg(test)]
 mod tests {
-    use kafka_protocol::messages::{CreateTopicsRequest, MetadataRequest};
-    use kafka_protocol::protocol::Decodable;
+    use bytes::BytesMut;
+    use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+    use kafka_protocol::messages::{CreateTopicsRequest, FetchResponse, MetadataRequest};
+    use kafka_protocol::protocol::{Decodable, Encodable};
 
     use super::*;
 
@@ -296,6 +302,27 @@ mod tests {
         let mut guarded = GuardedBytes::new(Bytes::copy_from_slice(&old), false, REQUEST_FIELDS);
         assert!(CreateTopicsRequest::decode(&mut guarded, 2).is_ok());
         assert_eq!(guarded.verdict(), Verdict::Altered);
+    }
+
+    #[test]
+    fn a_large_integer_before_megabytes_of_records_is_no_array() {
+        let records = Bytes::from(vec![7; 2 * ELEMENTS_LIMIT]);
+        let partition = PartitionData::default().with_records(Some(records));
+        let topic = FetchableTopicResponse::default().with_partitions(vec![partition]);
+        let response = FetchResponse::default().with_session_id(i32::MAX).with_responses(vec![topic]);
+        let mut bytes = BytesMut::new();
+        response.encode(&mut bytes, 11).expect("a valid response");
+
+        let mut guarded = GuardedBytes::new(bytes.freeze(), false, RESPONSE_FIELDS);
+        assert!(FetchResponse::decode(&mut guarded, 11).is_ok());
+        assert_eq!(guarded.verdict(), Verdict::Altered);
+    }
+
+    #[test]
+    fn a_false_length_is_rejected_although_the_bytes_hold_as_many_elements_as_its_cap() {
+        let mut old = i32::MAX.to_be_bytes().to_vec();
+        old.resize(old.len() + 2 * ELEMENTS_LIMIT, 0);
+        assert_eq!(metadata(&old, 1), (false, Verdict::Excessive));
     }
 
     #[test]

@@ -91,8 +91,7 @@ fn a_backlog_comes_in_whole_batches_from_each_partition_in_turn() {
         request
     };
     let mut call = |request: FetchRequest| {
-        // Before version 12, the decoder takes the session id of a response above 1 MB for an array's length.
-        let response = client.call(12, &request);
+        let response = client.call(11, &request);
         for topic in &response.responses {
             let len = topic.partitions[0].records.as_ref().map_or(0, |records| records.len());
             assert!([0, batch.len()].contains(&len), "{len} bytes are not one batch");
