@@ -72,5 +72,6 @@ pub use loggos_control::{
 use loggos_control::{client_text, dialer, rejection_log};
 pub use loggos_log as log;
 pub use options::{BrokerOptions, LocalCoordinator};
+pub use repair::repair_request;
 pub use stop_check::{PartitionsAtRisk, StopCheck};
 pub use tasks::TaskFailure;

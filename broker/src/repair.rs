@@ -159,9 +159,10 @@ impl Repairer {
                 .insert(self.dialer.connect(source, tokio::time::Instant::now() + FETCH_TIMEOUT).await.ok()),
         };
         let response = match connection {
-            Some(connection) => {
-                connection.call_at(&request(partition, offset), FETCH_VERSION, FETCH_TIMEOUT).await.ok()
-            }
+            Some(connection) => connection
+                .call_at(&repair_request(partition, offset), FETCH_VERSION, FETCH_TIMEOUT)
+                .await
+                .ok(),
             None => None,
         };
         let Some(data) = response.and_then(|mut response| response.responses.pop()?.partitions.pop()) else {
@@ -169,13 +170,12 @@ impl Repairer {
             return RepairResponse::failed(ErrorCode::NETWORK_EXCEPTION);
         };
 
-        let error = ErrorCode::new(data.error_code);
-        let log_start = Offset::new(data.log_start_offset);
-        RepairResponse { error, log_start, records: data.records.unwrap_or_default() }
+        RepairResponse::from(data)
     }
 }
 
-fn request(partition: &Partition, offset: Offset) -> FetchRequest {
+/// The fetch for another replica's records from `offset` on.
+pub fn repair_request(partition: &Partition, offset: Offset) -> FetchRequest {
     let requested = FetchPartition::default()
         .with_partition(partition.id().raw())
         .with_fetch_offset(offset.raw())

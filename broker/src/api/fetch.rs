@@ -8,7 +8,8 @@ use loggos_protocol::kafka::corruption::REPAIR_TAG;
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use tokio::time::Instant;
 
-use super::fetch_request::{DEBUGGING_REPLICA, Fetch, TOPIC_IDS};
+use super::fetch_request::{DEBUGGING_REPLICA, Fetch};
+use super::fetch_session::TOPIC_IDS;
 use super::guard::{Check, Verdict};
 use super::{Call, EarlyExit, Progress, fetch_consumer, fetch_follower};
 use crate::partition::FetchOrigin;

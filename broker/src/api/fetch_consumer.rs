@@ -8,8 +8,9 @@ use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::TopicId;
 use loggos_protocol::quota::QuotaType;
 
-use super::fetch_read::{collect, keep_whole_batches, look_up, verify_slices};
+use super::fetch_read::{collect, look_up, verify_slices};
 use super::fetch_request::{Fetch, count_traffic};
+use super::fetch_result::keep_whole_batches;
 use super::fetch_session::Session;
 use super::{Outcome, Progress, READ_COMMITTED, RequestContext, stale_clients, throttling};
 use crate::log::LogSlice;

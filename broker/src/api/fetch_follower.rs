@@ -7,8 +7,9 @@ use loggos_protocol::ids::BrokerId;
 use loggos_registry::clock;
 use tokio::time::Instant;
 
-use super::fetch_read::{Limits, collect, keep_whole_batches, verify_slices};
+use super::fetch_read::{Limits, collect, verify_slices};
 use super::fetch_request::{Fetch, count_traffic};
+use super::fetch_result::keep_whole_batches;
 use super::{Outcome, Progress, fetch_pipeline, stale_clients};
 
 /// The most partitions with records for a follower, which acknowledges none before it has written all.

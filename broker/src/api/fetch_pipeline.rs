@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::RequestContext;
-use super::fetch_read::FetchResult;
-use super::fetch_session::{CachedPartition, PartitionKey, Session};
+use super::fetch_result::{FetchResult, advance_cursors};
+use super::fetch_session::{PartitionKey, Session};
 use crate::log::LogSlice;
 use crate::partition::pipelining::{Header, Pipeline};
 use crate::partition::{FetchOrigin, arrival};
@@ -96,21 +96,11 @@ impl FetchPipeline {
         }
     }
 
-    /// Moves the session's cursors past the records of a response, which are whole batches.
+    /// Counts a response against the allowance, and moves the session's cursors past it.
     pub(super) fn respond(&self, session: &mut Session, results: &BTreeMap<PartitionKey, FetchResult>) {
         let slices = results.values().filter_map(|(result, _)| result.records.as_ref());
         self.state.lock().respond(slices.map(LogSlice::len).sum(), clock::moment());
 
-        for (key, (result, _)) in results {
-            if let Some(slice) = &result.records
-                && let Some(CachedPartition { partition: Some(partition), cursor, .. }) = session.get_mut(key)
-            {
-                let stays = cursor.advance(partition.log().offset_after(slice));
-                // Without read-ahead a partition gets records once. The follower then adds it again.
-                if !stays {
-                    session.remove(key);
-                }
-            }
-        }
+        advance_cursors(session, results);
     }
 }

@@ -9,21 +9,21 @@ use std::time::Duration;
 
 use loggos_protocol::acl::Operation::{ClusterAction, Read};
 use loggos_protocol::acl::Resource;
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicName};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, TopicName};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::fetch_response::{FetchedPartition, Transactions};
+use loggos_protocol::kafka::fetch_response::FetchedPartition;
 use tokio::time::Instant;
 
 use super::fetch_backlog::Backlog;
+use super::fetch_result::{
+    FetchResult, has_more_than_offsets, offsets, result_of, select_for_response, without_records,
+};
 use super::fetch_session::{CachedPartition, FetchPartition, IdleOffsets, PartitionKey, Session, Token};
-use super::{Context, Outcome, leader_hints};
+use super::{Context, Outcome};
 use crate::log::LogSlice;
 use crate::offsets_topic;
 use crate::partition::{self, FetchOrigin, Partition};
-use crate::planted::Bug;
 use crate::security::Access;
-
-pub(super) type FetchResult = (FetchedPartition<LogSlice>, Transactions);
 
 /// A read that waits for the tier is repeated this often, which keeps its turn for a download.
 const COLD_POLL: Duration = Duration::from_secs(1);
@@ -75,13 +75,6 @@ impl PartitionRead {
     }
 }
 
-fn has_more_than_offsets(result: &FetchedPartition<LogSlice>) -> bool {
-    result.records.is_some()
-        || result.diverging.is_some()
-        || result.preferred.is_some()
-        || !result.error.is_none()
-}
-
 /// The records that a response has so far.
 #[derive(Default)]
 struct Size {
@@ -100,7 +93,11 @@ impl Limits<'_> {
 
 /// Binds a session's partition to the current local replica, if there is one.
 pub(super) fn look_up(context: &Context, session: &mut Session, requested: FetchPartition) -> Token {
-    session.set(requested, |requested| context.replica(requested.topic(), requested.partition).ok())
+    session.set(requested, |requested| find_replica(context, requested))
+}
+
+pub(super) fn find_replica(context: &Context, requested: &FetchPartition) -> Option<Arc<Partition>> {
+    context.replica(requested.topic(), requested.partition).ok()
 }
 
 /// Reads the due partitions until there is enough data, or until `deadline` or `overtaken`.
@@ -144,25 +141,8 @@ pub(super) async fn collect(
         session.take_moved();
     }
 
-    if !limits.is_full {
-        // An incremental response omits unchanged partitions.
-        results.retain(|key, (result, _)| {
-            let last_sent = session.get(key).and_then(|cached| cached.last_sent);
-            has_more_than_offsets(result) || last_sent != Some(offsets(result))
-        });
-    }
-
-    for (key, (result, _)) in &results {
-        if let Some(cached) = session.get_mut(key) {
-            cached.last_sent = Some(offsets(result));
-        }
-    }
+    select_for_response(session, &mut results, limits.is_full);
     results
-}
-
-/// The offsets that can change without new records. The last stable offset moves only with one of them.
-const fn offsets(result: &FetchedPartition<LogSlice>) -> (Offset, Offset) {
-    (result.high_watermark, result.log_start)
 }
 
 /// Reads the due partitions once. Returns whether the response must be sent at once, as for an error.
@@ -302,61 +282,27 @@ fn read_for_follower(
     read
 }
 
-pub(super) fn without_records(partition: PartitionId, error: ErrorCode) -> FetchResult {
-    let none = Offset::new(-1);
-    let result = FetchedPartition {
-        partition,
-        error,
-        high_watermark: none,
-        log_start: none,
-        diverging: None,
-        leader: None,
-        preferred: None,
-        records: None,
-    };
-    (result, Transactions { last_stable_offset: none, aborted: None })
-}
-
-pub(super) fn idle_result(partition: PartitionId, idle: IdleOffsets, read_committed: bool) -> FetchResult {
-    let IdleOffsets { high_watermark, last_stable_offset, log_start } = idle;
-    let (empty, _) = without_records(partition, ErrorCode::NONE);
-    let transactions = Transactions { last_stable_offset, aborted: read_committed.then(Vec::new) };
-    (FetchedPartition { high_watermark, log_start, ..empty }, transactions)
-}
-
 /// Reads one partition.
 fn read(
     context: &Context,
-    CachedPartition { partition, requested, cursor, .. }: &CachedPartition,
+    cached: &CachedPartition,
     left: usize,
     at_least_one: bool,
     limits: &Limits<'_>,
 ) -> PartitionRead {
-    let (mut result, mut transactions) = without_records(requested.partition, ErrorCode::NONE);
+    let CachedPartition { partition, requested, .. } = cached;
     if !may_read(context, requested, partition.as_deref(), limits) {
-        result.error = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-        return PartitionRead { result: (result, transactions), is_behind: false, waits_for_tier: false };
+        let result = without_records(requested.partition, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        return PartitionRead { result, is_behind: false, waits_for_tier: false };
     }
     let Some(partition) = partition else {
         let absent = context.absent(requested.topic(), requested.partition);
-        result.error = absent.code;
+        let (mut result, transactions) = without_records(requested.partition, absent.code);
         result.leader = absent.leader;
         return PartitionRead { result: (result, transactions), is_behind: false, waits_for_tier: false };
     };
 
-    let read_request = partition::ReadRequest {
-        offset: requested.offset,
-        last_epoch: requested.last_fetched_epoch,
-        is_ahead: false,
-        log_start: requested.log_start,
-        max_bytes: requested.max_bytes.min(left),
-        at_least_one: at_least_one && !Bug::WithholdsLargeBatches.is_planted(),
-        origin: limits.origin,
-        read_committed: limits.read_committed,
-    }
-    .at(*cursor);
-
-    let is_consumer = limits.origin.is_consumer();
+    let read_request = cached.read_request(limits.origin, limits.read_committed, left, at_least_one);
     let read = read_replica(context, partition, read_request, requested.current_leader_epoch, limits);
     let waits_for_tier = match &read {
         Ok(read) => read.is_pending,
@@ -366,36 +312,12 @@ fn read(
     };
     let is_behind = read.as_ref().is_ok_and(|read| is_behind(partition, &read_request, read));
 
-    match read {
-        Ok(read) => {
-            result.high_watermark = read.high_watermark;
-            result.log_start = read.log_start;
-            result.diverging = read.diverging;
-            result.records = read.slice;
-            if limits.avoids_empty_pairs
-                && let Some(slice) = &mut result.records
-            {
-                slice.avoid_empty_pairs();
-            }
-
-            let aborted = read.aborted.iter().map(|aborted| (aborted.producer_id, aborted.first_offset));
-            transactions.aborted = limits.read_committed.then(|| aborted.collect());
-            transactions.last_stable_offset = read.last_stable_offset;
-        }
-        Err(code) => {
-            result.error = code;
-            if code == ErrorCode::OFFSET_OUT_OF_RANGE {
-                result.log_start =
-                    if is_consumer { partition.log_start() } else { partition.log().log_start() };
-                transactions.last_stable_offset = partition.replica.last_stable_offset();
-                result.high_watermark = partition.high_watermark();
-            } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
-                result.leader = leader_hints::successor(partition, context.me);
-            } else if code == ErrorCode::FENCED_LEADER_EPOCH {
-                // The client doesn't know the current epoch yet.
-                result.leader = Some(partition.replica.leader());
-            }
-        }
+    let (mut result, transactions) =
+        result_of(requested.partition, partition, &read_request, read, context.me);
+    if limits.avoids_empty_pairs
+        && let Some(slice) = &mut result.records
+    {
+        slice.avoid_empty_pairs();
     }
     PartitionRead { result: (result, transactions), is_behind, waits_for_tier }
 }
@@ -434,22 +356,6 @@ fn is_behind(partition: &Partition, request: &partition::ReadRequest, read: &par
     };
     // A reader whose log diverges may see nothing until it has truncated.
     read.diverging.is_none() && request.offset < visible_end
-}
-
-/// Drops partial batches, which a client would discard and be charged for again. Returns the remaining bytes.
-pub(super) fn keep_whole_batches(
-    session: &Session,
-    results: &mut BTreeMap<PartitionKey, FetchResult>,
-) -> usize {
-    let mut bytes = 0;
-    for (key, (result, _)) in results {
-        let Some(slice) = &mut result.records else { continue };
-        if let Some(partition) = session.get(key).and_then(|cached| cached.partition.as_ref()) {
-            partition.log().drop_partial_batch(slice);
-        }
-        bytes += slice.len();
-    }
-    bytes
 }
 
 /// Authorizes one read, so that a revoked ACL also stops a session or a fetch that is waiting.

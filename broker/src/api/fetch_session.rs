@@ -9,19 +9,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
+use loggos_protocol::kafka::messages::FetchRequest;
 
+use super::names;
 use super::replicas::Topic;
-use crate::partition::Partition;
 use crate::partition::pipelining::Cursor;
 use crate::partition::waiters::FetchWatch;
+use crate::partition::{FetchOrigin, Partition, ReadRequest};
+use crate::planted::Bug;
 
+/// The first version that names topics by their ids.
+pub(super) const TOPIC_IDS: i16 = 13;
 /// How often a follower's last fetch offsets are applied again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The most partitions per request for which that is done.
 const RECHECK_BATCH: usize = 500;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct FetchPartition {
+pub struct FetchPartition {
     pub topic: TopicName,
     pub topic_id: TopicId,
     /// Whether the request names the topic by its id.
@@ -41,7 +46,7 @@ impl FetchPartition {
     }
 }
 
-pub(super) struct CachedPartition {
+pub struct CachedPartition {
     pub key: PartitionKey,
     pub requested: FetchPartition,
     pub partition: Option<Arc<Partition>>,
@@ -55,9 +60,33 @@ pub(super) struct CachedPartition {
     is_deferred: bool,
 }
 
+impl CachedPartition {
+    /// The next read of this partition, for a response with `left` bytes of room.
+    #[inline]
+    pub fn read_request(
+        &self,
+        origin: FetchOrigin,
+        read_committed: bool,
+        left: usize,
+        at_least_one: bool,
+    ) -> ReadRequest {
+        ReadRequest {
+            offset: self.requested.offset,
+            last_epoch: self.requested.last_fetched_epoch,
+            is_ahead: false,
+            log_start: self.requested.log_start,
+            max_bytes: self.requested.max_bytes.min(left),
+            at_least_one: at_least_one && !Bug::WithholdsLargeBatches.is_planted(),
+            origin,
+            read_committed,
+        }
+        .at(self.cursor)
+    }
+}
+
 /// All that a response says of a partition whose consumer has caught up.
 #[derive(Clone, Copy)]
-pub(super) struct IdleOffsets {
+pub struct IdleOffsets {
     pub high_watermark: Offset,
     pub last_stable_offset: Offset,
     pub log_start: Offset,
@@ -65,13 +94,13 @@ pub(super) struct IdleOffsets {
 
 /// A partition's slot in its session, and its name in notifications. Slots are reused, so a late notification
 /// may cause a needless read of another partition.
-pub(super) type Token = u32;
+pub type Token = u32;
 
 /// A partition's key, with the topic by name or by id as the client gave it.
-pub(super) type PartitionKey = (TopicName, TopicId, PartitionId);
+pub type PartitionKey = (TopicName, TopicId, PartitionId);
 
 /// One session, or a fetch without one.
-pub(super) struct Session {
+pub struct Session {
     pub id: i32,
     pub epoch: i32,
     slots: Vec<Option<CachedPartition>>,
@@ -100,7 +129,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(id: i32) -> Self {
+    pub fn new(id: i32) -> Self {
         Self {
             id,
             epoch: 1,
@@ -121,7 +150,7 @@ impl Session {
         }
     }
 
-    pub(super) fn slot(&self, token: Token) -> Option<&CachedPartition> {
+    pub fn slot(&self, token: Token) -> Option<&CachedPartition> {
         self.slots.get(token as usize)?.as_ref()
     }
 
@@ -142,12 +171,35 @@ impl Session {
         self.tokens.first_key_value().map(|(key, token)| (key, *token))
     }
 
-    pub(super) fn partitions(&self) -> impl Iterator<Item = &CachedPartition> {
+    pub fn partitions(&self) -> impl Iterator<Item = &CachedPartition> {
         self.slots.iter().flatten()
     }
 
     pub(super) fn partition_count(&self) -> usize {
         self.tokens.len()
+    }
+
+    /// Applies the partitions that a request adds, changes and forgets.
+    pub fn update(
+        &mut self,
+        version: i16,
+        body: &FetchRequest,
+        origin: FetchOrigin,
+        find_replica: impl Fn(&FetchPartition) -> Option<Arc<Partition>> + Copy,
+    ) {
+        self.is_follower = matches!(origin, FetchOrigin::Follower(..));
+        if is_full(body) {
+            self.begin_full_request();
+            set_partitions(version, body, self, find_replica);
+            self.end_full_request();
+        } else {
+            forget_partitions(version, body, self);
+            set_partitions(version, body, self, find_replica);
+            // A partition that was absent when the session began may have arrived.
+            for requested in self.absent() {
+                self.set(requested, find_replica);
+            }
+        }
     }
 
     /// Forgets the order and the backlog of earlier requests. The caller then sets all partitions.
@@ -172,7 +224,7 @@ impl Session {
     }
 
     /// Adds or updates a partition, and makes it due. `find_replica` is spared if it is idle and unchanged.
-    pub(super) fn set(
+    pub fn set(
         &mut self,
         requested: FetchPartition,
         find_replica: impl FnOnce(&FetchPartition) -> Option<Arc<Partition>>,
@@ -352,6 +404,60 @@ impl Session {
     pub(super) fn take_moved(&mut self) {
         for token in self.watch.take_moved() {
             self.make_due(token);
+        }
+    }
+}
+
+/// Epoch 0 creates a session and -1 has none. All later requests are incremental.
+pub const fn is_full(body: &FetchRequest) -> bool {
+    body.session_epoch <= 0
+}
+
+/// Takes the partitions out of the session that the request has forgotten.
+fn forget_partitions(version: i16, body: &FetchRequest, session: &mut Session) {
+    for topic in &body.forgotten_topics_data {
+        let (name, id) = if version >= TOPIC_IDS {
+            (TopicName::new(""), TopicId::new(topic.topic_id))
+        } else {
+            (names::topic(&topic.topic), TopicId::NONE)
+        };
+        for partition in &topic.partitions {
+            session.remove(&(name.clone(), id, PartitionId::new(*partition)));
+        }
+    }
+}
+
+/// Applies the request's added and changed partitions to the session.
+fn set_partitions(
+    version: i16,
+    body: &FetchRequest,
+    session: &mut Session,
+    find_replica: impl Fn(&FetchPartition) -> Option<Arc<Partition>> + Copy,
+) {
+    let by_id = version >= TOPIC_IDS;
+    let no_name = TopicName::new("");
+    for topic in &body.topics {
+        let topic_id = if by_id { TopicId::new(topic.topic_id) } else { TopicId::NONE };
+        let name = if by_id { no_name.clone() } else { names::topic(&topic.topic) };
+        for data in &topic.partitions {
+            let id = PartitionId::new(data.partition);
+            let requested = FetchPartition {
+                topic: name.clone(),
+                topic_id,
+                by_id,
+                partition: id,
+                offset: Offset::new(data.fetch_offset),
+                max_bytes: usize::try_from(data.partition_max_bytes).unwrap_or(0),
+                current_leader_epoch: LeaderEpoch::new(data.current_leader_epoch),
+                last_fetched_epoch: LeaderEpoch::new(data.last_fetched_epoch),
+                log_start: Offset::new(data.log_start_offset),
+            };
+            let token = session.set(requested, find_replica);
+            if session.is_follower
+                && let Some(cached) = session.slot_mut(token)
+            {
+                cached.cursor.update(data);
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use loggos_protocol::kafka::messages::ProduceRequest;
 use loggos_protocol::kafka::{ApiKey, ErrorCode, Request};
 
 use super::departed::is_librdkafka;
-use super::fetch_read::{FetchResult, without_records};
+use super::fetch_result::{FetchResult, without_records};
 use super::fetch_session::{PartitionKey, Session};
 use super::{Connection, Context, RequestContext};
 

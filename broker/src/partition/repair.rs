@@ -7,6 +7,7 @@ use bytes::Bytes;
 use loggos_protocol::batch::{self, Batch, Limits};
 use loggos_protocol::ids::{BrokerId, Offset};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_registry::clock;
 
 use super::Partition;
@@ -20,6 +21,14 @@ pub struct RepairResponse {
     /// The replica's log start offset, which is valid without an error or with `OFFSET_OUT_OF_RANGE`.
     pub log_start: Offset,
     pub records: Bytes,
+}
+
+impl From<PartitionData> for RepairResponse {
+    fn from(data: PartitionData) -> Self {
+        let error = ErrorCode::new(data.error_code);
+        let log_start = Offset::new(data.log_start_offset);
+        Self { error, log_start, records: data.records.unwrap_or_default() }
+    }
 }
 
 impl RepairResponse {
