@@ -1,27 +1,29 @@
-//! Fetch sessions between brokers: the production `FollowerSession` on one side, and the production cursors
-//! and `Partition::read` on the other. A connection keeps its messages in order, so a lost one stalls it.
+//! Fetch sessions between brokers: the production `FollowerSession` on one side, and the production `Session`
+//! and `fetch_result` on the other. A connection keeps its messages in order, so a lost one stalls it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use loggos_broker::api::fetch_result::{self, FetchResult};
+use loggos_broker::api::fetch_session::{FetchPartition, PartitionKey, Session};
 use loggos_broker::log::Log;
 use loggos_broker::partition::changes::Subscription;
 use loggos_broker::partition::follower_session::FollowerSession;
-use loggos_broker::partition::pipelining::{Cursor, Header, Pipeline};
+use loggos_broker::partition::pipelining::{Header, Pipeline};
 use loggos_broker::partition::{
-    FetchOrigin, Partition, Read, ReadRequest, RepairResponse, arrival, follower,
+    FetchOrigin, Partition, Read, ReadRequest, RepairResponse, Table, arrival, follower,
 };
+use loggos_broker::repair_request;
+use loggos_protocol::frame::PREFIX_LEN;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId};
-use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
-use loggos_protocol::kafka::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
+use loggos_protocol::kafka::{ApiKey, ErrorCode, RequestHeader, api, decode_response};
 use loggos_registry::clock;
 use rand::RngExt;
 
-use crate::registry::TOPIC_ID;
 use crate::world::{Address, BrokerEvent, Event, World};
 
 /// How long a follower waits for a response before it connects again.
@@ -30,6 +32,10 @@ const REQUEST_TIMEOUT_MS: i64 = 160;
 const CONNECTIONS_MAX: usize = 12;
 /// The share of connections on which one side is of a version without pipelining.
 const UNPIPELINED: f64 = 0.2;
+/// The version in which followers and repairs fetch.
+const FETCH_VERSION: i16 = 17;
+/// The limit of a response to a repair, so small that a hole takes several fetches.
+const REPAIR_BYTES: usize = 500;
 
 /// The receiving end of a connection, which puts messages back in the order of their session epochs.
 struct Inbox<T> {
@@ -68,7 +74,7 @@ pub struct FetchSession {
     queue: VecDeque<(FetchRequest, Option<u64>)>,
     /// Whether the first of them has been applied to the session, and waits for records.
     is_parked: bool,
-    partitions: BTreeMap<i32, (FetchPartition, Cursor)>,
+    partitions: Session,
     pipeline: Pipeline,
 }
 
@@ -76,19 +82,76 @@ impl FetchSession {
     fn origin(&self, request: &FetchRequest) -> FetchOrigin {
         FetchOrigin::Follower(self.from.broker, BrokerEpoch::new(request.replica_state.replica_epoch))
     }
+}
 
-    /// Applies the first request, as the fetch handler's `update` does.
-    fn update(&mut self) {
-        let (request, _) = &self.queue[0];
-        for id in request.forgotten_topics_data.iter().flat_map(|topic| &topic.partitions) {
-            self.partitions.remove(id);
+/// The reads for one response.
+#[derive(Default)]
+struct Reads {
+    results: BTreeMap<PartitionKey, FetchResult>,
+    /// The bytes of the results' slices, in their order.
+    records: VecDeque<Bytes>,
+    /// Whether any records were read at a cursor, ahead of the fetch offset.
+    is_ahead: bool,
+}
+
+impl Reads {
+    /// Reads up to `max_bytes` of every partition. The fetch handler reads only those that are due.
+    fn of(session: &mut Session, table: &Table, me: BrokerId, origin: FetchOrigin, max_bytes: usize) -> Self {
+        let mut all = Vec::from_iter(session.partitions().map(|cached| cached.requested.clone()));
+        all.sort_by_key(|requested| (requested.topic_id, requested.partition));
+
+        let mut reads = Self::default();
+        for requested in all {
+            // The replica may have been replaced since the last read.
+            let token = session.set(requested, |requested| find_replica(table, requested));
+            let cached = session.slot(token).unwrap();
+            let id = cached.requested.partition;
+            let Some(partition) = &cached.partition else {
+                let absent = fetch_result::without_records(id, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+                reads.results.insert(cached.key.clone(), absent);
+                continue;
+            };
+
+            let request = cached.read_request(origin, false, max_bytes, true);
+            let found = read(partition, request, cached.requested.current_leader_epoch);
+            if let Ok((_, bytes)) = &found
+                && !bytes.is_empty()
+            {
+                reads.records.push_back(bytes.clone());
+                reads.is_ahead |= request.is_ahead;
+            }
+
+            let result = fetch_result::result_of(id, partition, &request, found.map(|(read, _)| read), me);
+            reads.results.insert(cached.key.clone(), result);
         }
-        for entry in request.topics.iter().flat_map(|topic| &topic.partitions) {
-            let (requested, cursor) = self.partitions.entry(entry.partition).or_default();
-            cursor.update(entry);
-            *requested = entry.clone();
-        }
+        reads
     }
+
+    /// The response as its receiver decodes it.
+    fn into_response(self, request: &FetchRequest, session: &Session) -> FetchResponse {
+        let Self { results, mut records, .. } = self;
+        let api = api::find(ApiKey::Fetch as i16).unwrap();
+        let header = RequestHeader { api, version: FETCH_VERSION, correlation_id: 0, client_id: None };
+
+        let mut frame: Vec<u8> = Vec::new();
+        for part in fetch_result::encode_response(&header, request, session, results, &[]) {
+            let bytes = match part {
+                Part::Bytes(bytes) => bytes,
+                // The slice may have lost a partial batch since it was read.
+                Part::Records(slice) => records.pop_front().unwrap().slice(..slice.len()),
+            };
+            frame.extend_from_slice(&bytes);
+        }
+        assert!(records.is_empty(), "a response has all records that were read for it");
+
+        let frame = Bytes::from(frame).slice(PREFIX_LEN..);
+        let (_, response) = decode_response::<FetchRequest>(frame, FETCH_VERSION).unwrap();
+        response
+    }
+}
+
+fn find_replica(table: &Table, requested: &FetchPartition) -> Option<Arc<Partition>> {
+    table.get_by_id(requested.topic_id, requested.partition)
 }
 
 fn instant(now: i64) -> Instant {
@@ -177,7 +240,7 @@ impl World {
                 requests: Inbox::new(),
                 queue: VecDeque::new(),
                 is_parked: false,
-                partitions: BTreeMap::new(),
+                partitions: Session::new(0),
                 pipeline: Pipeline::default(),
             };
             process.fetch_sessions.insert(connection, session);
@@ -210,7 +273,10 @@ impl World {
             let is_overtaken = number.is_some_and(|number| session.pipeline.is_overtaken(number));
             let is_new = !std::mem::replace(&mut session.is_parked, true);
             if is_new {
-                session.update();
+                let (origin, table) = (session.origin(request), &process.table);
+                session
+                    .partitions
+                    .update(FETCH_VERSION, request, origin, |requested| find_replica(table, requested));
             }
             if !self.respond(leader, connection, is_overtaken || wait == 0 || timed_out == Some(turn)) {
                 if is_new {
@@ -234,21 +300,15 @@ impl World {
         let Some(partition) = process.and_then(|process| process.partition(id)) else {
             return RepairResponse::failed(ErrorCode::NETWORK_EXCEPTION);
         };
-        let read_request = ReadRequest {
-            offset,
-            last_epoch: LeaderEpoch::NONE,
-            is_ahead: false,
-            log_start: Offset::ZERO,
-            max_bytes: 500,
-            at_least_one: true,
-            origin: FetchOrigin::Repairer,
-            read_committed: false,
-        };
-        let (error, records) = match read(&partition, read_request, LeaderEpoch::NONE) {
-            Ok((_, records)) => (ErrorCode::NONE, records),
-            Err(error) => (error, Bytes::new()),
-        };
-        RepairResponse { error, log_start: partition.log().log_start(), records }
+
+        let table = &self.running[&source].table;
+        let (request, origin) = (repair_request(&partition, offset), FetchOrigin::Repairer);
+        let mut session = Session::new(0);
+        session.update(FETCH_VERSION, &request, origin, |requested| find_replica(table, requested));
+
+        let reads = Reads::of(&mut session, table, source, origin, REPAIR_BYTES);
+        let mut response = reads.into_response(&request, &session);
+        RepairResponse::from(response.responses[0].partitions.remove(0))
     }
 
     /// Responds to the waiting requests after an append.
@@ -264,26 +324,25 @@ impl World {
         let session = process.fetch_sessions.get_mut(&connection).unwrap();
         let (request, number) = &session.queue[0];
         let (origin, turn, is_pipelined) = (session.origin(request), request.session_epoch, number.is_some());
-        let (allows_records, mut parts, mut is_ahead) = (request.max_bytes > 0, Vec::new(), false);
-        session.partitions.retain(|id, (requested, cursor)| {
-            if !allows_records {
-                return true;
+
+        let partitions = &mut session.partitions;
+        let mut reads = Reads::default();
+        if request.max_bytes > 0 {
+            reads = Reads::of(partitions, &process.table, leader, origin, max_bytes);
+            let has_news =
+                reads.results.values().any(|(result, _)| fetch_result::has_more_than_offsets(result));
+            if !is_due && !has_news {
+                return false;
             }
-            let report = ReadRequest::report(origin, requested);
-            let read_request = ReadRequest { max_bytes, at_least_one: true, ..report }.at(*cursor);
-            let partition = process.table.get_by_id(TOPIC_ID, PartitionId::new(*id));
-            let (data, end) = partition_data(partition.as_deref(), requested, read_request);
-            let stays = !is_pipelined || !has_records(&data) || cursor.advance(end);
-            is_ahead |= read_request.is_ahead && has_records(&data);
-            parts.push(data);
-            stays
-        });
-        let is_news = |data: &PartitionData| {
-            data.error_code != 0 || data.diverging_epoch.epoch >= 0 || has_records(data)
-        };
-        if !is_due && allows_records && !parts.iter().any(is_news) {
-            return false;
         }
+
+        fetch_result::keep_whole_batches(partitions, &mut reads.results);
+        if is_pipelined {
+            fetch_result::advance_cursors(partitions, &reads.results);
+        }
+        let is_ahead = reads.is_ahead;
+        let response = Box::new(reads.into_response(request, partitions));
+
         let to = session.from;
         session.queue.pop_front();
         session.is_parked = false;
@@ -291,8 +350,6 @@ impl World {
         if is_ahead {
             self.count("read ahead");
         }
-        let topic = FetchableTopicResponse::default().with_topic_id(TOPIC_ID.raw()).with_partitions(parts);
-        let response = Box::new(FetchResponse::default().with_responses(vec![topic]));
         self.send(Event::Broker(to, BrokerEvent::Fetched { connection, turn, response }));
         true
     }
@@ -331,36 +388,5 @@ impl World {
             }
             self.fetch(broker);
         }
-    }
-}
-
-fn has_records(data: &PartitionData) -> bool {
-    data.records.as_ref().is_some_and(|bytes| !bytes.is_empty())
-}
-
-/// A partition of a response, and the offset after its records.
-fn partition_data(
-    partition: Option<&Partition>,
-    request: &FetchPartition,
-    read_request: ReadRequest,
-) -> (PartitionData, Option<Offset>) {
-    let mut data = PartitionData::default().with_partition_index(request.partition);
-    let Some(partition) = partition else {
-        return (data.with_error_code(ErrorCode::NOT_LEADER_OR_FOLLOWER.raw()), None);
-    };
-    data.log_start_offset = partition.log().log_start().raw();
-    match read(partition, read_request, LeaderEpoch::new(request.current_leader_epoch)) {
-        Ok((mut read, mut bytes)) => {
-            if let Some((epoch, end)) = read.diverging {
-                (data.diverging_epoch.epoch, data.diverging_epoch.end_offset) = (epoch.raw(), end.raw());
-            }
-            let end = read.slice.as_mut().and_then(|slice| {
-                partition.log().drop_partial_batch(slice);
-                bytes.truncate(slice.len());
-                partition.log().offset_after(slice)
-            });
-            (data.with_high_watermark(read.high_watermark.raw()).with_records(Some(bytes)), end)
-        }
-        Err(code) => (data.with_error_code(code.raw()), None),
     }
 }
