@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use loggos_broker::api::fetch_result::{self, FetchResult};
-use loggos_broker::api::fetch_session::{FetchPartition, PartitionKey, Session};
+use loggos_broker::api::fetch_session::{FetchPartition, PartitionKey, Session, is_full};
 use loggos_broker::log::Log;
 use loggos_broker::partition::changes::Subscription;
 use loggos_broker::partition::follower_session::FollowerSession;
@@ -336,6 +336,7 @@ impl World {
             }
         }
 
+        fetch_result::select_for_response(partitions, &mut reads.results, is_full(request));
         fetch_result::keep_whole_batches(partitions, &mut reads.results);
         if is_pipelined {
             fetch_result::advance_cursors(partitions, &reads.results);
