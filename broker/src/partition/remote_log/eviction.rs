@@ -57,10 +57,7 @@ impl RemoteLog {
     }
 
     /// Keeps the active segment small beside a disk of `disk_bytes`, since only closed ones are evicted.
-    ///
-    /// # Errors
-    /// The log's.
-    pub fn roll_for_eviction(&self, disk_bytes: u64, now: Timestamp) -> Result<(), LogError> {
+    fn roll_for_eviction(&self, disk_bytes: u64, now: Timestamp) -> Result<(), LogError> {
         let config = self.replica.config();
         if !config.remote_storage_enable || config.cleanup_policy.compact {
             return Ok(());
@@ -119,10 +116,7 @@ impl RemoteLog {
     }
 
     /// Deletes the local records before the head's start. Waits for the disk.
-    ///
-    /// # Errors
-    /// The log's.
-    pub fn follow_head_start(&self) -> Result<(), LogError> {
+    fn follow_head_start(&self) -> Result<(), LogError> {
         let start =
             self.led_head().map_or(Offset::ZERO, |(_, head)| head.start.min(self.replica.high_watermark()));
         if start > self.log.log_start() {
