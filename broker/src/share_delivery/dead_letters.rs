@@ -18,15 +18,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::claim::{Attempts, Claim};
-use super::letter::{self, LetterBatch};
+use super::letter::{self, LetterBatch, LetterError};
 use super::{Services, Shares};
 use crate::config::TopicConfig;
 use crate::config::keys::topic::{errors_deadletterqueue_group_enable as ENABLE, max_message_bytes};
-use crate::controller::{AdminError, FeatureError, TopicSpec};
+use crate::controller::{FeatureError, TopicSpec};
 use crate::metadata::TopicView;
 use crate::partition::remote_log::cold::Unready;
 use crate::tasks;
-use crate::transaction::PeerError;
 
 /// The batches that are built at the same time, each in the memory of one source batch and one record.
 const BUILDERS: usize = 2;
@@ -36,37 +35,6 @@ const ALL_BATCHES_BYTES: usize = 16 << 20;
 const IDLE_TIME: Duration = Duration::from_secs(600);
 const PRODUCE_TIMEOUT: Duration = Duration::from_millis(2500);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-
-#[derive(Debug, thiserror::Error)]
-enum LetterError {
-    #[error("the topic {0} doesn't exist")]
-    NoTopic(TopicName),
-    #[error("the topic {0} lacks errors.deadletterqueue.group.enable=true")]
-    NotEnabled(TopicName),
-    #[error("the topic {0} is compacted, which would remove letters")]
-    Compacted(TopicName),
-    #[error("the topic can't be created: {0}")]
-    Create(#[from] AdminError),
-    #[error("no producer id is available: {0}")]
-    ProducerId(AdminError),
-    #[error("the record can't be read: {0}")]
-    Read(ErrorCode),
-    #[error("the group's state can't be stored: {0}")]
-    Store(ErrorCode),
-    #[error("the record is being downloaded from the object store")]
-    Downloading,
-    #[error("the leader of {0} doesn't respond")]
-    Unreachable(TopicName),
-    #[error("the topic {0} rejects the letters: {1}")]
-    Rejected(TopicName, ErrorCode),
-}
-
-impl LetterError {
-    /// Whether any other batch for this target would fail too.
-    fn is_outage(&self) -> bool {
-        matches!(self, Self::Unreachable(_)) || matches!(self, Self::Rejected(_, code) if code.retriable())
-    }
-}
 
 type Target = (TopicName, PartitionId);
 
@@ -196,11 +164,7 @@ impl Writer {
 
         let sent = self.services.peers.produce(&topic, *partition, letters.batch.to_bytes(), PRODUCE_TIMEOUT);
         let produced = sent.await;
-        letters.conclude(claim, &produced);
-        produced.map_err(|error| match error {
-            PeerError::Rejected(code) => LetterError::Rejected(name.clone(), code),
-            _ => LetterError::Unreachable(name.clone()),
-        })
+        letters.conclude(claim, name, produced)
     }
 
     async fn build(&self, claim: &Arc<Claim>, max_bytes: usize) -> Result<Option<LetterBatch>, LetterError> {

@@ -22,6 +22,7 @@ use loggos_share::{Cause, Fate, Letters, SharePartition, len};
 use super::claim::{Claim, LOST};
 use super::{Shares, acquire};
 use crate::config::GroupConfig;
+use crate::controller::AdminError;
 use crate::partition::Partition;
 use crate::partition::remote_log::cold::Unready;
 use crate::planted::Bug;
@@ -32,6 +33,37 @@ const BATCH_LETTERS: usize = 2000;
 const BATCH_BYTES: usize = 512 << 10;
 /// A decoded header takes 32 times the memory of an empty one in a batch.
 const HEADERS_MAX: usize = 100_000;
+
+#[derive(Debug, thiserror::Error)]
+pub enum LetterError {
+    #[error("the topic {0} doesn't exist")]
+    NoTopic(TopicName),
+    #[error("the topic {0} lacks errors.deadletterqueue.group.enable=true")]
+    NotEnabled(TopicName),
+    #[error("the topic {0} is compacted, which would remove letters")]
+    Compacted(TopicName),
+    #[error("the topic can't be created: {0}")]
+    Create(#[from] AdminError),
+    #[error("no producer id is available: {0}")]
+    ProducerId(AdminError),
+    #[error("the record can't be read: {0}")]
+    Read(ErrorCode),
+    #[error("the group's state can't be stored: {0}")]
+    Store(ErrorCode),
+    #[error("the record is being downloaded from the object store")]
+    Downloading,
+    #[error("the leader of {0} doesn't respond")]
+    Unreachable(TopicName),
+    #[error("the topic {0} rejects the letters: {1}")]
+    Rejected(TopicName, ErrorCode),
+}
+
+impl LetterError {
+    /// Whether any other batch for this target would fail too.
+    pub(super) fn is_outage(&self) -> bool {
+        matches!(self, Self::Unreachable(_)) || matches!(self, Self::Rejected(_, code) if code.retriable())
+    }
+}
 
 pub struct LetterBatch {
     pub batch: Batch,
@@ -56,17 +88,29 @@ impl LetterBatch {
         claim.change(|state| state.prepare_letters(&self.letters, &self.fates, id, sequence)).ok()?
     }
 
-    /// Takes the outcome of producing the batch to its target.
-    pub fn conclude(&self, claim: &Arc<Claim>, produced: &Result<(), PeerError>) {
-        match produced {
+    /// Takes the outcome of producing the batch to `target`.
+    ///
+    /// # Errors
+    /// If the target has rejected the batch, or hasn't responded.
+    pub fn conclude(
+        &self,
+        claim: &Arc<Claim>,
+        target: &TopicName,
+        produced: Result<(), PeerError>,
+    ) -> Result<(), LetterError> {
+        let outcome = produced.map_err(|error| match error {
+            PeerError::Rejected(code) => LetterError::Rejected(target.clone(), code),
+            _ => LetterError::Unreachable(target.clone()),
+        });
+
+        match &outcome {
             Ok(()) => self.confirm(claim),
-            Err(PeerError::Rejected(_)) if Bug::ConfirmsUnsentLetters.is_planted() => self.confirm(claim),
-            Err(PeerError::Rejected(code)) if !code.retriable() => {
-                _ = claim.change(SharePartition::abort_letters)
-            }
+            Err(LetterError::Rejected(..)) if Bug::ConfirmsUnsentLetters.is_planted() => self.confirm(claim),
             // The target may have the batch, so it stays pending and is repeated with its sequence.
-            Err(_) => {}
+            Err(error) if error.is_outage() => {}
+            Err(_) => _ = claim.change(SharePartition::abort_letters),
         }
+        outcome
     }
 
     /// Finishes the records, once the target has the batch.

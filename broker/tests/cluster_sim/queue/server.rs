@@ -8,7 +8,7 @@ use loggos_broker::partition::remote_log::cold::ColdReads;
 use loggos_broker::share_delivery::letter::LetterBatch;
 use loggos_broker::share_delivery::{Budget, Claim, Inbox, SessionGuard, Shares};
 use loggos_broker::transaction::PeerError;
-use loggos_protocol::ids::{PartitionId, ProducerId, Sequence};
+use loggos_protocol::ids::{PartitionId, ProducerId, Sequence, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::Op;
 use loggos_share::{Acknowledgements, NodeStat, Tally, Write};
@@ -189,6 +189,7 @@ impl Queue {
 
     /// Sends the batches that are stored, also those of a replaced leader. Some responses are lost.
     fn send_letters(&mut self, server: &mut Server) {
+        let target = TopicName::new("dlq");
         for (claim, letters, write) in std::mem::take(&mut server.letters) {
             match claim.durable() {
                 Ok(durable) if durable < write => server.letters.push((claim, letters, write)),
@@ -198,9 +199,12 @@ impl Queue {
                     }
                     let has_response = self.world.rng.random_bool(0.7);
                     let produced = if has_response { Ok(()) } else { Err(PeerError::NoResponse) };
-                    letters.conclude(&claim, &produced);
+                    let _ = letters.conclude(&claim, &target, produced);
                 }
-                Ok(_) => letters.conclude(&claim, &Err(PeerError::Rejected(ErrorCode::NOT_ENOUGH_REPLICAS))),
+                Ok(_) => {
+                    let rejection = PeerError::Rejected(ErrorCode::NOT_ENOUGH_REPLICAS);
+                    let _ = letters.conclude(&claim, &target, Err(rejection));
+                }
                 Err(_) => {}
             }
         }
