@@ -10,9 +10,9 @@ use loggos_registry::Registry;
 use tokio::time::{Instant, timeout_at};
 
 use super::PartitionKey;
-use super::states::{self, ByTopic};
-use crate::config::OffsetReset;
+use super::states::{self, ByTopic, States};
 use crate::config::keys::group::loggos_share_retention_hold_topics as TOPICS;
+use crate::config::{GroupConfig, OffsetReset};
 use crate::disk_health::usage;
 use crate::partition::holds::Hold;
 use crate::partition::{Partition, Table};
@@ -44,9 +44,7 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
     let mut holds: BTreeMap<PartitionKey, Vec<Hold>> = BTreeMap::new();
     for group in holders {
         let config = view.group_config(&group, &broker);
-        let topics = config.loggos_share_retention_hold_topics.iter();
-        let ids = topics.filter_map(|name| table.topic_id(&TopicName::new(name.as_str())));
-        let held: ByTopic = ids.filter_map(|id| Some((id, local.get(&id)?.clone()))).collect();
+        let held = held_partitions(&config, table, &local);
         if held.is_empty() {
             continue;
         }
@@ -54,24 +52,10 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
         let states = timeout_at(deadline, states::of_group(registry.session(), &group, &held)).await;
         let states = states.ok().and_then(Result::ok);
         for key in held.iter().flat_map(|(topic, ids)| ids.iter().map(|id| (*topic, *id))) {
-            let start = match states.as_ref().map(|states| states.get(&key)) {
-                // The group has no state in this partition.
-                Some(None) => continue,
-                Some(Some(Ok(None))) if matches!(config.share_auto_offset_reset, OffsetReset::Latest) => {
-                    // The group has yet to start, and will skip the existing records.
-                    continue;
-                }
-                Some(Some(Ok(Some(stored)))) => stored.start(),
-                // The start is unknown, so the group may need every record.
-                _ => Offset::ZERO,
-            };
-            holds.entry(key).or_default().push(Hold {
-                group: group.clone(),
-                start,
-                max_ms: config.loggos_share_retention_hold_ms,
-                max_bytes: config.loggos_share_retention_hold_bytes,
-                is_disk_filling: filling.iter().any(|dir| dir.holds(key.0, key.1)),
-            });
+            let is_disk_filling = filling.iter().any(|dir| dir.holds(key.0, key.1));
+            if let Some(hold) = hold_on(key, &group, &config, states.as_ref(), is_disk_filling) {
+                holds.entry(key).or_default().push(hold);
+            }
         }
     }
 
@@ -79,4 +63,41 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
         let own = holds.remove(&(partition.topic_id(), partition.id())).unwrap_or_default();
         partition.retention.set_holds(own);
     }
+}
+
+/// Those of the `local` partitions whose retention waits for a group with this `config`.
+pub fn held_partitions(config: &GroupConfig, table: &Table, local: &ByTopic) -> ByTopic {
+    let topics = config.loggos_share_retention_hold_topics.iter();
+    let ids = topics.filter_map(|name| table.topic_id(&TopicName::new(name.as_str())));
+    ids.filter_map(|id| Some((id, local.get(&id)?.clone()))).collect()
+}
+
+/// A group's hold on one of its held partitions, unless it needs no record there. Its `states` are `None` if
+/// they couldn't be read.
+pub fn hold_on(
+    key: PartitionKey,
+    group: &GroupId,
+    config: &GroupConfig,
+    states: Option<&States>,
+    is_disk_filling: bool,
+) -> Option<Hold> {
+    let start = match states.map(|states| states.get(&key)) {
+        // The group has no state in this partition.
+        Some(None) => return None,
+        Some(Some(Ok(None))) if matches!(config.share_auto_offset_reset, OffsetReset::Latest) => {
+            // The group has yet to start, and will skip the existing records.
+            return None;
+        }
+        Some(Some(Ok(Some(stored)))) => stored.start(),
+        // The start is unknown, so the group may need every record.
+        _ => Offset::ZERO,
+    };
+
+    Some(Hold {
+        group: group.clone(),
+        start,
+        max_ms: config.loggos_share_retention_hold_ms,
+        max_bytes: config.loggos_share_retention_hold_bytes,
+        is_disk_filling,
+    })
 }

@@ -59,6 +59,8 @@ impl Queue {
             ("loggos.share.retry.backoff.ms", world.any(&["0", "100"])),
             ("loggos.share.extra.attempts", if is_held { "0" } else { "1" }),
             ("loggos.share.retention.hold.topics", if is_held { TOPIC } else { "" }),
+            ("loggos.share.retention.hold.ms", "60000"),
+            ("loggos.share.retention.hold.bytes", "1048576"),
             ("errors.deadletterqueue.topic.name", world.any(&["", "dlq", "dlq"])),
             ("errors.deadletterqueue.copy.record.enable", "true"),
         ];

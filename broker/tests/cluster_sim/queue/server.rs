@@ -1,14 +1,14 @@
 //! The calls that a broker's tasks and its members' requests make into `Shares`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use loggos_broker::partition::Partition;
-use loggos_broker::partition::holds::Hold;
 use loggos_broker::partition::remote_log::cold::ColdReads;
 use loggos_broker::share_delivery::letter::LetterBatch;
-use loggos_broker::share_delivery::{Budget, Claim, Inbox, SessionGuard, Shares};
+use loggos_broker::share_delivery::{Budget, Claim, Inbox, SessionGuard, Shares, holds};
 use loggos_broker::transaction::PeerError;
-use loggos_protocol::ids::{PartitionId, ProducerId, Sequence, TopicName};
+use loggos_protocol::ids::{BrokerId, PartitionId, ProducerId, Sequence, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::Op;
 use loggos_share::{Acknowledgements, NodeStat, Tally, Write};
@@ -68,6 +68,7 @@ impl Queue {
         for partition in partitions.iter().filter(|partition| partition.leads()) {
             self.read_records(partition);
             if self.world.rng.random_bool(0.1) {
+                self.refresh_holds(broker, partition);
                 self.expire(partition);
             }
         }
@@ -115,17 +116,25 @@ impl Queue {
         }
     }
 
+    /// The group's state is always readable, and the disk never counts as filling.
+    fn refresh_holds(&self, broker: BrokerId, partition: &Partition) {
+        let table = &self.world.running[&broker].table;
+        let config = self.world.registry.view.group_config(&self.group, &table.configs());
+        let id = partition.id();
+        let local = BTreeMap::from([(TOPIC_ID, vec![id])]);
+        if holds::held_partitions(&config, table, &local).is_empty() {
+            return;
+        }
+
+        let key = (TOPIC_ID, id);
+        let states = BTreeMap::from([(key, Ok(Some(self.books[&id].stored())))]);
+        let hold = holds::hold_on(key, &self.group, &config, Some(&states), false);
+        partition.retention.set_holds(Vec::from_iter(hold));
+    }
+
     fn expire(&mut self, partition: &Partition) {
         let history = self.world.histories.get_mut(&partition.id()).unwrap();
         let (before, start) = (partition.log_start(), self.books[&partition.id()].stored().start());
-        let hold = Hold {
-            group: self.group.clone(),
-            start,
-            max_ms: 60_000,
-            max_bytes: 1 << 20,
-            is_disk_filling: false,
-        };
-        partition.retention.set_holds(Vec::from_iter(self.is_held.then_some(hold)));
         partition.retention.expire();
         let after = partition.log_start();
         ensure!(HeldRecordsStay, !self.is_held || after <= before.max(start), "{after} is beyond {start}");
