@@ -14,11 +14,14 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_protocol::registry::record::PartitionState;
 use serde::{Deserialize, Serialize};
 
 use crate::pack::{PackRange, Tail};
-use crate::snapshot::{self, Header, Inexact, Nodes, PartitionSnapshot, PinCause, Rest, Snapshot, Summary};
+use crate::snapshot::{
+    self, Header, Inexact, Nodes, PartitionSnapshot, PinCause, Rest, Snapshot, Summary, TopicSnapshot,
+};
 use crate::{Head, decisions};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -92,6 +95,32 @@ pub struct Draft {
 }
 
 impl Draft {
+    /// Adds `topic` with a partition for each of the `states`, which is `None` before a first election. The
+    /// `heads` must be read before the transactions, and the `states` after them.
+    pub fn add_topic(
+        &mut self,
+        name: TopicName,
+        mut topic: TopicSnapshot,
+        heads: &BTreeMap<PartitionKey, Head>,
+        states: BTreeMap<PartitionId, Option<PartitionState>>,
+    ) {
+        for (id, state) in states {
+            let key = (topic.id, id);
+            let (leader, leader_epoch) =
+                state.map_or((BrokerId::NONE, LeaderEpoch::NONE), |state| (state.leader, state.leader_epoch));
+            let head = match heads.get(&key) {
+                Some(head) if topic.is_tiered => *head,
+                _ => Head::default(),
+            };
+
+            topic.partitions.insert(id, PartitionSnapshot { leader_epoch, head, tail: Tail::empty(&head) });
+            if topic.is_tiered && leader != BrokerId::NONE {
+                self.leaders.insert(key, leader);
+            }
+        }
+        self.snapshot.topics.insert(name, topic);
+    }
+
     /// Adds the leaders' `reports`, and the producers that are new in the `transactions` read after those.
     pub fn complete(
         &mut self,
@@ -381,7 +410,6 @@ mod tests {
     use crate::History;
     use crate::history::tests::{batch, builder, upload};
     use crate::pack::{PackName, Packer};
-    use crate::snapshot::TopicSnapshot;
     use crate::store_sim::MemoryStore;
 
     const LEADER: BrokerId = BrokerId::new(1);

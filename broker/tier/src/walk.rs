@@ -7,16 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, TryStreamExt};
 use loggos_boxed::boxed;
 use loggos_config::keys::topic::remote_storage_enable;
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName};
+use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path::{self, DELETE_TOPICS, GROUPS, PRODUCER_IDS, TOPICS, TRANSACTIONS};
 use loggos_protocol::registry::record::{ConfigRecord, PartitionState, Record, TopicRecord};
 use loggos_registry::{RegistryError, Session, Znode, clock};
 
 use crate::Head;
 use crate::heads::{self, HEADS};
-use crate::pack::Tail;
 use crate::round::{Draft, PartitionKey};
-use crate::snapshot::{Inexact, Nodes, PartitionSnapshot, RETENTION_KEYS, TopicSnapshot};
+use crate::snapshot::{Inexact, Nodes, RETENTION_KEYS, TopicSnapshot};
 
 /// The subtrees that need no order among each other. Nodes of other ZooKeeper clients are in no snapshot.
 const SETTINGS: [&str; 6] =
@@ -81,24 +80,15 @@ pub async fn draft(session: &Session) -> Result<Draft, RegistryError> {
         let is_tiered = remote_storage_enable.is_enabled(&configs);
         configs.retain(|key, _| RETENTION_KEYS.contains(&key.as_str()));
 
-        let mut topic = TopicSnapshot { id, is_tiered, partitions: BTreeMap::new(), retention: configs };
+        let mut states = BTreeMap::new();
         for partition in record.partitions.into_keys() {
             let state = tree.get(&path::state(&name, partition));
             let state = state.map(|node| PartitionState::from_bytes(&node.data)).transpose()?;
-            let (leader, leader_epoch) =
-                state.map_or((BrokerId::NONE, LeaderEpoch::NONE), |state| (state.leader, state.leader_epoch));
-            let head = match heads.get(&(id, partition)) {
-                Some(head) if is_tiered => *head,
-                _ => Head::default(),
-            };
-            topic
-                .partitions
-                .insert(partition, PartitionSnapshot { leader_epoch, head, tail: Tail::empty(&head) });
-            if is_tiered && leader != BrokerId::NONE {
-                draft.leaders.insert((id, partition), leader);
-            }
+            states.insert(partition, state);
         }
-        draft.snapshot.topics.insert(name, topic);
+
+        let topic = TopicSnapshot { id, is_tiered, partitions: BTreeMap::new(), retention: configs };
+        draft.add_topic(name, topic, &heads, states);
     }
 
     draft.snapshot.inexact.extend(reason.map(|reason| Inexact { reason, ..Inexact::default() }));

@@ -9,9 +9,9 @@ use loggos_registry::clock;
 use loggos_tier::catalog::Catalog;
 use loggos_tier::collect::{Collector, Roots};
 use loggos_tier::ownership::{self, Verdict};
-use loggos_tier::pack::{PackName, Packer, Tail};
-use loggos_tier::round::{Draft, Keeping, Report};
-use loggos_tier::snapshot::{self, Header, PartitionSnapshot, Snapshot, TopicSnapshot};
+use loggos_tier::pack::{PackName, Packer};
+use loggos_tier::round::{Draft, Keeping, PartitionKey, Report};
+use loggos_tier::snapshot::{self, Header, Snapshot, TopicSnapshot};
 use loggos_tier::{Head, History, PartName, TierError};
 use rand::RngExt;
 
@@ -40,7 +40,12 @@ pub struct Backup {
 
 struct Round {
     step: Step,
+    /// The topic's config and heads when the round began.
+    is_tiered: bool,
+    heads: BTreeMap<PartitionKey, Head>,
     draft: Draft,
+    /// The brokers that pack, in turn. Unlike the draft's leaders, they include those of an untiered topic.
+    leaders: Vec<BrokerId>,
     previous: Snapshot,
     reports: BTreeMap<BrokerId, Report>,
     /// `None` before the transactions are read, and after an unclean election.
@@ -110,19 +115,16 @@ impl World {
             return Ok(None);
         }
         let previous = snapshot::load(self.tier.store.as_ref(), self.tier.backup.catalog.newest.number)?;
-        let (mut draft, is_tiered) = (Draft::default(), self.is_tiering_enabled());
-        let partitions = PARTITIONS.map(|id| {
-            let head = if is_tiered { self.tier.head(id) } else { Head::default() };
-            (id, PartitionSnapshot { head, tail: Tail::empty(&head), ..PartitionSnapshot::default() })
-        });
-        let topic = TopicSnapshot {
-            id: TOPIC_ID,
-            is_tiered,
-            partitions: partitions.into(),
-            ..TopicSnapshot::default()
-        };
-        draft.snapshot.topics.insert(TopicName::new(TOPIC), topic);
-        Ok(Some(Round { step: Step::ReadTransactions, draft, previous, reports: BTreeMap::new(), due: None }))
+        Ok(Some(Round {
+            step: Step::ReadTransactions,
+            is_tiered: self.is_tiering_enabled(),
+            heads: PARTITIONS.map(|id| ((TOPIC_ID, id), self.tier.head(id))).into(),
+            draft: Draft::default(),
+            leaders: Vec::new(),
+            previous,
+            reports: BTreeMap::new(),
+            due: None,
+        }))
     }
 
     fn continue_round(&mut self, mut round: Round) -> Result<Option<Round>, TierError> {
@@ -132,7 +134,7 @@ impl World {
                 self.read_transactions(&mut round);
                 round.step = Step::Pack;
             }
-            Step::Pack => match round.draft.leaders.values().find(|id| !round.reports.contains_key(id)) {
+            Step::Pack => match round.leaders.iter().find(|id| !round.reports.contains_key(id)) {
                 Some(&leader) => {
                     let report = self.pack(leader, &round.previous).unwrap_or_default();
                     round.reports.insert(leader, report);
@@ -157,14 +159,16 @@ impl World {
         Ok(Some(round))
     }
 
-    fn read_transactions(&self, Round { draft, due, .. }: &mut Round) {
+    fn read_transactions(&self, Round { is_tiered, heads, draft, leaders, due, .. }: &mut Round) {
         (draft.nodes, draft.snapshot.header.time) = (self.transaction_nodes(), clock::now());
         *due = Some(PARTITIONS.map(|id| self.histories[&id].commitment()));
-        for (id, partition) in draft.snapshot.topics.values_mut().flat_map(|topic| &mut topic.partitions) {
-            let state = &self.registry.states[id];
-            partition.leader_epoch = state.leader_epoch;
-            draft.leaders.extend((state.leader != BrokerId::NONE).then_some(((TOPIC_ID, *id), state.leader)));
-        }
+
+        let topic = TopicSnapshot { id: TOPIC_ID, is_tiered: *is_tiered, ..TopicSnapshot::default() };
+        let states = PARTITIONS.map(|id| (id, Some(self.registry.states[&id].clone())));
+        draft.add_topic(TopicName::new(TOPIC), topic, heads, states.into());
+
+        *leaders = PARTITIONS.map(|id| self.registry.states[&id].leader).to_vec();
+        leaders.retain(|leader| *leader != BrokerId::NONE);
     }
 
     fn pack(&mut self, broker: BrokerId, previous: &Snapshot) -> Option<Report> {
