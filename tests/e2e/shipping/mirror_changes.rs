@@ -96,3 +96,49 @@ fn an_opened_copy_is_never_replaced() {
     dir.run(&once, 1, &["open for producers"]);
     assert_eq!(values(&records(&to, "orders", 2)), ["old", "live"]);
 }
+
+#[test]
+fn a_copy_without_a_fence_is_replaced_only_if_no_producer_has_written_it() {
+    let (source, target, dir) = (Server::start(&STEADY), Server::start(&STEADY), Scratch::new());
+    let (from, to) = (source.bootstrap(), target.bootstrap());
+    let once = format!("mirror --once --from {from} --to {to} --on-recreated replace");
+    let topics = ["untouched", "written", "wider", "fenced-late"];
+    for topic in topics {
+        // The mirror doesn't fence an existing topic.
+        dir.ok(&format!("topic create {topic} --partitions 2 --bootstrap {to}"));
+        dir.produce(&format!("{topic} --bootstrap {from}"), "old");
+    }
+    dir.ok(&once);
+
+    dir.produce(&format!("written --partition 0 --bootstrap {to}"), "live");
+    // The source has no such partition, so the mirror has stored no offset for it.
+    dir.produce(&format!("wider --partition 1 --bootstrap {to}"), "live");
+    dir.produce(&format!("fenced-late --partition 0 --bootstrap {to}"), "live");
+    dir.ok(&format!("topic alter fenced-late --config loggos.append.offsets=given --bootstrap {to}"));
+    for topic in topics {
+        recreate(&dir, &format!("{topic} --bootstrap {from}"), "new");
+    }
+
+    dir.run(&once, 1, &["last offset that the mirror has stored", "delete written in the target"]);
+    assert_eq!(values(&records(&to, "untouched", 1)), ["new"]);
+    for topic in ["written", "wider", "fenced-late"] {
+        assert!(records(&to, topic, 2).iter().any(|record| record["value"] == "live"), "{topic}");
+    }
+}
+
+#[test]
+fn a_fenced_original_is_never_replaced() {
+    let (old, new, dir) = (Server::start(&STEADY), Server::start(&STEADY), Scratch::new());
+    let (from, to) = (old.bootstrap(), new.bootstrap());
+    let (original, copy) = (format!("orders --bootstrap {from}"), format!("orders --bootstrap {to}"));
+    let back = format!("mirror --once --reverse --from {to} --to {from} --on-recreated replace");
+    dir.produce(&original, "old");
+    dir.ok(&format!("mirror --once --from {from} --to {to}"));
+    dir.ok(&format!("topic alter {copy} --config loggos.append.offsets=assigned"));
+    dir.produce(&copy, "live");
+    dir.ok(&back);
+
+    recreate(&dir, &copy, "new");
+    dir.run(&back, 1, &["was once the original"]);
+    assert_eq!(values(&records(&from, "orders", 2)), ["old", "live"]);
+}
