@@ -56,6 +56,17 @@ fn id_of(topic: &TopicMetadata) -> Option<String> {
     (topic.id != TopicId::NONE).then(|| topic.id.to_string())
 }
 
+/// Why a copy may have records that the mirror did not write. No policy deletes such a copy.
+#[derive(Clone, Copy, Debug)]
+pub enum KeepReason {
+    /// Its fence was lifted.
+    Opened,
+    /// It was the original before a way back.
+    Original,
+    /// It had no fence, and has grown since the mirror last stored its offsets.
+    UnknownWriter,
+}
+
 /// A source topic whose copy in the target came from another topic of that name.
 #[derive(Clone, Debug)]
 pub struct Recreated {
@@ -63,17 +74,24 @@ pub struct Recreated {
     pub target: TopicName,
     /// Whether that other topic was in the same source cluster.
     pub same_cluster: bool,
-    /// Whether the copy is open for producers. No policy deletes such a copy.
-    pub is_opened: bool,
+    pub keep_reason: Option<KeepReason>,
 }
 
 impl fmt::Display for Recreated {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (what, remark) = if self.same_cluster {
-            let remark = if self.is_opened {
-                " (the copy is open for producers, and may have records that exist nowhere else)"
-            } else {
-                " (--on-recreated replace deletes it for you)"
+            let remark = match self.keep_reason {
+                Some(KeepReason::Opened) => {
+                    " (the copy is open for producers, and may have records that exist nowhere else)"
+                }
+                Some(KeepReason::Original) => {
+                    " (the copy was once the original, and may have records that exist nowhere else)"
+                }
+                Some(KeepReason::UnknownWriter) => {
+                    " (the copy has records after the last offset that the mirror has stored; if producers \
+                     wrote them, they exist nowhere else)"
+                }
+                None => " (--on-recreated replace deletes it for you)",
             };
             ("was deleted and created again in the source", remark)
         } else {

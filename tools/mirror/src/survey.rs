@@ -93,6 +93,23 @@ impl Survey {
         range.map_err(|error| Trouble::Partition(partition.clone(), error))
     }
 
+    /// Whether any partition of a copy ends after the offset that is stored with its origin. The ends are
+    /// read anew, because `ranges` can be seconds old.
+    pub async fn ends_after_stored_offsets(&self, topic: &TopicName) -> Result<bool, ClientError> {
+        let partitions = self.partitions(topic);
+        let isolation = Isolation::ReadUncommitted;
+        let ends =
+            list_offsets(&self.admin, &self.metadata, &partitions, LATEST, isolation, BROKER_TIMEOUT).await;
+
+        for (partition, end) in ends {
+            let stored = self.origins.get(&partition).map_or(Offset::ZERO, |(_, offset)| *offset);
+            if end? > stored {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// How all brokers take gaps in topics with given offsets.
     pub async fn gaps(&self) -> Result<Gaps, ClientError> {
         let request = ApiVersionsRequest::default()

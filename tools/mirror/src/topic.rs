@@ -22,7 +22,7 @@ use loggos_runtime::described_configs::DescribedConfigs;
 use crate::compare::{Comparer, Pair};
 use crate::error::{Trouble, is_lasting};
 use crate::origin::Origin;
-use crate::recreated::{OnRecreated, Recreated, TopicIds};
+use crate::recreated::{KeepReason, OnRecreated, Recreated, TopicIds};
 use crate::replication_factor::Reassignments;
 use crate::report::TopicState;
 use crate::settings::{self, APPEND_OFFSETS, ASSIGNED, GIVEN, TopicPlan};
@@ -277,25 +277,25 @@ impl Topic {
     /// Applies `--on-recreated replace` to a topic whose copy is of another topic by that name.
     async fn recreated(&mut self, pass: &Pass<'_>, origin: &Origin) -> Trouble {
         self.copying = None;
-        let is_opened = match describe(&pass.to.admin, &self.target).await {
-            Ok(in_target) => is_opened(origin, &in_target),
+        let keep_reason = match self.keep_reason(pass.to, origin).await {
+            Ok(reason) => reason,
             Err(error) => return self.failed(error),
         };
 
         let same_cluster = origin.came_from(&pass.from.cluster_id);
         // A mistyped --from must not delete the copies of another source.
-        if pass.source.on_recreated != OnRecreated::Replace || !same_cluster || is_opened {
+        if pass.source.on_recreated != OnRecreated::Replace || !same_cluster || keep_reason.is_some() {
             return Trouble::Recreated(Recreated {
                 topic: self.name.clone(),
                 target: self.target.clone(),
                 same_cluster,
-                is_opened,
+                keep_reason,
             });
         }
 
-        // A copy that is still fenced has only the records of the deleted source topic, which the user has
-        // chosen to give up. One that never had a fence, as in Apache Kafka, doesn't show whether producers
-        // have written it. There, that choice alone permits the deletion.
+        // The copy is still fenced, or ends where the mirror has left it. So it has only the records of the
+        // deleted source topic, which the user has chosen to give up. DeleteTopics takes no condition, so
+        // without a fence a producer's very first write can still fall between the check and this request.
         if let Err(error) = pass.to.admin.delete_topic(&self.target).await {
             return self.failed(error);
         }
@@ -304,6 +304,24 @@ impl Topic {
             self.name
         );
         Trouble::NotReady(self.target.clone())
+    }
+
+    /// Why the copy may have records that the mirror did not write, if it may.
+    async fn keep_reason(&self, to: &Survey, origin: &Origin) -> Result<Option<KeepReason>, ClientError> {
+        if origin.reversals > 0 {
+            return Ok(Some(KeepReason::Original));
+        }
+
+        let in_target = describe(&to.admin, &self.target).await?;
+        // An origin of version 0.1.0 doesn't say whether the copy was fenced.
+        if origin.fenced != Some(false)
+            && let Some(mode) = in_target.value(APPEND_OFFSETS)
+        {
+            return Ok((mode != GIVEN).then_some(KeepReason::Opened));
+        }
+
+        let has_grown = to.ends_after_stored_offsets(&self.target).await?;
+        Ok(has_grown.then_some(KeepReason::UnknownWriter))
     }
 
     /// Each partition with its copy, and whether they are equal up to their common end.
@@ -494,17 +512,6 @@ impl Topic {
 
 async fn describe(admin: &Admin, topic: &TopicName) -> Result<Vec<ConfigValue>, ClientError> {
     admin.describe_configs(&ConfigOwner::Topic(topic.clone())).await
-}
-
-/// Whether a mirrored topic may have been handed over to producers, whose records exist nowhere else.
-fn is_opened(origin: &Origin, in_target: &[ConfigValue]) -> bool {
-    let was_original = origin.reversals > 0;
-    match in_target.value(APPEND_OFFSETS) {
-        Some(GIVEN) => false,
-        // An origin of version 0.1.0 doesn't say whether the copy was fenced.
-        Some(_) => was_original || origin.fenced != Some(false),
-        None => was_original,
-    }
 }
 
 fn rules(pass: &Pass<'_>, configs: &[ConfigValue]) -> Rules {
