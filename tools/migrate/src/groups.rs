@@ -2,11 +2,12 @@
 
 use futures::{StreamExt, TryStreamExt, stream};
 use loggos_client::ClientError;
+use loggos_client::cluster::Lane;
 use loggos_client::group_admin::{GroupListing, is_other_kind};
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::internal;
-use loggos_protocol::kafka::messages::OffsetFetchRequest;
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
+use loggos_protocol::kafka::messages::{OffsetFetchRequest, OffsetFetchResponse};
 use loggos_protocol::kafka::{ApiKey, ErrorCode, StrBytes};
 use regex::Regex;
 
@@ -16,6 +17,8 @@ use crate::side::{IN_FLIGHT, Side};
 
 /// Share groups (KIP-932) have no committed offsets.
 pub const SHARE: &str = "share";
+/// The first version of OffsetFetch with `require_stable`.
+const STABLE_VERSION: i16 = 7;
 /// The first version of OffsetFetch with a list of groups.
 const BATCHED_VERSION: i16 = 8;
 
@@ -65,23 +68,110 @@ async fn describe(side: &Side, listing: &GroupListing, topics: &Names) -> Result
 /// Whether the coordinator reports that an open transaction commits the group's offsets for one of `topics`.
 /// With `require_stable`, it responds with `UNSTABLE_OFFSET_COMMIT` for such a partition (KIP-447).
 ///
-/// `false` is no proof: a broker before Kafka 3.0 isn't asked, and an error of the whole group lists no
-/// partition. `checks` still finds a transaction that has written to one of `topics`, by its last stable
-/// offset. If another one commits after the offsets are copied, the group reads those records again.
+/// A broker before Kafka 2.5 can't report that. There, `checks` finds only a transaction that has written to
+/// one of `topics`, by its last stable offset.
 async fn has_pending_offsets(side: &Side, id: &GroupId, topics: &Names) -> Result<bool, ClientError> {
-    if side.admin.cluster().any().await?.version_of(ApiKey::OffsetFetch) < Some(BATCHED_VERSION) {
-        return Ok(false);
+    let coordinator = side.admin.group_coordinator(id).await?;
+    // During a rolling upgrade, another broker may have other versions.
+    let connection = side.admin.cluster().connection(coordinator.id(), Lane::Control).await?;
+    let version = connection.version_of(ApiKey::OffsetFetch);
+    let Some(request) = stable_offsets_request(id, version) else { return Ok(false) };
+
+    let response = coordinator.call(&request).await?;
+    let unstable = unstable_topics(&response)
+        .map_err(|code| ClientError::refused(format!("fetching the offsets of group '{id}'"), code))?;
+    Ok(!unstable.is_disjoint(topics))
+}
+
+/// A request for all offsets of a group with `require_stable`, if `version` has that field.
+fn stable_offsets_request(id: &GroupId, version: Option<i16>) -> Option<OffsetFetchRequest> {
+    let id = StrBytes::from_string(id.as_str().to_owned());
+    let request = OffsetFetchRequest::default().with_require_stable(true);
+    match version? {
+        BATCHED_VERSION.. => {
+            let group = OffsetFetchRequestGroup::default().with_group_id(id.into()).with_topics(None);
+            Some(request.with_groups(vec![group]))
+        }
+        STABLE_VERSION => Some(request.with_group_id(id.into()).with_topics(None)),
+        _ => None,
+    }
+}
+
+/// The topics with pending offsets. A group with an error lists no partition, which must not count as stable.
+fn unstable_topics(response: &OffsetFetchResponse) -> Result<Names, ErrorCode> {
+    let pending = ErrorCode::UNSTABLE_OFFSET_COMMIT.raw();
+    let mut unstable = Names::new();
+
+    // Before `BATCHED_VERSION`, the group's fields are at the top level.
+    ErrorCode::new(response.error_code).ok()?;
+    for topic in &response.topics {
+        if topic.partitions.iter().any(|partition| partition.error_code == pending) {
+            unstable.insert(TopicName::from(topic.name.as_str()));
+        }
     }
 
-    let group = OffsetFetchRequestGroup::default()
-        .with_group_id(StrBytes::from_string(id.as_str().to_owned()).into())
-        .with_topics(None);
-    let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(true);
-    let response = side.admin.group_coordinator(id).await?.call(&request).await?;
+    for group in &response.groups {
+        ErrorCode::new(group.error_code).ok()?;
+        for topic in &group.topics {
+            if topic.partitions.iter().any(|partition| partition.error_code == pending) {
+                unstable.insert(TopicName::from(topic.name.as_str()));
+            }
+        }
+    }
+    Ok(unstable)
+}
 
-    let mut found = response.groups.iter().flat_map(|group| &group.topics);
-    Ok(found.any(|topic| {
-        topics.contains(&TopicName::from(topic.name.as_str()))
-            && topic.partitions.iter().any(|one| one.error_code == ErrorCode::UNSTABLE_OFFSET_COMMIT.raw())
-    }))
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::kafka::messages::offset_fetch_response::{
+        OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+        OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+    };
+
+    use super::*;
+
+    #[test]
+    fn every_version_with_require_stable_gets_a_request() {
+        let id = GroupId::new("billing");
+        assert!(stable_offsets_request(&id, Some(6)).is_none());
+
+        let single = stable_offsets_request(&id, Some(7)).unwrap();
+        assert_eq!(single.group_id.as_str(), "billing");
+        assert!(single.require_stable && single.topics.is_none() && single.groups.is_empty());
+
+        let batched = stable_offsets_request(&id, Some(8)).unwrap();
+        assert_eq!(batched.groups[0].group_id.as_str(), "billing");
+        assert!(batched.require_stable && batched.groups[0].topics.is_none());
+    }
+
+    #[test]
+    fn an_error_of_the_group_does_not_count_as_stable() {
+        let code = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
+        let single = OffsetFetchResponse::default().with_error_code(code.raw());
+        assert_eq!(unstable_topics(&single), Err(code));
+
+        let group = OffsetFetchResponseGroup::default().with_error_code(code.raw());
+        let batched = OffsetFetchResponse::default().with_groups(vec![group]);
+        assert_eq!(unstable_topics(&batched), Err(code));
+    }
+
+    #[test]
+    fn pending_offsets_are_found_in_both_layouts() {
+        let orders = Names::from([TopicName::from("orders")]);
+        for (code, expected) in [(ErrorCode::NONE, Names::new()), (ErrorCode::UNSTABLE_OFFSET_COMMIT, orders)]
+        {
+            let topic = OffsetFetchResponseTopic::default()
+                .with_name(StrBytes::from_static_str("orders").into())
+                .with_partitions(vec![OffsetFetchResponsePartition::default().with_error_code(code.raw())]);
+            let single = OffsetFetchResponse::default().with_topics(vec![topic]);
+            assert_eq!(unstable_topics(&single).unwrap(), expected);
+
+            let topic = OffsetFetchResponseTopics::default()
+                .with_name(StrBytes::from_static_str("orders").into())
+                .with_partitions(vec![OffsetFetchResponsePartitions::default().with_error_code(code.raw())]);
+            let group = OffsetFetchResponseGroup::default().with_topics(vec![topic]);
+            let batched = OffsetFetchResponse::default().with_groups(vec![group]);
+            assert_eq!(unstable_topics(&batched).unwrap(), expected);
+        }
+    }
 }
