@@ -178,6 +178,12 @@ impl Fingerprint {
         self.position().saturating_sub(self.head.start()) >= DISTINCTIVE
     }
 
+    /// Whether a new file on the reused inode `id` could pass for this fingerprint's file: there is no birth
+    /// time to tell them apart, and the bytes that were read may be only a shared banner.
+    pub const fn may_miss_inode_reuse(&self, id: FileId) -> bool {
+        id.birth == 0 && !self.is_distinctive()
+    }
+
     /// Whether a file matches, so that reading can resume in it at the position.
     pub fn is_in(&self, file: &FileStat, disk: &mut dyn Disk) -> io::Result<bool> {
         Ok(self.head.is_in(file, disk)? && self.mark.is_in(file, disk)?)

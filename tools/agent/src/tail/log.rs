@@ -182,6 +182,16 @@ impl Generation {
         self.at.id.ino == NO_INODE
     }
 
+    /// Its copies in a log's archive.
+    pub fn copies<'a>(&self, archive: &'a [Archived]) -> impl Iterator<Item = &'a FileStat> {
+        archive.iter().filter(|old| old.role == Role::CopyOf(self.serial)).map(|old| &old.at)
+    }
+
+    /// Whether a log's archive has a compressed copy of it. Compression deletes a file, and frees its inode.
+    pub fn has_compressed_copy(&self, archive: &[Archived]) -> bool {
+        self.copies(archive).any(FileStat::is_compressed)
+    }
+
     pub fn move_to(&mut self, at: &FileStat, state: FileState, now: Duration) {
         self.at_end &= self.at.id == at.id && self.at.len == at.len && self.at.mtime == at.mtime;
         self.at.clone_from(at);

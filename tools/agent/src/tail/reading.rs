@@ -59,7 +59,7 @@ impl Turn<'_> {
 
                 // Only a search can tell late lines from a new file on a reused inode. It clears `at_end`, so
                 // a file that keeps growing is still read.
-                if file.at_end && at.len > file.at.len && at.id.birth == 0 && !file.print.is_distinctive() {
+                if file.at_end && at.len > file.at.len && file.print.may_miss_inode_reuse(at.id) {
                     return Ok(Outcome::Changed);
                 }
                 file.move_to(&at, FileState::Rotated, self.now);
@@ -204,15 +204,14 @@ impl Turn<'_> {
         })?;
 
         self.flush_line(index);
-        let Generation { serial, at, print, state, at_end, .. } = self.cursor.files.remove(index);
+        let was_compressed = self.cursor.files[index].has_compressed_copy(archive);
+        let Generation { at, print, state, at_end, .. } = self.cursor.files.remove(index);
         if self.cursor.files.is_empty() && self.input.rules.newline_wait.is_none() {
             self.cursor.assembler.expire(&self.input.rules, Duration::MAX, &mut self.records);
         }
 
         // Compression deletes a file, which frees its inode. Until a search has seen the copy, the entry must
         // not be absent: the copy of a short file would be taken for a new generation.
-        let was_compressed =
-            archive.iter().any(|old| old.role == Role::CopyOf(serial) && old.at.is_compressed());
         let absent = state == FileState::Missing || (was_compressed && !at.is_compressed());
         Some((Archived { at, print, role: Role::Read, absent }, !at_end))
     }

@@ -176,14 +176,13 @@ impl Search<'_> {
         let named = siblings.iter().find(|sibling| sibling.at.id.is(id)).map(|sibling| sibling.at.clone());
         // Without a birth time the inode may have been reused, which a short fingerprint can't show. The
         // order of names can. The inode may have been freed if the file was rotated unseen or compressed.
-        let is_ambiguous = id.birth == 0
-            && !file.print.is_distinctive()
+        let is_ambiguous = file.print.may_miss_inode_reuse(id)
             && siblings.iter().any(|sibling| {
                 sibling.at.id == id && sibling.at.len > file.at.len && self.has_rotated_name(sibling)
             });
         if is_ambiguous {
             let may_be_freed = file.state == FileState::Live
-                || self.copies_of(file).any(FileStat::is_compressed)
+                || file.has_compressed_copy(&self.log.archive)
                 || self.has_copy_among(&file.at, &file.print, &self.newly_compressed(siblings));
             if may_be_freed {
                 return None;
@@ -426,13 +425,8 @@ impl Search<'_> {
 
     /// The sibling whose name shows a generation's age: its file, or a copy if that is deleted and open.
     fn sibling_of<'s>(&self, file: &Generation, siblings: &'s [Sibling]) -> Option<&'s Sibling> {
-        let mut ids = std::iter::once(file.at.id).chain(self.copies_of(file).map(|copy| copy.id));
+        let mut ids = std::iter::once(file.at.id).chain(file.copies(&self.log.archive).map(|copy| copy.id));
         ids.find_map(|id| siblings.iter().find(|sibling| sibling.at.id == id))
-    }
-
-    /// The archived copies of a generation.
-    fn copies_of(&self, file: &Generation) -> impl Iterator<Item = &FileStat> {
-        self.log.archive.iter().filter(|old| old.role == Role::CopyOf(file.serial)).map(|old| &old.at)
     }
 
     /// Whether a name is evidence enough that the file was once at the log's path.
@@ -496,7 +490,7 @@ impl Search<'_> {
         let mut indexes: Vec<_> = (0..files.len()).collect();
         indexes.sort_by_key(|index| {
             let file = &files[*index];
-            let has_copy = self.copies_of(file).next().is_some();
+            let has_copy = file.copies(&self.log.archive).next().is_some();
             (file.state == FileState::Live, file.at.len != candidate.whole.position(), has_copy)
         });
         indexes.into_iter().find(|index| self.is_copy(*index, candidate))

@@ -44,8 +44,7 @@ impl Search<'_> {
                 Role::CopyOf(serial) => is_unchanged(at) && !self.may_need_copy(serial),
                 _ if is_unchanged(at) => true,
                 // A short fingerprint can't show that an inode without a birth time hasn't been reused.
-                _ if at.id.birth == 0
-                    && !old.print.is_distinctive()
+                _ if old.print.may_miss_inode_reuse(at.id)
                     && (old.absent
                         || old.print.is_blank()
                         || at.is_compressed()
