@@ -248,3 +248,83 @@ fn in_parallel<T>(
     });
     outcome.into_inner()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use loggos_protocol::ids::{BrokerId, Offset, PartitionId};
+    use loggos_store_sim::MemoryStore;
+    use loggos_tier::pack::{PackName, PackRange};
+    use loggos_tier::snapshot::{Header, Nodes, Snapshot, TopicSnapshot};
+    use loggos_tier::store::{Object, Sink};
+
+    use super::*;
+
+    /// A store in which snapshot 2 supersedes snapshot 1 as soon as a pack is read.
+    #[derive(Debug)]
+    struct AdvancingStore {
+        inner: MemoryStore,
+        second_snapshot: Bytes,
+    }
+
+    impl Store for AdvancingStore {
+        fn put(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
+            self.inner.put(name, content)
+        }
+
+        fn create(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
+            self.inner.create(name, content)
+        }
+
+        fn read(&self, name: &str, range: Option<Range<u64>>, sink: Sink<'_>) -> Result<(), StoreError> {
+            if name.starts_with(PACKS) {
+                self.put(&snapshot::name(2), self.second_snapshot.clone())?;
+            }
+            self.inner.read(name, range, sink)
+        }
+
+        fn list(&self, directory: &str, visit: &mut dyn FnMut(Object)) -> Result<(), StoreError> {
+            self.inner.list(directory, visit)
+        }
+
+        fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+            self.inner.delete(names)
+        }
+    }
+
+    /// A snapshot that keeps only itself, and expects the bytes `good` at these positions of packs.
+    fn snapshot_of(number: u64, ranges: &[(PackName, u64)]) -> Bytes {
+        let crc = crc32fast::hash(b"good");
+        let (start, end) = (Offset::new(0), Offset::new(1));
+        let mut partition = PartitionSnapshot::default();
+        for &(pack, position) in ranges {
+            partition.tail.packs.push(PackRange { pack, position, len: 4, crc, start, end });
+        }
+
+        let partitions = [(PartitionId::new(0), partition)].into();
+        let topics = [("a".into(), TopicSnapshot { partitions, ..TopicSnapshot::default() })].into();
+        let kept = vec![Summary { number, ..Summary::default() }];
+        let header = Header { number, kept, ..Header::default() };
+        Snapshot { header, topics, ..Snapshot::default() }.encode(&Nodes::new(), None)
+    }
+
+    #[test]
+    fn a_later_pass_checks_a_new_range_of_an_object_that_was_intact() {
+        let [shared, collected] =
+            [1, 2].map(|random| PackName { number: 1, broker: BrokerId::new(1), random });
+        for (content, is_lost) in [("goodgood", false), ("goodbad!", true)] {
+            let second_snapshot = snapshot_of(2, &[(shared, 0), (shared, 4)]);
+            let store = AdvancingStore { inner: MemoryStore::default(), second_snapshot };
+            store.put(&snapshot::name(1), snapshot_of(1, &[(shared, 0), (collected, 0)])).unwrap();
+            store.put(&shared.to_string(), content.into()).unwrap();
+
+            let (checked, survey) = verify(&History::new(Arc::new(store)), false, false).unwrap();
+
+            assert_eq!(checked[0].number, 2);
+            assert_eq!(survey.lost.contains_key(&shared.to_string()), is_lost, "{content}");
+        }
+    }
+}
