@@ -2,7 +2,8 @@
 //!
 //! A snapshot has a *head* and a *tail* for each partition. The head leads through a tree of *pages* to the
 //! *parts*, the objects with the uploaded batches. The tail has the later records, in further parts and in
-//! *packs*, which partitions share. Objects never change, so a later pass skips those that were found intact.
+//! *packs*, which partitions share. Objects never change, so a later pass skips an object if all the ranges
+//! that it needs of it were found intact.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -87,7 +88,7 @@ pub(super) fn run(url: &str, options: &Options) -> Result<(), Failure> {
 /// The snapshots that were checked, and the result.
 fn verify(history: &History, is_all: bool, is_quick: bool) -> Result<(Vec<Summary>, Survey), TierError> {
     let store = history.store().as_ref();
-    let mut intact = BTreeSet::new();
+    let mut intact: BTreeMap<String, BTreeSet<Piece>> = BTreeMap::new();
     let mut passes = 0;
     loop {
         let highest = snapshot::highest_number(store)?;
@@ -107,7 +108,9 @@ fn verify(history: &History, is_all: bool, is_quick: bool) -> Result<(Vec<Summar
         }
 
         let reached = std::mem::take(&mut survey.lock().reached);
-        let unchecked = reached.iter().filter(|(name, _)| !intact.contains(*name));
+        let unchecked = reached
+            .iter()
+            .filter(|(name, (pieces, _))| intact.get(*name).is_none_or(|checked| !pieces.is_subset(checked)));
         let lengths = if is_quick { Some(lengths(store)?) } else { None };
         in_parallel(unchecked, |(name, (pieces, _))| {
             let checked = match &lengths {
@@ -131,7 +134,12 @@ fn verify(history: &History, is_all: bool, is_quick: bool) -> Result<(Vec<Summar
         {
             return Ok((chosen, Survey { reached, lost }));
         }
-        intact.extend(reached.into_keys().filter(|name| !lost.contains_key(name)));
+
+        for (name, (pieces, _)) in reached {
+            if !lost.contains_key(&name) {
+                intact.entry(name).or_default().extend(pieces);
+            }
+        }
     }
 }
 
