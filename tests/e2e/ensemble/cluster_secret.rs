@@ -4,11 +4,15 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
 use loggos_harness::combined::cluster;
 use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, loggos, loggos_ok, root};
-use loggos_trust::ClusterSecret;
+use loggos_protocol::registry::policy_path::POLICY;
+use loggos_registry::{Registry, RegistrySecurity, SessionOptions};
+use loggos_trust::{ClusterSecret, ExchangeKey, Mode, Policy, Recipient, Trust};
 use tempfile::TempDir;
+use tokio::runtime::Runtime;
 
 use crate::support::scratch::{Running, Scratch};
 use crate::support::secured::{Traffic, wait_until_ready};
@@ -259,4 +263,57 @@ fn a_server_with_the_secure_flag_says_that_its_cluster_is_open() {
     wait_until_ready(servers[0].data_dir(), 6);
     scratch.ok(&format!("security required --yes {}", servers[0].as_server()));
     assert!(!readiness(&servers[1]).1.contains("secur") && !doctor(&servers[0]).contains("--secure"));
+}
+
+/// A session with the server's own identity, and the policy in force.
+async fn connect_as(server: &Server) -> (Registry, Policy) {
+    let secret = server.credentials().secret().clone();
+    let trust = Trust::fixed(Mode::Required, secret.clone());
+    let security = RegistrySecurity::of_server(&trust, false).expect("a server's identity");
+    let options = SessionOptions::new(Duration::from_secs(30), security);
+    let address = server.addresses().coordinator.expect("a combined server").to_string();
+    let registry = Registry::connect_with(&address, options).await.expect("a session");
+
+    let record = registry.policy().await.expect("a response").expect("a policy");
+    (registry, Policy::open(&record, &secret).expect("the server's secret"))
+}
+
+/// Stores the first step of a replacement. The server is not its recipient, and so never applies it.
+async fn store_replacement(registry: &Registry, before: &Policy) {
+    let secret = before.secret.replacing([].into());
+    let policy = Policy { epoch: before.epoch + 1, mode: Mode::Required, secret };
+    let recipient = Recipient { key: ExchangeKey::generate().public().to_vec(), is_witness: false };
+    registry.set_policy_for(before, &policy, &[recipient]).await.expect("it is stored");
+}
+
+#[test]
+fn a_replacement_that_is_not_applied_yet_gives_way_only_to_its_repetition() {
+    for flags in [&["--secure"][..], &["--names", "cluster.example"]] {
+        let (scratch, runtime) = (Scratch::new(), Runtime::new().unwrap());
+        let server = Server::start(&[flags, &STEADY[..]].concat());
+        let own = server.as_server();
+        wait_until_ready(server.data_dir(), 2);
+        let (registry, before) = runtime.block_on(connect_as(&server));
+        runtime.block_on(store_replacement(&registry, &before));
+
+        scratch.run(&format!("secret rotate {own}"), 1, &["loggos secret replace --yes"]);
+
+        scratch.ok(&format!("secret replace --yes {own}"));
+        let new = server.credentials().secret().clone();
+        assert!(!new.is_rotating() && new.ids() != before.secret.ids());
+    }
+}
+
+#[test]
+fn a_policy_from_before_a_leak_blocks_no_command() {
+    let (server, scratch) = (Server::secured(&[]), Scratch::new());
+    wait_until_ready(server.data_dir(), 2);
+    Runtime::new().unwrap().block_on(async {
+        let (registry, before) = connect_as(&server).await;
+        let leaked = Policy { secret: ClusterSecret::generate(), ..before };
+        registry.session().create_path(POLICY).await.unwrap();
+        registry.session().set(POLICY, &leaked.seal(), None).await.unwrap();
+    });
+
+    scratch.ok(&format!("secret rotate {}", server.as_server()));
 }
