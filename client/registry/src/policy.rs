@@ -8,7 +8,7 @@ use loggos_protocol::registry::path::{self, BROKER_IDS};
 use loggos_protocol::registry::policy_path::{self, CERTIFICATES, POLICY, POLICY_IN_FORCE};
 use loggos_trust::{Fingerprint, Policy, Recipient};
 
-use super::{Registry, RegistryError};
+use super::{Registry, RegistryError, Znode};
 
 impl Registry {
     /// The sealed policy in force, if there is one.
@@ -28,7 +28,7 @@ impl Registry {
     /// Stores a policy that follows `before`.
     ///
     /// # Errors
-    /// `Conflict` if another has followed it already.
+    /// As [`Self::set_policy_for`].
     #[boxed]
     pub async fn set_policy(&self, before: &Policy, policy: &Policy) -> Result<(), RegistryError> {
         self.set_policy_for(before, policy, &[]).await
@@ -37,7 +37,8 @@ impl Registry {
     /// Stores a policy that follows `before` and replaces the secret, which only `recipients` learn.
     ///
     /// # Errors
-    /// `Conflict` if another has followed `before` already.
+    /// `Conflict` if a later policy is stored that the secret of `before` opens. It opens no replacement of
+    /// itself: [`Self::compare_and_set_policy`] notices those too.
     #[boxed]
     pub async fn set_policy_for(
         &self,
@@ -45,13 +46,32 @@ impl Registry {
         policy: &Policy,
         recipients: &[Recipient],
     ) -> Result<(), RegistryError> {
-        self.session.create_path(POLICY).await?;
-        let node = self.session.get_latest(POLICY).await?.ok_or(RegistryError::Conflict)?;
-        if Policy::open(&node.data, &before.secret).is_some_and(|stored| stored.epoch > before.epoch) {
+        let seen = self.session.get_latest(POLICY).await?;
+        self.compare_and_set_policy(seen.as_ref(), before, policy, recipients).await
+    }
+
+    /// As [`Self::set_policy_for`], if the policy's node is still `seen`. Read that node first, and then
+    /// `before`, so that no change between the two goes unnoticed.
+    ///
+    /// # Errors
+    /// `Conflict` if the node has changed, or has a later policy that the secret of `before` opens.
+    #[boxed]
+    pub async fn compare_and_set_policy(
+        &self,
+        seen: Option<&Znode>,
+        before: &Policy,
+        policy: &Policy,
+        recipients: &[Recipient],
+    ) -> Result<(), RegistryError> {
+        let stored = seen.and_then(|node| Policy::open(&node.data, &before.secret));
+        if stored.is_some_and(|stored| stored.epoch > before.epoch) {
             return Err(RegistryError::Conflict);
         }
 
-        self.session.set(POLICY, &policy.seal_for(recipients), Some(node.version)).await.map(drop)
+        // The node is created empty, so version 0 never has a policy.
+        let version = seen.map_or(0, |node| node.version);
+        self.session.create_path(POLICY).await?;
+        self.session.set(POLICY, &policy.seal_for(recipients), Some(version)).await.map(drop)
     }
 
     /// Publishes a broker's exchange key. It counts while this session holds the broker's registration.

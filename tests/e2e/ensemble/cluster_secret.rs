@@ -9,7 +9,7 @@ use std::time::Duration;
 use loggos_harness::combined::cluster;
 use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, loggos, loggos_ok, root};
 use loggos_protocol::registry::policy_path::POLICY;
-use loggos_registry::{Registry, RegistrySecurity, SessionOptions};
+use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions};
 use loggos_trust::{ClusterSecret, ExchangeKey, Mode, Policy, Recipient, Trust};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -316,4 +316,19 @@ fn a_policy_from_before_a_leak_blocks_no_command() {
     });
 
     scratch.ok(&format!("secret rotate {}", server.as_server()));
+}
+
+#[test]
+fn a_change_that_began_before_a_replacement_does_not_overwrite_it() {
+    let server = Server::secured(&[]);
+    wait_until_ready(server.data_dir(), 2);
+    Runtime::new().unwrap().block_on(async {
+        let (registry, before) = connect_as(&server).await;
+        let seen = registry.session().get_latest(POLICY).await.unwrap();
+        store_replacement(&registry, &before).await;
+
+        let opened = Policy { epoch: before.epoch + 1, mode: Mode::Open, secret: before.secret.clone() };
+        let written = registry.compare_and_set_policy(seen.as_ref(), &before, &opened, &[]).await;
+        assert!(matches!(written, Err(RegistryError::Conflict)), "{written:?}");
+    });
 }

@@ -144,6 +144,15 @@ impl Policy {
         Self::open_with(&record, key).or_else(|| record.addressed.iter().find_map(open_addressed))
     }
 
+    /// Whether a record is the first step of a replacement of `secret`. Every holder of `secret` can tell,
+    /// and nobody else can make such a record.
+    pub fn is_replacement_of(record: &[u8], secret: &ClusterSecret) -> bool {
+        let Ok(record) = serde_json::from_slice::<Record>(record) else { return false };
+        let key = &secret.derived(PURPOSE)[0];
+        let mut addressed = record.addressed.iter().filter_map(|text| BASE64.decode(text).ok());
+        addressed.any(|sealed| sealing::open(key, ADDRESSED, &sealed).is_some())
+    }
+
     fn open_with(record: &Record, key: &Key) -> Option<Self> {
         let open = |text: &String| Self::decode(&sealing::open(key, "", &BASE64.decode(text).ok()?)?);
         record.sealed.iter().find_map(open)

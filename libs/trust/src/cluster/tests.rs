@@ -102,6 +102,8 @@ fn a_replacement_opens_only_for_its_recipients() {
     assert_eq!(Policy::open_as(&record, &old, &server).as_ref(), Some(&policy));
     assert_eq!(Policy::open_as(&record, &old.for_witness(), &witness), Some(policy.for_witness()));
     assert_eq!(Policy::open(&record, &policy.secret).as_ref(), Some(&policy));
+    assert!(Policy::is_replacement_of(&record, &old));
+    assert!(!Policy::is_replacement_of(&record, &policy.secret));
     for record in [record, policy.seal(), policy.for_witness().seal()] {
         assert_eq!(Policy::open_as(&record, &old, &former), None);
         assert_eq!(Policy::open_as(&record, &old.for_witness(), &former), None);

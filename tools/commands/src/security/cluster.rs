@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions};
+use loggos_protocol::registry::policy_path::POLICY;
+use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions, Znode};
 use loggos_runtime::credentials::{self, Access};
 use loggos_runtime::exit::Failure;
 use loggos_runtime::telemetry::complain;
@@ -41,6 +42,8 @@ pub struct SecuredCluster {
     pub registry: Registry,
     /// The policy at the time of connecting.
     pub policy: Policy,
+    /// The policy's node, read just before `policy`. The local server may not have applied it yet.
+    node: Option<Znode>,
     pub credentials: Credentials,
     /// The local server's peer address; `None` with an external ZooKeeper.
     peer: Option<String>,
@@ -99,15 +102,21 @@ impl Target {
             .await
             .map_err(Failure::failed)?;
 
+        let node = registry.session().get_latest(POLICY).await.map_err(Failure::failed)?;
         if let Some(record) = registry.policy().await.map_err(Failure::failed)? {
             policy = Policy::open(&record, &policy.secret)
                 .ok_or_else(|| Failure::failed("the cluster has another secret than this data directory"))?;
         }
-        Ok(SecuredCluster { registry, policy, credentials, peer })
+        Ok(SecuredCluster { registry, policy, node, credentials, peer })
     }
 }
 
 impl SecuredCluster {
+    /// Whether a replacement of the secret is stored that the local server has not applied.
+    pub fn has_pending_replacement(&self) -> bool {
+        self.node.as_ref().is_some_and(|node| Policy::is_replacement_of(&node.data, &self.policy.secret))
+    }
+
     /// All coordination servers and live brokers, compared with `policy`.
     pub async fn servers(&self, policy: &Policy) -> Result<Vec<Server>, Failure> {
         let server = |name, epoch: Result<u64, &dyn Display>, recipient| Server {
@@ -172,20 +181,27 @@ impl SecuredCluster {
     /// Stores the next policy, and waits for every server that can follow it. If the policy replaces the
     /// secret, only `recipients` learn the new one.
     pub async fn change_for(&self, policy: Policy, recipients: &[Recipient]) -> Result<(), Failure> {
-        // The write is a compare-and-set that fails if the stored epoch has passed `self.policy`'s. So no
-        // command undoes a change that it has not seen, except a replacement of the secret, whose epoch it
-        // can't read. The replacing command checks for that, and fails.
+        // Only another replacement may overwrite a pending one: if its recipients have restarted before
+        // applying it, nobody can open it any more.
+        if self.has_pending_replacement() && !policy.secret.is_replacing() {
+            return Err(Failure::failed(
+                "the secret is being replaced; if that was interrupted, run `loggos secret replace --yes`",
+            ));
+        }
+
+        // The write fails if the node has changed since `connect`, so it undoes no change made meanwhile.
         let policy = Policy { epoch: self.policy.epoch + 1, ..policy };
-        self.registry.set_policy_for(&self.policy, &policy, recipients).await.map_err(
-            |error| match error {
+        self.registry
+            .compare_and_set_policy(self.node.as_ref(), &self.policy, &policy, recipients)
+            .await
+            .map_err(|error| match error {
                 RegistryError::Conflict => {
                     Failure::failed("another command is changing the security settings; try again")
                 }
                 error => {
                     Failure::failed(format!("{error}; `loggos security` shows whether the change was made"))
                 }
-            },
-        )?;
+            })?;
 
         let deadline = Instant::now() + APPLY_DEADLINE;
         loop {

@@ -85,7 +85,7 @@ fn write_new(path: &Path) -> Result<(), Failure> {
 
 async fn replace(target: &Target, yes: bool) -> Result<(), Failure> {
     let cluster = target.connect().await?;
-    if cluster.policy.mode != Mode::Required {
+    if cluster.policy.mode != Mode::Required && !cluster.has_pending_replacement() {
         return Err(Failure::failed(
             "an open cluster accepts every server; secure it with `loggos security required`",
         ));
