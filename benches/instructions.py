@@ -16,6 +16,9 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/harness"))
+from ports import free_port
+
 CONNECTIONS, ROUNDS, SAMPLES = 64, 25, 5
 ANY_PORT = "127.0.0.1:0"
 # One topic "t" with the one partition 0.
@@ -81,11 +84,6 @@ def fetch(clients: list[Client]) -> None:
         response = client.receive()
         assert response.endswith(BATCH[16:]), response
         client.session, client.epoch = int.from_bytes(response[6:10], "big"), client.epoch + 1
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return int(probe.getsockname()[1])
 
 
 def start(stack: ExitStack, data: Path, command: list[str]) -> int:

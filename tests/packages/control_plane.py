@@ -3,15 +3,18 @@
 import json
 import os
 import secrets
-import socket
 import ssl
 import subprocess
+import sys
 import time
 import urllib.request
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "harness"))
+from ports import free_port
 
 Json = dict[str, Any]
 CONTROLLERS = "statefulset,job,daemonset,garbagecollector,serviceaccount,persistentvolume-binder,pvc-protection,disruption"
@@ -36,11 +39,6 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
     raise TimeoutError(what) from cause
 
 
-def free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
-
-
 class ControlPlane:
     """Points KUBECONFIG at itself. Its processes end with `stack`."""
 
@@ -50,7 +48,7 @@ class ControlPlane:
                 process = stack.enter_context(subprocess.Popen(line.split(), cwd=work, stdout=log, stderr=log))
             stack.callback(process.kill)
 
-        api, client, peer = free_ports(3)
+        api, client, peer = free_port(), free_port(), free_port()
         etcd, self.url, self.token = f"http://127.0.0.1:{client}", f"https://127.0.0.1:{api}", secrets.token_hex()
         (work / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
         make_certificate(work / "api", "IP:127.0.0.1")

@@ -5,11 +5,12 @@ import hashlib
 import json
 import os
 import signal
-import socket
 import subprocess
+import sys
 import time
 import urllib.request
 from collections.abc import Sequence
+from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 from confluent_kafka.admin import (
@@ -21,6 +22,9 @@ from confluent_kafka.admin import (
     ResourcePatternType,
     ResourceType,
 )
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "harness"))
+from ports import free_port
 
 
 class Server:
@@ -39,14 +43,7 @@ class Server:
 
 def start(exe: str, data: str, compacts: bool = False, flags: Sequence[str] = ()) -> Server:
     """The cleaner is off by default, so that a compacted topic is compared as it was stored."""
-    free = []
-    for _ in range(5):
-        s = socket.socket()
-        s.bind(("127.0.0.1", 0))
-        free.append(s)
-    k, z, h, p, b = (f"127.0.0.1:{s.getsockname()[1]}" for s in free)
-    for s in free:
-        s.close()
+    k, z, h, p, b = (f"127.0.0.1:{free_port()}" for _ in range(5))
     log = open(os.path.join(os.path.dirname(data), "server.log"), "ab")
     proc = subprocess.Popen(
         [

@@ -1,16 +1,17 @@
 """The directory, the loopback ports and the processes of one run. All of them end with it."""
 
-import contextlib
 import os
-import random
 import signal
-import socket
 import subprocess
+import sys
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
+from ports import free_port
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")).resolve()
@@ -57,7 +58,6 @@ class Machine:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.processes: list[Process] = []
-        self.ports: set[int] = set()
         self.began = time.monotonic()
 
     def close(self) -> None:
@@ -65,15 +65,7 @@ class Machine:
             process.kill()
 
     def free_port(self) -> int:
-        """Ports are below the ephemeral range, so that no connection takes that of a killed server."""
-        while True:
-            port = random.randrange(10_000, 30_000)
-            if port in self.ports:
-                continue
-            with socket.socket() as probe, contextlib.suppress(OSError):
-                probe.bind(("127.0.0.1", port))
-                self.ports.add(port)
-                return port
+        return free_port()
 
     def free_address(self) -> str:
         return f"127.0.0.1:{self.free_port()}"
