@@ -138,6 +138,10 @@ fn a_fenced_original_is_never_replaced() {
     dir.produce(&copy, "live");
     dir.ok(&back);
 
+    // The first run's origins expire, because nothing renews them.
+    dir.ok(&format!("group delete __loggos_mirror --bootstrap {to}"));
+    dir.ok(&back);
+
     recreate(&dir, &copy, "new");
     dir.run(&back, 1, &["was once the original"]);
     assert_eq!(values(&records(&from, "orders", 2)), ["old", "live"]);

@@ -33,12 +33,14 @@ pub async fn concurrently<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
     stream::iter(futures).buffered(CONCURRENCY).collect().await
 }
 
+/// Each copied partition's origin, and how far it was mirrored then.
+pub type Origins = BTreeMap<TopicPartition, (Origin, Offset)>;
+
 pub struct Survey {
     pub admin: Admin,
     pub cluster_id: String,
     pub metadata: Arc<Metadata>,
-    /// Each copied partition's origin, and how far it was mirrored then.
-    pub origins: BTreeMap<TopicPartition, (Origin, Offset)>,
+    pub origins: Origins,
     ranges: Results<TopicPartition, Range<Offset>>,
 }
 

@@ -128,6 +128,11 @@ impl Topic {
         }
     }
 
+    /// Whether it is paused because it was deleted and created again in the source.
+    pub fn is_recreated(&self) -> bool {
+        self.troubles.iter().any(|trouble| matches!(trouble, Trouble::Recreated(found) if found.same_cluster))
+    }
+
     fn failed(&self, error: ClientError) -> Trouble {
         Trouble::Topic(self.name.clone(), error)
     }
@@ -206,12 +211,18 @@ impl Topic {
         let (in_target, baseline) = self.follow(&to.admin, &plan, in_target, before).await?;
         self.note_shortfalls(&plan, &in_target);
 
+        let reversals = match returning {
+            Some(theirs) => theirs.reversals.saturating_add(1),
+            // The source's origin may have expired. The target must still count as a former original.
+            None => ours.map_or(u32::from(self.is_returning), |ours| ours.reversals),
+        };
+
         let rules = rules(pass, &in_target);
         let origin = Origin {
             clusters: theirs.cloned().unwrap_or_default().through(&from.cluster_id, &to.cluster_id),
             ids,
             fenced: Some(rules.given_offsets && !self.is_borrowed),
-            reversals: returning.map_or(0, |theirs| theirs.reversals.saturating_add(1)),
+            reversals,
             configs: Some(baseline),
             checked: None,
         };

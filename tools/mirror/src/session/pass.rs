@@ -27,7 +27,7 @@ use crate::partition::Partition;
 use crate::recreated::OnRecreated;
 use crate::report::TopicState;
 use crate::shape::Gaps;
-use crate::survey::{Survey, concurrently};
+use crate::survey::{Origins, Survey, concurrently};
 use crate::topic::{Copying, Pass, Topic, target_of};
 use crate::writer::Identity;
 
@@ -76,6 +76,7 @@ impl Session<'_> {
         let ends =
             self.copies.iter().map(|(source_tp, copy)| (source_tp.clone(), copy.acknowledged)).collect();
         self.store_origins(ends).await?;
+        self.renew_paused_origins(&to).await?;
         Ok(self.mirror_groups().await?)
     }
 
@@ -405,22 +406,44 @@ impl Session<'_> {
 
     /// Records in the target where these partitions have come from, and how far they are.
     async fn store_origins(&mut self, ends: BTreeMap<TopicPartition, Offset>) -> Result<(), ClientError> {
-        let mut origins = CommittedOffsets::new();
+        let mut origins = Origins::new();
         for (source_tp, offset) in ends {
             let Some(copying) = self.copying(&source_tp) else { continue };
             let Some(partition) = self.partitions.get(&source_tp) else { continue };
 
             let origin = Origin { checked: partition.checked, ..copying.origin.clone() };
-            let metadata = serde_json::to_string(&origin).expect("an origin is plain data");
             let target =
                 TopicPartition::new(self.topics[&source_tp.topic].target.clone(), source_tp.partition);
-            origins.insert(target, OffsetAndMetadata { offset, metadata });
+            origins.insert(target, (origin, offset));
         }
+        self.commit_origins(origins).await
+    }
 
+    /// Only its origin shows that a paused copy is of a deleted topic. If that expired, the new topic could
+    /// resume at the old copy's end, without its first records.
+    async fn renew_paused_origins(&mut self, to: &Survey) -> Result<(), ClientError> {
+        let mut origins = Origins::new();
+        let paused = self.topics.values().filter(|topic| topic.is_recreated());
+        for target in paused.flat_map(|topic| to.partitions(&topic.target)) {
+            if let Some(stored) = to.origins.get(&target) {
+                origins.insert(target, stored.clone());
+            }
+        }
+        self.commit_origins(origins).await
+    }
+
+    async fn commit_origins(&mut self, origins: Origins) -> Result<(), ClientError> {
         if origins.is_empty() {
             return Ok(());
         }
-        match Groups::of(&self.to).commit_unless_active(ORIGINS_GROUP, &origins).await {
+
+        let mut offsets = CommittedOffsets::new();
+        for (target, (origin, offset)) in origins {
+            let metadata = serde_json::to_string(&origin).expect("an origin is plain data");
+            offsets.insert(target, OffsetAndMetadata { offset, metadata });
+        }
+
+        match Groups::of(&self.to).commit_unless_active(ORIGINS_GROUP, &offsets).await {
             // That concerns single topics, and the others' origins are stored.
             Err(error) if error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => {
                 self.group_errors.insert(ORIGINS_GROUP.to_owned(), error);
