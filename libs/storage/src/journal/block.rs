@@ -209,18 +209,8 @@ pub(super) fn decode_by_checksum(
     }
     let previous = previous_of(bytes).filter(|previous| *previous >= last.group)?;
 
-    // The stored length of the text is not trusted: the entries' lengths add up to it.
-    let capacity = bytes.len() / SECTOR * SECTOR_TEXT;
-    let word = |at: usize| text(bytes, at, 4).iter().fold(0usize, |sum, byte| sum << 8 | usize::from(*byte));
-    let count = word(12);
-    let mut text_len = TEXT_HEAD;
-    for _ in 0..count {
-        if text_len + ENTRY_HEAD > capacity {
-            return None;
-        }
-        text_len += ENTRY_HEAD + word(text_len) + word(text_len + 4);
-    }
-
+    // The stored length of the text is not trusted.
+    let text_len = text_len_by_entries(bytes)?;
     let total = disk_len(text_len - TEXT_HEAD);
     if total > bytes.len() {
         return None;
@@ -233,18 +223,69 @@ pub(super) fn decode_by_checksum(
         for field in [*number, previous, position] {
             crc.update(&field.to_be_bytes());
         }
-        crc.finalize() as usize == word(8)
+        crc.finalize() as usize == text_word(bytes, 8)
     })?;
 
-    let entries = split_entries(&entries, count as u32)?;
+    let entries = split_entries(&entries, text_word(bytes, 12) as u32)?;
     Some((previous, Found::Group { number, disk_len: total, entries }))
+}
+
+/// Whether torn writes can't explain why no group can be decoded at the start of `bytes`. Corruption of both
+/// a sector's head and the text defeats [`decode_by_checksum`], and must still not pass for a torn write.
+pub(super) fn rules_out_torn_write(bytes: &[u8], journal_id: u32, last: Lsn) -> bool {
+    let number_of = |sector: &[u8]| sector_number(sector, journal_id);
+    let is_newer = |sector: &[u8]| number_of(sector).is_some_and(|number| number > last.group);
+
+    // Between its own sectors, a torn write leaves only zeros and those of this journal's other groups.
+    let pages = bytes.chunks_exact(DIRECT_ALIGNMENT);
+    let written_pages = pages.take_while(|page| page.chunks_exact(SECTOR).any(is_newer));
+    let mut written_sectors = written_pages.flat_map(|page| page.chunks_exact(SECTOR));
+    if written_sectors.any(|sector| number_of(sector).is_none() && !is_zeroed(sector)) {
+        return true;
+    }
+
+    // A file that was never written in full can end before the padding, without which no group is decoded.
+    let bytes = &bytes[..bytes.len() - bytes.len() % DIRECT_ALIGNMENT];
+    if !is_newer(bytes) {
+        return false;
+    }
+
+    // A torn write that got all of its text to the disk would have a matching checksum. Either the stored
+    // length or the entries' lengths may be the corrupt ones, so both are tried.
+    let own_sectors =
+        bytes.chunks_exact(SECTOR).take_while(|sector| number_of(sector) == number_of(bytes)).count();
+    let own = &bytes[..own_sectors * SECTOR];
+    let stored_len = text_word(own, 4);
+    stored_len <= own_sectors * SECTOR_TEXT || text_len_by_entries(own).is_some()
+}
+
+/// The length of a group's text as its entries add up, if `bytes` holds that much.
+fn text_len_by_entries(bytes: &[u8]) -> Option<usize> {
+    let capacity = bytes.len() / SECTOR * SECTOR_TEXT;
+    let count = text_word(bytes, 12);
+    let mut text_len = TEXT_HEAD;
+    for _ in 0..count {
+        if text_len + ENTRY_HEAD > capacity {
+            return None;
+        }
+        text_len += ENTRY_HEAD + text_word(bytes, text_len) + text_word(bytes, text_len + 4);
+    }
+    (text_len <= capacity).then_some(text_len)
+}
+
+/// The 32-bit number at byte `at` of a group's text.
+fn text_word(bytes: &[u8], at: usize) -> usize {
+    text(bytes, at, 4).iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte))
+}
+
+fn is_zeroed(sector: &[u8]) -> bool {
+    sector.iter().all(|byte| *byte == 0)
 }
 
 /// Whether a sector can be what was in its position before group `number` was written: zeros, or an older
 /// group's.
 pub(super) fn is_older(sector: &[u8], journal_id: u32, number: u64) -> bool {
-    sector.iter().all(|byte| *byte == 0)
-        || sector_number(sector, journal_id).is_some_and(|older| older < number)
+    is_zeroed(sector) || sector_number(sector, journal_id).is_some_and(|older| older < number)
 }
 
 /// The group that the sector at the beginning of `bytes` belongs to, if it is one of this journal's.
@@ -398,6 +439,53 @@ mod tests {
             }
             decode(&bytes, 7, LAST, 8192);
             decode_by_checksum(&bytes, 7, LAST, 8192);
+            rules_out_torn_write(&bytes, 7, LAST);
+        }
+
+        #[test]
+        fn no_mix_of_whole_sectors_rules_out_a_torn_write(
+            entries in entries(),
+            earlier_entries in entries(),
+            choices in proptest::collection::vec(0..8u8, 64),
+            file_sectors in 1..64usize,
+        ) {
+            // An earlier write at the same position was torn too.
+            let earlier = group(&earlier_entries);
+            let mut bytes = vec![0; 64 * SECTOR];
+            let entries_len = entries.iter().map(entry_len).sum();
+            encode(GroupHeader { number: 6, ..HEADER }, entries.iter(), entries_len, &mut bytes);
+            for (index, sector) in bytes.chunks_exact_mut(SECTOR).enumerate() {
+                match (choices[index], earlier.chunks_exact(SECTOR).nth(index)) {
+                    (0, _) => sector.fill(0),
+                    (1, Some(stale)) => sector.copy_from_slice(stale),
+                    _ => {}
+                }
+            }
+            bytes.truncate(file_sectors * SECTOR);
+
+            if decode_by_checksum(&bytes, 7, LAST, 8192).is_none() {
+                prop_assert!(!rules_out_torn_write(&bytes, 7, LAST));
+            }
+        }
+
+        #[test]
+        fn an_overwritten_sector_rules_out_a_torn_write(
+            entries in entries(),
+            sector in any::<proptest::sample::Index>(),
+        ) {
+            let mut bytes = group(&entries);
+            let start = sector.index(bytes.len() / SECTOR) * SECTOR;
+            bytes[start..start + SECTOR].fill(0xa5);
+            prop_assert!(rules_out_torn_write(&bytes, 7, LAST));
+        }
+
+        #[test]
+        fn a_wrong_length_beside_a_wrong_checksum_rules_out_a_torn_write(entries in entries()) {
+            let mut bytes = group(&entries);
+            bytes[SECTOR_HEAD + 4] ^= 1;
+            bytes[SECTOR_HEAD + 8] ^= 1;
+            prop_assert_eq!(decode(&bytes, 7, LAST, 8192), Found::Torn { number: 5 });
+            prop_assert!(rules_out_torn_write(&bytes, 7, LAST));
         }
     }
 }

@@ -185,6 +185,7 @@ impl<'a> Scan<'a> {
                         let found = block::decode(rest, self.journal_id, self.last, position);
                         let certain = match found {
                             Found::Corrupt { .. } => true,
+                            _ if block::rules_out_torn_write(rest, self.journal_id, self.last) => true,
                             // Unreadable sectors must not be mistaken for unwritten ones.
                             Found::Torn { .. } => content.is_unreadable(at..bytes.len()),
                             _ => content.is_unreadable(at..at + DIRECT_ALIGNMENT),
