@@ -5,7 +5,7 @@ mod broker_states;
 mod offline;
 mod view;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,6 +30,8 @@ const BURST_CHANGES: usize = 100;
 const BURST_PARTITIONS_PER_MS: usize = 5000;
 /// Topics that are read at the same time.
 const TOPIC_READS: usize = 4;
+/// Topics whose versions are checked at the same time.
+const VERSION_READS: usize = 64;
 /// Groups whose configs are read at the same time.
 const GROUP_READS: usize = 64;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -230,15 +232,7 @@ async fn read(
     topics.retain(|name| !view.deletions.contains(name) || !view.topics.contains_key(name));
     // A topic that is read anyway brings its states.
     states.retain(|(name, _)| !topics.contains(name));
-    let read = registry.states(&states).await?;
-    view.set_states(states.iter().cloned().zip(read).collect());
-
-    for (name, id) in states {
-        let partition = view.topics.get(&name).and_then(|topic| topic.partitions.get(&id));
-        if partition.is_some_and(PartitionView::is_torn) && !view.deletions.contains(&name) {
-            topics.insert(name);
-        }
-    }
+    topics.extend(read_states(registry, view, states).await?);
 
     let reads =
         topics.into_iter().map(|name| async { read_topic(registry, &name).await.map(|topic| (name, topic)) });
@@ -253,20 +247,57 @@ async fn read(
     Ok(())
 }
 
+/// Reads partitions' states into `view`. Returns the topics whose replicas are now older than their states.
+///
+/// No such view may be published: with the new state's version, a leader could return a removed replica to
+/// the ISR, although that replica deletes its log.
+async fn read_states(
+    registry: &Registry,
+    view: &mut View,
+    partitions: Vec<(TopicName, PartitionId)>,
+) -> Result<BTreeSet<TopicName>, RegistryError> {
+    let states = registry.states(&partitions).await?;
+
+    let mut versions_to_check = BTreeMap::new();
+    for ((name, id), stored) in partitions.iter().zip(&states) {
+        if let Some(stored) = stored
+            && let Some(topic) = view.topics.get(name)
+            && let Some(known) = topic.partitions.get(id)
+            && known.may_be_reassigned_in(stored)
+            && !view.deletions.contains(name)
+        {
+            versions_to_check.insert(name.clone(), topic.version);
+        }
+    }
+    view.set_states(partitions.into_iter().zip(states).collect());
+
+    let checks = versions_to_check.into_iter().map(|(name, version)| async move {
+        has_version(registry, &name, version).await.map(|is_current| (name, is_current))
+    });
+    let mut checks = futures::stream::iter(checks).buffer_unordered(VERSION_READS);
+    let mut outdated = BTreeSet::new();
+    while let Some((name, is_current)) = checks.try_next().await? {
+        if !is_current {
+            outdated.insert(name);
+        }
+    }
+    Ok(outdated)
+}
+
 /// Reads a topic, and again while a reassignment comes between the reads of its replicas and of its states.
 async fn read_topic(registry: &Registry, name: &TopicName) -> Result<Option<TopicView>, RegistryError> {
-    let mut last_version = None;
     loop {
         let Some((stored, notes)) = registry.topic_with_notes(name).await? else { return Ok(None) };
-        let topic = topic_view(name, stored, notes);
-
-        // If the topic's node has not changed, the registry itself is inconsistent, and no read mends that.
-        let is_torn = topic.partitions.values().any(PartitionView::is_torn);
-        if !is_torn || last_version == Some(topic.version) {
-            return Ok(Some(topic));
+        if has_version(registry, name, stored.version).await? {
+            return Ok(Some(topic_view(name, stored, notes)));
         }
-        last_version = Some(topic.version);
     }
+}
+
+/// Whether the node with a topic's replicas still has `version`.
+async fn has_version(registry: &Registry, name: &TopicName, version: i32) -> Result<bool, RegistryError> {
+    let node = registry.session().get(&path::topic(name)).await?;
+    Ok(node.is_some_and(|node| node.version == version))
 }
 
 /// Consecutive failures, of which only the first is a warning.

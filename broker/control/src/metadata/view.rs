@@ -175,10 +175,11 @@ impl PartitionView {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// Whether its state names a broker that is no replica. Replicas and states are separate nodes, so a
-    /// state that was read later can show a replica that a reassignment has added meanwhile.
-    pub(super) fn is_torn(&self) -> bool {
-        self.isr.iter().any(|broker| !self.replicas.contains(broker))
+    /// Whether a later state may belong to other replicas, which are in a separate node. Removing a replica
+    /// always raises the leader epoch, and an added one matters once it is in the ISR.
+    pub(super) fn may_be_reassigned_in(&self, later: &StoredState) -> bool {
+        later.state.leader_epoch != self.leader_epoch
+            || later.state.isr.iter().any(|broker| !self.replicas.contains(broker))
     }
 
     /// How many replicas it has without those that a reassignment is adding.
