@@ -233,7 +233,8 @@ pub fn keep_only(
 
     let may_lead = |broker: &BrokerId| isr.contains(broker) && is_alive(*broker);
     // Also a replica outside the ISR: the leader may be about to add it, and that write must fail.
-    let keeps_all = partition.replicas.iter().all(|broker| kept.contains(broker));
+    let keeps_all =
+        partition.replicas.iter().chain(&partition.elr.replicas).all(|broker| kept.contains(broker));
     if kept.contains(&partition.leader) && isr.len() == partition.isr.len() && keeps_all {
         return Ok(None);
     }

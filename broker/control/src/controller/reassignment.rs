@@ -51,7 +51,11 @@ pub fn begin(
     let removing: Vec<BrokerId> = before.iter().copied().filter(|broker| !target.contains(broker)).collect();
     let replicas: Vec<BrokerId> = target.iter().chain(&removing).copied().collect();
 
-    let state = election::keep_only(partition, &replicas, is_alive)?;
+    // A wide topic's states and replicas are written apart, so a leader may have returned a removed replica
+    // to the ISR. That one has deleted its log, and must not become electable by being added again.
+    let staying: Vec<BrokerId> =
+        replicas.iter().copied().filter(|broker| partition.replicas.contains(broker)).collect();
+    let state = election::keep_only(partition, &staying, is_alive)?;
     Ok(Step { assignment: Assignment { replicas, adding, removing }, state })
 }
 
@@ -94,6 +98,19 @@ mod tests {
 
     fn ids(raw: &[i32]) -> Vec<BrokerId> {
         raw.iter().copied().map(BrokerId::new).collect()
+    }
+
+    #[test]
+    fn an_added_replica_is_neither_in_sync_nor_eligible() {
+        let in_isr = partition(&[3, 2], 2, &[3, 2, 1]);
+        let mut in_elr = partition(&[3, 2], 2, &[2]);
+        in_elr.elr.replicas = ids(&[1]);
+
+        for stale in [in_isr, in_elr] {
+            let step = begin(&stale, &ids(&[1, 2, 3]), |_| true).expect("a step");
+            let state = step.state.expect("a new state");
+            assert!(!state.isr.contains(&BrokerId::new(1)) && state.elr.replicas.is_empty());
+        }
     }
 
     fn partition(replicas: &[i32], leader: i32, isr: &[i32]) -> PartitionView {
