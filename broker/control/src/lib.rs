@@ -27,6 +27,8 @@ pub mod group;
 pub mod listeners;
 pub mod metadata;
 pub mod quarantine;
+#[cfg(test)]
+mod registry_races;
 pub mod rejection_log;
 pub mod security;
 pub mod timers;

@@ -8,6 +8,7 @@
 //! | `keep_alive`, `clock` | the probes that renew a lease, on a clock that counts suspension |
 //! | `brokers` | registration, broker ids, the cluster's id |
 //! | `topics` | topics, their partitions, configs |
+//! | `reassignments` | changes of a topic's replicas |
 //! | `states` | partition leaders and in-sync replicas, written in batches |
 //! | `controller` | election, producer ids |
 //! | `access` | ACLs, users, quotas |
@@ -33,6 +34,7 @@ pub mod lease;
 mod offsets;
 mod owners;
 mod policy;
+mod reassignments;
 mod session;
 pub mod stalls;
 mod states;

@@ -11,10 +11,10 @@ use loggos_protocol::registry::record::{
 };
 
 use super::states::check_identity;
-use super::{Fence, NewState, Op, Registry, RegistryError, record_of};
+use super::{Fence, Op, Registry, RegistryError, record_of};
 
 /// Operations per `multi`, because the ensemble limits the size of a request.
-const OPS_MAX: usize = 500;
+pub(super) const OPS_MAX: usize = 500;
 /// A larger node gets a request of its own.
 const SHARED_BYTES_MAX: usize = 750 << 10;
 /// How long a config change notification is kept: 15 minutes, as in Kafka.
@@ -98,37 +98,80 @@ impl Registry {
         Ok(self.topic_with_notes(name).await?.map(|(topic, _)| topic))
     }
 
-    /// A topic with the notes on its placement, if there is one.
+    /// A topic with the notes on its placement, if there is one. No state is newer than its replicas, even
+    /// during a reassignment.
     #[boxed]
     pub async fn topic_with_notes(
         &self,
         name: &TopicName,
     ) -> Result<Option<(StoredTopic, PlacementNotes)>, RegistryError> {
-        let Some((record, node)) = self.record::<TopicRecord>(&path::topic(name)).await? else {
-            return Ok(None);
+        let mut topic = StoredTopic {
+            id: TopicId::default(),
+            partitions: BTreeMap::new(),
+            configs: BTreeMap::new(),
+            version: 0,
         };
-        let configs = self.record::<ConfigRecord>(&path::topic_config(name)).await?;
-        let ids: Vec<(TopicName, PartitionId)> =
-            record.partitions.keys().map(|partition| (name.clone(), *partition)).collect();
-        let states = self.states(&ids).await?;
 
-        let mut partitions = BTreeMap::new();
-        for ((partition, replicas), state) in record.partitions.clone().into_iter().zip(states) {
-            let of = |lists: &BTreeMap<PartitionId, Vec<BrokerId>>| {
-                lists.get(&partition).cloned().unwrap_or_default()
+        // A further round reads only what was reassigned meanwhile. It may wait out the batches of one wide
+        // reassignment, but fits before the next, whose writer must first read the whole topic.
+        loop {
+            let Some((record, node)) = self.record::<TopicRecord>(&path::topic(name)).await? else {
+                return Ok(None);
             };
-            let adding = of(&record.adding_replicas);
-            let removing = of(&record.removing_replicas);
-            partitions.insert(partition, StoredPartition { replicas, adding, removing, state });
-        }
+            let id = record.id().unwrap_or_default();
+            if id != topic.id {
+                topic.id = id;
+                topic.partitions.clear();
+            }
+            topic.version = node.version;
 
-        let topic = StoredTopic {
-            id: record.id().unwrap_or_default(),
-            partitions,
-            configs: configs.map(|(record, _)| record.config).unwrap_or_default(),
-            version: node.version,
+            let config_path = path::topic_config(name);
+            let ((configs, _), ()) = futures::try_join!(
+                self.configs_at(&config_path),
+                self.update_partitions(name, &record, &mut topic.partitions),
+            )?;
+            topic.configs = configs;
+
+            // The zxid also reveals a recreated topic, whose versions start again.
+            if self.session().last_write(&path::topic(name)).await? == Some((node.modified, node.version)) {
+                return Ok(Some((topic, record.placement)));
+            }
+        }
+    }
+
+    /// Reads the partitions of `record` that `known` lacks, or has with another assignment.
+    async fn update_partitions(
+        &self,
+        name: &TopicName,
+        record: &TopicRecord,
+        known: &mut BTreeMap<PartitionId, StoredPartition>,
+    ) -> Result<(), RegistryError> {
+        let list = |lists: &BTreeMap<PartitionId, Vec<BrokerId>>, id: &PartitionId| {
+            lists.get(id).cloned().unwrap_or_default()
         };
-        Ok(Some((topic, record.placement)))
+        known.retain(|id, partition| {
+            record.partitions.get(id) == Some(&partition.replicas)
+                && list(&record.adding_replicas, id) == partition.adding
+                && list(&record.removing_replicas, id) == partition.removing
+        });
+
+        let missing = record.partitions.keys().filter(|id| !known.contains_key(id));
+        let missing: Vec<(TopicName, PartitionId)> = missing.map(|id| (name.clone(), *id)).collect();
+        let states = self.states(&missing).await?;
+
+        for ((_, id), state) in missing.into_iter().zip(states) {
+            let replicas = list(&record.partitions, &id);
+            let adding = list(&record.adding_replicas, &id);
+            let removing = list(&record.removing_replicas, &id);
+            known.insert(id, StoredPartition { replicas, adding, removing, state });
+        }
+        Ok(())
+    }
+
+    /// The version of the node with a topic's replicas, if it exists.
+    #[boxed]
+    pub async fn topic_version(&self, name: &TopicName) -> Result<Option<i32>, RegistryError> {
+        Ok(self.session().last_write(&path::topic(name)).await?.map(|(_, version)| version))
     }
 
     /// Only the id and the partition ids of a topic, if it exists.
@@ -348,63 +391,6 @@ impl Registry {
         }
     }
 
-    /// Changes a topic's replica assignment and partition states, if the topic's node still has `version`.
-    /// The change is atomic if it fits one request; otherwise the states are written first.
-    ///
-    /// # Errors
-    /// `Conflict` or `Refused` after a concurrent change.
-    #[boxed]
-    pub async fn reassign(
-        &self,
-        topic: (&TopicName, TopicId, i32),
-        changed: &BTreeMap<PartitionId, Assignment>,
-        states: &[NewState],
-        fence: &Fence,
-    ) -> Result<(), RegistryError> {
-        self.reassign_with_notes(topic, changed, None, states, fence).await
-    }
-
-    /// Reassigns as [`Registry::reassign`] does, and replaces the topic's `notes` if any are given.
-    ///
-    /// # Errors
-    /// `Conflict` or `Refused` after a concurrent change.
-    #[boxed]
-    pub async fn reassign_with_notes(
-        &self,
-        (name, id, version): (&TopicName, TopicId, i32),
-        changed: &BTreeMap<PartitionId, Assignment>,
-        notes: Option<&PlacementNotes>,
-        states: &[NewState],
-        fence: &Fence,
-    ) -> Result<(), RegistryError> {
-        let found: Option<(TopicRecord, _)> = self.record(&path::topic(name)).await?;
-        let (mut record, node) = found.ok_or(RegistryError::Absent)?;
-        if node.version != version {
-            return Err(RegistryError::Conflict);
-        }
-
-        for (partition, assignment) in changed {
-            record.partitions.insert(*partition, assignment.replicas.clone());
-            let keep = |lists: &mut BTreeMap<PartitionId, Vec<BrokerId>>, list: &Vec<BrokerId>| {
-                if list.is_empty() {
-                    lists.remove(partition);
-                } else {
-                    lists.insert(*partition, list.clone());
-                }
-            };
-            keep(&mut record.adding_replicas, &assignment.adding);
-            keep(&mut record.removing_replicas, &assignment.removing);
-        }
-        if let Some(notes) = notes {
-            record.placement = notes.clone();
-        }
-        forget_ended_moves(&mut record);
-
-        let topic = Op::Set { path: path::topic(name), data: record.to_bytes(), version: Some(version) };
-        let ops: Vec<Op> = states.iter().map(NewState::op).chain([topic]).collect();
-        self.in_steps(&[fence.check(), check_identity(name, id)], &ops).await
-    }
-
     /// The states of `partitions`, in order; `None` for a partition without one.
     #[boxed]
     pub async fn states(
@@ -508,15 +494,6 @@ impl Registry {
             all.insert(id, configs);
         }
         Ok(all)
-    }
-}
-
-/// A reason and a throttle end with their reassignments, whether those were completed or cancelled.
-fn forget_ended_moves(record: &mut TopicRecord) {
-    let TopicRecord { adding_replicas, removing_replicas, placement, .. } = record;
-    placement.reasons.retain(|id, _| adding_replicas.contains_key(id) || removing_replicas.contains_key(id));
-    if adding_replicas.is_empty() && removing_replicas.is_empty() {
-        placement.throttle = None;
     }
 }
 

@@ -307,33 +307,15 @@ fn is_unclean(view: &View, new: &NewState) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, SocketAddr};
-    use std::pin::Pin;
-    use std::task::Poll;
-
-    use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
     use loggos_protocol::ids::{LeaderEpoch, TopicId, TopicName};
     use loggos_protocol::registry::record::{BrokerRecord, PartitionState};
     use loggos_registry::NewTopic;
 
     use super::*;
+    use crate::registry_races::{part_of, two_sessions};
 
     /// More partitions than one registry write removes.
     const PARTITIONS: i32 = 300;
-    const SESSION: Duration = Duration::from_secs(30);
-
-    /// Polls `work` until it has been pending `waits` times; returns its result if it ends first.
-    async fn part_of<T>(work: &mut (impl Future<Output = T> + Unpin), mut waits: usize) -> Option<T> {
-        std::future::poll_fn(|context| match Pin::new(&mut *work).poll(context) {
-            Poll::Ready(end) => Poll::Ready(Some(end)),
-            Poll::Pending if waits == 0 => Poll::Ready(None),
-            Poll::Pending => {
-                waits -= 1;
-                Poll::Pending
-            }
-        })
-        .await
-    }
 
     fn topic(name: &TopicName) -> NewTopic {
         NewTopic {
@@ -356,23 +338,6 @@ mod tests {
             version: 0,
         };
         vec![of(0), of(1)]
-    }
-
-    /// Starts a coordinator with a new cluster, and connects to it twice.
-    async fn two_sessions(dir: &tempfile::TempDir) -> (CoordinatorHandle, Registry, Registry) {
-        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let options = CoordinatorOptions {
-            data_dir: dir.path().to_owned(),
-            client_listen: any_port,
-            peer_listen: any_port,
-            ..CoordinatorOptions::default()
-        };
-        let coordinator = Coordinator::start(options).await.expect("a server starts");
-        let address = coordinator.client_addr().to_string();
-        let slow = Registry::connect(&address, SESSION).await.expect("a session");
-        let fast = Registry::connect(&address, SESSION).await.expect("a session");
-        fast.ensure_roots("cluster").await.expect("a new tree");
-        (coordinator, slow, fast)
     }
 
     #[tokio::test]

@@ -110,48 +110,68 @@ impl Admin {
         terms: Terms,
         deadline: Instant,
     ) -> BTreeMap<PartitionId, Result<(), AdminError>> {
-        let mut last_error =
-            AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing this topic; try again");
+        let mut attempted: BTreeMap<PartitionId, Step> = BTreeMap::new();
+        let mut final_error: Option<AdminError> = None;
         loop {
             let view = self.metadata.view();
-            let (steps, rejected) = steps_of(&view, name, targets);
-            let Some(topic) = view.topics.get(name) else { return rejected };
-            if steps.is_empty() {
-                return rejected;
+            let (mut steps, mut results) = steps_of(&view, name, targets);
+            let Some(topic) = view.topics.get(name) else { return results };
+
+            // An attempt that failed midway, or whose response was lost, may have written some steps.
+            for (id, step) in &attempted {
+                if topic.partitions.get(id).is_some_and(|partition| step.is_applied_to(partition)) {
+                    steps.remove(id);
+                    results.insert(*id, Ok(()));
+                }
             }
-            if let Err(error) = check_size_after(topic, &steps) {
-                last_error = error;
-                break;
+            if steps.is_empty() {
+                return results;
+            }
+
+            if let Some(error) = final_error.take().or_else(|| check_size_after(topic, &steps).err()) {
+                results.extend(steps.keys().map(|id| (*id, Err(error.clone()))));
+                return results;
             }
 
             let write = with_notes(topic, steps, targets, terms);
-            match self.write_steps(&view, topic, &write).await {
-                Ok(()) => {
-                    let done = write.steps.keys().map(|id| (*id, Ok(())));
-                    return rejected.into_iter().chain(done).collect();
-                }
-                Err(RegistryError::Refused { .. } | RegistryError::Conflict) => {
-                    // Our view was stale, so wait for the next one.
-                    let seen = view.version;
-                    self.metadata.wait_for(super::VIEW_TIMEOUT, |view| view.version > seen).await;
-                }
-                // The write is idempotent, so an unknown outcome is safe to retry.
-                Err(error) if error.retriable() => {
-                    last_error = error.into();
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-                Err(error) => {
-                    last_error = error.into();
-                    break;
-                }
-            }
+            let Err(error) = self.write_steps(&view, topic, &write).await else {
+                results.extend(write.steps.keys().map(|id| (*id, Ok(()))));
+                return results;
+            };
 
-            if Instant::now() >= deadline {
-                break;
-            }
+            // A step that changes only a pin or the throttle would look written although it isn't.
+            let changes =
+                write.steps.into_iter().filter(|(id, step)| !step.is_applied_to(&topic.partitions[id]));
+            attempted.extend(changes);
+            final_error = self.wait_to_retry(error, &view, deadline).await.err();
         }
+    }
 
-        targets.keys().map(|id| (*id, Err(last_error.clone()))).collect()
+    /// Waits until a reassignment that failed with `error` can be retried.
+    ///
+    /// # Errors
+    /// The error for the client, if it is not retriable or the deadline has passed.
+    async fn wait_to_retry(
+        &self,
+        error: RegistryError,
+        used: &View,
+        deadline: Instant,
+    ) -> Result<(), AdminError> {
+        let error = match error {
+            RegistryError::Refused { .. } | RegistryError::Conflict => {
+                // Our view was stale, so wait for the next one.
+                self.metadata.wait_for(super::VIEW_TIMEOUT, |view| view.version > used.version).await;
+                AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing this topic; try again")
+            }
+            // The write is idempotent, so an unknown outcome is safe to retry.
+            error if error.retriable() => {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                error.into()
+            }
+            error => return Err(error.into()),
+        };
+
+        if Instant::now() < deadline { Ok(()) } else { Err(error) }
     }
 
     /// Writes steps of a topic, unless it has changed since `view`.

@@ -17,6 +17,14 @@ pub struct Step {
     pub state: Option<Elected>,
 }
 
+impl Step {
+    /// Whether `partition` has this step's assignment.
+    pub fn is_applied_to(&self, partition: &PartitionView) -> bool {
+        let Assignment { replicas, adding, removing } = &self.assignment;
+        partition.replicas == *replicas && partition.adding == *adding && partition.removing == *removing
+    }
+}
+
 /// The steps of one topic's partitions, with the notes that the topic has after them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicSteps {
@@ -51,8 +59,8 @@ pub fn begin(
     let removing: Vec<BrokerId> = before.iter().copied().filter(|broker| !target.contains(broker)).collect();
     let replicas: Vec<BrokerId> = target.iter().chain(&removing).copied().collect();
 
-    // A wide topic's states and replicas are written apart, so a leader may have returned a removed replica
-    // to the ISR. That one has deleted its log, and must not become electable by being added again.
+    // With brokers of an older version, a removed replica may have returned to the ISR. It has deleted its
+    // log, and must not become electable by being added again.
     let staying: Vec<BrokerId> =
         replicas.iter().copied().filter(|broker| partition.replicas.contains(broker)).collect();
     let state = election::keep_only(partition, &staying, is_alive)?;

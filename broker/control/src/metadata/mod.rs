@@ -3,6 +3,8 @@
 
 mod broker_states;
 mod offline;
+#[cfg(test)]
+mod tests;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -272,7 +274,7 @@ async fn read_states(
     view.set_states(partitions.into_iter().zip(states).collect());
 
     let checks = versions_to_check.into_iter().map(|(name, version)| async move {
-        has_version(registry, &name, version).await.map(|is_current| (name, is_current))
+        registry.topic_version(&name).await.map(|current| (name, current == Some(version)))
     });
     let mut checks = futures::stream::iter(checks).buffer_unordered(VERSION_READS);
     let mut outdated = BTreeSet::new();
@@ -284,20 +286,9 @@ async fn read_states(
     Ok(outdated)
 }
 
-/// Reads a topic, and again while a reassignment comes between the reads of its replicas and of its states.
 async fn read_topic(registry: &Registry, name: &TopicName) -> Result<Option<TopicView>, RegistryError> {
-    loop {
-        let Some((stored, notes)) = registry.topic_with_notes(name).await? else { return Ok(None) };
-        if has_version(registry, name, stored.version).await? {
-            return Ok(Some(topic_view(name, stored, notes)));
-        }
-    }
-}
-
-/// Whether the node with a topic's replicas still has `version`.
-async fn has_version(registry: &Registry, name: &TopicName, version: i32) -> Result<bool, RegistryError> {
-    let node = registry.session().get(&path::topic(name)).await?;
-    Ok(node.is_some_and(|node| node.version == version))
+    let found = registry.topic_with_notes(name).await?;
+    Ok(found.map(|(stored, notes)| topic_view(name, stored, notes)))
 }
 
 /// Consecutive failures, of which only the first is a warning.

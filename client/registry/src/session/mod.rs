@@ -297,6 +297,19 @@ impl Session {
         request_size::check(self.shared.request_bytes_max, self.shared.established.read().client.path(), ops)
     }
 
+    /// Whether a `multi` of `ops` is within the limit of a request.
+    pub(crate) fn fits_one_request(&self, ops: &[Op]) -> bool {
+        let sizes = ops.iter().map(|op| self.bytes_with_acl(op));
+        request_size::check(self.shared.request_bytes_max, self.client().path(), sizes).is_ok()
+    }
+
+    fn bytes_with_acl(&self, op: &Op) -> usize {
+        match op {
+            Op::Create { path, data, .. } => self.create_bytes(path, data),
+            other => other.bytes(),
+        }
+    }
+
     fn create_bytes(&self, path: &str, data: &[u8]) -> usize {
         // An ACL entry has 4 bytes each for its permissions and two lengths, and the list 4 for its count.
         let acl: usize = self.acls(path).iter().map(|acl| 12 + acl.scheme().len() + acl.id().len()).sum();
@@ -325,6 +338,13 @@ impl Session {
     pub async fn created_at(&self, path: &str) -> Result<Option<Timestamp>, RegistryError> {
         let client = self.client();
         Ok(call(|| client.check_stat(path)).await?.map(|stat| Timestamp::new(stat.ctime)))
+    }
+
+    /// The zxid and version of a node's last write, without the transfer of its data.
+    #[boxed]
+    pub(crate) async fn last_write(&self, path: &str) -> Result<Option<(Zxid, i32)>, RegistryError> {
+        let client = self.client();
+        Ok(call(|| client.check_stat(path)).await?.map(|stat| (Zxid::new(stat.mzxid), stat.version)))
     }
 
     /// Reads many nodes in one request and at one point in time, in the order of `paths`. A broker reads
@@ -442,10 +462,7 @@ impl Session {
     #[boxed]
     pub async fn multi(&self, ops: &[Op]) -> Result<Vec<Done>, RegistryError> {
         let client = self.client();
-        self.check_size(ops.iter().map(|op| match op {
-            Op::Create { path, data, .. } => self.create_bytes(path, data),
-            other => other.bytes(),
-        }))?;
+        self.check_size(ops.iter().map(|op| self.bytes_with_acl(op)))?;
 
         let write = || async {
             let mut writer = client.new_multi_writer();
