@@ -305,6 +305,39 @@ fn a_replacement_that_is_not_applied_yet_gives_way_only_to_its_repetition() {
 }
 
 #[test]
+fn a_replacement_is_not_overwritten_until_its_recipient_restarts() {
+    let scratch = Scratch::new();
+    let flags = [&["--secure"], &STEADY[..]].concat();
+    let mut server = Server::start(&flags);
+    wait_until_ready(server.data_dir(), 2);
+    let old = server.credentials().secret().clone();
+
+    let broker = Runtime::new().unwrap().block_on(async {
+        let (registry, before) = connect_as(&server).await;
+        let broker = registry.policy_epochs().await.unwrap().into_keys().next().unwrap();
+        let key = registry.exchange_key(broker).await.unwrap().unwrap();
+
+        // The server can't open an entry for a witness, so the record lists its key and stays unapplied.
+        let recipient = Recipient { key, is_witness: true };
+        let policy =
+            Policy { epoch: before.epoch + 1, mode: Mode::Required, secret: old.replacing([].into()) };
+        registry.set_policy_for(&before, &policy, &[recipient]).await.unwrap();
+        format!("broker {broker}")
+    });
+
+    let replace = format!("secret replace --yes {}", server.as_server());
+    scratch.run(&replace, 1, &["another replacement", &broker, "restart them"]);
+    assert_eq!(server.credentials().secret(), &old);
+
+    assert_eq!(server.stop(), Some(0));
+    server.restart_with(&flags);
+    wait_until_ready(server.data_dir(), 2);
+    scratch.ok(&replace);
+    let new = server.credentials().secret().clone();
+    assert!(!new.is_rotating() && new.ids() != old.ids());
+}
+
+#[test]
 fn a_policy_from_before_a_leak_blocks_no_command() {
     let (server, scratch) = (Server::secured(&[]), Scratch::new());
     wait_until_ready(server.data_dir(), 2);

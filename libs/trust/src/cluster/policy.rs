@@ -20,6 +20,8 @@ use super::secret::ClusterSecret;
 const PURPOSE: &str = "policy";
 /// The context under which the previous secret vouches for an addressed key.
 const ADDRESSED: &str = "addressed";
+/// The context under which the previous secret vouches for a recipient's public key.
+const RECIPIENT: &str = "recipient";
 
 /// What a cluster demands of its clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +75,9 @@ struct Record {
     /// For each recipient, the key that opens one of `sealed`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     addressed: Vec<String>,
+    /// Each recipient's public key, sealed under the previous secret. Older versions ignore the list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    recipient_keys: Vec<String>,
 }
 
 impl Policy {
@@ -102,6 +107,7 @@ impl Policy {
     pub fn seal_for(&self, recipients: &[Recipient]) -> Vec<u8> {
         let keys = self.secret.derived(PURPOSE);
         let mut addressed = Vec::new();
+        let mut recipient_keys = Vec::new();
         let sealed = if self.secret.is_replacing() {
             // Witnesses get this record too, since servers don't know who requests it.
             let witness = self.for_witness();
@@ -114,12 +120,17 @@ impl Policy {
                 let encrypted = ExchangeKey::seal(&recipient.key, &*keys[0])?;
                 Some(BASE64.encode(sealing::seal(&keys[1], ADDRESSED, &encrypted)))
             }));
+
+            for recipient in recipients {
+                recipient_keys.push(BASE64.encode(sealing::seal(&keys[1], RECIPIENT, &recipient.key)));
+            }
+
             vec![self.seal_under(&keys[0]), witness.seal_under(&witness_keys[0])]
         } else {
             keys.iter().map(|key| self.seal_under(key)).collect()
         };
 
-        serde_json::to_vec(&Record { version: 1, mode: self.mode, sealed, addressed })
+        serde_json::to_vec(&Record { version: 1, mode: self.mode, sealed, addressed, recipient_keys })
             .expect("a record is valid JSON")
     }
 
@@ -151,6 +162,15 @@ impl Policy {
         let key = &secret.derived(PURPOSE)[0];
         let mut addressed = record.addressed.iter().filter_map(|text| BASE64.decode(text).ok());
         addressed.any(|sealed| sealing::open(key, ADDRESSED, &sealed).is_some())
+    }
+
+    /// Whether a record is the first step of a replacement of `secret`, and lists `public_key` as a
+    /// recipient's. A record of an older version lists no keys.
+    pub fn is_addressed_to(record: &[u8], secret: &ClusterSecret, public_key: &[u8]) -> bool {
+        let Ok(record) = serde_json::from_slice::<Record>(record) else { return false };
+        let key = &secret.derived(PURPOSE)[0];
+        let open = |text: &String| sealing::open(key, RECIPIENT, &BASE64.decode(text).ok()?);
+        record.recipient_keys.iter().filter_map(open).any(|listed| listed.as_slice() == public_key)
     }
 
     fn open_with(record: &Record, key: &Key) -> Option<Self> {

@@ -114,6 +114,27 @@ fn a_replacement_opens_only_for_its_recipients() {
 }
 
 #[test]
+fn a_replacement_lists_its_recipients_for_holders_of_the_old_secret() {
+    let old = ClusterSecret::generate();
+    let [server, witness, restarted] = [(); 3].map(|()| ExchangeKey::generate());
+    let recipient = |key: &ExchangeKey, is_witness| Recipient { key: key.public().to_vec(), is_witness };
+    let policy = Policy { epoch: 1, mode: Mode::Required, secret: old.replacing([].into()) };
+    let record = policy.seal_for(&[recipient(&server, false), recipient(&witness, true)]);
+
+    assert!(Policy::is_addressed_to(&record, &old, server.public()));
+    assert!(Policy::is_addressed_to(&record, &old, witness.public()));
+    assert!(!Policy::is_addressed_to(&record, &old, restarted.public()));
+    assert!(!Policy::is_addressed_to(&record, &ClusterSecret::generate(), server.public()));
+    assert!(!Policy::is_addressed_to(&record, &policy.secret, server.public()), "an applied step can resume");
+    assert!(!String::from_utf8(policy.seal()).unwrap().contains("recipient_keys"));
+
+    // An older version sees the list as an unknown field, and writes none.
+    let unlisted = String::from_utf8(record).unwrap().replace("recipient_keys", "unknown").into_bytes();
+    assert!(!Policy::is_addressed_to(&unlisted, &old, server.public()));
+    assert_eq!(Policy::open_as(&unlisted, &old, &server), Some(policy));
+}
+
+#[test]
 fn a_replaced_secret_keeps_its_clients_and_makes_no_new_ones() {
     let old = ClusterSecret::generate();
     let former = credentials(&old);

@@ -1,5 +1,6 @@
 //! A cluster as the holder of its secret sees it: its policy, and the servers that follow it.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -117,6 +118,12 @@ impl SecuredCluster {
         self.node.as_ref().is_some_and(|node| Policy::is_replacement_of(&node.data, &self.policy.secret))
     }
 
+    /// Whether a replacement that the local server has not applied lists the key that `server` announces.
+    pub fn has_pending_replacement_for(&self, server: &Server) -> bool {
+        let (Some(node), Some(recipient)) = (&self.node, &server.recipient) else { return false };
+        Policy::is_addressed_to(&node.data, &self.policy.secret, &recipient.key)
+    }
+
     /// All coordination servers and live brokers, compared with `policy`.
     pub async fn servers(&self, policy: &Policy) -> Result<Vec<Server>, Failure> {
         let server = |name, epoch: Result<u64, &dyn Display>, recipient| Server {
@@ -150,8 +157,17 @@ impl SecuredCluster {
             }
         }
 
-        for (id, epoch) in self.registry.policy_epochs().await.map_err(Failure::failed)? {
+        // Keys are read before epochs. Otherwise a broker that applies a replacement and restarts between the
+        // reads would show its old epoch and its new key, as if it could never have that secret.
+        let brokers = self.registry.policy_epochs().await.map_err(Failure::failed)?;
+        let mut keys = BTreeMap::new();
+        for id in brokers.into_keys() {
             let key = self.registry.exchange_key(id).await.map_err(Failure::failed)?;
+            keys.insert(id, key);
+        }
+
+        for (id, epoch) in self.registry.policy_epochs().await.map_err(Failure::failed)? {
+            let key = keys.remove(&id).flatten();
             let epoch = epoch.ok_or(&NO_SECRET as &dyn Display);
             servers.push(server(
                 format!("broker {id}"),

@@ -48,6 +48,21 @@ impl Replacement {
             )));
         }
 
+        // Overwriting a stored first step is safe only if no server has applied it, which `obstacle` checks,
+        // and none still can. Otherwise servers could end up with different new secrets.
+        let pending: Vec<&str> = servers
+            .iter()
+            .filter(|server| cluster.has_pending_replacement_for(server))
+            .map(|server| server.name.as_str())
+            .collect();
+        if !pending.is_empty() {
+            return Err(Failure::failed(format!(
+                "nothing is changed, since another replacement of the secret is stored that these servers can still \
+                 apply: {}. Wait and repeat the command; if this lasts, restart them, which discards their keys to it",
+                pending.join(", ")
+            )));
+        }
+
         let recipients = servers.iter().filter_map(|server| server.recipient.clone()).collect();
         let names =
             cluster.registry.session().latest_children(CERTIFICATES).await.map_err(Failure::failed)?;
