@@ -16,7 +16,12 @@ pub fn spread(draft: &mut Draft<'_>) {
 fn most_dispensable(draft: &Draft<'_>, slot: usize) -> Option<usize> {
     let target = draft.slots[slot].target.iter().copied();
     let doubled = target.filter(|node| draft.has_rack_mate(slot, *node, Some(*node)));
-    doubled.max_by_key(|node| draft.nodes[*node].load.replicas)
+
+    // Bytes break a tie, or evening them out would copy the partition back to the broker that it has left.
+    doubled.max_by_key(|node| {
+        let load = draft.nodes[*node].load;
+        (load.replicas, load.bytes)
+    })
 }
 
 /// Moves one replica to a rack that has none. Returns whether it did.

@@ -107,6 +107,17 @@ fn a_full_disk_may_cost_a_rack_for_good() {
 }
 
 #[test]
+fn a_new_rack_takes_its_replica_from_the_broker_with_more_bytes() {
+    for (heavy, light) in [(1, 2), (2, 1)] {
+        let cluster = cluster("aab").with(&[&[1, 2], &[heavy]], 20 * GIB).with(&[&[light]], MIB);
+
+        let moves = next_moves(&cluster, Scope::Balance).moves;
+        let spread = moves.iter().find(|planned| planned.reason == Reason::Racks).unwrap();
+        assert!(spread.to.contains(&id(light)) && spread.to.contains(&id(3)), "{spread:?}");
+    }
+}
+
+#[test]
 fn a_move_to_a_gone_broker_is_cancelled_or_keeps_its_purpose() {
     let mut cluster = cluster("-----").with(&[&[1, 2]], MIB);
     let partition = loggos_protocol::ids::TopicPartition::new(TopicName::new("t0"), PartitionId::new(0));
