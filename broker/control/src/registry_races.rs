@@ -6,7 +6,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
+use loggos_protocol::ids::BrokerEpoch;
 use loggos_registry::Registry;
+
+use crate::metadata::BrokerView;
 
 const SESSION: Duration = Duration::from_secs(30);
 
@@ -38,4 +41,12 @@ pub async fn two_sessions(dir: &tempfile::TempDir) -> (CoordinatorHandle, Regist
     let fast = Registry::connect(&address, SESSION).await.expect("a session");
     fast.ensure_roots("cluster").await.expect("a new tree");
     (coordinator, slow, fast)
+}
+
+/// A live broker for a view that a test publishes itself.
+pub fn broker_with(features: &[&str]) -> BrokerView {
+    let (host, port, replication, endpoints, rack, incarnation_count, incarnations) = Default::default();
+    let features = features.iter().map(ToString::to_string).collect();
+    let epoch = BrokerEpoch::new(1);
+    BrokerView { host, port, replication, endpoints, rack, features, epoch, incarnation_count, incarnations }
 }

@@ -138,42 +138,23 @@ fn live_broker_without(view: &View, name: &str) -> Option<BrokerId> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, SocketAddr};
     use std::sync::Arc;
-    use std::time::Duration;
 
     use loggos_config::keys::group::loggos_share_retention_hold_topics as HELD_TOPICS;
     use loggos_config::keys::topic::{confluent_value_schema_validation, loggos_schema_validation};
-    use loggos_coordinator::{Coordinator, CoordinatorOptions};
-    use loggos_protocol::ids::{BrokerEpoch, TopicName};
+    use loggos_protocol::ids::TopicName;
     use loggos_registry::Registry;
     use tokio::sync::watch;
 
     use super::*;
     use crate::features::{SUPPORTED, TIER_STORE};
-    use crate::metadata::{BrokerView, ReplicaCounts};
+    use crate::metadata::ReplicaCounts;
+    use crate::registry_races::{broker_with, two_sessions};
 
     /// Broker 1, in a cluster whose live brokers have these features and whose `stopped` ones hold replicas.
     fn admin(registry: &Registry, live: &[&[&str]], stopped: &[i32]) -> Admin {
-        let broker = |features: &&[&str]| {
-            let (host, port, replication, endpoints, rack, incarnation_count, incarnations) =
-                Default::default();
-            let features = features.iter().map(ToString::to_string).collect();
-            let epoch = BrokerEpoch::new(1);
-            BrokerView {
-                host,
-                port,
-                replication,
-                endpoints,
-                rack,
-                features,
-                epoch,
-                incarnation_count,
-                incarnations,
-            }
-        };
         let view = View {
-            brokers: (1..).map(BrokerId::new).zip(live.iter().map(broker)).collect(),
+            brokers: (1..).map(BrokerId::new).zip(live.iter().copied().map(broker_with)).collect(),
             replica_counts: stopped.iter().map(|id| (BrokerId::new(*id), ReplicaCounts::default())).collect(),
             ..View::default()
         };
@@ -188,17 +169,7 @@ mod tests {
     #[tokio::test]
     async fn every_feature_waits_for_live_and_stopped_brokers_and_tiering_for_a_shared_store() {
         let dir = tempfile::tempdir().expect("a directory");
-        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let options = CoordinatorOptions {
-            data_dir: dir.path().to_owned(),
-            client_listen: any_port,
-            peer_listen: any_port,
-            ..CoordinatorOptions::default()
-        };
-        let coordinator = Coordinator::start(options).await.expect("a server starts");
-        let address = coordinator.client_addr().to_string();
-        let registry = Registry::connect(&address, Duration::from_secs(30)).await.expect("a session");
-        registry.ensure_roots("cluster").await.expect("a new tree");
+        let (coordinator, _, registry) = two_sessions(&dir).await;
         let new: Vec<&str> = SUPPORTED.iter().map(|(name, _)| *name).collect();
         // Broker 2 last ran an old version, 3 this one, and 4 never ran.
         let upgraded = format!(r#"{{"version":1,"life":"a","features":{new:?}}}"#);

@@ -38,6 +38,16 @@ impl Default for Terms {
     }
 }
 
+impl Terms {
+    /// Whether a partition's move is stored with these terms, and not as the balancer's.
+    fn are_stored_for(self, topic: &TopicView, id: PartitionId) -> bool {
+        let notes = &topic.placement;
+        let has_pin = self.pin == Pin::Keep || notes.pinned.contains(id) == (self.pin == Pin::Set);
+        let has_throttle = self.throttle.is_none() || notes.throttle == self.throttle;
+        has_pin && has_throttle && !notes.reasons.contains_key(&id)
+    }
+}
+
 impl Admin {
     /// Holds preferred or unclean elections, and returns each partition's result. Without a list, it covers
     /// all partitions that need one.
@@ -119,7 +129,12 @@ impl Admin {
 
             // An attempt that failed midway, or whose response was lost, may have written some steps.
             for (id, step) in &attempted {
-                if topic.partitions.get(id).is_some_and(|partition| step.is_applied_to(partition)) {
+                let is_applied =
+                    topic.partitions.get(id).is_some_and(|partition| step.is_applied_to(partition));
+                let is_cancellation = targets[id].is_none();
+
+                // Another writer may have begun the same move on other terms.
+                if is_applied && (is_cancellation || terms.are_stored_for(topic, *id)) {
                     steps.remove(id);
                     results.insert(*id, Ok(()));
                 }
@@ -139,7 +154,7 @@ impl Admin {
                 return results;
             };
 
-            // A step that changes only a pin or the throttle would look written although it isn't.
+            // A step that this view shows already would look written for as long as the view stays stale.
             let changes =
                 write.steps.into_iter().filter(|(id, step)| !step.is_applied_to(&topic.partitions[id]));
             attempted.extend(changes);
@@ -469,3 +484,6 @@ fn not_elected(reason: NotElected, partition: &PartitionView) -> AdminError {
         ),
     }
 }
+
+#[cfg(test)]
+mod tests;
