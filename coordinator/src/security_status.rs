@@ -19,6 +19,9 @@ pub struct SecurityStatus {
     pub address: String,
     /// The epoch of its policy, or why it can't follow a change of the policy.
     pub epoch: Result<u64, NotReady>,
+    /// Whether it has moved on from the caller's secret to a newer one. The epochs may not show that: a crash
+    /// can leave the caller's server with the new epoch and the old secret.
+    pub has_newer_secret: bool,
     /// How it receives a replaced secret; `None` if it is unavailable, or too old for that.
     pub recipient: Option<Recipient>,
     /// Whether the operator has supplied its secret, in which case it has never shared it.
@@ -55,6 +58,7 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
             server: member.id.raw(),
             address: member.peer.clone(),
             epoch,
+            has_newer_secret: announced.as_ref().is_some_and(|other| has_newer_secret(other, secret)),
             is_supplied: announced.as_ref().is_some_and(|other| other.is_supplied),
             recipient: announced
                 .and_then(|other| Some(Recipient { key: other.hpke_key?, is_witness: other.is_witness })),
@@ -62,6 +66,11 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
         });
     }
     Ok(all)
+}
+
+fn has_newer_secret(announced: &Announcement, secret: &ClusterSecret) -> bool {
+    let previous_id = announced.secret_ids.get(1);
+    previous_id.is_some_and(|id| *id == secret.ids()[0])
 }
 
 fn epoch_of(announced: &Announcement, secret: &ClusterSecret) -> Result<u64, NotReady> {

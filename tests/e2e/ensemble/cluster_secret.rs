@@ -338,6 +338,47 @@ fn a_replacement_is_not_overwritten_until_its_recipient_restarts() {
 }
 
 #[test]
+fn a_server_that_crashed_between_its_epoch_and_its_secret_overwrites_no_replacement() {
+    let dir = TempDir::new().unwrap();
+    let scratch = Scratch::new();
+    let mut servers = cluster(&dir, &[&["--names", "cluster.example"], &STEADY[..]].concat());
+    wait_until_ready(servers[0].data_dir(), 6);
+    scratch.ok(&format!("security required --yes {}", servers[0].as_server()));
+    let new = servers[0].credentials().secret().replacing([].into());
+
+    // All servers but one get the first step.
+    Runtime::new().unwrap().block_on(async {
+        let (registry, before) = connect_as(&servers[0]).await;
+        let mut recipients = Vec::new();
+        for broker in registry.policy_epochs().await.unwrap().into_keys().skip(1) {
+            let key = registry.exchange_key(broker).await.unwrap().unwrap();
+            recipients.push(Recipient { key, is_witness: false });
+        }
+        let policy = Policy { epoch: before.epoch + 1, mode: Mode::Required, secret: new.clone() };
+        registry.set_policy_for(&before, &policy, &recipients).await.unwrap();
+    });
+    let has_new = |server: &Server| server.credentials().secret() == &new;
+    eventually("the recipients apply it", || servers.iter().filter(|server| has_new(server)).count() == 2);
+    servers.sort_by_key(has_new);
+
+    // The other one gets only the epoch, and the restarts discard the recipients' keys.
+    let [crashed, applied] = [0, 1].map(|index| servers[index].data_dir().join("security.json"));
+    std::fs::copy(applied, crashed).unwrap();
+    for server in &mut servers {
+        assert_eq!(server.stop(), Some(0));
+        server.restart();
+    }
+    wait_until_ready(servers[0].data_dir(), 6);
+
+    let replace_on = |server: &Server| format!("secret replace --yes {}", server.as_server());
+    scratch.run(&replace_on(&servers[0]), 1, &["run the command on its machine"]);
+    scratch.ok(&replace_on(&servers[1]));
+    for server in &servers {
+        assert_eq!(server.credentials().secret(), &new.supersede_previous());
+    }
+}
+
+#[test]
 fn a_policy_from_before_a_leak_blocks_no_command() {
     let (server, scratch) = (Server::secured(&[]), Scratch::new());
     wait_until_ready(server.data_dir(), 2);

@@ -23,7 +23,7 @@ pub(crate) struct Announcement {
     /// Whether the operator has supplied its secret, in which case it has never shared it.
     #[serde(default)]
     pub is_supplied: bool,
-    /// The public ids of the secrets that it trusts.
+    /// The public ids of the secrets that it trusts, the current one first.
     pub secret_ids: Vec<String>,
     pub epoch: u64,
     pub is_required: bool,

@@ -1,6 +1,5 @@
 //! A cluster as the holder of its secret sees it: its policy, and the servers that follow it.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -145,29 +144,22 @@ impl SecuredCluster {
             let ensemble = ensemble
                 .map_err(|error| Failure::failed(format!("can't reach the ensemble at {peer}: {error}")))?;
             for one in ensemble {
+                let by_epoch = server(
+                    format!("server {} at {}", one.server, one.address),
+                    one.epoch.as_ref().copied().map_err(|error| error as &dyn Display),
+                    one.recipient,
+                );
                 servers.push(Server {
+                    is_ahead: by_epoch.is_ahead || one.has_newer_secret,
                     shares_secret: one.epoch.is_ok() && !one.is_supplied,
                     unauthenticated: one.unauthenticated,
-                    ..server(
-                        format!("server {} at {}", one.server, one.address),
-                        one.epoch.as_ref().copied().map_err(|error| error as &dyn Display),
-                        one.recipient,
-                    )
+                    ..by_epoch
                 });
             }
         }
 
-        // Keys are read before epochs. Otherwise a broker that applies a replacement and restarts between the
-        // reads would show its old epoch and its new key, as if it could never have that secret.
-        let brokers = self.registry.policy_epochs().await.map_err(Failure::failed)?;
-        let mut keys = BTreeMap::new();
-        for id in brokers.into_keys() {
-            let key = self.registry.exchange_key(id).await.map_err(Failure::failed)?;
-            keys.insert(id, key);
-        }
-
         for (id, epoch) in self.registry.policy_epochs().await.map_err(Failure::failed)? {
-            let key = keys.remove(&id).flatten();
+            let key = self.registry.exchange_key(id).await.map_err(Failure::failed)?;
             let epoch = epoch.ok_or(&NO_SECRET as &dyn Display);
             servers.push(server(
                 format!("broker {id}"),
