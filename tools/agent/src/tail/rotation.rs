@@ -50,8 +50,9 @@ pub struct Findings {
     pub truncated: bool,
     /// The path holds the same file as before, truncated or not.
     is_same_file: bool,
-    /// The serial numbers of the generations after a *gap*: a file that was last seen empty and has gone.
-    /// It may have been written and compressed since, so an unseen generation can be older than these.
+    /// The serial numbers of the generations after a *gap*: a file that was last seen empty and has gone, or
+    /// a short copy that has changed. It may have been written and compressed since, so an unseen generation
+    /// can be older than these.
     after_gap: Vec<u32>,
     pub unreadable: Vec<(Arc<str>, io::Error)>,
 }
@@ -73,6 +74,7 @@ impl Search<'_> {
     pub fn run(mut self, all: &[Sibling]) -> io::Result<Findings> {
         self.findings.is_same_file = self.log.cursor.live().is_some_and(|file| self.is_at_path(&file.at));
         self.locate_by_identity(all)?;
+        self.find_gaps_at_copies(all);
 
         // The siblings that neither a generation nor the archive explains become candidates.
         let mut siblings = all.to_vec();
@@ -168,6 +170,24 @@ impl Search<'_> {
         files.sort_by_key(|file| file.state == FileState::Live);
         self.log.cursor.files = files;
         Ok(())
+    }
+
+    /// A file that held only a banner may have passed for a copy, although it was a later generation. So a
+    /// short copy that has grown or gone leaves a gap after its supposed original.
+    fn find_gaps_at_copies(&mut self, siblings: &[Sibling]) {
+        for copy in &self.log.archive {
+            let Role::CopyOf(original) = copy.role else { continue };
+            if copy.absent || copy.at.is_compressed() || copy.print.is_distinctive() {
+                continue;
+            }
+
+            let is_unchanged =
+                siblings.iter().any(|now| now.at.id == copy.at.id && now.at.len == copy.at.len);
+            if !is_unchanged {
+                let serials = self.log.cursor.files.iter().map(|file| file.serial);
+                self.findings.after_gap.extend(serials.skip_while(|serial| *serial != original).skip(1));
+            }
+        }
     }
 
     /// The file that has a generation's identity and contents, away from the log's path.
