@@ -1,5 +1,5 @@
 //! The running parts of a server. A part whose disk has failed can't trust its state, so it is stopped, and
-//! goes through a normal start once the disk works again (docs/decisions/0029).
+//! goes through a normal start once the disk works again (decision 0029).
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

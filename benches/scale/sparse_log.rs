@@ -1,4 +1,4 @@
-//! Writes a valid log of any size that takes next to no disk, in the formats of docs/reference/formats.md.
+//! Writes a valid log of any size that takes next to no disk, in the formats of docs/internals/formats.md.
 //!
 //! It alternates a small *marker* record, whose time rises, with a *filler* record of zeros, which are a hole
 //! in the file.

@@ -1,5 +1,5 @@
 //! Compares this broker's wall clock with the other brokers', which sets the time of the whole process
-//! (docs/decisions/0055).
+//! (decision 0055).
 
 use std::time::Duration;
 

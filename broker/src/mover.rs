@@ -1,4 +1,4 @@
-//! Moves replicas to one log directory from the others, one at a time (KIP-113, docs/decisions/0078).
+//! Moves replicas to one log directory from the others, one at a time (KIP-113, decision 0078).
 //!
 //! A replica is copied into a *future log* while it serves. The *switch* then freezes the source, makes the
 //! copy complete and durable, deletes the source, and only then serves the copy. Nothing is appended while

@@ -1,4 +1,4 @@
-//! Repairs corruption (docs/decisions/0028): removes corrupt replicas from the ISR, and fetches their missing
+//! Repairs corruption (decision 0028): removes corrupt replicas from the ISR, and fetches their missing
 //! records from other replicas.
 //!
 //! The decisions are in `partition::repair`.

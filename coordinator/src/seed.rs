@@ -1,4 +1,4 @@
-//! The seed: an imported tree with which a new ensemble begins (docs/decisions/0040).
+//! The seed: an imported tree with which a new ensemble begins (decision 0040).
 //!
 //! Listed servers copy the newest seed from each other, and the ensemble forms only when all full servers
 //! have the same one. Each stores it as its first snapshot before it takes its id, so no voter is ever empty.

@@ -96,7 +96,7 @@ fn tables_in_module_headers_name_files_that_exist() {
     assert!(broken.is_empty(), "tables name files that are not there: {broken:#?}");
 }
 
-/// Whether a line cites a numbered design or decision that isn't in docs/decisions.
+/// Whether a line cites a numbered design or decision that isn't in docs/internals/decisions.
 fn cites_nothing(line: &str, decisions: &[String]) -> bool {
     let words: Vec<&str> =
         line.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
@@ -111,9 +111,9 @@ fn cites_nothing(line: &str, decisions: &[String]) -> bool {
 
 #[test]
 fn comments_cite_only_decisions_that_exist() {
-    let dir = fs::read_dir(root().join("docs/decisions")).expect("a directory").flatten();
+    let dir = fs::read_dir(root().join("docs/internals/decisions")).expect("a directory").flatten();
     let decisions: Vec<String> = dir.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
-    assert!(cites_nothing("(decision D4)", &decisions) && !cites_nothing("docs/decisions/0006", &decisions));
+    assert!(cites_nothing("(decision D4)", &decisions) && !cites_nothing("decision 0002", &decisions));
     let mut broken = Vec::new();
     for (file, text) in SOURCES.iter() {
         let lines = text

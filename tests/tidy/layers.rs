@@ -22,7 +22,7 @@ const LAYERS: &[&[&str]] = &[
 /// The binary's manifest lies in the root.
 const BINARY: &str = "";
 
-/// Crates that are compiled last, and the only crates that may wait for them (docs/decisions/0068).
+/// Crates that are compiled last, and the only crates that may wait for them (decision 0068).
 const ONLY_USERS: &[(&str, &[&str])] =
     &[("broker", &["services/embedded", BINARY, "benches"]), ("services/embedded", &[BINARY])];
 

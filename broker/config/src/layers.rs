@@ -1,5 +1,5 @@
 //! A topic's two layers of configs: its user's overrides, and below them the *implied* configs that Loggos
-//! has added (docs/decisions/0073).
+//! has added (decision 0073).
 //!
 //! Both are stored as one map of effective values, which brokers of every release obey. Loggos implies only a
 //! few fixed values. Such a value is implied unless the entry [`EXPLICIT`] names its config.

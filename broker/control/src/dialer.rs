@@ -1,4 +1,4 @@
-//! How a broker connects to another, and proves that it is a broker (docs/decisions/0022).
+//! How a broker connects to another, and proves that it is a broker (decision 0022).
 //!
 //! Where security is required, it shows the server certificate of the cluster's authority. Elsewhere it logs
 //! in with a random token whose digest is in its registration, which needs no secret and leaves replication

@@ -1,5 +1,5 @@
 //! The first consumer of a backlog that is not cached reads it by direct I/O into reused memory, which costs
-//! less than filling the page cache and evicts nothing (docs/decisions/0043). Later consumers fill the cache.
+//! less than filling the page cache and evicts nothing (decision 0043). Later consumers fill the cache.
 //!
 //! It is only a read-ahead. After any failure the fetch takes the ordinary path, which reports corruption.
 

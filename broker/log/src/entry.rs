@@ -1,5 +1,5 @@
 //! A log's entries in the commit journal: appends, and everything else that changes which bytes count (rule 1
-//! of docs/decisions/0006). Each entry names the replica by topic id, partition and incarnation, so that
+//! of write-path.md). Each entry names the replica by topic id, partition and incarnation, so that
 //! nothing old comes back under a reused name.
 //!
 //! ```text

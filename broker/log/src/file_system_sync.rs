@@ -1,5 +1,5 @@
 //! Syncs of the log directory's whole file system, which replace those of thousands of files
-//! (docs/decisions/0045). They are numbered, so that one serves all who wait for it.
+//! (write-path.md). They are numbered, so that one serves all who wait for it.
 //!
 //! The kernel reports a failed write once, and not of which file. So after a failure none is trusted again,
 //! and files are synced one by one.

@@ -1,4 +1,4 @@
-//! How appended batches become durable (docs/decisions/0006, 0026 and 0077). There are three routes:
+//! How appended batches become durable (write-path.md). There are three routes:
 //!
 //! | route | for | the journal gets |
 //! |---|---|---|

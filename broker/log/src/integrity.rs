@@ -1,4 +1,4 @@
-//! What is known of a log's corruption (docs/decisions/0028).
+//! What is known of a log's corruption (decision 0028).
 //!
 //! | State | Means | Ends with |
 //! |---|---|---|

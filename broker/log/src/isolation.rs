@@ -1,5 +1,5 @@
 //! Keeps a hung disk from blocking the threads that also serve a broker's other log directories
-//! (docs/decisions/0078). A broker's only directory is not isolated, and runs everything in place.
+//! (decision 0078). A broker's only directory is not isolated, and runs everything in place.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 

@@ -1,5 +1,5 @@
 //! A partition's log. A record is *flushed* once the directory's commit journal holds it, or
-//! refers to it in a synced segment (docs/decisions/0006 and 0026); a crash may lose any other.
+//! refers to it in a synced segment (write-path.md); a crash may lose any other.
 //!
 //! | file | job |
 //! |---|---|

@@ -2,13 +2,13 @@
 //! descriptor each only while they are written or read, and fewer where the system's limit is low.
 //!
 //! The least recently used file is closed first, with a second chance for one used since the last sweep. The
-//! kernel may drop the writeback error of a file that no process has open (rule 12 of docs/decisions/0006).
+//! kernel may drop the writeback error of a file that no process has open (rule 12 of write-path.md).
 //! So a file with unsynced bytes is left to a sync of the file system, which still reports that error; where
 //! there is none, it is synced before it is closed. A closed file is never opened again for a sync: retention
 //! may have removed it.
 //!
 //! A file with a second name, such as a segment that Kafka still has, is opened for reading only. A write
-//! first replaces it by a copy (docs/decisions/0036).
+//! first replaces it by a copy (decision 0036).
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};

@@ -1,4 +1,4 @@
-//! Fills a log's holes (docs/decisions/0028). A segment is rewritten with its intact batches and those that
+//! Fills a log's holes (decision 0028). A segment is rewritten with its intact batches and those that
 //! another replica supplies, and is swapped in as a cleaned one is.
 
 use std::ops::Range;

@@ -1,5 +1,5 @@
 //! Retention: the log start moves, by the topic's limits or on request, and the segments before it are
-//! deleted. The new start is in the journal before a file is touched (rule 1 of docs/decisions/0006).
+//! deleted. The new start is in the journal before a file is touched (rule 1 of write-path.md).
 //!
 //! The start of a tiered log is its *local start*: the partition knows of earlier offsets.
 

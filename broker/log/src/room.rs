@@ -1,5 +1,5 @@
 //! Keeps waits for the journal's room apart from the locks of a checkpoint, which alone makes room
-//! (docs/decisions/0070).
+//! (write-path.md).
 //!
 //! The locks of a log directory, in the order in which they are taken:
 //!

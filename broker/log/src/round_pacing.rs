@@ -1,5 +1,5 @@
 //! When the next round of syncs may begin: once the disk has had time for the last one, and producers have
-//! refilled the backlog (docs/decisions/0077). Pure.
+//! refilled the backlog (write-path.md). Pure.
 
 use std::time::Duration;
 

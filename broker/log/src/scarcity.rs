@@ -1,4 +1,4 @@
-//! Finds out whether a disk lacks bandwidth or operations (docs/decisions/0077). Pure.
+//! Finds out whether a disk lacks bandwidth or operations (write-path.md). Pure.
 //!
 //! The journal saves operations, and a bypass saves bytes. A short probe can't choose, because a cloud volume
 //! lets any burst through. So when the journal holds producers back, the directory tries writing once, and

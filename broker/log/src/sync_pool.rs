@@ -8,7 +8,7 @@
 //!
 //! A sync normally begins at once. While the disk's bandwidth is scarce, the logs are synced in *rounds*
 //! instead. Small batches add up between two rounds, and the syncs of a round share the file system's commit
-//! and one write of the journal (docs/decisions/0077).
+//! and one write of the journal (write-path.md).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;

@@ -1,5 +1,5 @@
 //! Measures what a log directory's disk sustains under its real load, and publishes what follows from that:
-//! the window, whether to write around the page cache, and whether bandwidth is scarce (docs/decisions/0077).
+//! the window, whether to write around the page cache, and whether bandwidth is scarce (write-path.md).
 //!
 //! Every flush ends with a write of the journal, so those writes take the samples, and no timer is needed.
 

@@ -1,5 +1,5 @@
 //! Truncation: a follower removes its log's end, or starts at a new offset. The change is in the journal
-//! before a file is touched, so that no record comes back (rule 1 of docs/decisions/0006).
+//! before a file is touched, so that no record comes back (rule 1 of write-path.md).
 
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::Claim;

@@ -1,7 +1,7 @@
 //! The delivery state of share groups: locks, retries, dead letters and their stored form. Pure.
 //!
 //! A partition's leader keeps a [`SharePartition`] for each group. Only unfinished records take space, so a
-//! slow record holds up no other (docs/decisions/0052).
+//! slow record holds up no other (decision 0052).
 //!
 //! | module | responsibility |
 //! |---|---|

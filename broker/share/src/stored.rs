@@ -1,5 +1,5 @@
 //! A share partition's state in the registry: how far delivery has come, and what is unfinished before that.
-//! docs/reference/formats.md has the bytes.
+//! docs/internals/formats.md has the bytes.
 
 use loggos_protocol::coding::{BufExt, VARLONG_BYTES, put_varint};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence, Timestamp};

@@ -1,5 +1,5 @@
 //! Serves a consumer that is behind: paces its responses, rotates its partitions, and reads ahead
-//! (docs/decisions/0043).
+//! (decision 0043).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! How large and how frequent the responses to a consumer with a backlog are (docs/decisions/0043). Pure.
+//! How large and how frequent the responses to a consumer with a backlog are (decision 0043). Pure.
 //!
 //! A near consumer gets small responses, which stay in its CPU's cache. One that then stops fetching for a
 //! second has overfilled its queue, and is paced below the rate that did so. Where neither helps, the

@@ -1,4 +1,4 @@
-//! Serves a follower's pipelined fetches (docs/decisions/0044). Their responses go out in order, but their
+//! Serves a follower's pipelined fetches (decision 0044). Their responses go out in order, but their
 //! reports of flushes count on arrival, as producers wait for them.
 //!
 //! A *report* is a partition's entry whose fetch offset is the follower's flushed end. Counting it early is

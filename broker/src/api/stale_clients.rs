@@ -1,4 +1,4 @@
-//! Makes clients refresh their metadata when a broker has gone silent (docs/decisions/0044).
+//! Makes clients refresh their metadata when a broker has gone silent (decision 0044).
 //!
 //! A paused or unplugged broker closes no connection, and Kafka's clients look for new leaders only after an
 //! error. So their connections to this broker get one harmless error, at the next Produce or Fetch.

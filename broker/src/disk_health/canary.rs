@@ -1,5 +1,5 @@
 //! Stops the server's heartbeats while all network threads are blocked. They can't step aside then, so the
-//! session has to expire instead (docs/decisions/0029).
+//! session has to expire instead (decision 0029).
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, TryRecvError};

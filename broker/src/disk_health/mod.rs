@@ -1,5 +1,5 @@
 //! A broker whose disk has failed, is full or hangs gives up its leaderships and leaves the ISRs, and returns
-//! when the disk works again (docs/decisions/0029). Each log directory does so for its own replicas.
+//! when the disk works again (decision 0029). Each log directory does so for its own replicas.
 //!
 //! | File | Job |
 //! |---|---|

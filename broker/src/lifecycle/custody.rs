@@ -1,4 +1,4 @@
-//! Which replicas a broker's log directories still hold of an incarnation (docs/decisions/0078). Pure.
+//! Which replicas a broker's log directories still hold of an incarnation (decision 0078). Pure.
 //!
 //! An *incarnation* is one registered run of a broker, with a random name. A directory *knows* it if its
 //! identity file has that name. A partition *awaits* it if the broker has returned without the replica that

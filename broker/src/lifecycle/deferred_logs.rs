@@ -1,5 +1,5 @@
 //! Recovers the logs that a large directory has deferred: before the registration those that could be elected
-//! in place of another replica, and the others while the broker serves (docs/decisions/0045).
+//! in place of another replica, and the others while the broker serves (write-path.md).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@
 //! With several log directories, this concerns only the replicas that none of them vouches for.
 //!
 //! A directory with corrupt logs leaves in the same way, but stays where it is the last candidate
-//! (docs/decisions/0028).
+//! (decision 0028).
 //!
 //! # Why this is safe
 //!

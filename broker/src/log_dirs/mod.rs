@@ -1,4 +1,4 @@
-//! A running broker's log directories, each with its own health and backpressure (docs/decisions/0078).
+//! A running broker's log directories, each with its own health and backpressure (decision 0078).
 //! `placement` decides which of them has a replica.
 
 pub(crate) mod placement;

@@ -1,4 +1,4 @@
-//! Serves `__consumer_offsets` on demand (docs/decisions/0038): its first reader creates it, and its leader
+//! Serves `__consumer_offsets` on demand (decision 0038): its first reader creates it, and its leader
 //! writes to it only while it has readers.
 //!
 //! | file | job |

@@ -1,5 +1,5 @@
 //! What a leader takes from a follower's pipelined fetch on its arrival, before the request's turn for a
-//! response (docs/decisions/0044).
+//! response (decision 0044).
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
 use loggos_protocol::kafka::messages::FetchRequest;

@@ -1,5 +1,5 @@
 //! Whether a replica that is not in sync copies in steps, between which the others get their records
-//! (docs/decisions/0069). Pure.
+//! (decision 0069). Pure.
 
 use loggos_protocol::ids::Offset;
 

@@ -1,5 +1,5 @@
 //! Whether a broker may still act as a leader: by its lease, or without one because its followers still fetch
-//! from it (docs/decisions/0013). One instance serves all partitions of a broker. Pure.
+//! from it (decision 0013). One instance serves all partitions of a broker. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A follower's side of an incremental fetch session (KIP-227) with one leader (docs/decisions/0044).
+//! A follower's side of an incremental fetch session (KIP-227) with one leader (decision 0044).
 //!
 //! Each partition that follows this leader is a *member*, and goes round these steps:
 //!

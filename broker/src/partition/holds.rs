@@ -1,4 +1,4 @@
-//! How far retention waits for share groups (docs/decisions/0064). The same rule serves segments and parts.
+//! How far retention waits for share groups (decision 0064). The same rule serves segments and parts.
 //!
 //! A *hold* keeps the records from a group's first unfinished offset on. Those starts are read from the
 //! registry before each retention check. A *redrive* reopens finished records, and so can lower a start after

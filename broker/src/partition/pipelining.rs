@@ -1,4 +1,4 @@
-//! Pipelined fetches between brokers: the tagged fields, and the leader's state (docs/decisions/0044). Pure.
+//! Pipelined fetches between brokers: the tagged fields, and the leader's state (decision 0044). Pure.
 //!
 //! A follower keeps several requests in flight, and each response continues where the last one ended. The
 //! fetch offset of a partition is still the follower's flushed end, and only it counts as replicated.

@@ -1,4 +1,4 @@
-//! Repairs a corrupt replica (docs/decisions/0028): it fills its holes from the other replicas, and truncates
+//! Repairs a corrupt replica (decision 0028): it fills its holes from the other replicas, and truncates
 //! only what its leader can't confirm. Until then it doesn't fetch, and so joins no ISR.
 
 use std::ops::Range;

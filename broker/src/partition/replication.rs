@@ -1,4 +1,4 @@
-//! The high watermark, which bounds consumers' reads and producers' acknowledgements (docs/decisions/0002):
+//! The high watermark, which bounds consumers' reads and producers' acknowledgements (decision 0002):
 //! the least flushed end of all in-sync replicas. Pure.
 //!
 //! The minimum covers both the committed and the pending ISR: a shrink counts only once the registry has it,

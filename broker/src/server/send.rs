@@ -1,5 +1,5 @@
 //! Sends a response's parts: bytes by `send`, and file slices by `sendfile`, so that records never pass
-//! through this process (docs/decisions/0003). With TLS, slices are read and encrypted in steps that fit the
+//! through this process (decision 0003). With TLS, slices are read and encrypted in steps that fit the
 //! CPU's cache. A slice that was read by direct I/O is sent from its memory.
 
 use std::io;

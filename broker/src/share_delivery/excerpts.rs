@@ -1,5 +1,5 @@
 //! Re-encodes the acquired records of a large batch, so that a member that takes one record doesn't receive
-//! a thousand. This is the one exception to docs/decisions/0003.
+//! a thousand. This is the one exception to decision 0003.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Delivery to share groups. The leader of a partition locks its records, and keeps the unfinished ones in
-//! the registry (docs/decisions/0052). The rules are in the pure crate `loggos_share`.
+//! the registry (decision 0052). The rules are in the pure crate `loggos_share`.
 //!
 //! | File | Job |
 //! |---|---|

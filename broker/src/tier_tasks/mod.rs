@@ -1,4 +1,4 @@
-//! Drives tiered storage (docs/decisions/0049). Producing, elections and local reads never wait for it.
+//! Drives tiered storage (decision 0049). Producing, elections and local reads never wait for it.
 //!
 //! | file | job |
 //! |---|---|

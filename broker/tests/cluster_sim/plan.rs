@@ -95,7 +95,7 @@ impl Plan {
     pub fn draw_acks(&mut self) -> Acks {
         if self.scenario == Scenario::Network {
             // This scenario requires that writes resume. But a leader that its followers can't reach stays
-            // while it alone holds `acks=1` records (docs/decisions/0013). Storms have that case.
+            // while it alone holds `acks=1` records (decision 0013). Storms have that case.
             return self.vary(&[Acks::All, Acks::None]);
         }
         self.vary(&[Acks::All, Acks::Leader, Acks::Leader, Acks::None])

@@ -1,4 +1,4 @@
-//! Tiered storage below the broker (docs/decisions/0049). The store holds only immutable objects, and the
+//! Tiered storage below the broker (decision 0049). The store holds only immutable objects, and the
 //! registry holds one pointer per partition.
 //!
 //! | file | job |

@@ -1,4 +1,4 @@
-//! The ensemble's time, from surveys of the voters' wall clocks (docs/decisions/0055). Every server keeps it,
+//! The ensemble's time, from surveys of the voters' wall clocks (decision 0055). Every server keeps it,
 //! so that a new leader has it at once.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Handles what other servers send, and ends a member that proves unusable (docs/decisions/0071).
+//! Handles what other servers send, and ends a member that proves unusable (decision 0071).
 //!
 //! Each connection begins with an introduction, from which the roster finds two conflicts: an *old copy* of a
 //! directory may have forgotten its votes, and a *diverged* server has applied another history. Their

@@ -51,7 +51,7 @@ pub enum Standing {
     Dismissed,
 }
 
-/// Who a server is (docs/decisions/0071).
+/// Who a server is (decision 0071).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
     pub id: ServerId,

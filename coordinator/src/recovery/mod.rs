@@ -1,4 +1,4 @@
-//! Makes a new ensemble out of one stopped server, after a majority was lost for good (docs/decisions/0027).
+//! Makes a new ensemble out of one stopped server, after a majority was lost for good (decision 0027).
 //!
 //! | file | job |
 //! |---|---|

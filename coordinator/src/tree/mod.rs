@@ -1,5 +1,5 @@
 //! ZooKeeper's tree as a state machine: commands are applied in the order of the log, and every check happens
-//! then, never earlier (docs/decisions/0001). Pure. No clock, no connection, no disk, no ballot.
+//! then, never earlier (decision 0001). Pure. No clock, no connection, no disk, no ballot.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! A server's memory for requests, which the broker and the coordinator share (docs/decisions/0056).
+//! A server's memory for requests, which the broker and the coordinator share (decision 0056).
 //!
 //! | file | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The time on which a majority of servers agree (docs/decisions/0055). Pure.
+//! The time on which a majority of servers agree (decision 0055). Pure.
 //!
 //! Every wall clock is expressed as its *offset* from this machine's monotonic clock. So the agreed time runs
 //! on between surveys, and a step of the own wall clock shows in the first reading after it.

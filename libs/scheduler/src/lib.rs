@@ -1,4 +1,4 @@
-//! Who goes first in a server (docs/decisions/0069). Coordination has a thread that no request can delay.
+//! Who goes first in a server (decision 0069). Coordination has a thread that no request can delay.
 //! Background work runs on threads that requests preempt, and pauses while its disk is busy with
 //! acknowledgements.
 //!

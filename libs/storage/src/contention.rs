@@ -1,5 +1,5 @@
 //! What the scheduler needs of a disk: how busy the journals keep it, and reads and deletions that let
-//! their writes pass (docs/decisions/0069).
+//! their writes pass (decision 0069).
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! The storage layer of broker and coordinator: the disk behind a small trait, and the commit journal
-//! (docs/decisions/0006).
+//! (write-path.md).
 //!
 //! | module | job |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Disk space that is kept for the writes without which a full disk would stay full: deletions, retention,
-//! checkpoints, the coordinator's ledger and a start (docs/decisions/0070).
+//! checkpoints, the coordinator's ledger and a start (write-path.md).
 //!
 //! The reserve is a file without content, whose blocks are allocated. Its length is all its state, so any
 //! code that knows the directory can spend from it.

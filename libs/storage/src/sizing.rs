@@ -1,4 +1,4 @@
-//! How many bytes may be on their way to a disk, by the machine's cores and memory (docs/decisions/0077).
+//! How many bytes may be on their way to a disk, by the machine's cores and memory (write-path.md).
 
 use std::sync::LazyLock;
 

@@ -1,5 +1,5 @@
 //! Aligned memory for direct writes. A large write comes from a huge page where the kernel grants one: the
-//! disk then gets one contiguous piece instead of hundreds (measured: docs/decisions/0026).
+//! disk then gets one contiguous piece instead of hundreds (measured: write-path.md).
 
 use std::io;
 

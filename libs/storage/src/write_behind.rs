@@ -1,5 +1,5 @@
 //! A file whose appends can wait in memory until another thread writes them by direct I/O
-//! (docs/decisions/0026).
+//! (write-path.md).
 //!
 //! Queued bytes read like written ones. Only whole pages past the end of the file are written directly. The
 //! partial pages at both ends go through the page cache, so no page is written both ways and the file needs

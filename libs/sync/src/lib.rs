@@ -1,4 +1,4 @@
-//! The locks, threads, channels and clock of the journal and the logs (docs/decisions/0072).
+//! The locks, threads, channels and clock of the journal and the logs (decision 0072).
 //!
 //! Without debug assertions, these are the types of `parking_lot` and `std` themselves. With them, each is a
 //! wrapper that first asks whether a simulation schedules the calling thread.

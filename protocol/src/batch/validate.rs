@@ -4,7 +4,7 @@
 //! The order is Kafka's, so that the same invalid batch gets the same code. Kafka also decompresses each
 //! batch and checks each record's bytes, timestamp and offset delta. Those checks are left out: the CRC
 //! covers the producer's own bytes, a consumer checks them again, and the broker doesn't read payloads
-//! (docs/decisions/0003). The exception is a batch whose header omits the max timestamp, as some clients do:
+//! (decision 0003). The exception is a batch whose header omits the max timestamp, as some clients do:
 //! it is computed from the records and put into the header, as in Kafka.
 
 use bytes::Bytes;

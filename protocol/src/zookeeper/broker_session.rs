@@ -1,4 +1,4 @@
-//! Loggos' conventions for a broker's session (docs/decisions/0027).
+//! Loggos' conventions for a broker's session (decision 0027).
 //!
 //! A broker negotiates a long session timeout, and declares the shorter one that it needs now in an ephemeral
 //! node. A server that doesn't know the convention waits for the long one.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use loggos_harness::Server;
 
-/// The part of a checkpoint that is checked; docs/reference/formats.md has all of it.
+/// The part of a checkpoint that is checked; docs/internals/formats.md has all of it.
 #[derive(serde::Deserialize)]
 struct Checkpoint {
     logs: Vec<Replica>,
@@ -40,7 +40,7 @@ pub fn epochs_agree(servers: &[Server], topic: &str, partitions: usize) -> usize
             std::fs::read_to_string(server.data_dir().join("broker/checkpoint")).expect("a checkpoint");
         let checkpoint = text.lines().next().expect("a line of JSON");
         let checkpoint: Checkpoint =
-            serde_json::from_str(checkpoint).expect("as docs/reference/formats.md says");
+            serde_json::from_str(checkpoint).expect("as docs/internals/formats.md says");
         for replica in checkpoint.logs.into_iter().filter(|replica| replica.topic == topic) {
             kept.entry(replica.partition).or_default().push(replica);
         }

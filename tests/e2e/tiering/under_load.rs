@@ -1,4 +1,4 @@
-//! Each kind of background work finishes while producers append as fast as they can (docs/decisions/0069).
+//! Each kind of background work finishes while producers append as fast as they can (decision 0069).
 
 use loggos_harness::brokers::{Brokers, batch_of, now};
 use loggos_harness::wire::{Client, set_password};

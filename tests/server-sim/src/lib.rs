@@ -1,4 +1,4 @@
-//! Runs the binary that ships, `loggos serve`, on simulated machines (docs/decisions/0076). A seed decides
+//! Runs the binary that ships, `loggos serve`, on simulated machines (decision 0076). A seed decides
 //! the hardware, the configs, the clients, the faults and the order of all threads.
 //!
 //! | module | job |

@@ -17,7 +17,7 @@ pub const FORMAT_FILE: &str = "format";
 /// Repeats the id of a broker with `--log-dirs`, for readers that must not wait for those disks.
 const BROKER_ID_FILE: &str = "broker-id";
 /// The stored format that this version writes, and the first version that reads it. Raise both with a change
-/// that an earlier version would misread (docs/decisions/0058).
+/// that an earlier version would misread (decision 0058).
 const FORMAT: (u32, &str) = (4, "0.3.0");
 
 /// The first line of [`FORMAT_FILE`]; the second is its checksum.
@@ -59,7 +59,7 @@ pub fn claim(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, ClaimError
     })?;
 
     // A corrupt file is rewritten, so that a flipped bit doesn't prevent a start. A newer version's logs stay
-    // protected: its checkpoints and journal entries end the start too (docs/decisions/0058).
+    // protected: its checkpoints and journal entries end the start too (decision 0058).
     match read_format(dir) {
         Some(Format { format, oldest_version }) if format > FORMAT.0 => {
             return Err(ClaimError::NewerFormat { dir: dir.to_owned(), format, oldest_version });

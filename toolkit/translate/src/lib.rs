@@ -1,5 +1,5 @@
 //! Translates `server.properties`, `zoo.cfg` and the variables of Kafka's and ZooKeeper's images into options
-//! and broker configs (docs/decisions/0039). Each key yields a [`Finding`], so none is dropped in silence.
+//! and broker configs (decision 0039). Each key yields a [`Finding`], so none is dropped in silence.
 //! Pure.
 //!
 //! | module | responsibility |

@@ -1,4 +1,4 @@
-//! The commands of tiered storage (docs/decisions/0049).
+//! The commands of tiered storage (decision 0049).
 //!
 //! | file | command |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Compares a value in the source, in the target, and as it was last copied (docs/decisions/0066). Pure.
+//! Compares a value in the source, in the target, and as it was last copied (decision 0066). Pure.
 
 use serde::{Deserialize, Serialize};
 

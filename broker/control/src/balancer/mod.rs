@@ -1,4 +1,4 @@
-//! The balancer keeps replicas where `loggos-planner` says that they belong (docs/decisions/0074). Every
+//! The balancer keeps replicas where `loggos-planner` says that they belong (decision 0074). Every
 //! broker has one, which takes requests and explains the cluster. Only the controller's begins moves, and
 //! those are ordinary reassignments.
 //!

@@ -1,5 +1,5 @@
 //! How many replicas a new topic gets, and how many must be in sync, where nothing is configured
-//! (docs/decisions/0030). Pure.
+//! (decision 0030). Pure.
 
 use loggos_config::{Configs, keys};
 

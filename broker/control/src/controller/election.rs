@@ -26,7 +26,7 @@ impl Elected {
 ///
 /// The first live replica of the ISR leads, or else of the ELR. Without one the partition is offline and
 /// keeps its last ISR, unless `unclean` lets any live replica lead at the risk of data loss. A leader that
-/// `has_restarted` gets a new epoch, because it may have lost unflushed offsets (docs/decisions/0005).
+/// `has_restarted` gets a new epoch, because it may have lost unflushed offsets (decision 0005).
 ///
 /// A clean election picks a replica that has received every committed record: a record is committed only when
 /// the whole ISR has it, and nothing was committed since a member of the ELR left the ISR. Each election
@@ -212,7 +212,7 @@ pub fn leave(
     };
 
     // The epoch always rises, so that this state can't pass for the election of a leader that has restarted
-    // meanwhile (docs/decisions/0005).
+    // meanwhile (decision 0005).
     Some(Elected::next(partition, leader, isr))
 }
 

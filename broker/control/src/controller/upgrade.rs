@@ -1,4 +1,4 @@
-//! The gate that holds a [`Feature`] back during a rolling upgrade (docs/decisions/0058).
+//! The gate that holds a [`Feature`] back during a rolling upgrade (decision 0058).
 
 use std::sync::atomic::Ordering;
 

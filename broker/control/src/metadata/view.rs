@@ -193,7 +193,7 @@ impl PartitionView {
     }
 
     /// Whether a broker registered with `epoch` after this state was written. It may have lost records that
-    /// it served in this leader epoch, and must not lead in it (docs/decisions/0005).
+    /// it served in this leader epoch, and must not lead in it (decision 0005).
     pub fn is_older_than(&self, epoch: BrokerEpoch) -> bool {
         self.state_written.raw() < epoch.raw() && !Bug::KeepsEpochAfterRestart.is_planted()
     }

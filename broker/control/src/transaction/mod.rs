@@ -1,5 +1,5 @@
 //! The transaction coordinator (KIP-98, KIP-360, KIP-447, KIP-890). Each transactional id is one node of the
-//! registry, changed by compare-and-set, so any broker can serve it at once (docs/decisions/0019).
+//! registry, changed by compare-and-set, so any broker can serve it at once (decision 0019).
 //!
 //! | file | job |
 //! |---|---|

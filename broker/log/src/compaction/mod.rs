@@ -1,4 +1,4 @@
-//! Log compaction: sealed segments are rewritten with the latest record of each key (docs/decisions/0020).
+//! Log compaction: sealed segments are rewritten with the latest record of each key (decision 0020).
 //!
 //! | file | job |
 //! |---|---|

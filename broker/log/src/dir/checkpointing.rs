@@ -18,7 +18,7 @@ use crate::{Log, LogError, Recorded, replay_fence, replica_dir};
 pub(super) const JOURNAL_USED_MAX: f64 = 0.5;
 /// A checkpoint is due when so many bytes have bypassed the journal: a start has to index them again.
 const BYPASSED_BYTES_MAX: usize = 1 << 30;
-/// From this many logs on, syncing them one by one takes longer than is worth it (docs/decisions/0045).
+/// From this many logs on, syncing them one by one takes longer than is worth it (write-path.md).
 const MANY_LOGS: usize = 2000;
 
 /// A log that has changed since the last checkpoint.
@@ -177,7 +177,7 @@ impl Inner {
     fn sync_each(&self, due: &[&Changed]) -> Result<(), LogError> {
         // Everything is written back before the first sync, which then commits the lengths and names of all
         // files, so that the later ones are short. Written and synced one by one, a thousand logs delayed all
-        // journals on the disk ten times as long (docs/decisions/0006).
+        // journals on the disk ten times as long (write-path.md).
         self.refill(due.iter().map(|one| &one.log))?;
         self.for_each_overlapped(due, 1, |one| {
             self.write_out_in_steps(&one.log)?;

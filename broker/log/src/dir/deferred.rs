@@ -1,4 +1,4 @@
-//! Recovers logs after their directory is open, so that a start needn't visit them all (docs/decisions/0045).
+//! Recovers logs after their directory is open, so that a start needn't visit them all (write-path.md).
 //!
 //! The journal has nothing for a deferred log, and nothing can be appended to it. So its record stays true,
 //! and each checkpoint repeats it.

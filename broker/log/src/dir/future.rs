@@ -1,4 +1,4 @@
-//! Future logs: the copies by which replicas move here from another log directory (docs/decisions/0078).
+//! Future logs: the copies by which replicas move here from another log directory (decision 0078).
 //!
 //! A copy has its source's segments, batch for batch, and at the end takes over its checkpoint record and its
 //! producer state. So it also keeps what no batch shows: the progress of compaction, and the producers and

@@ -1,4 +1,4 @@
-//! Finds a log directory's journal, and moves it where `--journal-dir` wants it (docs/decisions/0079).
+//! Finds a log directory's journal, and moves it where `--journal-dir` wants it (decision 0079).
 //!
 //! `<dir>/journal` is either the journal's directory, or a [`Link`] to one on another volume. A move builds
 //! `journal.moving-in`, renames `journal` to `journal.moving-out`, gives its name to the copy, and discards

@@ -1,5 +1,5 @@
 //! A log directory: every replica that this broker keeps, one journal for all of them, and the checkpoints
-//! that release the journal (rule 5 of docs/decisions/0006).
+//! that release the journal (rule 5 of write-path.md).
 //!
 //! ```text
 //! <dir>/lock          held by the process

@@ -1,4 +1,4 @@
-//! Lets a start that has replayed many logs serve without a checkpoint (docs/decisions/0045). The journal
+//! Lets a start that has replayed many logs serve without a checkpoint (write-path.md). The journal
 //! gets the batches that only the segments had, and then covers the logs as before the process ended.
 
 use std::io;

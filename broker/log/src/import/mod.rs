@@ -1,4 +1,4 @@
-//! Turns Kafka's partition directories into a log directory (docs/decisions/0036). Kafka's files are only
+//! Turns Kafka's partition directories into a log directory (decision 0036). Kafka's files are only
 //! read. [`list`] finds the partitions, [`import`] writes the directory, and [`Batches`] reads internal logs.
 //!
 //! | file | job |

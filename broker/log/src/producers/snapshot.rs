@@ -1,4 +1,4 @@
-//! The stored forms of producer state (docs/reference/formats.md). A few idempotent producers are stored
+//! The stored forms of producer state (docs/internals/formats.md). A few idempotent producers are stored
 //! inline in the directory's checkpoint, which saves a sync per log. Anything else is a binary snapshot in
 //! the log's directory. Pure.
 

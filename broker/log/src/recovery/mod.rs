@@ -1,5 +1,5 @@
 //! Recovery at start, from the checkpoint, the journal after it, and segments that may hold more or less than
-//! both (rules 6 and 7 of docs/decisions/0006). Nothing older than the checkpoint is scanned.
+//! both (rules 6 and 7 of write-path.md). Nothing older than the checkpoint is scanned.
 //!
 //! A *deferred* log is one of very many: its directory is visited after the start, unless the replay needs
 //! it. An *adopted* log is one that no checkpoint describes, so its state comes from a scan of its segments.

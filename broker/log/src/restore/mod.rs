@@ -1,6 +1,6 @@
 //! The recovery of one log: its state from the checkpoint, the replay of its batches and changes, and the
-//! intact part of the tail after them (rules 6 and 7 of docs/decisions/0006). Corruption becomes holes, and
-//! never shortens the log (docs/decisions/0028).
+//! intact part of the tail after them (rules 6 and 7 of write-path.md). Corruption becomes holes, and
+//! never shortens the log (decision 0028).
 //!
 //! A *hole* is a range of offsets whose batches are corrupt or missing; a repair fetches them from another
 //! replica. The journal has either a batch's bytes, or a *reference* to a batch that was synced in its

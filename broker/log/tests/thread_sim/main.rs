@@ -1,5 +1,5 @@
 //! One `LogDir` with its real threads, locks and waits, under a seeded scheduler and on a simulated disk
-//! (docs/decisions/0072). A deadlock, a wait without an end, a panic or a lost record fails the seed.
+//! (decision 0072). A deadlock, a wait without an end, a panic or a lost record fails the seed.
 //!
 //! | file | job |
 //! |---|---|

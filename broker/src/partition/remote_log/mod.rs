@@ -1,4 +1,4 @@
-//! A replica of a tiered partition (docs/decisions/0049). The log holds the offsets from the *local start*
+//! A replica of a tiered partition (decision 0049). The log holds the offsets from the *local start*
 //! on, and the head those before the *tiered end*. The leader evicts only below a committed head, and its
 //! followers follow its local start unless their disks fill.
 //!

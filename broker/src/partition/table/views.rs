@@ -266,7 +266,7 @@ impl Table {
             }
 
             // A leader that was elected in an earlier broker epoch waits for a new leader epoch
-            // (docs/decisions/0005). So does one that has moved, as it has forgotten the ISR changes in
+            // (decision 0005). So does one that has moved, as it has forgotten the ISR changes in
             // flight.
             let has_moved = partition.moved_in.get().is_some_and(|ended| view.leader_epoch <= *ended);
             let stale = view.leader == self.me && (view.is_older_than(epoch) || has_moved);

@@ -157,7 +157,7 @@ impl Dialer {
     }
 
     /// Makes one attempt to establish a session. A broker negotiates a long timeout, and declares the shorter
-    /// `timeout` in a node (docs/decisions/0027). If the server doesn't support that, the broker opens a
+    /// `timeout` in a node (decision 0027). If the server doesn't support that, the broker opens a
     /// second session with a fixed timeout, as any other client does.
     async fn establish(
         &self,

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `message` | envelopes and messages, with their checksum |
 //!
-//! docs/reference/formats.md has the tables.
+//! docs/internals/formats.md has the tables.
 
 mod message;
 

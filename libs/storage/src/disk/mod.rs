@@ -213,7 +213,7 @@ pub trait DiskFile: Debug + Send + Sync {
     fn sync_data(&self) -> io::Result<()>;
     /// Starts the writeback of this range, and promises nothing: a later [`DiskFile::sync_data`] finds less
     /// to do, and reports any error. Early and steady writeback spares a checkpoint the burst that would
-    /// delay the journal (measured: docs/decisions/0006).
+    /// delay the journal (measured: write-path.md).
     fn start_writeback(&self, _position: u64, _len: u64) {}
     /// Writes back the dirty pages of the first `len` bytes, and waits. Only a later [`DiskFile::sync_data`]
     /// makes them durable, which then blocks the disk only briefly. After an error the file must not be

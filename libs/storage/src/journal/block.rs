@@ -7,7 +7,7 @@
 //! text                 magic u32 | text length u32 | crc32 u32 | entries u32 | previous group u64 | position u64
 //!                      then per entry: head length u32 | body length u32 | head | body
 //! ```
-//! All numbers are big-endian. The disk writes sectors whole (docs/decisions/0006): a group whose sectors
+//! All numbers are big-endian. The disk writes sectors whole (write-path.md): a group whose sectors
 //! don't all carry its number is torn; one whose sectors do, and whose checksum fails, is corrupt.
 
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Changes: appends whose caller waits for them while it holds locks. Only a release makes room in a ring,
 //! and whoever releases may need those locks. So a change never waits for room: it is written, or refused
-//! without a trace (docs/decisions/0070).
+//! without a trace (write-path.md).
 
 use std::time::Duration;
 

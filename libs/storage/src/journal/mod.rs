@@ -1,5 +1,5 @@
 //! The commit journal: an append is durable when its callback runs, and survives any crash of
-//! the machine after that (docs/decisions/0006 and docs/ARCHITECTURE.md, "Durability").
+//! the machine after that (write-path.md and docs/ARCHITECTURE.md, "Durability").
 //!
 //! | file | job |
 //! |---|---|

@@ -1,7 +1,7 @@
 //! How many writes to keep in flight, and how far apart to begin them, from their measured durations. Pure.
 //!
 //! An append waits half an interval for its write to begin, so more writes help until the disk queues them:
-//! a volume at its limit of operations, or a device that flushes one at a time (docs/decisions/0041).
+//! a volume at its limit of operations, or a device that flushes one at a time (write-path.md).
 
 use std::time::Duration;
 

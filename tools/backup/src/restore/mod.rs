@@ -1,4 +1,4 @@
-//! `loggos restore`: fills an empty cluster from a snapshot (docs/decisions/0051).
+//! `loggos restore`: fills an empty cluster from a snapshot (decision 0051).
 //!
 //! One cluster owns a store, and numbers its snapshots consecutively. A restore fences it with a *claim*: an
 //! empty snapshot that takes its next number for good, and begins a new *generation* of objects. The

@@ -1,5 +1,5 @@
 //! Makes a cluster's topics, group configs, users, ACLs and quotas match a declaration
-//! (docs/decisions/0075). `loggos apply`, `loggos serve --apply` and `loggos kubernetes apply` share it.
+//! (decision 0075). `loggos apply`, `loggos serve --apply` and `loggos kubernetes apply` share it.
 //!
 //! | file | job |
 //! |---|---|

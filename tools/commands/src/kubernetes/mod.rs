@@ -1,5 +1,5 @@
 //! `loggos kubernetes`: what the Helm chart would do in scripts if the image had a shell
-//! (docs/decisions/0067). Nothing here calls the API of Kubernetes.
+//! (decision 0067). Nothing here calls the API of Kubernetes.
 //!
 //! | file | job |
 //! |---|---|

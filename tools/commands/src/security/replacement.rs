@@ -1,4 +1,4 @@
-//! Replaces a secret that former servers hold, without an outage (docs/decisions/0033).
+//! Replaces a secret that former servers hold, without an outage (decision 0033).
 //!
 //! The first step gives the new secret to the running servers only, which still trust the old one. The second
 //! ends that trust. A command that fails between them is repeated, and goes on with the same secret.

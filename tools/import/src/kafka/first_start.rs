@@ -1,5 +1,5 @@
 //! Checks that an imported broker starts with what only Kafka's `server.properties` knew: its authorizer, its
-//! logins, its retention and its peers (docs/decisions/0037).
+//! logins, its retention and its peers (decision 0037).
 
 use std::fs;
 use std::io;

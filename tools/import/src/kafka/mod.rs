@@ -1,4 +1,4 @@
-//! `loggos import kafka` (docs/decisions/0037).
+//! `loggos import kafka` (decision 0037).
 //!
 //! | file | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Makes an import into several log directories count whole or not at all (docs/decisions/0037).
+//! Makes an import into several log directories count whole or not at all (decision 0037).
 //!
 //! No rename spans disks. So each log directory is labelled as a part of the import before it gets any data,
 //! and the data directory, which is committed last, has the manifest. A first start needs the manifest and

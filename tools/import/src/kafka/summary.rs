@@ -1,5 +1,5 @@
 //! What a cluster's machines know apart from their records, which is all that an import needs from the other
-//! machines (docs/decisions/0037). Pure.
+//! machines (decision 0037). Pure.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! `loggos import zookeeper`: a stopped ZooKeeper's nodes and sessions become the coordinator's first tree
-//! (docs/decisions/0040).
+//! (decision 0040).
 //!
 //! | file | job |
 //! |---|---|

@@ -3,7 +3,7 @@
 //! A commit takes a verification guard (KIP-890), verifies its transaction, and is stored only if no marker
 //! of its producer has arrived meanwhile. In protocol version 1 that is not enough, because an earlier
 //! transaction's request verifies as well. So each producer's connection is remembered too
-//! (docs/decisions/0031).
+//! (decision 0031).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -1,5 +1,5 @@
 //! `__consumer_offsets`: a copy of the registry's groups in Kafka's layout, for lag monitors. Until it is
-//! first read, it is only a placeholder in Metadata (docs/decisions/0038).
+//! first read, it is only a placeholder in Metadata (decision 0038).
 //!
 //! | file | job |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! The limit of offsets. Every coordination server holds the registry in memory, so each broker has a bounded
-//! share of them. At that limit, the groups that have been unused longest are evicted (docs/decisions/0057).
+//! share of them. At that limit, the groups that have been unused longest are evicted (decision 0057).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

@@ -78,7 +78,7 @@ impl Groups {
 
         // A request that its client has abandoned can pass the verification, and overwrite newer offsets or
         // join the next transaction. Such a client has closed the connection, so a suspect request is held
-        // briefly, without the group's lock, for that close to arrive (docs/decisions/0031).
+        // briefly, without the group's lock, for that close to arrive (decision 0031).
         if group.guards.may_be_late(key.producer, &connection, epoch_per_transaction)
             || group.committed.would_rewind(&offsets)
         {

@@ -4,7 +4,7 @@
 //! In protocol version 1, nothing in an EndTxn request names its transaction. A request that its client
 //! abandoned, for example in the socket of a paused broker, could end the *next* transaction halfway. So it
 //! is accepted at once only from a connection that got a response during this transaction. On any other it is
-//! held, to see whether its client has closed the connection after it (docs/decisions/0031).
+//! held, to see whether its client has closed the connection after it (decision 0031).
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

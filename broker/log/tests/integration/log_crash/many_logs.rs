@@ -1,5 +1,5 @@
 //! More logs than open files, on a file system that syncs as a whole: files are closed unsynced, and a start
-//! serves without a checkpoint (docs/decisions/0045).
+//! serves without a checkpoint (write-path.md).
 
 use super::*;
 
