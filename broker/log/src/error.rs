@@ -44,7 +44,7 @@ pub enum LogError {
     /// The journal at `path` is on a volume that isn't there. It may have acknowledged records.
     #[error(
         "the journal of {} is missing at {}: mount its volume, or give its new path with --journal-dir; \
-         if it is lost for good, see \"A volume for the journal\" in docs/OPERATIONS.md",
+         if it is lost for good, see \"A volume for the journal\" in docs/guides/disks.md",
         log_dir.display(), path.display()
     )]
     JournalMissing { log_dir: PathBuf, path: PathBuf },
