@@ -1,4 +1,4 @@
-//! The commands of the README and the first guides, read from those files and run in order.
+//! The commands of the README and of Getting started, read from those files and run in order.
 //!
 //! Environment variables give the commands the test's loopback ports in place of the default ones. A line
 //! that needs more than `loggos`, `echo` and `seq`, or has an address or path, must be named in [`step`].
@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 
-use loggos_harness::{ANY_PORT, Addresses, DEADLINE, Process, STEADY, Server, binary, combined, root, until};
+use loggos_harness::{ANY_PORT, Addresses, DEADLINE, Process, STEADY, binary, root, until};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::support::scratch::Scratch;
@@ -19,11 +19,6 @@ enum Step<'a> {
     Run(&'a str),
     /// `loggos` without arguments, in the background.
     Serve,
-    /// The lines up to `END` are the config file of [`Step::ServeThree`].
-    Configure,
-    ServeThree,
-    /// Its exit code also depends on the machine.
-    Doctor,
     /// It needs other hosts, so only its flags are parsed.
     Parse,
     /// It builds or installs something, or runs another project's program.
@@ -33,23 +28,9 @@ enum Step<'a> {
 fn step(line: &str) -> Option<Step<'_>> {
     Some(match line {
         "loggos" | "cargo run" => Step::Serve,
-        "sudo tee -a /etc/loggos/loggos.toml <<'END'" => Step::Configure,
-        "sudo systemctl enable --now --no-block loggos" => Step::ServeThree,
-        "sudo loggos doctor" => Step::Doctor,
-        // These only print their addresses.
-        "loggos generate prometheus a:9644,b:9644,c:9644 | sudo tee /etc/prometheus/prometheus.yml"
-        | "loggos generate alerts --console http://a:9644 | sudo tee /etc/prometheus/alerts.yml" => {
-            Step::Run(line.split_once(" | ")?.0)
-        }
-        "loggos serve --servers a:2888,b:2888,c:2888"
-        | "loggos serve --listen 10.0.0.1:9092 --coordinator-listen 10.0.0.1:2181"
-        | "loggos serve --listen 10.0.0.2:9092 --coordinator 10.0.0.1:2181"
-        | "loggos serve --listen 10.0.0.3:9092 --coordinator zk1:2181,zk2:2181,zk3:2181/kafka" => Step::Parse,
+        "loggos serve --servers a:2888,b:2888,c:2888" => Step::Parse,
         "make test"
         | "cargo install --locked --path ."
-        | "sudo apt install ./loggos_*.deb"
-        | "sudo apt install prometheus"
-        | "sudo systemctl restart prometheus"
         | "seq 1 1000 | kcat -b 127.0.0.1:9092 -P -t orders -X acks=all"
         | "kcat -b 127.0.0.1:9092 -C -t orders -o beginning -e"
         | "kafka-topics.sh --bootstrap-server 127.0.0.1:9092 --create --topic lines --partitions 1"
@@ -94,10 +75,9 @@ fn shell_lines(markdown: &str) -> impl Iterator<Item = &str> {
     lines.map(str::trim).filter(|line| !line.is_empty())
 }
 
-/// A reader's shell, and the servers that the document has started.
+/// A reader's shell, and the server that the document has started.
 struct Terminal {
     server: Option<Process>,
-    cluster: Vec<Server>,
     addresses: Addresses,
     /// The stdout of the document's commands.
     output: String,
@@ -110,20 +90,13 @@ impl Terminal {
         fs::create_dir_all(dir.path("target/debug")).expect("a directory");
         let binary = binary().canonicalize().expect("the binary");
         std::os::unix::fs::symlink(binary, dir.path("target/debug/loggos")).expect("a link");
-        let mut terminal = Self { server: None, cluster: Vec::new(), addresses, output: String::new(), dir };
+        let mut terminal = Self { server: None, addresses, output: String::new(), dir };
         let markdown = fs::read_to_string(root().join(document)).expect("the document");
-        let mut lines = shell_lines(&markdown);
-        while let Some(line) = lines.next() {
+        for line in shell_lines(&markdown) {
             match step(line).unwrap_or_else(|| panic!("{document}: say in {} how to test `{line}`", file!()))
             {
                 Step::Run(command) => terminal.output += &terminal.run(command),
                 Step::Serve => terminal.serve(),
-                Step::Configure => {
-                    let config = Vec::from_iter(lines.by_ref().take_while(|line| *line != "END"));
-                    terminal.dir.write("loggos.toml", config.join("\n"));
-                }
-                Step::ServeThree => terminal.serve_three(),
-                Step::Doctor => terminal.output += &terminal.run("loggos doctor || [ $? -le 2 ]"),
                 Step::Parse => drop(terminal.run(&format!("{line} --help"))),
                 Step::Skip => {}
             }
@@ -170,14 +143,6 @@ impl Terminal {
         self.addresses = until("the server is up", || serde_json::from_slice(&fs::read(&file).ok()?).ok());
     }
 
-    /// The harness's flags override the addresses in the config file.
-    fn serve_three(&mut self) {
-        let config = self.dir.path("loggos.toml").display().to_string();
-        let dirs = ["loggos-data", "b", "c"].map(|name| self.dir.path(name));
-        self.cluster = combined::form_with(&dirs, &[STEADY, ["--config", &config]].concat());
-        self.addresses = self.cluster[0].addresses().clone();
-    }
-
     fn count(&self, is_counted: impl Fn(&str) -> bool) -> usize {
         self.output.lines().filter(|line| is_counted(line)).count()
     }
@@ -193,19 +158,6 @@ fn the_readme_produces_and_consumes() {
 fn getting_started_consumes_alone_and_in_a_group() {
     let terminal = Terminal::follow("docs/guides/start.md");
     assert_eq!(terminal.count(|line| line == "hello"), 2, "{}", terminal.output);
-}
-
-#[test]
-fn the_first_hour_leaves_a_group_600_records_behind() {
-    let terminal = Terminal::follow("docs/guides/first-hour.md");
-    assert_eq!(terminal.count(|line| line.parse::<u32>().is_ok()), 400);
-    assert!(
-        terminal.output.contains("responded at the advertised address"),
-        "doctor reaches the cluster: {}",
-        terminal.output
-    );
-    let rest = terminal.run("loggos consume orders --group billing --from beginning --stop-at-end");
-    assert_eq!(rest.lines().count(), 600);
 }
 
 #[test]
