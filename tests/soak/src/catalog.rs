@@ -7,12 +7,19 @@ use Binary::{Lib, Test};
 pub struct Entry {
     /// For `ONLY` and the report.
     pub name: &'static str,
-    /// Its share of the time.
+    /// Its share of the time of the real servers, or of the rest.
     pub weight: u32,
     pub binary: Binary,
     /// A simulation's full name; for the other kinds, a part of their tests' names.
     pub test: &'static str,
     pub kind: Kind,
+}
+
+impl Entry {
+    /// Whether it is the server simulation, which runs the server's binary.
+    pub fn has_real_servers(&self) -> bool {
+        self.binary == SERVERS
+    }
 }
 
 /// A package's unit tests, or one of its test targets.
@@ -60,11 +67,12 @@ const fn round(
     test: &'static str,
     variables: Variables,
 ) -> Entry {
-    Entry { name, weight, binary: Test("loggos", "e2e"), test, kind: Kind::Round { seconds, variables } }
+    Entry { name, weight, binary: E2E, test, kind: Kind::Round { seconds, variables } }
 }
 
 const CLUSTER: Binary = Test("loggos-broker", "cluster_sim");
 const CONTROL: Binary = Test("loggos-control", "integration");
+pub const E2E: Binary = Test("loggos", "e2e");
 const LOG: Binary = Test("loggos-log", "integration");
 /// Its tests run the server's binary.
 pub const SERVERS: Binary = Lib("loggos-server-sim");
@@ -73,8 +81,8 @@ const THREADS: Binary = Test("loggos-log", "thread_sim");
 
 #[rustfmt::skip]
 pub const SOAK: &[Entry] = &[
-    simulation("servers", 300, SERVERS, "system_tests::real_servers_keep_their_promises"),
-    simulation("servers-twice", 10, SERVERS, "system_tests::real_servers_make_the_same_calls_twice"),
+    simulation("servers", 30, SERVERS, "system_tests::real_servers_keep_their_promises"),
+    simulation("servers-twice", 1, SERVERS, "system_tests::real_servers_make_the_same_calls_twice"),
     simulation("cluster", 60, CLUSTER, "drawn_configs_and_faults_lose_nothing_with_many_seeds"),
     simulation("cluster-twice", 4, CLUSTER, "a_seed_gives_the_same_trace_twice"),
     simulation("queues", 12, CLUSTER, "queue::every_record_of_a_queue_is_accounted_for"),

@@ -72,9 +72,9 @@ fn run(options: &Options) -> io::Result<bool> {
     }
     let failed = tally.failures().count();
     println!(
-        "{}: {} seeds passed and {failed} failed in {:.0?}",
+        "{}: {} and {failed} failed in {:.0?}",
         options.target,
-        tally.passed(),
+        tally.describe_passed(),
         began.elapsed()
     );
     Ok(failed == 0 && tally.passed() > 0)

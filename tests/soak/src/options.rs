@@ -9,6 +9,7 @@ use crate::catalog::{self, Entry};
 
 const DEFAULT_MINUTES: f64 = 20.0;
 const DEFAULT_PROFILE: &str = "soak";
+const RELEASED_BINARY_VARIABLE: &str = "LOGGOS_RELEASED_BINARY";
 
 pub struct Options {
     /// `soak` or `chaos`.
@@ -20,6 +21,8 @@ pub struct Options {
     pub profile: String,
     /// The seed to replay, in the only entry.
     pub seed: Option<u64>,
+    /// The release on which the simulated servers may begin.
+    released_binary: Option<String>,
 }
 
 impl Options {
@@ -45,12 +48,20 @@ impl Options {
         let budget = Duration::try_from_secs_f64(minutes * 60.0).map_err(|_| invalid("MINUTES"))?;
         let jobs = variable("JOBS")?.unwrap_or(default_jobs).get();
         let profile = variable("PROFILE")?.unwrap_or_else(|| DEFAULT_PROFILE.to_owned());
-        Ok(Self { target, entries, budget, jobs, profile, seed })
+        let released_binary = variable(RELEASED_BINARY_VARIABLE)?;
+        Ok(Self { target, entries, budget, jobs, profile, seed, released_binary })
     }
 
     pub fn replay_command(&self, entry: &Entry, seed: u64) -> String {
-        let command = format!("make {} ONLY={} SEED={seed}", self.target, entry.name);
-        if self.profile == DEFAULT_PROFILE { command } else { format!("{command} PROFILE={}", self.profile) }
+        let mut command = format!("make {} ONLY={} SEED={seed}", self.target, entry.name);
+        if self.profile != DEFAULT_PROFILE {
+            command += &format!(" PROFILE={}", self.profile);
+        }
+        // With a release, a seed takes another course.
+        if let Some(binary) = self.released_binary.as_ref().filter(|_| entry.has_real_servers()) {
+            command += &format!(" {RELEASED_BINARY_VARIABLE}={binary}");
+        }
+        command
     }
 }
 
