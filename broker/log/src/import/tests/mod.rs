@@ -41,13 +41,21 @@ fn open(disk: &SimDisk) -> (LogDir, Arc<Log>) {
     (dir, log)
 }
 
-/// All batches, verified as a fetch verifies them.
+/// Some batches from `offset` on, verified as a fetch verifies them, and the offset after them.
+fn fetch(log: &Log, offset: Offset) -> Result<(Vec<Batch>, Offset), LogError> {
+    let mut slice = log.read(offset, log.log_end(), (20_000, true))?.expect("a batch before the log end");
+    let next = slice.verify()?;
+    Ok((batch::split(slice.read().unwrap()).map(Result::unwrap).collect(), next))
+}
+
+/// All batches.
 fn read(log: &Log) -> Result<Vec<Batch>, LogError> {
     let mut found = Vec::new();
     let mut offset = log.log_start();
-    while let Some(mut slice) = log.read(offset, log.log_end(), (20_000, true))? {
-        offset = slice.verify()?;
-        found.extend(batch::split(slice.read().unwrap()).map(Result::unwrap));
+    while offset < log.log_end() {
+        let (batches, next) = fetch(log, offset)?;
+        found.extend(batches);
+        offset = next;
     }
     assert_eq!(offset, log.log_end());
     Ok(found)
@@ -448,6 +456,41 @@ fn a_divergent_replica_converges() {
     }
 }
 
+/// Reads the log that was imported from the mutated files on `disk`. A segment whose bytes are unchanged must
+/// serve all its batches. A changed one may be refused as corrupt, but serves only batches of Kafka.
+fn check_served_batches(kafka: &Kafka, disk: &SimDisk, log: &Log, seed: u64) {
+    let [originals, mutated] = [&kafka.disk, disk].map(|disk| contents(disk, KAFKA));
+    let segment_of = |offset: Offset| kafka.bases.iter().rfind(|base| **base <= offset).copied().unwrap();
+    let is_intact = |offset: Offset| {
+        let file = path(segment_of(offset), ".log");
+        originals[&file] == mutated[&file]
+    };
+
+    let mut served = Vec::new();
+    let mut offset = log.log_start();
+    while offset < log.log_end() {
+        match fetch(log, offset) {
+            Ok((batches, next)) => {
+                served.extend(batches.into_iter().filter(|batch| batch.header.record_count > 0));
+                offset = next;
+            }
+            Err(LogError::Corrupt { .. }) if !is_intact(offset) => {
+                offset = kafka.bases.iter().copied().find(|base| *base > offset).unwrap_or(log.log_end());
+            }
+            Err(error) => panic!("seed {seed}: offset {offset} is unreadable: {error}"),
+        }
+    }
+
+    for batch in &served {
+        assert!(kafka.batches.iter().any(|known| known.payload == batch.payload), "seed {seed}");
+    }
+    for batch in &kafka.batches {
+        let base = batch.header.base_offset;
+        let is_due = (log.log_start()..log.log_end()).contains(&base) && is_intact(base);
+        assert!(!is_due || served.contains(batch), "seed {seed}: the batch at {base} is missing");
+    }
+}
+
 #[test]
 fn mutated_files_give_an_error_or_a_log_that_opens() {
     let mut imported = 0;
@@ -474,11 +517,7 @@ fn mutated_files_give_an_error_or_a_log_that_opens() {
             if let Ok(found) = run(&disk) {
                 let (_dir, log) = open(&disk);
                 assert_eq!((log.log_start(), log.log_end()), (found.start, found.end), "seed {seed}");
-                let is_known = |batch: &Batch| {
-                    batch.header.record_count == 0
-                        || kafka.batches.iter().any(|known| known.payload == batch.payload)
-                };
-                assert!(read(&log).unwrap_or_default().iter().all(is_known), "seed {seed}");
+                check_served_batches(&kafka, &disk, &log, seed);
                 imported += 1;
             } else {
                 assert!(contents(&disk, "/data").is_empty(), "seed {seed}");
