@@ -16,6 +16,7 @@ use loggos_benches::load::{self, Shape, TIMEOUT};
 use loggos_benches::shipper::{Shipper, arrived};
 use loggos_benches::table::{Figures, in_turn};
 use loggos_benches::{kernel, peer_java};
+use loggos_client::Compression;
 use loggos_harness::binary;
 use rdkafka::consumer::Consumer;
 
@@ -38,9 +39,9 @@ struct Options {
     /// Partitions of the topic
     #[arg(long, default_value_t = 6)]
     partitions: i32,
-    /// Fill the topic with text in this codec, instead of random bytes
-    #[arg(long, value_parser = ["gzip", "snappy", "lz4", "zstd"])]
-    codec: Option<String>,
+    /// Fill the topic with text in this codec (gzip, snappy, lz4 or zstd), instead of random bytes
+    #[arg(long, value_parser = |name: &str| Compression::from_name(name).ok_or("there is no such codec"))]
+    codec: Option<Compression>,
     /// Where MirrorMaker's jars are
     #[arg(long, env = "LOGGOS_PEERS", default_value = "target/peers")]
     peers: PathBuf,
@@ -125,7 +126,7 @@ fn measure(who: Who, options: &Options, figures: &mut Figures) -> Result<(), Str
         linger_ms: 5,
     };
     load::create_topic(&from.bootstrap, &shape)?;
-    let produced = match &options.codec {
+    let produced = match options.codec {
         Some(codec) => load::produce_compressed(&from.bootstrap, &shape, options.records, codec)?,
         None => load::produce(&from.bootstrap, &shape, options.records)?,
     };

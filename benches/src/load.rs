@@ -1,11 +1,13 @@
 //! Loads by librdkafka: as fast as it goes, at a fixed rate with latencies, many producers with one record in
 //! flight.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hdrhistogram::Histogram;
+use loggos_client::{ClientError, Compression, PartitionId, ProducerConfig, TopicName};
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::config::ClientConfig;
@@ -20,6 +22,10 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// A producer's sleep. The crate's `poll` spins through any wait below a millisecond, and takes a core from
 /// the broker.
 const PAUSE: Duration = Duration::from_micros(130);
+/// The most that a producer puts into one batch.
+const BATCH_BYTES: usize = 1_000_000;
+/// The most records of a producer that wait for their acknowledgements.
+const QUEUED_RECORDS: usize = 200_000;
 /// Latencies are kept in microseconds, up to this many.
 const LATENCY_LIMIT_US: u64 = 120_000_000;
 
@@ -112,19 +118,15 @@ impl ProducerContext for Acknowledge {
 }
 
 fn producer(bootstrap: &str, shape: &Shape, timed: bool) -> KafkaResult<BaseProducer<Acknowledge>> {
-    producer_config(bootstrap, shape).create_with_context(Acknowledge::new(timed))
-}
-
-fn producer_config(bootstrap: &str, shape: &Shape) -> ClientConfig {
     ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
         .set("acks", "all")
         .set("linger.ms", shape.linger_ms.to_string())
-        .set("batch.size", "1000000")
-        .set("queue.buffering.max.messages", "200000")
+        .set("batch.size", BATCH_BYTES.to_string())
+        .set("queue.buffering.max.messages", QUEUED_RECORDS.to_string())
         .set("queue.buffering.max.kbytes", "262144")
         .set("message.timeout.ms", TIMEOUT.as_millis().to_string())
-        .clone()
+        .create_with_context(Acknowledge::new(timed))
 }
 
 /// Lines of JSON that compress about fourfold. There are more than a batch holds, so none repeats in one.
@@ -165,27 +167,8 @@ fn flush(producer: &BaseProducer<Acknowledge>) {
 /// Sends `count` records as fast as possible, and returns the time until the last is acknowledged.
 pub fn produce(bootstrap: &str, shape: &Shape, count: u64) -> Result<Duration, String> {
     let producer = producer(bootstrap, shape, false).map_err(|error| error.to_string())?;
-    send_all(producer, shape, &payloads(shape.record_bytes), count)
-}
+    let payloads = payloads(shape.record_bytes);
 
-/// As [`produce`], with text that the producer compresses with `codec`.
-pub fn produce_compressed(
-    bootstrap: &str,
-    shape: &Shape,
-    count: u64,
-    codec: &str,
-) -> Result<Duration, String> {
-    let mut config = producer_config(bootstrap, shape);
-    let producer = config.set("compression.type", codec).create_with_context(Acknowledge::new(false));
-    send_all(producer.map_err(|error| error.to_string())?, shape, &texts(shape.record_bytes), count)
-}
-
-fn send_all(
-    producer: BaseProducer<Acknowledge>,
-    shape: &Shape,
-    payloads: &[Vec<u8>],
-    count: u64,
-) -> Result<Duration, String> {
     let began = Instant::now();
     for number in 0..count {
         let payload = &payloads[number as usize % payloads.len()];
@@ -204,6 +187,42 @@ fn send_all(
     let took = began.elapsed();
     let delivered = producer.context().delivered.load(Ordering::Relaxed);
     if delivered == count { Ok(took) } else { Err(format!("{delivered} of {count} acknowledged")) }
+}
+
+/// As [`produce`], with text in `codec`. Our client sends it, because the linked librdkafka has no zstd.
+pub fn produce_compressed(
+    bootstrap: &str,
+    shape: &Shape,
+    count: u64,
+    codec: Compression,
+) -> Result<Duration, String> {
+    let mut config = ProducerConfig::new(bootstrap);
+    config.compression = codec;
+    config.linger = Duration::from_millis(shape.linger_ms.into());
+    config.batch_bytes = BATCH_BYTES;
+    let messages = Vec::from_iter(texts(shape.record_bytes).into_iter().map(loggos_client::Message::of));
+
+    let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
+    let sent = runtime.block_on(async {
+        let (producer, topic) = (loggos_client::Producer::new(config), TopicName::from(shape.topic.as_str()));
+        let began = Instant::now();
+        let mut deliveries = VecDeque::new();
+        for (number, message) in (0..count).zip(messages.iter().cycle()) {
+            let partition = PartitionId::new((number % shape.partitions as u64) as i32);
+            deliveries.push_back(producer.queue(&topic, Some(partition), message).await?);
+            if deliveries.len() > QUEUED_RECORDS
+                && let Some(oldest) = deliveries.pop_front()
+            {
+                oldest.await?;
+            }
+        }
+
+        for delivery in deliveries {
+            delivery.await?;
+        }
+        Ok(began.elapsed())
+    });
+    sent.map_err(|error: ClientError| error.to_string())
 }
 
 /// Reads `count` records of all partitions from the beginning, and returns the time from the first on. Before

@@ -15,7 +15,8 @@ use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::librdkafka;
 
-const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
+/// This build of librdkafka has no zstd. `third_party_with_peers` has the same test with Python's.
+const CODECS: [&str; 4] = ["none", "gzip", "snappy", "lz4"];
 const ACKS: [&str; 3] = ["0", "1", "all"];
 
 fn producer(bootstrap: &str, settings: &[(&str, &str)]) -> FutureProducer {

@@ -188,8 +188,11 @@ fn the_registry_s_sources_come_back_byte_identical_by_every_way() {
                 command.args(["-C", "-b", &bootstrap, "-t", &topic, "-o", "beginning", "-e", "-q"]);
                 pipe("  kcat reads", &mut command, None, &read, bytes);
                 check("kcat");
-                by_librdkafka(&bootstrap, &topic, partitions, lines, &read, bytes);
-                check("librdkafka");
+                // The linked librdkafka has no zstd, unlike kcat's.
+                if codec != "zstd" {
+                    by_librdkafka(&bootstrap, &topic, partitions, lines, &read, bytes);
+                    check("librdkafka");
+                }
                 if partitions == 1
                     && *producer == "loggos"
                     && let Some(mut command) = console_consumer(&bootstrap, &topic, lines)

@@ -64,6 +64,11 @@ fn confluent_kafka_makes_its_round() {
 }
 
 #[test]
+fn confluent_kafka_reads_back_zstd_with_every_acknowledgement() {
+    python_round("confluent_zstd.py", Server::bootstrap);
+}
+
+#[test]
 fn kafka_python_makes_its_round() {
     python_round("kafka_python_round.py", Server::bootstrap);
 }

@@ -2,23 +2,24 @@
 
 use std::io::{BufRead, BufReader};
 
+use loggos_client::{Message, Timestamp};
 use loggos_harness::{DEADLINE, eventually};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use serde_json::{Value, json};
 
 use super::fixture::{Api, column, start};
 use super::traffic::fill;
+use crate::support::zstd_producer;
 
 /// 600 records over three partitions, with the times 1000 to 1599, found by each kind of condition.
 pub fn search_orders(api: &Api) {
     api.post("topics", json!({ "name": "orders", "partitions": 3, "configs": "retention.ms=-1" }));
-    let producer = api.producer(&[("compression.type", "zstd"), ("batch.num.messages", "30")]);
-    for n in 1000..1600 {
-        let (key, value) =
-            (format!("k{}", n % 200), format!(r#"{{"id": 1234567890123456{n}, "who": "Zoë-{n}"}}"#));
-        producer.send(BaseRecord::to("orders").key(&key).payload(&value).timestamp(n)).expect("queued");
-    }
-    producer.flush(DEADLINE).expect("delivered");
+    let order = |n| {
+        let value = format!(r#"{{"id": 1234567890123456{n}, "who": "Zoë-{n}"}}"#);
+        Message::of(value).with_key(format!("k{}", n % 200)).with_timestamp(Timestamp::new(n))
+    };
+    zstd_producer::produce(&api.bootstrap, "orders", (1000..1600).map(order));
+
     for (query, times) in [
         ("limit=3", json!([1599, 1598, 1597])),
         ("key=k7", json!([1407, 1207, 1007])),

@@ -5,17 +5,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use loggos_client::admin::{ConfigChange, ConfigOwner, NewTopic};
-use loggos_client::{Admin, Cluster, ClusterConfig, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
+use loggos_client::{
+    Admin, Cluster, ClusterConfig, ConsumerConfig, Isolation, Message, OffsetSpec, SimpleConsumer,
+};
 use loggos_harness::kafka::Kafka;
 use loggos_harness::{DEADLINE, Release, STEADY, Server, eventually, free_port, http_get, released_binary};
 use loggos_protocol::batch::{Compression, Record};
-use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicPartition};
+use loggos_protocol::ids::{GroupId, Offset, PartitionId, Timestamp, TopicPartition};
 use loggos_registry::clock;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use tokio::runtime::Runtime;
 
-use crate::support::librdkafka;
 use crate::support::scratch::Scratch;
+use crate::support::{librdkafka, zstd_producer};
 
 const OPEN: &str = "loggos.append.offsets=assigned";
 
@@ -248,14 +250,12 @@ fn whatever_the_source_holds(old: &Side, new: &Side) {
     old.create("appended", configs);
     old.write("appended", "a=1 b=1");
     old.create("odd", "max.message.bytes=3000000 message.timestamp.after.max.ms=999999999 flush.ms=5");
-    let (large, tomorrow) = (format!("a={}", "x".repeat(2_000_000)), clock::now().raw() + 86_400_000);
-    for codec in ["zstd", "none", "gzip"] {
-        send(
-            &old.producer(&format!("compression.type={codec} message.max.bytes=3000000")),
-            "odd",
-            &large,
-            tomorrow,
-        );
+    let (large, tomorrow) = ("x".repeat(2_000_000), clock::now().raw() + 86_400_000);
+    let message = Message::of(large.clone()).with_key("a").with_timestamp(Timestamp::new(tomorrow));
+    zstd_producer::produce(&old.address, "odd", [message]);
+    for codec in ["none", "gzip"] {
+        let producer = old.producer(&format!("compression.type={codec} message.max.bytes=3000000"));
+        send(&producer, "odd", &format!("a={large}"), tomorrow);
     }
     old.alter("odd", "max.message.bytes=1000 message.timestamp.after.max.ms=0");
     old.create("__heartbeat.db", "");
@@ -368,14 +368,14 @@ fn apache_kafka_is_left_and_returned_to() {
 }
 
 #[test]
-#[ignore = "needs the released binary: make interop"]
-fn interop_mirrors_and_brokers_of_the_last_release_work_with_ours() {
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_mirrors_and_brokers_of_the_last_release_work_with_ours() {
     mirror_beside(Release::Last);
 }
 
 #[test]
-#[ignore = "needs the binary of e2f3fbe: make interop"]
-fn interop_mirrors_and_brokers_of_e2f3fbe_work_with_ours() {
+#[ignore = "needs the binary of e2f3fbe: make upgrades"]
+fn upgrade_mirrors_and_brokers_of_e2f3fbe_work_with_ours() {
     mirror_beside(Release::E2f3fbe);
 }
 

@@ -26,3 +26,5 @@ pub mod scratch;
 pub mod secured;
 pub mod tree_client;
 pub mod zookeeper_proxy;
+#[cfg(feature = "librdkafka-tests")]
+pub mod zstd_producer;
