@@ -49,6 +49,7 @@ mod skip;
 pub mod slow_disk;
 mod store_proxy;
 pub mod streams;
+#[cfg(target_os = "linux")]
 pub mod volume;
 mod wait;
 pub mod wire;
