@@ -18,7 +18,7 @@ from nodes import ZONES, Nodes
 LOGGOS, IMAGE, PREVIOUS_IMAGE, NETWORK = sys.argv[1:5]
 WORK = Path(sys.argv[5])
 CHART = "packaging/helm"
-RELEASE = "c5d2196"
+RELEASE = Path("tests/released/last").read_text().strip()
 POLICY = "pod-security.kubernetes.io/enforce"
 
 

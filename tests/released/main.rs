@@ -39,4 +39,9 @@ mod with_peers {
     fn released_tiers_schemas_and_queues_open_whole_and_are_restored() {
         for_each_release("services.py", "services.json");
     }
+
+    #[test]
+    fn released_log_directories_and_journals_open_whole_and_are_written_on() {
+        for_each_release("disks.py", "disks.json");
+    }
 }

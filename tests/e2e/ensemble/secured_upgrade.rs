@@ -32,14 +32,14 @@ fn server(binary: &Path, data_dir: &Path, flags: &str) -> Server {
 }
 
 #[test]
-#[ignore = "needs the released binary: make interop"]
-fn interop_a_released_secured_cluster_upgrades_one_server_at_a_time() {
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_a_released_secured_cluster_upgrades_one_server_at_a_time() {
     upgrade_under_traffic(Release::Last);
 }
 
 #[test]
-#[ignore = "needs the binary of e2f3fbe: make interop"]
-fn interop_a_secured_cluster_of_e2f3fbe_upgrades_one_server_at_a_time() {
+#[ignore = "needs the binary of e2f3fbe: make upgrades"]
+fn upgrade_a_secured_cluster_of_e2f3fbe_upgrades_one_server_at_a_time() {
     upgrade_under_traffic(Release::E2f3fbe);
 }
 
@@ -86,7 +86,9 @@ fn upgrade_under_traffic(release: Release) {
         assert_eq!(std::fs::read(servers[upgraded].ca_file()).expect("its authority"), authority);
         if upgraded == 0 {
             match release {
-                Release::Last | Release::V0_2 => scratch.ok("secret replace --yes --data-dir 0"),
+                Release::Last | Release::V0_3 | Release::V0_2 => {
+                    scratch.ok("secret replace --yes --data-dir 0")
+                }
                 Release::E2f3fbe => scratch.run(
                     "secret replace --yes --data-dir 0",
                     1,
@@ -108,14 +110,14 @@ fn upgrade_under_traffic(release: Release) {
 }
 
 #[test]
-#[ignore = "needs the released binary: make interop"]
-fn interop_a_released_secured_cluster_and_this_version_hand_each_other_the_secret() {
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_a_released_secured_cluster_and_this_version_hand_each_other_the_secret() {
     hand_each_other_the_secret(Release::Last);
 }
 
 #[test]
-#[ignore = "needs the binary of e2f3fbe: make interop"]
-fn interop_e2f3fbe_and_this_version_hand_each_other_the_secret() {
+#[ignore = "needs the binary of e2f3fbe: make upgrades"]
+fn upgrade_e2f3fbe_and_this_version_hand_each_other_the_secret() {
     hand_each_other_the_secret(Release::E2f3fbe);
 }
 
@@ -131,7 +133,9 @@ fn hand_each_other_the_secret(release: Release) {
         servers.iter_mut().for_each(Server::restart);
         wait_until_ready(&scratch.path("a"), 4);
         match release {
-            Release::Last | Release::V0_2 => scratch.ok("security required --yes --data-dir a"),
+            Release::Last | Release::V0_3 | Release::V0_2 => {
+                scratch.ok("security required --yes --data-dir a")
+            }
             Release::E2f3fbe => {
                 scratch.run("security required --yes --data-dir a", 1, &["older version"]);
                 scratch.run("security required --yes --force --data-dir a", 0, &["loggos secret replace"]);

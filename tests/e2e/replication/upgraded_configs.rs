@@ -1,4 +1,4 @@
-//! The effective configs of topics in a rolling upgrade from the last release, which knew no layers.
+//! The effective configs of topics in a rolling upgrade from the last release, and from one without layers.
 
 use std::collections::BTreeMap;
 
@@ -83,9 +83,9 @@ fn await_in_sync(server: &Server) {
     });
 }
 
-/// Three servers of the last release, with a tier and without other configs.
-fn released_cluster(scratch: &Scratch) -> Option<[Server; 3]> {
-    let released = released_binary(Release::Last)?;
+/// Three servers of the release, with a tier and without other configs.
+fn released_cluster(release: Release, scratch: &Scratch) -> Option<[Server; 3]> {
+    let released = released_binary(release)?;
     let peers = [(); 3].map(|()| free_address().to_string());
     let all_peers = peers.join(",");
     let tier = scratch.path("tier").display().to_string();
@@ -114,10 +114,20 @@ fn released_cluster(scratch: &Scratch) -> Option<[Server; 3]> {
 }
 
 #[test]
-#[ignore = "needs the released binary: make interop"]
-fn interop_a_rolling_upgrade_keeps_every_effective_topic_config() {
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_from_the_last_release_keeps_every_effective_topic_config() {
+    keep_effective_configs(Release::Last);
+}
+
+#[test]
+#[ignore = "needs the binary of c5d2196: make upgrades"]
+fn upgrade_from_c5d2196_keeps_every_effective_topic_config() {
+    keep_effective_configs(Release::V0_3);
+}
+
+fn keep_effective_configs(release: Release) {
     let scratch = Scratch::new();
-    let Some(mut servers) = released_cluster(&scratch) else { return };
+    let Some(mut servers) = released_cluster(release, &scratch) else { return };
     servers.iter().for_each(await_in_sync);
     for (topic, flags) in TOPICS {
         let line = format!("topic create {topic}{flags} --bootstrap {}", servers[0].bootstrap());
@@ -148,7 +158,7 @@ fn interop_a_rolling_upgrade_keeps_every_effective_topic_config() {
         await_values(&servers, &expected);
     }
 
-    // What the last release has added to a topic outlasts a request that omits it.
+    // What the release has added to a topic outlasts a request that omits it.
     let resource =
         AlterConfigsResource::default().with_resource_type(TOPIC_RESOURCE).with_resource_name(text("plain"));
     let request = AlterConfigsRequest::default().with_resources(vec![resource]);
