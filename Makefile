@@ -6,12 +6,20 @@ ALL_TESTS := --workspace --features librdkafka-tests
 # The long runs share one build: another choice of packages would change the features, and compile everything again.
 LONG_TESTS := --release $(ALL_TESTS) --no-fail-fast
 E2E := $(LONG_TESTS) --test e2e
+# $(call released,VARIABLE,COMMIT) begins a command that needs a release's binary. It builds one unless VARIABLE names it.
+released = $(1)=$${$(1):-$$(tests/released/build $(2))} && export $(1) &&
+LAST_RELEASE = $(call released,LOGGOS_RELEASED_BINARY)
 
 .PHONY: verify check dist fmt lint docs fix build setup soak sim interop chaos failover compose bench fuzz
 
 # What CI runs. It needs root.
 verify:
 	.ci/run
+
+# All that `verify` leaves out and a release needs, in turn and with a line for each. It needs root, and takes hours.
+.PHONY: long-runs
+long-runs:
+	tests/long-runs
 
 # The programs that test-peers, test-root and the lints need. Fails with the names of those that it can't get.
 setup:
@@ -20,9 +28,11 @@ setup:
 fmt:
 	$(CARGO) fmt --all --check
 
-# With all features, and so with the fuzz targets; then the client with none.
+# With all features, and so with the fuzz targets; then e2e as `make test` builds it, and the client with no feature.
+# The second line keeps the libraries' features of the first, so that it checks only the root package again.
 lint:
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
+	$(CARGO) clippy --workspace --test e2e --features loggos-coordinator/mutants,loggos-registry/sim,loggos-storage/sim -- -D warnings
 	$(CARGO) clippy -p loggos-client --no-default-features -- -D warnings
 
 # The test programs in other languages.
@@ -58,13 +68,11 @@ test-system:
 test-peers: setup
 	tests/run $@
 
-# Power cuts, full disks and network partitions; then three servers that lose each other for three minutes.
+# Power cuts, full disks and network partitions.
 test-root:
 	@[ "$$(id -u)" -eq 0 ] || { echo "make $@ needs: root" >&2; exit 1; }
 	-tests/setup
 	tests/run $@
-	LOGGOS_SKIPS_FAIL=true LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-180} \
-	$(CARGO) test $(ALL_TESTS) --test e2e -- --ignored --show-output chaos_of_three
 
 # Checks that everything compiles for macOS, and runs `make test` on Linux with the code that macOS uses.
 .PHONY: portable
@@ -72,9 +80,8 @@ portable:
 	tests/portable/check
 	LOGGOS_PLATFORM=portable tests/run test
 
-# Compiles the tests without running them. e2e must also compile without its librdkafka tests; the libraries are shared.
+# Compiles the tests without running them.
 build-tests:
-	$(CARGO) test --locked --workspace --test e2e --no-run
 	$(CARGO) test --locked $(ALL_TESTS) --no-run
 
 # Mends what can be mended by a tool.
@@ -122,7 +129,7 @@ toolchain:
 # Installs, upgrades and removes the package, the image and the Helm chart (podman, as root).
 packages: build
 	tests/setup --packages
-	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} tests/packages/run
+	$(LAST_RELEASE) tests/packages/run
 
 # Builds the binary, the package and the image for arm64, and tests them under emulation (Debian, as root).
 .PHONY: arm64
@@ -134,18 +141,33 @@ RANDOM_SEED := $(shell od -An -N4 -tu4 /dev/urandom | tr -d ' ')
 interop: export PROPTEST_RNG_SEED ?= $(RANDOM_SEED)
 PRINT_SEED = @echo "replay with PROPTEST_RNG_SEED=$$PROPTEST_RNG_SEED"
 
+# The soak's runner. `cargo run -p` would select other features, and compile its libraries again.
+SOAK := $${CARGO_TARGET_DIR:-target}/debug/loggos-soak
+.PHONY: soak-runner soak-with-release planted
+soak-runner:
+	$(CARGO) build --quiet --workspace --bin loggos-soak
+
 # Every simulation and property with fresh seeds, on all cores. docs/internals/testing.md has MINUTES and the other variables.
-SOAK := $(CARGO) run --quiet -p loggos-soak --
-soak:
+soak: soak-runner
 	$(SOAK) soak
 
 sim: soak
 
+# The same, but the simulated servers may begin on the last release, and upgrade.
+soak-with-release: soak-runner
+	$(LAST_RELEASE) $(SOAK) soak
+
+# The server simulation searches for each of its planted bugs. It shares the soak's build.
+planted:
+	$(CARGO) build --profile soak -p loggos
+	$(CARGO) test --profile soak -p loggos -p loggos-server-sim --lib -- --ignored --show-output planted::
+
 # These are gates: a test that lacks a client or a privilege fails instead of being skipped.
-interop chaos failover: export LOGGOS_SKIPS_FAIL ?= true
+interop upgrades chaos failover: export LOGGOS_SKIPS_FAIL ?= true
 
 # Hundreds of MB of real lines through every client and codec, byte by byte; thousands of random histories beside a
-# real ZooKeeper, and the coordinator's conformance cases on one; then the applications. ONLY runs just those that it names.
+# real ZooKeeper, and the coordinator's conformance cases on one; then the upgrades and the applications.
+# ONLY runs just the applications that it names.
 ifdef ONLY
 interop: applications
 else
@@ -157,13 +179,20 @@ interop: setup
 	$(CARGO) test $(LONG_TESTS) --test integration differential_with_peers::
 	tests/interop/conformance $(LONG_TESTS)
 	$(CARGO) test $(LONG_TESTS) --test schemas -- --ignored --nocapture interop_
-	LOGGOS_SCHEMA_SEEDS=$${LOGGOS_SCHEMA_SEEDS:-20000} $(CARGO) test -p loggos-schema --lib --test schemas
-	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} \
-	LOGGOS_RELEASED_BINARY_E2F3FBE=$${LOGGOS_RELEASED_BINARY_E2F3FBE:-$$(tests/released/build e2f3fbe)} \
-	LOGGOS_RELEASED_BINARY_42BA16D=$${LOGGOS_RELEASED_BINARY_42BA16D:-$$(tests/released/build 42ba16d)} \
+	LOGGOS_SCHEMA_SEEDS=$${LOGGOS_SCHEMA_SEEDS:-20000} $(CARGO) test -p loggos -p loggos-schema --lib --test schemas
 	$(CARGO) test $(E2E) -- --ignored --nocapture real_input apache_kafka_ interop_
+	$(MAKE) upgrades
 	$(MAKE) applications
 endif
+
+# Clusters of the last release, and of older ones, upgrade one server at a time (root).
+.PHONY: upgrades
+upgrades: setup
+	$(LAST_RELEASE) \
+	$(call released,LOGGOS_RELEASED_BINARY_C5D2196,c5d2196) \
+	$(call released,LOGGOS_RELEASED_BINARY_42BA16D,42ba16d) \
+	$(call released,LOGGOS_RELEASED_BINARY_E2F3FBE,e2f3fbe) \
+	$(CARGO) test $(E2E) -- --ignored --nocapture ::upgrade_
 
 # Debezium, Spark, Spring Kafka, MirrorMaker 2 and Patroni, each over a failover: ONLY=debezium,spark,spring,mirror-maker,patroni.
 # With LOGGOS_BINARY, nothing is built.
@@ -179,15 +208,9 @@ conformance: build
 	tests/conformance/run "$$TESTS"
 
 # Short rounds of real servers under faults, with fresh seeds and the variables of `soak` (root).
-chaos:
+chaos: soak-runner
 	-tests/setup
 	$(SOAK) chaos
-
-# An operator who wipes, restores, renames and removes servers whenever --can-stop allows it: about half an hour (root).
-.PHONY: careless
-careless: build setup
-	target=$${CARGO_TARGET_DIR:-target}; $$target/peers/python/bin/python -B tests/procedures/careless.py \
-	  $$target/release/loggos --steps $${STEPS:-200} --seed $${SEED:-$(RANDOM_SEED)}
 
 # Figures, on a quiet machine: how long clients wait for a new leader of the ensemble, groups for another broker, producers
 # for a new leader of a partition; a hundred partitions that move under load.

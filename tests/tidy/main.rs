@@ -1,11 +1,13 @@
 //! House rules as tests, one module for each kind. docs/ARCHITECTURE.md has an overview.
 
 mod builds;
+mod commands;
 mod cycles;
 mod documents;
 mod errors;
 mod imports;
 mod layers;
+mod long_runs;
 mod platform;
 mod sources;
 mod style;

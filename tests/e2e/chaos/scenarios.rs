@@ -135,14 +135,14 @@ fn chaos_of_tiered_topics_loses_nothing() {
 }
 
 #[test]
-#[ignore = "needs a released binary: make interop"]
-fn interop_a_released_cluster_upgrades_one_server_at_a_time() {
+#[ignore = "needs a released binary: make upgrades"]
+fn upgrade_a_released_cluster_upgrades_one_server_at_a_time() {
     upgrade_under_load(Release::Last, Workload::Queues);
 }
 
 #[test]
-#[ignore = "needs the binary of e2f3fbe: make interop"]
-fn interop_a_cluster_of_e2f3fbe_upgrades_one_server_at_a_time() {
+#[ignore = "needs the binary of e2f3fbe: make upgrades"]
+fn upgrade_a_cluster_of_e2f3fbe_upgrades_one_server_at_a_time() {
     upgrade_under_load(Release::E2f3fbe, Workload::Transactions);
 }
 

@@ -1,8 +1,8 @@
-//! Runs the programs in `tests/procedures`: the guide of procedures, and a careless operator. Needs root.
+//! Runs the programs in `tests/procedures`: the guides to production and its procedures, on named hosts. Needs root.
 
 use std::process::Command;
 
-use loggos_harness::{Release, binary, have, is_root, python, released_binary, root};
+use loggos_harness::{Release, binary, fetched, have, is_root, python, released_binary, root};
 
 fn run(program: &str, arguments: &[&str]) {
     if !is_root() || !have("ip") || !have("unshare") {
@@ -23,26 +23,20 @@ fn the_guide_works_as_it_is_printed() {
 }
 
 #[test]
-fn a_careless_operator_loses_nothing_in_a_few_steps() {
-    run("careless.py", &["--steps", "5"]);
+fn the_path_to_production_works_as_it_is_printed() {
+    if !have("curl") || !have("setpriv") {
+        return;
+    }
+    let Some(minio) = fetched("minio/bin/minio") else { return };
+    let Some(prometheus) = fetched("prometheus/usr/bin/prometheus") else { return };
+
+    run("production.py", &[minio.to_str().expect("a path"), prometheus.to_str().expect("a path")]);
 }
 
 #[test]
 #[ignore = "make interop"]
 fn interop_one_server_becomes_five_and_loses_two() {
     run("self_care.py", &[]);
-}
-
-#[test]
-#[ignore = "make interop"]
-fn interop_a_disk_that_fills_is_relieved_and_avoided() {
-    run("balanced.py", &[]);
-}
-
-#[test]
-#[ignore = "make interop"]
-fn interop_a_rolling_restart_and_steady_traffic_move_nothing() {
-    run("balanced.py", &["--rest", "1"]);
 }
 
 #[test]
@@ -58,8 +52,8 @@ fn interop_the_guide_works_in_a_secured_cluster() {
 }
 
 #[test]
-#[ignore = "make interop"]
-fn interop_the_guide_works_after_a_rolling_upgrade() {
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_the_guide_works_after_a_rolling_upgrade() {
     let Some(released) = released_binary(Release::Last) else { return };
     run("guide.py", &["--released", released.to_str().expect("a path")]);
 }

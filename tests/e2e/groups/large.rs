@@ -80,8 +80,8 @@ fn a_member_beyond_the_limit_gets_a_final_error_and_its_size_is_logged() {
 }
 
 #[test]
-#[ignore = "needs the binary of 42ba16d: make interop"]
-fn interop_members_are_split_only_once_the_last_broker_is_upgraded() {
+#[ignore = "needs the binary of 42ba16d: make upgrades"]
+fn upgrade_members_are_split_only_once_the_last_broker_is_upgraded() {
     let (Some(released), scratch) = (released_binary(Release::V0_2), Scratch::new()) else { return };
     let combined = Server::start(&[&STEADY[..], &["--broker-id", "1"]].concat());
     loggos_ok(&["topic", "create", "shared", "--bootstrap", &combined.bootstrap()]);

@@ -129,8 +129,8 @@ fn commit_round(brokers: &Brokers, members: &mut [Member], round: i64) {
 }
 
 #[test]
-#[ignore = "needs the released binary: make interop"]
-fn interop_groups_of_every_kind_keep_their_members_and_offsets_in_a_rolling_upgrade() {
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_groups_of_every_kind_keep_their_members_and_offsets_in_a_rolling_upgrade() {
     let Some(released) = released_binary(Release::Last) else { return };
     // Groups move from the old release to the new one and back, whichever broker is upgraded first.
     for order in [[0, 1], [1, 0]] {

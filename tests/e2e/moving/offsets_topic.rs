@@ -219,8 +219,8 @@ fn interop_a_reader_misses_nothing_on_zookeeper() {
 }
 
 #[test]
-#[ignore = "needs the binary of e2f3fbe: make interop"]
-fn interop_a_topic_of_that_name_from_e2f3fbe_keeps_its_records() {
+#[ignore = "needs the binary of e2f3fbe: make upgrades"]
+fn upgrade_a_topic_of_that_name_from_e2f3fbe_keeps_its_records() {
     let Some(released) = released_binary(Release::E2f3fbe) else { return };
     let mut servers = [Server::start(&[])];
     servers[0].stop();

@@ -62,8 +62,8 @@ pub fn pair(binary: &Path, scratch: &Scratch) -> [Server; 2] {
 }
 
 #[test]
-#[ignore = "needs the released binary: make interop"]
-fn interop_a_queue_of_the_last_release_goes_on_through_a_rolling_upgrade() {
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_a_queue_of_the_last_release_goes_on_through_a_rolling_upgrade() {
     let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
     let mut servers = pair(&released, &scratch);
     let bootstrap = servers.each_ref().map(Server::bootstrap).join(",");
@@ -90,8 +90,8 @@ fn interop_a_queue_of_the_last_release_goes_on_through_a_rolling_upgrade() {
 }
 
 #[test]
-#[ignore = "needs the binary of e2f3fbe: make interop"]
-fn interop_share_groups_and_group_configs_wait_for_the_last_broker_of_e2f3fbe() {
+#[ignore = "needs the binary of e2f3fbe: make upgrades"]
+fn upgrade_share_groups_and_group_configs_wait_for_the_last_broker_of_e2f3fbe() {
     let (Some(released), scratch) = (released_binary(Release::E2f3fbe), Scratch::new()) else { return };
     let [mut first, mut second] = pair(&released, &scratch);
     let coordinator = first.addresses().coordinator.expect("a combined server").to_string();

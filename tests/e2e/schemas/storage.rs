@@ -79,14 +79,14 @@ fn schemas_survive_a_restore_and_a_lost_id_is_not_given_again() {
 }
 
 #[test]
-#[ignore = "needs the released binary: make interop"]
-fn interop_schemas_are_served_while_brokers_of_the_last_release_hold_the_topic() {
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_schemas_are_served_while_brokers_of_the_last_release_hold_the_topic() {
     serve_schemas_during_an_upgrade(Release::Last);
 }
 
 #[test]
-#[ignore = "needs the binary of e2f3fbe: make interop"]
-fn interop_schemas_are_served_while_brokers_of_e2f3fbe_hold_the_topic() {
+#[ignore = "needs the binary of e2f3fbe: make upgrades"]
+fn upgrade_schemas_are_served_while_brokers_of_e2f3fbe_hold_the_topic() {
     serve_schemas_during_an_upgrade(Release::E2f3fbe);
 }
 

@@ -112,8 +112,8 @@ fn a_mirrors_copy_is_tiered_from_the_sources_log_start() {
 }
 
 #[test]
-#[ignore = "needs the released binary: make interop"]
-fn interop_a_tiered_topic_of_the_last_release_goes_on_through_a_rolling_upgrade() {
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_a_tiered_topic_of_the_last_release_goes_on_through_a_rolling_upgrade() {
     let Some(released) = released_binary(Release::Last) else { return };
     let (mut tiered, first) = (without_store(Vec::new()), Addresses::free());
     let coordinator = first.coordinator.expect("a combined server").to_string();
@@ -145,8 +145,8 @@ fn interop_a_tiered_topic_of_the_last_release_goes_on_through_a_rolling_upgrade(
 }
 
 #[test]
-#[ignore = "needs the binary of e2f3fbe: make interop"]
-fn interop_tiering_waits_for_the_last_broker_of_e2f3fbe() {
+#[ignore = "needs the binary of e2f3fbe: make upgrades"]
+fn upgrade_tiering_waits_for_the_last_broker_of_e2f3fbe() {
     let Some(released) = released_binary(Release::E2f3fbe) else { return };
     let mut tiered = without_store(Vec::new());
     let first = Addresses::free();
