@@ -7,22 +7,24 @@
 //! | `world` | runs the kernel and the workload's tasks in turn |
 //! | `plan`, `layout` | what a seed draws before the start |
 //! | `scenario` | the course of a run |
+//! | `cluster` | which machines are servers, and on which version |
 //! | `servers` | starts and stops the servers |
 //! | `faults` | what goes wrong, and what must work meanwhile |
-//! | `workload` | Kafka clients |
+//! | `workload` | Kafka clients, and an operator |
 //! | `oracle` | what the clients were promised |
-//! | `planted_system_tests` | finds deliberate bugs |
+//! | `planted` | finds deliberate bugs |
 
 #![cfg(test)]
 #![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
 
+mod cluster;
 mod faults;
 mod kernel;
 mod layout;
 mod oracle;
 mod plan;
 #[cfg(debug_assertions)]
-mod planted_system_tests;
+mod planted;
 mod scenario;
 mod servers;
 mod workload;

@@ -1,10 +1,17 @@
 //! What a seed draws before the start. Each run has only a few kinds of faults and clients, so that these
 //! meet often and no other hides their effect.
 
+use std::time::Duration;
+
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 
+use crate::kernel::agenda::Host;
 use crate::layout::Layout;
+
+pub const SERVERS_MAX: usize = 5;
+/// From so many servers on, a cluster survives the loss of one, and its topics have as many replicas.
+pub const REDUNDANT: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -57,6 +64,61 @@ impl Fault {
     /// A cluster survives these on one server at a time.
     const OF_ONE_REPLICA: [Self; 5] =
         [Self::WrongClock, Self::EmptyDisk, Self::CopiedDirectory, Self::RestoredSnapshot, Self::FlippedBit];
+
+    /// How many servers it takes, and so whether a cluster that grows or shrinks can suffer it now.
+    pub fn servers_min(self) -> usize {
+        match self {
+            Self::Isolation | Self::CutLink => 2,
+            Self::EmptyDirectory | Self::RemovedDirectory => REDUNDANT,
+            _ if Self::OF_ONE_REPLICA.contains(&self) => REDUNDANT,
+            _ => 1,
+        }
+    }
+}
+
+/// A step in the cluster's life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    Join,
+    /// An operator retires a server that runs, and then destroys its machine.
+    Retirement,
+    /// A machine dies for good, and a new one gets its name.
+    Replacement,
+    /// A machine dies for good, and the others rebuild its replicas. Three servers first get a fourth.
+    Loss,
+    /// Each server restarts in turn, on the current binary.
+    RollingRestart,
+}
+
+impl Change {
+    /// Draws a life, and returns it with the number of servers at its largest.
+    fn draw_life(rng: &mut SmallRng, founders: usize) -> (Vec<Self>, usize) {
+        use Change::*;
+        let mut life = Vec::new();
+        let mut servers = founders;
+        let mut largest = founders;
+
+        for _ in 0..rng.random_range(1..=2) + REDUNDANT.saturating_sub(founders) {
+            let possible: &[Self] = match servers {
+                1 => &[Join],
+                2 => &[Join, Join, Join, Retirement],
+                REDUNDANT => &[Join, Join, Replacement, Loss, Loss, RollingRestart],
+                SERVERS_MAX => &[Retirement, Retirement, Replacement, Loss],
+                _ => &[Join, Retirement, Retirement, Retirement, Replacement, Loss, Loss],
+            };
+            let change = *possible.choose(rng).unwrap();
+
+            match change {
+                Join => servers += 1,
+                Retirement => servers -= 1,
+                Loss => servers = REDUNDANT.max(servers - 1),
+                Replacement | RollingRestart => {}
+            }
+            largest = largest.max(servers);
+            life.push(change);
+        }
+        (life, largest)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,21 +133,45 @@ pub enum Flush {
 pub enum Cleanup {
     Never,
     BySize,
+    ByTime,
     Compaction,
     DeleteRecords,
     /// The topic is deleted and created again.
     Recreation,
 }
 
+/// A bulk load. Its batches bypass the journal, and on a fast disk the page cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Load {
+    /// A few MiB during the faults. The servers are told that their disks are fast.
+    Bursts,
+    /// Enough for a server to measure by itself that its disk is fast, as a release build must.
+    Heavy,
+}
+
+/// The protocols that the members of a group speak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocols {
+    Classic,
+    Consumer,
+    /// Each member draws one, so the group migrates back and forth.
+    Both,
+}
+
 #[derive(Clone, Debug)]
 pub struct TopicPlan {
     pub name: String,
     pub partitions: i32,
-    pub replicas: usize,
+    /// `None` leaves the factor and `min.insync.replicas` to the cluster, which raises both as it grows.
+    pub replicas: Option<usize>,
+    /// The least `min.insync.replicas` that it ever has.
     pub min_in_sync: usize,
     pub flush: Flush,
     pub cleanup: Cleanup,
+    /// `retention.ms` with [`Cleanup::ByTime`], and `delete.retention.ms` with [`Cleanup::Compaction`].
+    pub retention: Duration,
     pub has_transactions: bool,
+    pub group: Option<Protocols>,
     pub is_queue: bool,
     pub has_dead_letters: bool,
     /// Whether it is a mirror's copy, whose batches bring their offsets.
@@ -97,21 +183,26 @@ pub struct TopicPlan {
 }
 
 impl TopicPlan {
-    fn draw(rng: &mut SmallRng, number: usize, replicas: usize, has_tier: bool) -> Self {
+    fn draw(rng: &mut SmallRng, number: usize, founders: usize, has_tier: bool) -> Self {
         use Cleanup::*;
-        let cleanup =
-            *[Never, Never, BySize, Compaction, DeleteRecords, Recreation, Recreation].choose(rng).unwrap();
+        let cleanups =
+            [Never, Never, BySize, ByTime, Compaction, Compaction, DeleteRecords, Recreation, Recreation];
+        let cleanup = *cleanups.choose(rng).unwrap();
         let flush =
             *[Flush::EachAppend, Flush::EachAppend, Flush::ByCountOrTime, Flush::Lazy].choose(rng).unwrap();
         let value_bytes = *[100, 100, 3_000, 30_000, 200_000].choose(rng).unwrap();
+        let protocols = *[Protocols::Classic, Protocols::Consumer, Protocols::Both].choose(rng).unwrap();
+        let is_redundant = founders >= REDUNDANT;
 
         Self {
             name: format!("topic-{number}"),
             partitions: rng.random_range(1..=3),
-            replicas,
-            min_in_sync: replicas.min(2),
+            replicas: is_redundant.then_some(REDUNDANT),
+            min_in_sync: if is_redundant { 2 } else { 1 },
             flush,
             cleanup,
+            retention: Duration::from_millis(*[500, 3_000].choose(rng).unwrap()),
+            group: (cleanup != Recreation && rng.random_ratio(1, 3)).then_some(protocols),
             has_transactions: cleanup != Recreation && flush != Flush::Lazy && rng.random_ratio(1, 3),
             is_queue: matches!(cleanup, Never | DeleteRecords)
                 && flush != Flush::Lazy
@@ -124,6 +215,24 @@ impl TopicPlan {
         }
     }
 
+    /// The topic of a bulk load. Nobody reads it meanwhile, so its appends may avoid the page cache.
+    pub fn of_load(&self) -> Self {
+        Self {
+            name: "load".to_owned(),
+            flush: Flush::EachAppend,
+            cleanup: Cleanup::Never,
+            has_transactions: false,
+            group: None,
+            is_queue: false,
+            has_dead_letters: false,
+            is_copy: false,
+            is_tiered: false,
+            value_bytes: 300_000,
+            segment_bytes: 3 << 20,
+            ..self.clone()
+        }
+    }
+
     pub fn configs(&self) -> Vec<(&'static str, String)> {
         let flush: &[_] = match self.flush {
             Flush::EachAppend => &[],
@@ -132,7 +241,9 @@ impl TopicPlan {
         };
         let mut configs: Vec<_> = flush.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
         configs.push(("internal.segment.bytes", self.segment_bytes.to_string()));
-        configs.push(("min.insync.replicas", self.min_in_sync.to_string()));
+        if self.replicas.is_some() {
+            configs.push(("min.insync.replicas", self.min_in_sync.to_string()));
+        }
         configs.push(("remote.storage.enable", self.is_tiered.to_string()));
         if self.is_copy {
             configs.push(("loggos.append.offsets", "given".to_owned()));
@@ -141,9 +252,15 @@ impl TopicPlan {
             configs.push(("local.retention.ms", "500".to_owned()));
         }
 
+        let retention_ms = self.retention.as_millis().to_string();
         match self.cleanup {
             Cleanup::BySize => configs.push(("retention.bytes", (2 * self.segment_bytes).to_string())),
-            Cleanup::Compaction => configs.push(("cleanup.policy", "compact".to_owned())),
+            Cleanup::ByTime => configs.push(("retention.ms", retention_ms)),
+            Cleanup::Compaction => {
+                configs.push(("cleanup.policy", "compact".to_owned()));
+                configs.push(("max.compaction.lag.ms", "1000".to_owned()));
+                configs.push(("delete.retention.ms", retention_ms));
+            }
             _ => {}
         }
         configs
@@ -152,7 +269,12 @@ impl TopicPlan {
 
 #[derive(Debug)]
 pub struct Plan {
-    pub servers: usize,
+    /// The number of servers at the start.
+    pub founders: usize,
+    /// Whether the founders have each other in `--servers`. Otherwise they join the first.
+    pub lists_founders: bool,
+    pub life: Vec<Change>,
+    pub load: Option<Load>,
     pub layout: Layout,
     pub topics: Vec<TopicPlan>,
     pub faults: Vec<Fault>,
@@ -167,16 +289,20 @@ pub struct Plan {
 
 impl Plan {
     pub fn draw(rng: &mut SmallRng) -> Self {
-        let servers = if rng.random_ratio(2, 5) { 1 } else { 3 };
-        let is_storm = servers > 1 && rng.random();
+        let founders = *[1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 4, 4, 5].choose(rng).unwrap();
+        let has_life = founders > REDUNDANT || rng.random_ratio(2, 5);
+        let (life, largest) =
+            if has_life { Change::draw_life(rng, founders) } else { (Vec::new(), founders) };
+        let is_storm = largest > 1 && rng.random_ratio(2, 5);
         let has_tier = rng.random_ratio(1, 4);
+        let loads: &[Load] = if largest == 1 { &[Load::Bursts, Load::Heavy] } else { &[Load::Bursts] };
+        let load = rng.random_ratio(1, 8).then_some(*loads.choose(rng).unwrap());
 
         let mut possible = Fault::TRANSIENT.to_vec();
-        if servers == 1 {
-            possible.retain(|fault| !matches!(fault, Fault::Isolation | Fault::CutLink));
-        } else if !is_storm {
+        if !is_storm {
             possible.extend(Fault::OF_ONE_REPLICA.repeat(2));
         }
+        possible.retain(|fault| fault.servers_min() <= largest);
         if has_tier {
             possible.extend([Fault::StoreOutage; 3]);
         }
@@ -184,23 +310,36 @@ impl Plan {
         possible.truncate(rng.random_range(1..=4));
 
         let mut plan = Self {
-            servers,
+            founders,
+            lists_founders: [3, 5].contains(&founders) && rng.random(),
+            life,
+            load,
             topics: (0..rng.random_range(1..=2))
-                .map(|number| TopicPlan::draw(rng, number, servers, has_tier))
+                .map(|number| TopicPlan::draw(rng, number, founders, has_tier))
                 .collect(),
             faults: possible,
             is_storm,
             has_tier,
-            moves_replicas: is_storm && rng.random(),
+            moves_replicas: is_storm && founders >= REDUNDANT && rng.random(),
             commits_offsets: rng.random_ratio(1, 3),
             planted_bug: None,
             layout: Layout::draw(rng),
             moves_between_log_dirs: rng.random_ratio(2, 3),
         };
         plan.moves_between_log_dirs &= plan.layout.has_several_log_dirs();
-        plan.add_faults_of_layout(rng);
+        plan.add_faults_of_layout(rng, largest);
         plan.add_dead_letters_and_copies(rng);
         plan
+    }
+
+    /// The machine on which the operator runs commands. All before it may become servers.
+    pub fn operator_host(&self) -> Host {
+        let may_join = |change: &&Change| matches!(change, Change::Join | Change::Loss);
+        self.founders + self.life.iter().filter(may_join).count()
+    }
+
+    pub fn client_host(&self) -> Host {
+        self.operator_host() + 1
     }
 
     fn add_dead_letters_and_copies(&mut self, rng: &mut SmallRng) {
@@ -212,7 +351,7 @@ impl Plan {
         }
     }
 
-    fn add_faults_of_layout(&mut self, rng: &mut SmallRng) {
+    fn add_faults_of_layout(&mut self, rng: &mut SmallRng, largest: usize) {
         use Fault::*;
         let mut possible = Vec::new();
         if self.layout.journal_dir.is_some() {
@@ -231,7 +370,7 @@ impl Plan {
                 FullDisk,
             ]);
         }
-        if self.layout.first_listed > 1 && self.servers > 1 && !self.is_storm {
+        if self.layout.first_listed > 1 && largest >= REDUNDANT && !self.is_storm {
             possible.extend([EmptyDirectory, RemovedDirectory].repeat(3));
         }
         // In a storm a new disk could go missing before its first use, which no server can notice.

@@ -8,7 +8,8 @@ use crate::faults::Faults;
 use crate::plan::Cleanup;
 use crate::servers;
 use crate::workload::{
-    admin, checks, consumer, dead_letters, forks, log_dirs, offsets, producer, queue, transactions,
+    admin, checks, consumer, dead_letters, forks, groups, load, log_dirs, offsets, producer, queue,
+    transactions, wide_producer,
 };
 use crate::world::{LIVENESS_TIMEOUT, World};
 
@@ -18,7 +19,8 @@ type Tasks<'a> = FuturesUnordered<LocalBoxFuture<'a, ()>>;
 pub fn run(world: &World) -> u64 {
     world.note(format_args!("{:?}", world.plan));
 
-    let supervisors = (0..world.plan.servers).map(|host| servers::supervise(world, host).boxed_local());
+    let supervisors =
+        (0..world.plan.operator_host()).map(|host| servers::supervise(world, host).boxed_local());
     world.run(beside(supervisors.collect(), course(world)))
 }
 
@@ -28,10 +30,32 @@ async fn beside(tasks: Tasks<'_>, main: impl Future<Output = ()>) {
 }
 
 async fn course(world: &World) {
-    for host in 0..world.plan.servers {
-        servers::start(world, host);
-    }
+    let faults = Faults::new(world);
+    faults.found().await;
     checks::await_recovery(world).await;
+    create_topics(world).await;
+
+    let suffer = async {
+        faults.run().await;
+        checks::await_recovery(world).await;
+    };
+    beside(clients(world), suffer).await;
+    assert!(world.cluster().is_upgraded());
+
+    checks::await_moves(world).await;
+    checks::read_everything(world).await;
+    checks::check_transactional_offsets(world).await;
+    checks::check_compaction(world).await;
+    checks::settle_groups(world).await;
+    checks::await_expiry(world).await;
+    checks::drain_queues(world).await;
+    checks::await_dead_letters(world).await;
+    checks::wake_waiting_fetches(world).await;
+    checks::probe_divergence(world).await;
+    forks::replace_sources(world).await;
+}
+
+async fn create_topics(world: &World) {
     for topic in &world.plan.topics {
         world.require("a new topic", LIVENESS_TIMEOUT, admin::create_topic(world, topic)).await;
         if topic.has_dead_letters {
@@ -45,24 +69,21 @@ async fn course(world: &World) {
         }
     }
 
-    let faults = Faults::new(world);
-    let suffer = async {
-        faults.run().await;
-        checks::await_recovery(world).await;
-    };
-    beside(clients(world), suffer).await;
-
-    checks::await_moves(world).await;
-    checks::read_everything(world).await;
-    checks::drain_queues(world).await;
-    checks::await_dead_letters(world).await;
-    checks::wake_waiting_fetches(world).await;
-    checks::probe_divergence(world).await;
-    forks::replace_sources(world).await;
+    if world.plan.load.is_some() {
+        let topic = world.plan.topics[0].of_load();
+        world.require("a new topic", LIVENESS_TIMEOUT, admin::create_topic(world, &topic)).await;
+    }
 }
 
 fn clients(world: &World) -> Tasks<'_> {
     let tasks = Tasks::new();
+    if let Some(load) = world.plan.load {
+        tasks.push(load::run(world, load).boxed_local());
+    }
+    if world.one_in(2) {
+        tasks.push(wide_producer::run(world).boxed_local());
+    }
+
     for topic in &world.plan.topics {
         for _ in 0..world.draw(1..4) {
             tasks.push(producer::run(world, topic).boxed_local());
@@ -78,6 +99,9 @@ fn clients(world: &World) -> Tasks<'_> {
         }
         if topic.has_transactions {
             tasks.push(transactions::run(world, topic).boxed_local());
+        }
+        if topic.group.is_some() {
+            tasks.push(groups::run(world, topic).boxed_local());
         }
         if world.plan.commits_offsets && !topic.is_queue && topic.cleanup != Cleanup::Recreation {
             tasks.push(offsets::run(world, topic).boxed_local());

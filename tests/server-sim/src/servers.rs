@@ -1,20 +1,38 @@
-//! Starts and stops servers as the manual says: with host names and default ports.
+//! Starts and stops servers as the manual says: with host names, default ports and no ids.
 
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 
-use crate::kernel::Exit;
+use crate::cluster::Version;
 use crate::kernel::agenda::Host;
 use crate::kernel::disk::SHARED_MOUNT;
+use crate::kernel::mounts::Mounts;
 use crate::kernel::network::name_of;
+use crate::kernel::{Exit, Kernel};
 use crate::layout::{DATA_DIR, DEFAULT_LOG_DIR};
+use crate::plan::Load;
 use crate::world::{LIVENESS_TIMEOUT, World};
+
+pub const HTTP_PORT: u16 = 9644;
 
 /// The variables that a server gets from the test's environment.
 const INHERITED: [&str; 2] = ["LOGGOS_LOG", "LOGGOS_PLANTED_BUG"];
 
+/// The session timeout of a group's members.
+pub const SESSION_MS: &str = "2000";
+
 /// Each start draws one value of each. None weakens a promise.
-const CONFIGS: [(&str, &[&str]); 12] = [
+const CONFIGS: [(&str, &[&str]); 21] = [
+    ("loggos.balance.delay.ms", &["300", "2000"]),
+    ("loggos.balance.broker.timeout.ms", &["1000", "6000"]),
+    ("group.min.session.timeout.ms", &[SESSION_MS]),
+    ("group.initial.rebalance.delay.ms", &["0", "300"]),
+    ("group.consumer.min.session.timeout.ms", &[SESSION_MS]),
+    ("group.consumer.session.timeout.ms", &[SESSION_MS]),
+    ("group.consumer.min.heartbeat.interval.ms", &["200"]),
+    ("group.consumer.heartbeat.interval.ms", &["200"]),
+    ("group.consumer.assignment.interval.ms", &["0", "1000"]),
     ("loggos.tier.snapshot.interval.ms", &["1000", "60000"]),
     ("num.replica.fetchers", &["1", "1", "2", "4"]),
     ("loggos.journal", &["direct", "direct", "direct", "none"]),
@@ -46,23 +64,76 @@ fn storage_arguments(world: &World, host: Host, journal_dir: Option<&str>) -> St
     arguments
 }
 
+/// The flags by which a server finds the others.
+fn membership_arguments(world: &World, host: Host) -> String {
+    if world.cluster().is_private {
+        return " --listen 0.0.0.0:9092".to_owned();
+    }
+
+    let members = world.members();
+    let founders = 0..world.plan.founders;
+    if world.plan.lists_founders
+        && founders.contains(&host)
+        && founders.clone().all(|one| members.contains(&one))
+    {
+        return format!(" --servers {}", founders.map(name_of).collect::<Vec<_>>().join(","));
+    }
+
+    // Only a server that belongs to the ensemble can admit another.
+    let mut others = world.cluster().admitted();
+    others.retain(|other| *other != host);
+    let is_founder = world.cluster().servers[host].is_founder;
+    if is_founder || others.is_empty() {
+        return format!(" --peer-advertise {}", name_of(host));
+    }
+    format!(" --join {}", name_of(world.pick(&others)))
+}
+
+/// The binary of the last release, if the test is given one.
+fn released_binary() -> Option<PathBuf> {
+    std::env::var_os("LOGGOS_RELEASED_BINARY").map(PathBuf::from)
+}
+
+/// Lets a new server begin on the last release, or not.
+pub fn draw_version(world: &World, host: Host) {
+    if released_binary().is_some() && !world.one_in(3) {
+        world.cluster().servers[host].version = Version::Released;
+    }
+}
+
+/// Gives a server the current binary from its next start on.
+pub fn upgrade(world: &World, host: Host) {
+    let previous = std::mem::replace(&mut world.cluster().servers[host].version, Version::Current);
+    if previous == Version::Released {
+        world.reach("a server is upgraded");
+    }
+}
+
+/// A command of `loggos`, in an environment that is the same on each machine that runs the simulation.
+pub fn command(version: Version, arguments: &str) -> Command {
+    let mut command = Command::new(match version {
+        Version::Released => released_binary().unwrap(),
+        Version::Current => loggos_harness::binary(),
+    });
+    command.arg0("loggos").args(arguments.split(' ')).env_clear();
+    command.envs(std::env::vars().filter(|(name, _)| INHERITED.contains(&name.as_str())));
+    // Hides the processor's own random numbers, RDRAND and RDSEED, from the cryptographic library.
+    command.env("OPENSSL_ia32cap", "~0x4000000000000000:~0x40000");
+    command
+}
+
 /// Starts a server, unless it is running.
 pub fn start(world: &World, host: Host) {
     start_with_journal(world, host, world.plan.layout.journal_dir);
 }
 
 pub fn start_with_journal(world: &World, host: Host, journal_dir: Option<&str>) {
-    if world.kernel().machines[host].is_running() {
+    if world.is_running(host) {
         return;
     }
 
-    let mut arguments = format!("serve --data-dir {DATA_DIR} --broker-id {host}");
-    if world.plan.servers == 1 {
-        arguments += " --listen 0.0.0.0:9092";
-    } else {
-        let names: Vec<String> = (0..world.plan.servers).map(name_of).collect();
-        arguments += &format!(" --servers {}", names.join(","));
-    }
+    let mut arguments = format!("serve --data-dir {DATA_DIR} --http-listen 0.0.0.0:{HTTP_PORT}");
+    arguments += &membership_arguments(world, host);
     if world.plan.has_tier {
         arguments += &format!(" --tier {SHARED_MOUNT}/tier");
     }
@@ -70,31 +141,40 @@ pub fn start_with_journal(world: &World, host: Host, journal_dir: Option<&str>) 
     for (name, values) in CONFIGS {
         arguments += &format!(" --set {name}={}", world.pick(values));
     }
-    world.note(format_args!("server-{host} starts: {arguments}"));
+    let version = world.cluster().servers[host].version;
+    world.note(format_args!("server-{host} starts on the {version:?} binary: {arguments}"));
 
-    let mut command = Command::new(loggos_harness::binary());
-    command.arg0("loggos").args(arguments.split(' ')).env_clear();
-    command.envs(std::env::vars().filter(|(name, _)| INHERITED.contains(&name.as_str())));
+    let mut command = command(version, &arguments);
     command.envs(world.plan.planted_bug.map(|bug| ("LOGGOS_PLANTED_BUG", bug)));
-    if world.one_in(4) {
-        // No simulated load is heavy enough for a disk to be measured as fast, which direct writes need.
+    if world.plan.load.map_or_else(|| world.one_in(4), |load| load == Load::Bursts) {
+        // Only a heavy load makes a server measure its disk as fast, which direct writes need.
         let bypass_bytes: usize = world.pick(&[8 << 10, 64 << 10]);
         world.note(format_args!("server-{host} has fast disks, and bypasses from {bypass_bytes} bytes"));
         command.env("LOGGOS_BYPASS_BYTES", bypass_bytes.to_string());
     }
-    // Hides the processor's own random numbers, RDRAND and RDSEED, from the cryptographic library.
-    command.env("OPENSSL_ia32cap", "~0x4000000000000000:~0x40000");
     world.kernel().start(host, command);
 }
 
 /// Stops a server cleanly.
 pub async fn stop(world: &World, host: Host) {
     world.kernel().terminate(host);
-    let stopped = world.until(|| !world.kernel().machines[host].is_running());
+    let stopped = world.until(|| !world.is_running(host));
     world.require("a clean stop", LIVENESS_TIMEOUT, stopped).await;
 
     let exit = world.kernel().machines[host].exit.take();
     assert!(world.plan.is_storm || exit == Some(Exit::Code(0)), "server-{host} has stopped with {exit:?}");
+}
+
+/// Cuts a machine's power for good. Whatever starts under its name later has empty disks.
+pub fn destroy(world: &World, host: Host) {
+    world.note(format_args!("server-{host} is destroyed"));
+    world.oracle().note_lost_cache();
+    world.oracle().note_lost_disk(host);
+    world.kernel().cut_power(host);
+
+    let Kernel { machines, agenda, .. } = &mut *world.kernel();
+    machines[host].hardware.mounts = Mounts::formatted(&world.plan.layout.mount_points(), agenda);
+    machines[host].exit = None;
 }
 
 pub fn has_given_up(world: &World, host: Host) -> bool {
@@ -111,6 +191,8 @@ pub async fn supervise(world: &World, host: Host) {
         world.reach("a server gave up");
 
         world.pause(500..1000).await;
-        start(world, host);
+        if has_given_up(world, host) {
+            start(world, host);
+        }
     }
 }

@@ -16,6 +16,7 @@ use rand::distr::uniform::SampleUniform;
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 
+use crate::cluster::Cluster;
 use crate::kernel::agenda::{Event, Host};
 use crate::kernel::disk::Disk;
 use crate::kernel::{self, Exit, Kernel};
@@ -29,7 +30,7 @@ pub struct World {
     pub plan: Plan,
     kernel: RefCell<Kernel>,
     oracle: RefCell<Oracle>,
-    log_dirs: RefCell<Vec<Vec<&'static str>>>,
+    cluster: RefCell<Cluster>,
     reached: RefCell<BTreeMap<String, u64>>,
     prints_trace: bool,
 }
@@ -46,12 +47,11 @@ impl World {
     pub fn new(seed: u64, prints_trace: bool) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let plan = Plan::draw(&mut rng);
-        let mut kernel = Kernel::new(rng, plan.servers, &plan.layout.mount_points());
+        let mut kernel = Kernel::new(rng, plan.client_host(), &plan.layout.mount_points());
         kernel.prints_calls = std::env::var_os("LOGGOS_SIM_CALLS").is_some();
 
-        let listed = plan.layout.log_dirs[..plan.layout.first_listed].to_vec();
         Self {
-            log_dirs: vec![listed; plan.servers].into(),
+            cluster: Cluster::new(&plan).into(),
             plan,
             kernel: kernel.into(),
             oracle: RefCell::default(),
@@ -69,8 +69,10 @@ impl World {
         let mut main = pin!(main);
         loop {
             if !woken.0.swap(false, Ordering::Relaxed) {
-                self.kernel().step();
-                self.observe();
+                let host = self.kernel().step();
+                if let Some(host) = host {
+                    self.observe(host);
+                }
             } else if main.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
                 break;
             }
@@ -87,21 +89,20 @@ impl World {
         kernel.trace.finish()
     }
 
-    /// Shows the oracle what the servers have printed and flushed.
-    fn observe(&self) {
+    /// Shows the oracle what a machine has printed and flushed.
+    fn observe(&self, host: Host) {
         let printed = std::mem::take(&mut self.kernel().printed);
-        for (host, line) in &printed {
+        for line in &printed {
             self.note(format_args!("server-{host}: {line}"));
         }
-        for (host, line) in &printed {
-            self.oracle().check_output(*host, line);
+        for line in &printed {
+            self.oracle().check_output(host, line);
         }
 
-        for (host, machine) in self.kernel().machines.iter_mut().enumerate() {
-            assert!(!matches!(machine.exit, Some(Exit::Signal(_))), "server-{host}: {:?}", machine.exit);
-            for page in machine.hardware.mounts.all().iter_mut().flat_map(|disk| disk.flushed.drain(..)) {
-                self.oracle().note_flushed(host, &*page);
-            }
+        let machine = &mut self.kernel().machines[host];
+        assert!(!matches!(machine.exit, Some(Exit::Signal(_))), "server-{host}: {:?}", machine.exit);
+        for page in machine.hardware.mounts.all().iter_mut().flat_map(|disk| disk.flushed.drain(..)) {
+            self.oracle().note_flushed(host, &*page);
         }
     }
 
@@ -113,6 +114,19 @@ impl World {
         self.oracle.borrow_mut()
     }
 
+    pub fn cluster(&self) -> RefMut<'_, Cluster> {
+        self.cluster.borrow_mut()
+    }
+
+    /// The servers of the cluster, also those that a fault has stopped for a while.
+    pub fn members(&self) -> Vec<Host> {
+        self.cluster().members()
+    }
+
+    pub fn is_running(&self, host: Host) -> bool {
+        self.kernel().machines[host].is_running()
+    }
+
     /// The disk that belongs at a path, even while it is unmounted.
     pub fn disk(&self, host: Host, path: &str) -> RefMut<'_, Disk> {
         RefMut::map(self.kernel(), |kernel| kernel.machines[host].hardware.mounts.disk_for(path))
@@ -120,12 +134,12 @@ impl World {
 
     /// The log directories that a server lists.
     pub fn log_dirs(&self, host: Host) -> Vec<&'static str> {
-        self.log_dirs.borrow()[host].clone()
+        self.cluster().servers[host].log_dirs.clone()
     }
 
     pub fn set_log_dirs(&self, host: Host, listed: Vec<&'static str>) {
-        assert!(!self.kernel().machines[host].is_running());
-        self.log_dirs.borrow_mut()[host] = listed;
+        assert!(!self.is_running(host));
+        self.cluster().servers[host].log_dirs = listed;
     }
 
     /// Adds a line to the trace.

@@ -4,7 +4,6 @@ use super::Faults;
 use crate::kernel::Kernel;
 use crate::kernel::agenda::Host;
 use crate::kernel::disk::Disk;
-use crate::kernel::mounts::Mounts;
 use crate::layout::DEFAULT_LOG_DIR;
 use crate::plan::Fault;
 use crate::servers;
@@ -28,14 +27,14 @@ impl Faults<'_> {
 
         // The worst case: only one other server has all records, and it returns last. A snapshot of the
         // device passes for the original, so the manual promises nothing for it then.
-        let laggard = (host + world.draw(1..world.plan.servers)) % world.plan.servers;
+        let laggard = self.pick_other(host).unwrap();
         let is_worst_case = fault != Fault::RestoredSnapshot && world.one_in(2);
         if is_worst_case {
             self.crash(laggard, false);
             self.require_writes().await;
         }
 
-        let crashed = if is_worst_case || !world.one_in(3) { self.all() } else { host..host + 1 };
+        let crashed = if is_worst_case || !world.one_in(3) { world.members() } else { vec![host] };
         for host in crashed {
             self.crash(host, true);
         }
@@ -43,14 +42,14 @@ impl Faults<'_> {
 
         servers::start(world, host);
         servers::start(world, laggard);
-        // This holds the third server back, so it is not for a snapshot either.
+        // This holds the other servers back, so it is not for a snapshot either.
         if fault != Fault::RestoredSnapshot && world.one_in(3) {
             self.interrupt_start(host).await;
         }
         if is_worst_case {
             world.pause(2_000..8_000).await;
         }
-        for host in self.all() {
+        for host in world.members() {
             servers::start(world, host);
         }
         checks::await_recovery(world).await;
@@ -67,12 +66,10 @@ impl Faults<'_> {
         let mut log_dirs = world.log_dirs(host);
         let lists_default = log_dirs.contains(&DEFAULT_LOG_DIR);
         let victim = world.pick(&log_dirs);
+        world.oracle().note_lost_disk(host);
 
         match fault {
-            Fault::EmptyDisk => {
-                let mounts = Mounts::formatted(&layout.mount_points(), &mut world.kernel().agenda);
-                self.hardware(host).mounts = mounts;
-            }
+            Fault::EmptyDisk => servers::destroy(world, host),
             Fault::RemovedDirectory if log_dirs.len() > 1 => {
                 log_dirs.retain(|directory| *directory != victim);
                 world.set_log_dirs(host, log_dirs);
@@ -143,6 +140,7 @@ impl Faults<'_> {
 
             world.note(format_args!("a bit flips at byte {position} of {path}"));
             world.oracle().expects_corruption = true;
+            world.oracle().note_lost_disk(host);
             world.disk(host, directory).inode(inode).flip_bit(position);
         }
 

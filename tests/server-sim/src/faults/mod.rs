@@ -6,28 +6,32 @@
 //! | `sick_disks` | a disk fails, hangs, is slow or is full |
 //! | `mounting` | a server starts with its disks missing, swapped or added |
 //! | `data_loss` | one server loses flushed records |
+//! | `life` | servers join, die for good, are replaced, retire and upgrade |
 
 mod data_loss;
+mod life;
 mod mounting;
 mod sick_disks;
 
 use std::cell::{RefCell, RefMut};
+use std::ops::Range;
 use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::{join, poll_fn};
 use futures::lock::Mutex;
+use rand::prelude::*;
 
 use crate::kernel::agenda::Host;
 use crate::kernel::disk::DiskFaults;
 use crate::kernel::hardware::{EPOCH, Hardware};
 use crate::kernel::mounts::Mounts;
-use crate::plan::Fault;
+use crate::plan::{Fault, REDUNDANT};
 use crate::servers;
 use crate::workload::checks;
 use crate::world::World;
 
-/// How long one faulty server of three may stop a partition, with the timeouts of its clients.
+/// How long one faulty server of three or more may stop a partition, with the timeouts of its clients.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
 
@@ -41,43 +45,72 @@ pub struct Faults<'a> {
 
 impl<'a> Faults<'a> {
     pub fn new(world: &'a World) -> Self {
-        let victims = (0..world.plan.servers).map(|_| Mutex::new(())).collect();
+        let victims = (0..world.plan.operator_host()).map(|_| Mutex::new(())).collect();
         Self { world, snapshots: RefCell::default(), victims }
     }
 
     pub async fn run(&self) {
+        let world = self.world;
         self.take_snapshots();
-        if self.world.plan.is_storm {
-            join(self.series(), self.series()).await;
+
+        for change in &world.plan.life {
+            if world.plan.is_storm {
+                join(self.live_through(*change), self.series(1..4)).await;
+            } else {
+                self.series(0..2).await;
+                self.live_through(*change).await;
+            }
+            checks::await_recovery(world).await;
+            // Earlier snapshots are of machines that were no members yet, or that are gone.
+            self.take_snapshots();
+        }
+
+        if !world.plan.life.is_empty() {
+            self.series(0..3).await;
+        } else if world.plan.is_storm {
+            join(self.series(2..5), self.series(2..5)).await;
         } else {
-            self.world.oracle().quiet_since = Some(self.world.now());
-            self.series().await;
+            self.series(2..5).await;
+        }
+
+        if !world.cluster().is_upgraded() {
+            checks::await_recovery(world).await;
+            self.restart_in_turn().await;
+            self.series(1..3).await;
         }
     }
 
-    async fn series(&self) {
+    /// Injects a drawn number of faults, one after another.
+    async fn series(&self, count: Range<u32>) {
         let world = self.world;
-        for _ in 0..world.draw(2..5) {
+        for _ in 0..world.draw(count) {
             world.pause(0..1_200).await;
-            let fault = world.pick(&world.plan.faults);
-            let host = world.draw(self.all());
+            let members = world.members();
+            let host = world.pick(&members);
+            let mut fault = world.pick(&world.plan.faults);
+            if fault.servers_min() > members.len() {
+                fault = Fault::PowerCut;
+            }
 
+            let hits_all = matches!(fault, Fault::KillOfAll | Fault::PowerCutOfAll);
+            let mut victims = if hits_all { members } else { vec![host] };
             let mut held = Vec::new();
-            for victim in self.all() {
-                if victim == host || matches!(fault, Fault::KillOfAll | Fault::PowerCutOfAll) {
-                    held.push(self.victims[victim].lock().await);
-                }
+            for victim in &victims {
+                held.push(self.victims[*victim].lock().await);
+            }
+            // A machine may have been destroyed meanwhile.
+            victims.retain(|victim| world.members().contains(victim));
+            if !victims.contains(&host) {
+                continue;
             }
 
             world.note(format_args!("server-{host} is the next victim"));
             world.reach(format_args!("fault: {fault:?}"));
-            world.oracle().quiet_since = None;
-            self.inject(fault, host).await;
+            self.inject(fault, host, victims).await;
             world.note(format_args!("fault: {fault:?} is over"));
 
             if !world.plan.is_storm {
                 checks::await_recovery(world).await;
-                world.oracle().quiet_since = Some(world.now());
             }
             if world.one_in(3) {
                 self.take_snapshots();
@@ -85,7 +118,8 @@ impl<'a> Faults<'a> {
         }
     }
 
-    async fn inject(&self, fault: Fault, host: Host) {
+    /// `victims` has `host`, and all other members if the fault hits all.
+    async fn inject(&self, fault: Fault, host: Host, mut victims: Vec<Host>) {
         let world = self.world;
         let healthy = DiskFaults::default();
 
@@ -103,12 +137,14 @@ impl<'a> Faults<'a> {
             }
             Fault::KillOfAll | Fault::PowerCutOfAll => {
                 self.await_crash_point(host).await;
-                for host in self.all() {
-                    self.crash(host, fault == Fault::PowerCutOfAll);
+                for victim in &victims {
+                    self.crash(*victim, fault == Fault::PowerCutOfAll);
                 }
-                for later in self.all() {
+
+                victims.shuffle(&mut world.kernel().rng);
+                for victim in victims {
                     world.pause(0..world.pick(&[10, 1_500])).await;
-                    self.restart((host + later) % world.plan.servers).await;
+                    self.restart(victim).await;
                 }
             }
             Fault::Pause => {
@@ -122,13 +158,13 @@ impl<'a> Faults<'a> {
                 self.hardware(host).epoch = EPOCH;
             }
             Fault::Isolation => {
-                let others = self.all().filter(|other| *other != host);
+                let others = (0..world.plan.operator_host()).filter(|other| *other != host);
                 let links = others.flat_map(|other| [(host, other), (other, host)]).collect();
                 self.cut(links, self.endure()).await;
             }
             Fault::CutLink => {
-                let other = (host + world.draw(1..world.plan.servers)) % world.plan.servers;
-                self.cut(vec![(host, other)], world.pause(200..5_000)).await;
+                let links = Vec::from_iter(self.pick_other(host).map(|other| (host, other)));
+                self.cut(links, world.pause(200..5_000)).await;
             }
             Fault::ResetConnections => world.kernel().network.reset_connections(host),
             Fault::FullDisk => self.fill_disk(host).await,
@@ -167,8 +203,9 @@ impl<'a> Faults<'a> {
         }
     }
 
-    const fn all(&self) -> std::ops::Range<Host> {
-        0..self.world.plan.servers
+    fn pick_other(&self, host: Host) -> Option<Host> {
+        let others = self.world.members().into_iter().filter(|other| *other != host);
+        others.choose(&mut self.world.kernel().rng)
     }
 
     fn hardware(&self, host: Host) -> RefMut<'_, Hardware> {
@@ -180,7 +217,7 @@ impl<'a> Faults<'a> {
         let world = self.world;
         world.pause(0..world.pick(&[100, 1_500, 3_000])).await;
 
-        if world.plan.servers > 1 && !world.plan.is_storm && world.one_in(2) {
+        if world.members().len() >= REDUNDANT && !world.plan.is_storm && world.one_in(2) {
             self.require_writes().await;
         }
     }
@@ -216,6 +253,9 @@ impl<'a> Faults<'a> {
     }
 
     async fn restart(&self, host: Host) {
+        if self.world.one_in(3) {
+            servers::upgrade(self.world, host);
+        }
         servers::start(self.world, host);
         if self.world.one_in(4) {
             self.interrupt_start(host).await;

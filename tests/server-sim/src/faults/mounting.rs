@@ -11,7 +11,7 @@ use crate::world::LIVENESS_TIMEOUT;
 
 impl Faults<'_> {
     /// Stops a server, kills it, or cuts its power.
-    async fn take_down(&self, host: Host) {
+    pub(super) async fn take_down(&self, host: Host) {
         if self.world.one_in(3) {
             servers::stop(self.world, host).await;
         } else {

@@ -1,7 +1,4 @@
 //! One file system, and the faults of its device.
-//!
-//! As in a journalling file system, changes of names become durable in their order. The sync of a directory
-//! commits all of them, and a power cut keeps the first few of the rest.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +7,7 @@ use rand::prelude::*;
 use rand::rngs::SmallRng;
 use rustix::io::{Errno, Result};
 
+use super::entries::{Change, Entries, Entry};
 use super::inode::{Inode, PAGE, Page};
 
 pub const SIZE: usize = 64 << 30;
@@ -20,8 +18,6 @@ pub const SHARED_MOUNT: &str = "/shared";
 pub type InodeId = u64;
 /// Absolute paths. The root is the empty one.
 type Names = BTreeMap<String, InodeId>;
-/// Paths that atomically get an inode, or lose theirs.
-type Change = Vec<(String, Option<InodeId>)>;
 
 #[derive(Clone, Copy, Default)]
 pub struct DiskFaults {
@@ -45,17 +41,7 @@ pub struct Disk {
     root: InodeId,
     inodes: BTreeMap<InodeId, Inode>,
     names: Names,
-    durable_names: Names,
-    uncommitted: Vec<Change>,
-}
-
-fn apply(names: &mut Names, change: Change) {
-    for (path, inode) in change {
-        match inode {
-            Some(inode) => names.insert(path, inode),
-            None => names.remove(&path),
-        };
-    }
+    entries: Entries,
 }
 
 impl Disk {
@@ -63,8 +49,7 @@ impl Disk {
         let mut disk =
             Self { is_mounted: true, mount_point: mount_point.to_owned(), root, ..Self::default() };
         disk.inodes.insert(root, Inode::new(true, Duration::ZERO));
-        disk.change(vec![(mount_point.to_owned(), Some(root))]);
-        disk.commit_names();
+        disk.set_name(mount_point, Some(root));
         disk
     }
 
@@ -85,13 +70,7 @@ impl Disk {
     pub fn move_to(&mut self, mount_point: &str) {
         let previous = std::mem::replace(&mut self.mount_point, mount_point.to_owned());
         let moved = |path: &str| path.replacen(&previous, mount_point, 1);
-
-        for names in [&mut self.names, &mut self.durable_names] {
-            *names = names.iter().map(|(path, inode)| (moved(path), *inode)).collect();
-        }
-        for (path, _) in self.uncommitted.iter_mut().flatten() {
-            *path = moved(path);
-        }
+        self.names = self.names.iter().map(|(path, inode)| (moved(path), *inode)).collect();
     }
 
     pub fn find(&self, path: &str) -> Result<InodeId> {
@@ -140,17 +119,33 @@ impl Disk {
         Ok(())
     }
 
-    fn change(&mut self, change: Change) {
-        for (path, inode) in &change {
-            if let Ok(replaced) = self.find(path) {
-                self.inode(replaced).links -= 1;
-            }
-            if let Some(inode) = inode {
-                self.inode(*inode).links += 1;
-            }
+    /// Changes what programs see at a path, and nothing durable.
+    fn set_name(&mut self, path: &str, inode: Option<InodeId>) {
+        if let Some(replaced) = self.names.remove(path) {
+            self.inode(replaced).links -= 1;
         }
-        apply(&mut self.names, change.clone());
-        self.uncommitted.push(change);
+        if let Some(inode) = inode {
+            self.names.insert(path.to_owned(), inode);
+            self.inode(inode).links += 1;
+        }
+    }
+
+    fn entry_at(&self, path: &str) -> Entry {
+        let (directory, name) = path.rsplit_once('/').unwrap();
+        (self.names[directory], name.to_owned())
+    }
+
+    /// Atomically gives paths an inode, or takes theirs. The first path loses what it had for good.
+    fn change(&mut self, paths: &[(&str, Option<InodeId>)]) {
+        let replaced = self.find(paths[0].0).ok();
+        self.entries.push(Change {
+            entries: paths.iter().map(|(path, inode)| (self.entry_at(path), *inode)).collect(),
+            removed_directory: replaced.filter(|inode| self.inodes[inode].is_directory),
+        });
+
+        for (path, inode) in paths {
+            self.set_name(path, *inode);
+        }
     }
 
     fn admit_name(&self, path: &str, growth: usize) -> Result<()> {
@@ -164,14 +159,14 @@ impl Disk {
     pub fn create(&mut self, path: &str, id: InodeId, inode: Inode) -> Result<()> {
         self.admit_name(path, if inode.is_directory { PAGE } else { 0 })?;
         self.inodes.insert(id, inode);
-        self.change(vec![(path.to_owned(), Some(id))]);
+        self.change(&[(path, Some(id))]);
         Ok(())
     }
 
     pub fn link(&mut self, from: &str, to: &str) -> Result<()> {
         let inode = self.find(from)?;
         self.admit_name(to, 0)?;
-        self.change(vec![(to.to_owned(), Some(inode))]);
+        self.change(&[(to, Some(inode))]);
         Ok(())
     }
 
@@ -183,7 +178,7 @@ impl Disk {
         if !self.below(path).is_empty() {
             return Err(Errno::NOTEMPTY);
         }
-        self.change(vec![(path.to_owned(), None)]);
+        self.change(&[(path, None)]);
         Ok(())
     }
 
@@ -198,19 +193,17 @@ impl Disk {
             return Err(Errno::NOTEMPTY);
         }
 
-        let mut change = Change::new();
-        for (path, inode) in self.below(from).into_iter().chain([(from.to_owned(), inode)]) {
-            change.push((path.replacen(from, to, 1), Some(inode)));
-            change.push((path, None));
+        self.change(&[(to, Some(inode)), (from, None)]);
+        for (path, inode) in self.below(from) {
+            self.set_name(&path.replacen(from, to, 1), Some(inode));
+            self.set_name(&path, None);
         }
-        self.change(change);
         Ok(())
     }
 
-    fn commit_names(&mut self) {
-        for change in self.uncommitted.drain(..) {
-            apply(&mut self.durable_names, change);
-        }
+    fn commit_all_names(&mut self) {
+        let below_root = self.below(&self.mount_point);
+        self.entries = Entries::durable(below_root.iter().map(|(path, inode)| (self.entry_at(path), *inode)));
     }
 
     pub fn sync(&mut self, id: InodeId, bytes: std::ops::Range<usize>) -> Result<()> {
@@ -222,20 +215,22 @@ impl Disk {
 
         inode.sync(bytes, &mut self.flushed);
         if inode.is_directory {
-            self.commit_names();
+            self.entries.commit_directory(id);
         }
         Ok(())
     }
 
     pub fn sync_everything(&mut self) -> Result<()> {
         let inodes: Vec<InodeId> = self.names.values().copied().collect();
-        inodes.into_iter().try_for_each(|inode| self.sync(inode, 0..usize::MAX))
+        inodes.into_iter().try_for_each(|inode| self.sync(inode, 0..usize::MAX))?;
+        self.commit_all_names();
+        Ok(())
     }
 
     pub fn cut_power(&mut self, rng: &mut SmallRng) {
-        self.uncommitted.truncate(rng.random_range(0..=self.uncommitted.len()));
-        self.commit_names();
-        self.names = self.durable_names.clone();
+        self.entries.cut_power(rng.random_range(0..=self.entries.uncommitted_count()));
+        self.names = self.entries.paths(&self.mount_point, self.root);
+        self.commit_all_names();
 
         for inode in self.inodes.values_mut() {
             inode.links = 0;
@@ -254,18 +249,68 @@ impl Disk {
     /// Replaces a directory's content by that on another disk. `renumber` gives each file its inode: the same
     /// as before for a snapshot of the device, and a new one for a copy of the files.
     pub fn restore(&mut self, directory: &str, from: &Self, mut renumber: impl FnMut(InodeId) -> InodeId) {
-        self.change(self.below(directory).into_iter().map(|(path, _)| (path, None)).collect());
+        for (path, _) in self.below(directory) {
+            self.set_name(&path, None);
+        }
 
-        let mut change = Change::new();
         for (path, id) in from.below(directory) {
             let mut inode = from.inodes[&id].clone();
             inode.links = 0;
 
             let id = renumber(id);
             self.inodes.insert(id, inode);
-            change.push((path, Some(id)));
+            self.set_name(&path, Some(id));
         }
-        self.change(change);
-        self.commit_names();
+        self.commit_all_names();
+    }
+}
+
+mod system_tests {
+    use super::*;
+
+    /// The sets of paths that power cuts can leave.
+    fn outcomes(disk: &Disk) -> Vec<String> {
+        let after_power_cut = |seed| {
+            let mut disk = disk.clone();
+            disk.cut_power(&mut SmallRng::seed_from_u64(seed));
+            disk.below("").into_iter().map(|(path, _)| path).collect::<Vec<_>>().join(" ")
+        };
+        (0..100).map(after_power_cut).collect::<std::collections::BTreeSet<_>>().into_iter().collect()
+    }
+
+    fn with_two_directories() -> Disk {
+        let mut disk = Disk::formatted("", 1);
+        disk.create("/a", 2, Inode::new(true, Duration::ZERO)).unwrap();
+        disk.create("/b", 3, Inode::new(true, Duration::ZERO)).unwrap();
+        disk
+    }
+
+    #[test]
+    fn the_sync_of_a_directory_commits_only_its_own_names() {
+        let mut disk = with_two_directories();
+        disk.create("/a/file", 4, Inode::default()).unwrap();
+        disk.sync(2, 0..0).unwrap();
+        assert_eq!(outcomes(&disk), ["", "/a /a/file", "/a /a/file /b"]);
+
+        disk.sync(1, 0..0).unwrap();
+        disk.create("/b/file", 5, Inode::default()).unwrap();
+        disk.sync(2, 0..0).unwrap();
+        assert_eq!(outcomes(&disk), ["/a /a/file /b", "/a /a/file /b /b/file"]);
+    }
+
+    #[test]
+    fn a_file_that_moves_between_directories_has_one_name_after_any_power_cut() {
+        let mut disk = with_two_directories();
+        disk.sync_everything().unwrap();
+        disk.create("/a/file", 4, Inode::default()).unwrap();
+        disk.rename("/a/file", "/b/file").unwrap();
+
+        let mut synced_target = disk.clone();
+        synced_target.sync(3, 0..0).unwrap();
+        assert_eq!(outcomes(&synced_target), ["/a /b /b/file"]);
+
+        disk.remove("/a").unwrap();
+        disk.sync(1, 0..0).unwrap();
+        assert_eq!(outcomes(&disk), ["/b /b/file"]);
     }
 }

@@ -10,12 +10,13 @@
 //! | `process` | threads and descriptors |
 //! | `hardware` | a machine's drawn speeds, and its clock |
 //! | `mounts` | a machine's disks |
-//! | `disk`, `inode` | names and bytes, and what a power cut leaves of them |
+//! | `disk`, `entries`, `inode` | names and bytes, and what a power cut leaves of them |
 //! | `network` | TCP |
 
 pub mod agenda;
 mod calls;
 pub mod disk;
+mod entries;
 pub mod hardware;
 mod inode;
 pub mod mounts;
@@ -73,8 +74,8 @@ pub struct Kernel {
     pub machines: Vec<Machine>,
     pub shared_disk: Disk,
     pub rng: SmallRng,
-    /// The lines that programs have printed, until the oracle takes them.
-    pub printed: Vec<(Host, String)>,
+    /// The lines that a program has printed in its turn, until the oracle takes them.
+    pub printed: Vec<String>,
     /// Covers the time, thread, number and result of every call.
     pub trace: DefaultHasher,
     pub calls: u64,
@@ -154,8 +155,8 @@ impl Kernel {
         hardware.boots += 1;
     }
 
-    /// Jumps to the next event, and handles it.
-    pub fn step(&mut self) {
+    /// Jumps to the next event, and handles it. Returns the machine whose program had its turn, if any.
+    pub fn step(&mut self) -> Option<Host> {
         while let Some(host) = self.network.stirred_hosts.pop_first() {
             if let Some(Machine { process: Some(process), .. }) = self.machines.get_mut(host) {
                 for id in process.waiting_for(Wait::Descriptors) {
@@ -172,8 +173,10 @@ impl Kernel {
                     self.kill(host);
                     self.machines[host].exit = Some(exit);
                 }
+                return Some(host);
             }
         }
+        None
     }
 
     /// Attempts a thread's call. If that returns, the thread runs up to its next one.
@@ -234,7 +237,8 @@ impl Kernel {
         let Machine { hardware, process, .. } = &mut self.machines[host];
         let process = process.as_mut().unwrap();
 
-        process.clock.set(&process.memory, UPTIME + now, hardware.epoch - UPTIME);
+        let has_waited = process.threads[&id].call.is_none_or(|call| call.has_waited);
+        process.clock.set(&process.memory, UPTIME + now, hardware.epoch - UPTIME, has_waited);
 
         loop {
             let thread = process.threads.get_mut(&id).unwrap();

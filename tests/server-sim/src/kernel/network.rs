@@ -23,6 +23,14 @@ pub const fn address_of(host: Host) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, host as u8 + 1)
 }
 
+/// The host with this name or address, which may have a port.
+pub fn host_at(address: &str) -> Host {
+    let name = address.split(':').next().unwrap();
+    let found = (0..usize::from(u8::MAX))
+        .find(|host| name == name_of(*host) || name == address_of(*host).to_string());
+    found.unwrap_or_else(|| panic!("no client can reach {address}"))
+}
+
 enum Packet {
     Connect,
     Accepted,
@@ -231,6 +239,13 @@ impl Network {
         }
 
         let socket = &mut self.sockets[id];
+        if socket.peer.is_none() {
+            // Nobody has accepted it, so its attempts to connect simply end.
+            socket.in_flight.clear();
+            socket.state = State::Closed;
+            return;
+        }
+
         let has_unread_bytes = !std::mem::take(&mut socket.received).is_empty();
         socket.state = State::Closed;
         self.transmit(agenda, id, if has_unread_bytes { Packet::Reset } else { Packet::End });
@@ -287,13 +302,17 @@ impl Network {
     /// Delivers the oldest packet that a socket has sent.
     pub fn deliver(&mut self, agenda: &mut Agenda, id: SocketId) {
         let socket = &mut self.sockets[id];
+        if socket.in_flight.is_empty() {
+            return;
+        }
+
         let link = (socket.host, socket.remote_host);
         if self.cut_links.contains(&link) || self.dark_hosts.contains(&socket.remote_host) {
             agenda.schedule(agenda.now() + RETRANSMISSION, Event::Delivery(id));
             return;
         }
 
-        let Some((_, packet)) = socket.in_flight.pop_front() else { return };
+        let (_, packet) = socket.in_flight.pop_front().unwrap();
         if let Some((arrival, _)) = socket.in_flight.front() {
             agenda.schedule(*arrival, Event::Delivery(id));
         }

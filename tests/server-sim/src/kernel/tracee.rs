@@ -32,6 +32,9 @@ const PRIVATE_CALLS: [c_long; 15] = [
     libc::SYS_execve,
 ];
 
+/// These tune or advise, and change no result. They return 0 without a stop, and Linux never sees them.
+const IGNORED_CALLS: [c_long; 2] = [libc::SYS_setsockopt, libc::SYS_fadvise64];
+
 const RDTSC: [u8; 2] = [0x0f, 0x31];
 
 /// Why a thread has stopped.
@@ -97,17 +100,18 @@ pub fn spawn(mut command: Command) -> (Tracee, Memory) {
     (main, memory)
 }
 
-/// Stops at every call but the [`PRIVATE_CALLS`].
+/// Stops at every call but the [`PRIVATE_CALLS`] and the [`IGNORED_CALLS`].
 fn seccomp_filter() -> Vec<sock_filter> {
-    let instruction =
-        |code: u32, skip: usize, k: u32| sock_filter { code: code as u16, jt: skip as u8, jf: 0, k };
+    let instruction = |code: u32, skip: u8, k: u32| sock_filter { code: code as u16, jt: 0, jf: skip, k };
+    let private = PRIVATE_CALLS.map(|number| (number, libc::SECCOMP_RET_ALLOW));
+    let ignored = IGNORED_CALLS.map(|number| (number, libc::SECCOMP_RET_ERRNO));
 
     let mut filter = vec![instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0)];
-    for (index, number) in PRIVATE_CALLS.into_iter().enumerate() {
-        filter.push(instruction(libc::BPF_JMP | libc::BPF_JEQ, PRIVATE_CALLS.len() - index, number as u32));
+    for (number, action) in private.into_iter().chain(ignored) {
+        filter.push(instruction(libc::BPF_JMP | libc::BPF_JEQ, 1, number as u32));
+        filter.push(instruction(libc::BPF_RET, 0, action));
     }
     filter.push(instruction(libc::BPF_RET, 0, libc::SECCOMP_RET_TRACE));
-    filter.push(instruction(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW));
     filter
 }
 
@@ -253,8 +257,14 @@ impl Memory {
 
     /// Reads an array of `iovec`: the address and length of each buffer.
     pub fn buffers(&self, address: u64, count: u64) -> Vec<(u64, usize)> {
-        let entries = (0..count).map(|index| address + 16 * index);
-        entries.map(|entry| (self.u64(entry), self.u64(entry + 8) as usize)).collect()
+        let words = self.words(address, 2 * count as usize);
+        words.chunks(2).map(|buffer| (buffer[0], buffer[1] as usize)).collect()
+    }
+
+    /// Reads a C struct or an array as 64-bit words.
+    pub fn words(&self, address: u64, count: usize) -> Vec<u64> {
+        let bytes = self.read(address, count * size_of::<u64>());
+        bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes).collect()
     }
 
     pub fn write(&self, address: u64, bytes: &[u8]) {

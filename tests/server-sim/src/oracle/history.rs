@@ -3,18 +3,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
+use std::time::Duration;
 
 use super::PartitionId;
 use super::record::{RecordId, Sent};
+use crate::kernel::agenda::Host;
 use crate::plan::{Cleanup, TopicPlan};
+
+/// How far the time on which the servers agree may be ahead of the clients'.
+const CLOCK_SKEW: Duration = Duration::from_millis(50);
 
 pub struct History {
     pub topic: TopicPlan,
     /// Whether a fault has happened that the topic's config doesn't claim to survive.
     pub is_void: bool,
-    /// The highest offsets that DeleteRecords has asked for, and confirmed.
+    /// The highest offset that DeleteRecords has asked for.
     pub requested_start: i64,
-    pub confirmed_start: i64,
+    /// The highest that it has confirmed while all replicas were in sync. Later replicas copy from those.
+    confirmed_start: i64,
+    /// The highest that it has confirmed while each of these replicas was in sync.
+    confirmed_starts: BTreeMap<Host, i64>,
+    /// The offsets that a fetch of a compacted partition has skipped, each with the time of the first.
+    pub(super) removed: BTreeMap<i64, Duration>,
     /// The offsets whose acceptance by the share group is confirmed.
     pub accepted: BTreeSet<i64>,
     /// The offsets whose rejection, or release at the last attempt, is confirmed.
@@ -43,6 +53,8 @@ impl History {
             is_void: false,
             requested_start: 0,
             confirmed_start: 0,
+            confirmed_starts: BTreeMap::new(),
+            removed: BTreeMap::new(),
             accepted: BTreeSet::new(),
             given_up: BTreeSet::new(),
             sent_gaps: BTreeSet::new(),
@@ -70,13 +82,54 @@ impl History {
         self.by_offset.get(&offset)
     }
 
+    pub(super) fn records_after(&self, offset: i64) -> impl Iterator<Item = (&i64, &Sent)> {
+        self.by_offset.range(offset + 1..)
+    }
+
+    pub(super) fn has_record(&self, id: RecordId) -> bool {
+        self.by_offset.values().any(|record| record.id == id)
+    }
+
+    /// DeleteRecords has succeeded while these replicas were in sync.
+    pub fn confirm_start(&mut self, offset: i64, in_sync: &[Host], is_everywhere: bool) {
+        if is_everywhere {
+            self.confirmed_start = offset;
+        }
+        self.confirmed_starts.extend(in_sync.iter().map(|host| (*host, offset)));
+    }
+
+    /// A replica may now be copied from one that has missed a deletion.
+    pub fn forget_start_on(&mut self, host: Host) {
+        self.confirmed_starts.remove(&host);
+    }
+
+    /// The lowest log start that a leader may report.
+    pub fn start_on(&self, leader: Host) -> i64 {
+        self.confirmed_start.max(self.confirmed_starts.get(&leader).copied().unwrap_or(0))
+    }
+
     pub fn may_be_deleted(&self, offset: i64) -> bool {
         offset < self.requested_start || self.topic.cleanup == Cleanup::BySize
     }
 
+    /// Whether the log may begin after this offset. Retention by time deletes no record before it is due.
+    pub fn may_be_gone(&self, offset: i64, now: Duration) -> bool {
+        if self.topic.cleanup == Cleanup::ByTime {
+            return self
+                .by_offset
+                .range(..=offset)
+                .all(|(_, record)| self.has_outlived_retention(record, now));
+        }
+        self.may_be_deleted(offset)
+    }
+
+    pub(super) fn has_outlived_retention(&self, record: &Sent, now: Duration) -> bool {
+        record.made_at + self.topic.retention <= now + CLOCK_SKEW
+    }
+
     /// Whether a new replica may have missed all batches of a producer, and so its sequence.
     pub fn may_forget_producers(&self) -> bool {
-        self.may_be_deleted(0)
+        self.may_be_deleted(0) || self.topic.cleanup == Cleanup::ByTime
     }
 
     pub fn insert(&mut self, offset: i64, record: Sent) {
@@ -132,25 +185,20 @@ impl History {
         self.by_offset.keys().all(|offset| self.delivered.contains(offset) || self.may_be_deleted(*offset))
     }
 
-    /// A consumer has found no record at these offsets. `all` are the records that were ever sent.
-    pub fn check_gap(&self, gap: Range<i64>, all: &[Sent], may_be_aborted: impl Fn(&Sent) -> bool) {
+    /// A consumer has found no record at these offsets. [`super::Oracle::check_removals`] judges them later.
+    pub fn note_gap(&mut self, gap: Range<i64>, now: Duration) {
         let is_mirrored_gap = |offset| self.sent_gaps.contains(&offset) && self.record_at(offset).is_none();
         if gap.clone().all(is_mirrored_gap) {
             return;
         }
 
         assert_eq!(self.topic.cleanup, Cleanup::Compaction, "{self}: a fetch has skipped offsets {gap:?}");
-
-        for (offset, missing) in self.by_offset.range(gap) {
-            let is_older =
-                |other: &Sent| self.by_offset.range(..=offset).any(|(_, older)| older.id == other.id);
-            let mut rivals =
-                all.iter().filter(|other| (other.partition, other.key) == (missing.partition, missing.key));
-            let may_be_superseded = rivals.any(|other| !is_older(other));
-            assert!(
-                may_be_superseded || may_be_aborted(missing),
-                "{self}: compaction has removed the last record of its key, at offset {offset}"
-            );
+        for offset in gap {
+            self.removed.entry(offset).or_insert(now);
         }
+    }
+
+    pub fn removed_tombstones(&self) -> usize {
+        self.removed.keys().filter(|offset| self.record_at(**offset).is_some_and(Sent::is_tombstone)).count()
     }
 }

@@ -1,16 +1,19 @@
 //! What the clients were promised. It knows what they have sent and received, and which of their records have
 //! reached which disk, but no format and no state of a server.
 
+mod compaction;
+mod group;
 mod history;
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use uuid::Uuid;
 
 use crate::kernel::agenda::Host;
 use crate::plan::{Flush, TopicPlan};
+pub use compaction::Table;
+pub use group::{Commit, GroupPartition, MemberNumber, NO_OFFSET};
 pub use history::History;
 pub use record::{RecordId, Sent};
 
@@ -38,8 +41,12 @@ pub struct Oracle {
     pub histories: BTreeMap<PartitionId, History>,
     /// Whether a fault has changed bytes behind a server's back.
     pub expects_corruption: bool,
-    /// When the cluster recovered from its last fault, unless the next has begun.
-    pub quiet_since: Option<Duration>,
+    /// The group for which a transaction has sent offsets.
+    pub offset_groups: BTreeMap<TransactionId, String>,
+    /// Whether no second server has ever started.
+    pub is_lone: bool,
+    groups: BTreeMap<(String, i32), GroupPartition>,
+    broker_ids: BTreeMap<Host, i32>,
     flushed_on: BTreeMap<RecordId, BTreeSet<Host>>,
     /// The first line of a panic, whose message follows.
     panic: Option<String>,
@@ -70,6 +77,30 @@ impl Oracle {
         for history in self.histories.values_mut() {
             history.is_void |= history.topic.flush == Flush::Lazy;
         }
+    }
+
+    /// A server has lost flushed records, and copies them again from any other replica.
+    pub fn note_lost_disk(&mut self, host: Host) {
+        for history in self.histories.values_mut() {
+            history.forget_start_on(host);
+        }
+    }
+
+    /// Metadata has named a broker. Its id belongs to the server's name for good, also after a replacement.
+    pub fn note_broker(&mut self, id: i32, host: Host) {
+        let known = *self.broker_ids.entry(host).or_insert(id);
+        assert_eq!(id, known, "the broker id of server-{host} has changed");
+
+        let twin = self.broker_ids.iter().find(|(other, other_id)| **other != host && **other_id == id);
+        assert!(twin.is_none(), "server-{host} has taken the broker id of {twin:?}");
+    }
+
+    pub fn broker_of(&self, host: Host) -> i32 {
+        self.broker_ids[&host]
+    }
+
+    pub fn group_partition(&mut self, group: &str, partition: i32) -> &mut GroupPartition {
+        self.groups.entry((group.to_owned(), partition)).or_default()
     }
 
     pub fn add_topic(&mut self, id: Uuid, topic: &TopicPlan) {
@@ -107,10 +138,13 @@ impl Oracle {
 
     /// A record was acknowledged with `acks=1`. It may yet be lost with its leader.
     pub fn acknowledged_by_leader(&mut self, id: RecordId, offset: i64, leader: Host) {
-        let Some(history) = self.binding(self.records[id].partition) else { return };
-        if history.topic.replicas == 1 {
+        let sent = self.records[id];
+        let is_lone = self.is_lone;
+        let Some(history) = self.binding(sent.partition) else { return };
+
+        if is_lone {
             self.committed(id, offset);
-        } else if history.topic.flush != Flush::Lazy {
+        } else if history.topic.flush != Flush::Lazy && !sent.is_compressed {
             let is_flushed = self.flushed_on.get(&id).is_some_and(|hosts| hosts.contains(&leader));
             assert!(is_flushed, "server-{leader} has acknowledged record {id} before its flush");
         }
@@ -123,8 +157,25 @@ impl Oracle {
         let Some(history) = self.binding(sent.partition) else { return };
 
         let is_durable = copies >= history.topic.min_in_sync || history.topic.flush == Flush::Lazy;
-        assert!(is_durable, "{history}: record {id} is committed at {offset}, but flushed on {copies} disks");
+        assert!(
+            is_durable || sent.is_compressed,
+            "{history}: record {id} is committed at {offset}, but flushed on {copies} disks"
+        );
         history.insert(offset, sent);
+    }
+
+    /// The offset that the last transaction which is known to have committed gave a group.
+    pub fn last_committed_offset(&self, group: &str) -> i64 {
+        let is_committed = |id: TransactionId| self.transactions[id] == Transaction::Committed;
+        let last = self.offset_groups.iter().rfind(|(id, name)| *name == group && is_committed(**id));
+        last.map_or(NO_OFFSET, |(id, _)| *id as i64)
+    }
+
+    /// A group has an offset that only a transaction can have given it.
+    pub fn check_transactional_offset(&mut self, group: &str, offset: i64) {
+        let Ok(id) = TransactionId::try_from(offset) else { return };
+        assert!(self.offset_groups.get(&id).is_some_and(|name| name == group), "{group} has offset {offset}");
+        self.transaction_ended(id, Transaction::Committed);
     }
 
     /// A producer or a `read_committed` consumer has learned how a transaction has ended.

@@ -1,4 +1,8 @@
-//! A record's value carries its id, so that it can be recognised in a response and on a disk.
+//! A record carries its id, so that it can be recognised in a response and on a disk.
+
+use std::time::Duration;
+
+use loggos_protocol::batch::{Record, RecordHeader};
 
 use super::{PartitionId, TransactionId};
 
@@ -13,7 +17,12 @@ pub struct Sent {
     pub id: RecordId,
     pub partition: PartitionId,
     pub key: u8,
-    pub padding: usize,
+    /// The bytes of its value before the label; `None` in a tombstone.
+    pub padding: Option<usize>,
+    /// Its timestamp, since the start of the run.
+    pub made_at: Duration,
+    /// Compression hides the label, so the oracle can't tell which disks have the record.
+    pub is_compressed: bool,
     /// The id and epoch of an idempotent producer.
     pub producer: Option<(i64, i16)>,
     pub transaction: Option<TransactionId>,
@@ -22,19 +31,46 @@ pub struct Sent {
 }
 
 impl Sent {
-    /// The label stands twice, because the end of a page may divide one.
-    pub fn value(&self) -> Vec<u8> {
-        let label = [*MARK, self.id.to_be_bytes()].concat();
-        [vec![b'a' + (self.id % 26) as u8; self.padding], label.repeat(2)].concat()
+    pub const fn is_tombstone(&self) -> bool {
+        self.padding.is_none()
     }
 
-    pub fn id_in(value: &[u8]) -> RecordId {
-        RecordId::from_be_bytes(*value.last_chunk().expect("a value that was sent"))
+    /// The label stands twice, because the end of a page may divide one.
+    fn labels(&self) -> Vec<u8> {
+        [*MARK, self.id.to_be_bytes()].concat().repeat(2)
     }
+
+    pub fn value(&self) -> Option<Vec<u8>> {
+        let mut value = vec![b'a' + (self.id % 26) as u8; self.padding?];
+        value.extend(self.labels());
+        Some(value)
+    }
+
+    /// A tombstone has its label in a header.
+    pub fn headers(&self) -> Vec<RecordHeader> {
+        if !self.is_tombstone() {
+            return Vec::new();
+        }
+        vec![RecordHeader { key: "label".into(), value: Some(self.labels().into()) }]
+    }
+
+    pub fn id_of(record: &Record) -> RecordId {
+        let labelled = record.value.as_ref().or_else(|| record.headers.first()?.value.as_ref());
+        id_in(labelled.expect("a record that was sent"))
+    }
+
+    /// Whether a fetched record has this key and value.
+    pub fn matches(&self, record: &Record) -> bool {
+        record.key.as_deref() == Some(&[self.key]) && record.value.as_deref() == self.value().as_deref()
+    }
+}
+
+fn id_in(labelled: &[u8]) -> RecordId {
+    RecordId::from_be_bytes(*labelled.last_chunk().expect("a value that was sent"))
 }
 
 pub fn ids_in(bytes: &[u8]) -> impl Iterator<Item = RecordId> {
     let labels =
         memchr::memmem::find_iter(bytes, MARK).filter_map(|start| bytes.get(start..start + LABEL_BYTES));
-    labels.map(Sent::id_in)
+    labels.map(id_in)
 }

@@ -1,5 +1,7 @@
 //! An administrator, who creates and deletes topics, deletes records and moves replicas.
 
+use std::collections::BTreeSet;
+
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -7,8 +9,10 @@ use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
 use loggos_protocol::kafka::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use loggos_protocol::kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use loggos_protocol::kafka::messages::delete_topics_request::DeleteTopicState;
+use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_protocol::kafka::messages::{
     AlterPartitionReassignmentsRequest, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
+    DescribeConfigsRequest,
 };
 use rand::prelude::*;
 use uuid::Uuid;
@@ -17,10 +21,11 @@ use super::connection::Connection;
 use super::{routing, text};
 use crate::kernel::agenda::Host;
 use crate::oracle::PartitionId;
-use crate::plan::{Cleanup, TopicPlan};
+use crate::plan::{Cleanup, REDUNDANT, TopicPlan};
 use crate::world::World;
 
 const TIMEOUT_MS: i32 = 2_000;
+const TOPIC_RESOURCE: i8 = 2;
 
 pub async fn run(world: &World, topic: &TopicPlan) {
     loop {
@@ -52,7 +57,7 @@ pub async fn create_unchecked_topic(world: &World, topic: &TopicPlan, configs: V
     let creatable = CreatableTopic::default()
         .with_name(text(&topic.name))
         .with_num_partitions(topic.partitions)
-        .with_replication_factor(topic.replicas as i16)
+        .with_replication_factor(topic.replicas.map_or(-1, |replicas| replicas as i16))
         .with_configs(configs.collect());
     let request = CreateTopicsRequest::default().with_topics(vec![creatable]).with_timeout_ms(TIMEOUT_MS);
 
@@ -70,21 +75,19 @@ pub async fn create_unchecked_topic(world: &World, topic: &TopicPlan, configs: V
 
 /// Deletes by id, so that a request which the network delays can't hit the next topic of that name.
 pub async fn delete_topic(world: &World, topic: &TopicPlan) -> Option<()> {
-    let metadata = routing::metadata(Connection::to_any(world)).await?;
+    let metadata = routing::any_metadata(world).await?;
     world.oracle().histories.retain(|_, history| history.topic.name != topic.name);
-    let Some(found) = metadata.topics.iter().find(|found| found.name == Some(text(&topic.name))) else {
-        return Some(());
-    };
+    let Some(id) = metadata.topics.get(&topic.name) else { return Some(()) };
 
-    let deleted = DeleteTopicState::default().with_topic_id(found.topic_id);
+    let deleted = DeleteTopicState::default().with_topic_id(*id);
     let request = DeleteTopicsRequest::default().with_topics(vec![deleted]).with_timeout_ms(TIMEOUT_MS);
     let response = Connection::to_any(world).call(6, &request).await?;
     ErrorCode::new(response.responses[0].error_code).ok().ok()
 }
 
 async fn delete_records(world: &World, topic: &TopicPlan, partition: PartitionId) -> Option<()> {
-    let quiet_since = world.oracle().quiet_since;
     let (mut leader, _) = routing::leader(world, partition).await?;
+    let before = routing::metadata(world, leader.broker).await?;
     let offset = {
         let mut oracle = world.oracle();
         let history = oracle.binding(partition)?;
@@ -95,21 +98,32 @@ async fn delete_records(world: &World, topic: &TopicPlan, partition: PartitionId
     let deleted = DeleteRecordsPartition::default().with_partition_index(partition.1).with_offset(offset);
     let deleted = DeleteRecordsTopic::default().with_name(text(&topic.name)).with_partitions(vec![deleted]);
     let request = DeleteRecordsRequest::default().with_topics(vec![deleted]).with_timeout_ms(TIMEOUT_MS);
-    if leader.call(2, &request).await?.topics[0].partitions[0].error_code == 0 {
-        world.reach("topic: records deleted");
+    ErrorCode::new(leader.call(2, &request).await?.topics[0].partitions[0].error_code).ok().ok()?;
+    world.reach("topic: records deleted");
 
-        // As in Kafka, only the in-sync replicas have deleted. Without a fault, those are all.
-        if quiet_since.is_some() && quiet_since == world.oracle().quiet_since {
-            world.oracle().binding(partition)?.confirmed_start = offset;
-        }
+    // As in Kafka, only the in-sync replicas have deleted. A leader's metadata trails its ISR by a moment.
+    world.pause(100..200).await;
+    let after = routing::metadata(world, leader.broker).await?;
+    let (before, after) = (before.partition(partition)?, after.partition(partition)?);
+
+    let mut deleted_by = vec![leader.broker];
+    if before.leader_epoch == after.leader_epoch {
+        deleted_by.extend(before.in_sync.iter().filter(|host| after.in_sync.contains(host)));
     }
+    let is_everywhere = before.replicas == after.replicas && after.replicas.len() < deleted_by.len();
+    if !is_everywhere {
+        world.reach("topic: records deleted beside a replica out of sync");
+    }
+
+    world.oracle().binding(partition)?.confirm_start(offset, &deleted_by, is_everywhere);
     Some(())
 }
 
 async fn reassign(world: &World, topic: &TopicPlan, (_, number): PartitionId) -> Option<()> {
-    let mut replicas: Vec<_> = (0..world.plan.servers as i32).map(Into::into).collect();
-    replicas.shuffle(&mut world.kernel().rng);
-    replicas.truncate(world.pick(&[topic.min_in_sync, topic.replicas]));
+    let mut hosts = world.cluster().admitted();
+    hosts.shuffle(&mut world.kernel().rng);
+    hosts.truncate(world.pick(&[topic.min_in_sync, REDUNDANT]));
+    let replicas: Vec<_> = hosts.iter().map(|host| world.oracle().broker_of(*host).into()).collect();
     world.note(format_args!("{}-{number} moves to {replicas:?}", topic.name));
 
     let moved = ReassignablePartition::default().with_partition_index(number).with_replicas(Some(replicas));
@@ -120,39 +134,59 @@ async fn reassign(world: &World, topic: &TopicPlan, (_, number): PartitionId) ->
     Some(())
 }
 
-/// A partition's in-sync replicas, as one broker knows them.
-pub async fn in_sync_replicas(
-    world: &World,
-    (topic, number): PartitionId,
-    broker: Host,
-) -> Option<Vec<Host>> {
-    let metadata = routing::metadata(Connection::open(world, broker)).await?;
-    let topic = metadata.topics.iter().find(|found| found.topic_id == topic)?;
-    let partition = topic.partitions.iter().find(|found| found.partition_index == number)?;
-
-    Some(partition.isr_nodes.iter().map(|id| id.0 as Host).collect())
-}
-
-/// The replicas of each partition, if every broker says that all brokers are up and all replicas in sync.
+/// The replicas of each partition, if every member says that all members are up and all replicas in sync.
 pub async fn healthy_replicas(world: &World) -> Option<Vec<(PartitionId, Host)>> {
+    let members = world.members();
     let mut replicas = Vec::new();
-    for broker in 0..world.plan.servers {
-        let metadata = routing::metadata(Connection::open(world, broker)).await?;
-        if metadata.brokers.len() < world.plan.servers {
+    for broker in &members {
+        let metadata = routing::metadata(world, *broker).await?;
+        if metadata.brokers.values().collect::<BTreeSet<_>>() != members.iter().collect() {
+            world.note(format_args!("server-{broker} knows the brokers {:?}", metadata.brokers));
             return None;
         }
 
-        for topic in &metadata.topics {
-            for partition in &topic.partitions {
-                if partition.leader_id.0 < 0 || partition.isr_nodes.len() < partition.replica_nodes.len() {
-                    world.note(format_args!("server-{broker} says of {:?}: {partition:?}", topic.name));
-                    return None;
-                }
-                if partition.replica_nodes.contains(&(broker as i32).into()) {
-                    replicas.push(((topic.topic_id, partition.partition_index), broker));
-                }
+        for partition in &metadata.partitions {
+            let is_short = members.len() >= REDUNDANT && partition.replicas.len() < REDUNDANT;
+            if !partition.is_healthy() || (is_short && !world.plan.moves_replicas) {
+                world.note(format_args!("server-{broker} says: {partition:?}"));
+                return None;
+            }
+            if partition.in_sync.contains(broker) {
+                replicas.push((partition.id, *broker));
             }
         }
     }
     Some(replicas)
+}
+
+/// Has a result if each member has its share of the replicas, to within one.
+pub async fn even_replicas(world: &World) -> Option<()> {
+    let replicas = healthy_replicas(world).await?;
+    let members = world.members();
+    let counts: Vec<usize> =
+        members.iter().map(|member| replicas.iter().filter(|(_, host)| host == member).count()).collect();
+
+    let mean = replicas.len() as f64 / members.len() as f64;
+    if counts.iter().any(|count| (*count as f64 - mean).abs() > 1.0) {
+        world.note(format_args!("the servers {members:?} have {counts:?} replicas"));
+        return None;
+    }
+    Some(())
+}
+
+/// Has a result if each member knows that a topic which has grown to three replicas now needs two in sync.
+pub async fn grown(world: &World, topic: &TopicPlan) -> Option<()> {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(TOPIC_RESOURCE)
+        .with_resource_name(text(&topic.name))
+        .with_configuration_keys(Some(vec![text("min.insync.replicas")]));
+    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+
+    for broker in world.members() {
+        let response = Connection::open(world, broker).call(4, &request).await?;
+        if response.results[0].configs.first()?.value.as_deref() != Some("2") {
+            return None;
+        }
+    }
+    Some(())
 }

@@ -2,10 +2,13 @@
 
 use futures::future::join_all;
 
-use super::{admin, consumer, dead_letters, divergence, log_dirs, producer, queue};
+use super::cursor::EARLIEST;
+use super::{
+    admin, consumer, dead_letters, divergence, groups, log_dirs, producer, queue, routing, transactions,
+};
 use crate::kernel::agenda::Host;
 use crate::oracle::PartitionId;
-use crate::plan::TopicPlan;
+use crate::plan::{Cleanup, REDUNDANT, TopicPlan};
 use crate::world::{LIVENESS_TIMEOUT, World};
 
 pub fn partitions(world: &World) -> Vec<(TopicPlan, PartitionId)> {
@@ -20,7 +23,7 @@ pub async fn write_everywhere(world: &World) {
 pub async fn await_recovery(world: &World) {
     // A log directory without replicas could stay offline unnoticed.
     if world.plan.layout.has_several_log_dirs() {
-        for broker in 0..world.plan.servers {
+        for broker in world.members() {
             let online = world.retry(async || log_dirs::online(world, broker).await);
             world.require("all log directories to be online", LIVENESS_TIMEOUT, online).await;
         }
@@ -29,21 +32,38 @@ pub async fn await_recovery(world: &World) {
     world.require("writes to resume", LIVENESS_TIMEOUT, write_everywhere(world)).await;
     let in_sync = world.retry(async || admin::healthy_replicas(world).await);
     world.require("all replicas to be in sync", LIVENESS_TIMEOUT, in_sync).await;
+
+    if world.members().len() >= REDUNDANT {
+        for topic in world.plan.topics.iter().filter(|topic| topic.replicas.is_none()) {
+            let is_deleted = || world.oracle().partitions_of(topic).is_empty();
+            let grown =
+                world.retry(async || if is_deleted() { Some(()) } else { admin::grown(world, topic).await });
+            world.require("a topic to finish its growth", LIVENESS_TIMEOUT, grown).await;
+        }
+    }
+}
+
+/// Requires that the balancer gives each server its share. It leaves alone what is placed by hand.
+pub async fn await_balance(world: &World) {
+    if !world.plan.moves_replicas {
+        let even = world.retry(async || admin::even_replicas(world).await);
+        world.require("each server to get its share of the replicas", LIVENESS_TIMEOUT, even).await;
+    }
 }
 
 /// Returns once a partition has taken a record, with this broker's replica in sync.
 pub async fn write_through(world: &World, topic: &TopicPlan, partition: PartitionId, broker: Host) {
     let attempt = async || {
         producer::write_one(world, topic, partition).await;
-        let replicas = admin::in_sync_replicas(world, partition, broker).await?;
-        replicas.contains(&broker).then_some(())
+        let metadata = routing::metadata(world, broker).await?;
+        metadata.partition(partition)?.in_sync.contains(&broker).then_some(())
     };
     world.retry(attempt).await;
 }
 
 /// Requires that all moves between log directories end.
 pub async fn await_moves(world: &World) {
-    for broker in 0..world.plan.servers {
+    for broker in world.members() {
         let settled = world.retry(async || log_dirs::settled(world, broker).await);
         world.require("the moves between log directories", LIVENESS_TIMEOUT, settled).await;
     }
@@ -53,7 +73,7 @@ pub async fn await_moves(world: &World) {
 pub async fn read_everything(world: &World) {
     let read_replicas = async || {
         let replicas = admin::healthy_replicas(world).await?;
-        for broker in 0..world.plan.servers {
+        for broker in world.members() {
             let mut own = partitions(world);
             own.retain(|(_, id)| replicas.contains(&(*id, broker)));
             consumer::read_back(world, &own, broker).await?;
@@ -61,6 +81,72 @@ pub async fn read_everything(world: &World) {
         Some(())
     };
     world.require("every replica to serve its records", LIVENESS_TIMEOUT, world.retry(read_replicas)).await;
+}
+
+pub async fn check_transactional_offsets(world: &World) {
+    for topic in world.plan.topics.iter().filter(|topic| topic.has_transactions) {
+        let checked = world.retry(async || transactions::check_offsets(world, topic).await);
+        world.require("a transactional group's offsets", LIVENESS_TIMEOUT, checked).await;
+    }
+}
+
+/// Lets the cleaner finish, and then requires that each replica has each key's last record, or nothing of a
+/// deleted key.
+pub async fn check_compaction(world: &World) {
+    let mut compacted = partitions(world);
+    compacted
+        .retain(|(topic, id)| topic.cleanup == Cleanup::Compaction && world.oracle().binding(*id).is_some());
+    if !compacted.is_empty() {
+        world.pause(0..4_000).await;
+    }
+
+    for (topic, id) in compacted {
+        let read_tables = async || {
+            let metadata = routing::any_metadata(world).await?;
+            let partition = metadata.partition(id)?;
+            // Only a leader reads from the tier.
+            let brokers = if topic.is_tiered { vec![partition.leader?] } else { partition.in_sync.clone() };
+
+            for broker in brokers {
+                let first = consumer::read_table(world, &topic, id, broker).await?;
+                let second = consumer::read_table(world, &topic, id, broker).await?;
+                world.oracle().check_tables(id, [first, second]);
+            }
+            Some(())
+        };
+        world.require("a compacted partition's records", LIVENESS_TIMEOUT, world.retry(read_tables)).await;
+        world.oracle().check_removals(id);
+
+        let removed = world.oracle().histories[&id].removed_tombstones();
+        if removed > 0 {
+            world.reach("compaction: a partition has lost tombstones");
+        }
+    }
+}
+
+pub async fn settle_groups(world: &World) {
+    join_all(
+        world
+            .plan
+            .topics
+            .iter()
+            .filter(|topic| topic.group.is_some())
+            .map(|topic| groups::settle(world, topic)),
+    )
+    .await;
+}
+
+/// Requires that `retention.ms` deletes all records of a partition that gets no more.
+pub async fn await_expiry(world: &World) {
+    for (topic, id) in partitions(world).into_iter().filter(|(topic, _)| topic.cleanup == Cleanup::ByTime) {
+        let Some(end) = world.oracle().binding(id).map(|history| history.end()) else { continue };
+        let expired = world.retry(async || {
+            let (cursor, _) = consumer::seek(world, &topic, id, EARLIEST).await?;
+            (cursor.position >= end).then_some(())
+        });
+        world.require("records to expire", LIVENESS_TIMEOUT, expired).await;
+        world.reach("retention: all records have expired");
+    }
 }
 
 pub async fn drain_queues(world: &World) {

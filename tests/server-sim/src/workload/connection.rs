@@ -13,7 +13,7 @@ use crate::kernel::agenda::{Host, SocketId};
 use crate::kernel::network::address_of;
 use crate::world::World;
 
-const PORT: u16 = 9092;
+pub const PORT: u16 = 9092;
 
 pub struct Connection<'a> {
     pub broker: Host,
@@ -27,16 +27,20 @@ pub struct Connection<'a> {
 
 impl<'a> Connection<'a> {
     pub fn open(world: &'a World, broker: Host) -> Self {
+        Self::to_port(world, broker, PORT)
+    }
+
+    pub fn to_port(world: &'a World, broker: Host, port: u16) -> Self {
         let timeout = Duration::from_millis(world.pick(&[700, 3_000]));
         let Kernel { network, agenda, .. } = &mut *world.kernel();
-        let socket = network.open(world.plan.servers);
-        network.connect(agenda, socket, SocketAddrV4::new(address_of(broker), PORT));
+        let socket = network.open(world.plan.client_host());
+        network.connect(agenda, socket, SocketAddrV4::new(address_of(broker), port));
 
         Self { broker, timeout, world, socket, requests: 0, responses: 0 }
     }
 
     pub fn to_any(world: &'a World) -> Self {
-        Self::open(world, world.draw(0..world.plan.servers))
+        Self::open(world, world.pick(&world.members()))
     }
 
     async fn when_ready<T>(&self, mut attempt: impl FnMut(&mut Kernel) -> Result<T, Errno>) -> Option<T> {
@@ -53,7 +57,7 @@ impl<'a> Connection<'a> {
         self.world.within(self.timeout, ready).await?
     }
 
-    async fn write(&self, mut bytes: &[u8]) -> Option<()> {
+    pub async fn write(&self, mut bytes: &[u8]) -> Option<()> {
         while !bytes.is_empty() {
             let sent =
                 self.when_ready(|kernel| kernel.network.send(&mut kernel.agenda, self.socket, bytes)).await?;
@@ -73,6 +77,17 @@ impl<'a> Connection<'a> {
             bytes.extend(part);
         }
         Some(bytes)
+    }
+
+    pub async fn read_to_end(&self) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        loop {
+            let part = self.when_ready(|kernel| kernel.network.receive(self.socket, usize::MAX)).await?;
+            if part.is_empty() {
+                return Some(bytes);
+            }
+            bytes.extend(part);
+        }
     }
 
     pub async fn send<T: KafkaRequest>(&mut self, version: i16, request: &T) -> Option<()> {

@@ -10,7 +10,7 @@ use super::connection::Connection;
 use super::cursor::{CONSUMER, Cursor, EARLIEST, LATEST};
 use super::{producer, routing};
 use crate::kernel::agenda::Host;
-use crate::oracle::PartitionId;
+use crate::oracle::{PartitionId, Table};
 use crate::plan::{Cleanup, TopicPlan};
 use crate::world::World;
 
@@ -67,8 +67,8 @@ pub async fn read_back(world: &World, partitions: &[(TopicPlan, PartitionId)], b
         let Some(end) = world.oracle().binding(*partition).map(|history| history.end()) else { continue };
         let (mut cursor, leader) = seek(world, topic, *partition, EARLIEST).await?;
 
-        // Only a leader reads from the tier, and retention by size gives each replica a start of its own.
-        let needs_leader = topic.is_tiered || topic.cleanup == Cleanup::BySize;
+        // Only a leader reads from the tier, and retention gives each replica a start of its own.
+        let needs_leader = topic.is_tiered || matches!(topic.cleanup, Cleanup::BySize | Cleanup::ByTime);
         if !needs_leader || leader.broker == broker {
             cursor.leader_epoch = None;
             cursors.push(cursor);
@@ -76,22 +76,27 @@ pub async fn read_back(world: &World, partitions: &[(TopicPlan, PartitionId)], b
         }
     }
 
-    let lag = |consumer: &Consumer<'_>| -> i64 {
-        consumer.cursors.iter().zip(&ends).map(|(cursor, end)| (end - cursor.position).max(0)).sum()
-    };
-    let mut consumer = Consumer::new(world, Connection::open(world, broker), cursors);
-    let mut idle_fetches = 0;
-    while let before @ 1.. = lag(&consumer) {
-        consumer.fetch().await?;
-        if lag(&consumer) < before {
-            idle_fetches = 0;
-        } else {
-            idle_fetches += 1;
-            assert!(idle_fetches < IDLE_FETCHES_MAX, "a consumer gets no records from server-{broker}");
-            world.pause(100..200).await;
-        }
-    }
-    Some(())
+    Consumer::new(world, Connection::open(world, broker), cursors).read_up_to(world, &ends).await
+}
+
+/// Reads a whole replica with `read_committed`. No fault may be under way.
+pub async fn read_table(
+    world: &World,
+    topic: &TopicPlan,
+    partition: PartitionId,
+    broker: Host,
+) -> Option<Table> {
+    let end = world.oracle().histories[&partition].end();
+    let (mut cursor, _) = seek(world, topic, partition, EARLIEST).await?;
+    cursor.leader_epoch = None;
+
+    let mut consumer = Consumer::new(world, Connection::open(world, broker), vec![cursor]);
+    consumer.request.isolation_level = 1;
+    consumer.read_up_to(world, &[end]).await?;
+
+    // A record of an unacknowledged request may have been committed since, and its successor must be read.
+    let cursor = consumer.cursors.pop()?;
+    (cursor.position >= world.oracle().histories[&partition].end()).then_some(cursor.table)
 }
 
 /// Checks that a new record ends the wait of a fetch. No fault may be under way.
@@ -155,6 +160,27 @@ impl<'a> Consumer<'a> {
             .with_isolation_level(world.pick(&[0, 1, 1]))
             .with_session_epoch(world.pick(&[NO_SESSION, 0, 0]));
         Self { connection, cursors, request, partition_max_bytes: world.pick(&limits) }
+    }
+
+    /// Fetches until each cursor has reached its end.
+    async fn read_up_to(&mut self, world: &World, ends: &[i64]) -> Option<()> {
+        let lag = |cursors: &[Cursor<'_>]| -> i64 {
+            cursors.iter().zip(ends).map(|(cursor, end)| (end - cursor.position).max(0)).sum()
+        };
+
+        let mut idle_fetches = 0;
+        while let before @ 1.. = lag(&self.cursors) {
+            self.fetch().await?;
+            if lag(&self.cursors) < before {
+                idle_fetches = 0;
+            } else {
+                idle_fetches += 1;
+                let broker = self.connection.broker;
+                assert!(idle_fetches < IDLE_FETCHES_MAX, "a consumer gets no records from server-{broker}");
+                world.pause(100..200).await;
+            }
+        }
+        Some(())
     }
 
     async fn fetch(&mut self) -> Option<()> {

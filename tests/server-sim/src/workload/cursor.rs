@@ -13,7 +13,7 @@ use loggos_protocol::kafka::messages::{ListOffsetsRequest, OffsetForLeaderEpochR
 
 use super::connection::Connection;
 use super::text;
-use crate::oracle::{PartitionId, Sent, Transaction};
+use crate::oracle::{PartitionId, Sent, Table, Transaction};
 use crate::plan::TopicPlan;
 use crate::world::World;
 
@@ -29,6 +29,8 @@ pub struct Cursor<'a> {
     /// `None` if it reads from any replica.
     pub leader_epoch: Option<i32>,
     pub reads_committed: bool,
+    /// The last record of each key that it has read, except for aborted ones.
+    pub table: Table,
     world: &'a World,
     topic: &'a TopicPlan,
 }
@@ -46,14 +48,19 @@ impl<'a> Cursor<'a> {
             position_in_session: None,
             leader_epoch: Some(leader_epoch),
             reads_committed: false,
+            table: Table::new(),
             world,
             topic,
         }
     }
 
     pub async fn list_offset(&self, leader: &mut Connection<'_>, time: i64) -> Option<i64> {
-        let before =
-            self.world.oracle().binding(self.partition).map(|history| history.confirmed_start..history.end());
+        let broker = leader.broker;
+        let before = self
+            .world
+            .oracle()
+            .binding(self.partition)
+            .map(|history| history.start_on(broker)..history.end());
         let partition = ListOffsetsPartition::default()
             .with_partition_index(self.partition.1)
             .with_current_leader_epoch(self.leader_epoch?)
@@ -69,7 +76,7 @@ impl<'a> Cursor<'a> {
         }
 
         let offset = result.offset;
-        let broker = leader.broker;
+        let now = self.world.now();
         self.world.note(format_args!(
             "{}-{}: offset {time} on server-{broker} is {offset}",
             self.topic.name, self.partition.1
@@ -90,7 +97,7 @@ impl<'a> Cursor<'a> {
                     before.start
                 );
                 assert!(
-                    offset == 0 || history.may_be_deleted(offset - 1),
+                    offset == 0 || history.may_be_gone(offset - 1, now),
                     "{history}: records before {offset} are gone"
                 );
             }
@@ -145,6 +152,7 @@ impl<'a> Cursor<'a> {
     }
 
     fn check_error(&self, error: ErrorCode) {
+        let now = self.world.now();
         let mut oracle = self.world.oracle();
         let expects_corruption = oracle.expects_corruption;
         let Some(history) = oracle.binding(self.partition) else { return };
@@ -152,7 +160,7 @@ impl<'a> Cursor<'a> {
         let is_justified = match error {
             // A follower may lag.
             ErrorCode::OFFSET_OUT_OF_RANGE => {
-                self.leader_epoch.is_none() || history.may_be_deleted(self.position)
+                self.leader_epoch.is_none() || history.may_be_gone(self.position, now)
             }
             ErrorCode::CORRUPT_MESSAGE => expects_corruption,
             _ => error.retriable(),
@@ -198,11 +206,13 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn check_record(&self, record: &Record, is_aborted: bool) {
+    fn check_record(&mut self, record: &Record, is_aborted: bool) {
         let mut oracle = self.world.oracle();
-        let value = record.value.as_deref().unwrap();
-        let sent = oracle.records[Sent::id_in(value)];
-        assert!(sent.partition == self.partition && sent.value() == value, "{sent:?} has changed or moved");
+        let sent = oracle.records[Sent::id_of(record)];
+        assert!(sent.partition == self.partition && sent.matches(record), "{sent:?} has changed or moved");
+        if !is_aborted {
+            self.table.insert(sent.key, record.offset.raw());
+        }
 
         oracle.committed(sent.id, record.offset.raw());
         if self.reads_committed
@@ -220,14 +230,9 @@ impl<'a> Cursor<'a> {
             return;
         }
 
-        let oracle = self.world.oracle();
-        if let Some(history) = oracle.histories.get(&self.partition)
-            && !history.is_void
-        {
-            let may_be_aborted = |sent: &Sent| {
-                sent.transaction.is_some_and(|id| oracle.transactions[id] != Transaction::Committed)
-            };
-            history.check_gap(self.position..offset, &oracle.records, may_be_aborted);
+        let now = self.world.now();
+        if let Some(history) = self.world.oracle().binding(self.partition) {
+            history.note_gap(self.position..offset, now);
         }
         self.position = offset;
     }

@@ -6,9 +6,8 @@ use loggos_protocol::batch::{self, Record};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
 
-use super::connection::Connection;
 use super::queue::{Acknowledgement, DELIVERY_LIMIT};
-use super::{admin, consumer, routing, text};
+use super::{admin, consumer, routing};
 use crate::oracle::PartitionId;
 use crate::plan::TopicPlan;
 use crate::world::World;
@@ -67,9 +66,7 @@ fn check_letter(world: &World, partition: PartitionId, offset: i64, letter: &Rec
         world.reach("queue: a letter of a deleted record");
         return;
     }
-    let is_whole = history.record_at(offset).is_some_and(|sent| {
-        letter.key.as_deref() == Some(&[sent.key]) && letter.value.as_deref() == Some(&sent.value())
-    });
+    let is_whole = history.record_at(offset).is_some_and(|sent| sent.matches(letter));
     assert!(is_whole, "{history}: the letter of offset {offset} differs from its record");
 }
 
@@ -80,9 +77,7 @@ fn header(letter: &Record, name: &str) -> i64 {
 }
 
 async fn read_all(world: &World, queue: &TopicPlan) -> Option<Vec<Record>> {
-    let metadata = routing::metadata(Connection::to_any(world)).await?;
-    let topic = metadata.topics.iter().find(|found| found.name == Some(text(&topic_name(queue))))?;
-    let partition = (topic.topic_id, 0);
+    let partition = (*routing::any_metadata(world).await?.topics.get(&topic_name(queue))?, 0);
     let (mut leader, _) = routing::leader(world, partition).await?;
 
     let mut letters = Vec::new();

@@ -1,6 +1,7 @@
 //! Kafka clients, which send frames over the simulated network and show each response to the oracle.
 
 pub mod admin;
+mod batches;
 pub mod checks;
 mod connection;
 pub mod consumer;
@@ -8,12 +9,16 @@ mod cursor;
 pub mod dead_letters;
 mod divergence;
 pub mod forks;
+pub mod groups;
+pub mod load;
 pub mod log_dirs;
 pub mod offsets;
+pub mod operator;
 pub mod producer;
 pub mod queue;
 mod routing;
 pub mod transactions;
+pub mod wide_producer;
 
 use loggos_protocol::kafka::StrBytes;
 

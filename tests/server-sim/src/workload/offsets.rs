@@ -11,14 +11,13 @@ use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetFetchRequest};
 use super::connection::Connection;
 use super::routing::{self, Coordinator};
 use super::text;
+use crate::oracle::NO_OFFSET;
 use crate::plan::TopicPlan;
 use crate::world::World;
 
-const NO_OFFSET: i64 = -1;
-
 /// A group with the name of its topic.
 struct Group<'a> {
-    name: &'a str,
+    topic: &'a TopicPlan,
     last_sent: i64,
     acknowledged: i64,
     /// Commits without an acknowledgement, which may take effect at any later time.
@@ -26,11 +25,10 @@ struct Group<'a> {
 }
 
 pub async fn run(world: &World, topic: &TopicPlan) {
-    let mut group =
-        Group { name: &topic.name, last_sent: 0, acknowledged: NO_OFFSET, in_doubt: BTreeSet::new() };
+    let mut group = Group { topic, last_sent: 0, acknowledged: NO_OFFSET, in_doubt: BTreeSet::new() };
     loop {
         world.pause(50..300).await;
-        let Some(mut coordinator) = routing::coordinator(world, Coordinator::Group, group.name).await else {
+        let Some(mut coordinator) = routing::coordinator(world, Coordinator::Group, &topic.name).await else {
             continue;
         };
 
@@ -42,24 +40,46 @@ pub async fn run(world: &World, topic: &TopicPlan) {
     }
 }
 
+/// A group's offset for each of a topic's partitions.
+pub async fn fetch(
+    coordinator: &mut Connection<'_>,
+    group: &str,
+    topic: &TopicPlan,
+    requires_stable: bool,
+) -> Option<Vec<i64>> {
+    let partitions = OffsetFetchRequestTopic::default()
+        .with_name(text(&topic.name))
+        .with_partition_indexes((0..topic.partitions).collect());
+    let request = OffsetFetchRequest::default()
+        .with_group_id(text(group))
+        .with_topics(Some(vec![partitions]))
+        .with_require_stable(requires_stable);
+    let mut response = coordinator.call(7, &request).await?;
+
+    let mut results = response.topics.pop()?.partitions;
+    if response.error_code != 0 || results.iter().any(|result| result.error_code != 0) {
+        return None;
+    }
+    results.sort_by_key(|result| result.partition_index);
+    Some(results.iter().map(|result| result.committed_offset).collect())
+}
+
+pub fn commit_request(group: &str, topic: &TopicPlan, partition: i32, offset: i64) -> OffsetCommitRequest {
+    let partition =
+        OffsetCommitRequestPartition::default().with_partition_index(partition).with_committed_offset(offset);
+    let topic =
+        OffsetCommitRequestTopic::default().with_name(text(&topic.name)).with_partitions(vec![partition]);
+    OffsetCommitRequest::default().with_group_id(text(group)).with_topics(vec![topic])
+}
+
 impl Group<'_> {
     async fn check(&self, coordinator: &mut Connection<'_>) -> Option<()> {
-        let topic =
-            OffsetFetchRequestTopic::default().with_name(text(self.name)).with_partition_indexes(vec![0]);
-        let request =
-            OffsetFetchRequest::default().with_group_id(text(self.name)).with_topics(Some(vec![topic]));
-        let response = coordinator.call(7, &request).await?;
-        let result = response.topics.first()?.partitions.first()?;
-        if response.error_code != 0 || result.error_code != 0 {
-            return None;
-        }
-
-        let offset = result.committed_offset;
+        let offset = fetch(coordinator, &self.topic.name, self.topic, false).await?[0];
         let is_possible = offset == self.acknowledged || self.in_doubt.contains(&offset);
         assert!(
             is_possible,
             "group {} has committed {}, and server-{} says {offset}",
-            self.name, self.acknowledged, coordinator.broker
+            self.topic.name, self.acknowledged, coordinator.broker
         );
         Some(())
     }
@@ -68,10 +88,7 @@ impl Group<'_> {
         self.last_sent += 1;
         self.in_doubt.insert(self.last_sent);
 
-        let partition = OffsetCommitRequestPartition::default().with_committed_offset(self.last_sent);
-        let topic =
-            OffsetCommitRequestTopic::default().with_name(text(self.name)).with_partitions(vec![partition]);
-        let request = OffsetCommitRequest::default().with_group_id(text(self.name)).with_topics(vec![topic]);
+        let request = commit_request(&self.topic.name, self.topic, 0, self.last_sent);
         if coordinator.call(8, &request).await?.topics[0].partitions[0].error_code != 0 {
             return None;
         }

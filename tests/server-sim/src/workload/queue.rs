@@ -168,7 +168,7 @@ fn take_acquired(
     for batch in batches.filter(|batch| !batch.header.is_control()) {
         for record in batch::records(&batch).unwrap().map(Result::unwrap) {
             let offset = record.offset.raw();
-            oracle.committed(Sent::id_in(&record.value.unwrap()), offset);
+            oracle.committed(Sent::id_of(&record), offset);
             if let Some(held) = held.iter_mut().find(|held| held.offset == offset) {
                 held.acknowledgement = Acknowledgement::of(topic, offset);
                 oracle.binding(partition)?.deliver(offset);

@@ -1,10 +1,14 @@
-//! Finds leaders and coordinators. Any broker is asked, so the response may be stale. A broker's id is the
-//! number of its host.
+//! Finds leaders and coordinators. Any broker is asked, so the response may be stale.
 
-use loggos_protocol::kafka::messages::{FindCoordinatorRequest, MetadataRequest, MetadataResponse};
+use std::collections::BTreeMap;
+
+use loggos_protocol::kafka::messages::{BrokerId, FindCoordinatorRequest, MetadataRequest};
+use uuid::Uuid;
 
 use super::connection::Connection;
 use super::text;
+use crate::kernel::agenda::Host;
+use crate::kernel::network::host_at;
 use crate::oracle::PartitionId;
 use crate::world::World;
 
@@ -14,22 +18,80 @@ pub enum Coordinator {
     Transaction = 1,
 }
 
-pub async fn metadata(mut connection: Connection<'_>) -> Option<MetadataResponse> {
-    connection.call(12, &MetadataRequest::default().with_topics(None)).await
+/// What one broker knows of the cluster.
+pub struct Metadata {
+    /// The live brokers, by their ids.
+    pub brokers: BTreeMap<i32, Host>,
+    pub topics: BTreeMap<String, Uuid>,
+    pub partitions: Vec<Partition>,
+}
+
+#[derive(Debug)]
+pub struct Partition {
+    pub id: PartitionId,
+    pub leader: Option<Host>,
+    pub leader_epoch: i32,
+    /// Brokers' ids, since a broker that is down has no known host.
+    pub replicas: Vec<i32>,
+    pub in_sync: Vec<Host>,
+}
+
+impl Metadata {
+    pub fn partition(&self, id: PartitionId) -> Option<&Partition> {
+        self.partitions.iter().find(|partition| partition.id == id)
+    }
+}
+
+impl Partition {
+    pub const fn is_healthy(&self) -> bool {
+        self.leader.is_some() && self.in_sync.len() == self.replicas.len()
+    }
+}
+
+pub async fn metadata(world: &World, broker: Host) -> Option<Metadata> {
+    let response =
+        Connection::open(world, broker).call(12, &MetadataRequest::default().with_topics(None)).await?;
+    let brokers: BTreeMap<i32, Host> =
+        response.brokers.iter().map(|broker| (broker.node_id.0, host_at(&broker.host))).collect();
+    for (id, host) in &brokers {
+        world.oracle().note_broker(*id, *host);
+    }
+
+    let host_of = |id: &BrokerId| brokers.get(&id.0).copied();
+    let mut topics = BTreeMap::new();
+    let mut partitions = Vec::new();
+    // `__consumer_offsets` is only a placeholder, without replicas on disk.
+    for topic in response.topics.iter().filter(|topic| !topic.is_internal) {
+        topics.insert(topic.name.as_ref().unwrap().to_string(), topic.topic_id);
+        partitions.extend(topic.partitions.iter().map(|partition| Partition {
+            id: (topic.topic_id, partition.partition_index),
+            leader: host_of(&partition.leader_id),
+            leader_epoch: partition.leader_epoch,
+            replicas: partition.replica_nodes.iter().map(|id| id.0).collect(),
+            in_sync: partition.isr_nodes.iter().filter_map(host_of).collect(),
+        }));
+    }
+    Some(Metadata { brokers, topics, partitions })
+}
+
+pub async fn any_metadata(world: &World) -> Option<Metadata> {
+    metadata(world, world.pick(&world.members())).await
 }
 
 /// A connection to a partition's leader, and the leader's epoch.
-pub async fn leader(world: &World, (topic, number): PartitionId) -> Option<(Connection<'_>, i32)> {
-    let metadata = metadata(Connection::to_any(world)).await?;
-    let topic = metadata.topics.iter().find(|found| found.topic_id == topic)?;
-    let partition = topic.partitions.iter().find(|found| found.partition_index == number)?;
+pub async fn leader(world: &World, id: PartitionId) -> Option<(Connection<'_>, i32)> {
+    let metadata = any_metadata(world).await?;
+    let partition = metadata.partition(id)?;
 
-    Some((Connection::open(world, partition.leader_id.0.try_into().ok()?), partition.leader_epoch))
+    Some((Connection::open(world, partition.leader?), partition.leader_epoch))
 }
 
 pub async fn coordinator<'a>(world: &'a World, kind: Coordinator, key: &str) -> Option<Connection<'a>> {
     let request = FindCoordinatorRequest::default().with_key(text(key)).with_key_type(kind as i8);
     let response = Connection::to_any(world).call(3, &request).await?;
+    if response.error_code != 0 {
+        return None;
+    }
 
-    Some(Connection::open(world, response.node_id.0.try_into().ok()?))
+    Some(Connection::open(world, host_at(&response.host)))
 }

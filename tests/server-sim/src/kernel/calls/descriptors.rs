@@ -98,7 +98,7 @@ impl Caller<'_> {
     fn print(&mut self, bytes: &[u8]) {
         self.process.output += &String::from_utf8_lossy(bytes);
         while let Some((line, rest)) = self.process.output.split_once('\n') {
-            self.printed.push((self.process.host, line.to_owned()));
+            self.printed.push(line.to_owned());
             self.process.output = rest.to_owned();
         }
     }

@@ -18,7 +18,7 @@ use rand::rngs::SmallRng;
 use rustix::io::Errno;
 
 use super::Exit;
-use super::agenda::{Agenda, Host};
+use super::agenda::Agenda;
 use super::disk::{Disk, InodeId};
 use super::hardware::Hardware;
 use super::network::Network;
@@ -55,7 +55,7 @@ pub struct Caller<'a> {
     pub agenda: &'a mut Agenda,
     pub network: &'a mut Network,
     pub rng: &'a mut SmallRng,
-    pub printed: &'a mut Vec<(Host, String)>,
+    pub printed: &'a mut Vec<String>,
 }
 
 /// Whether a crash right after this call is likely to interrupt a change of several steps.
@@ -157,8 +157,8 @@ impl Caller<'_> {
             // Rust's runtime checks that the standard streams are open.
             SYS_poll if c == 0 => Ok(0),
 
-            // These tune or advise, and change no result.
-            SYS_setsockopt | SYS_fadvise64 | SYS_sched_yield | SYS_umask | SYS_fchmod => Ok(0),
+            // These change no result.
+            SYS_sched_yield | SYS_umask | SYS_fchmod => Ok(0),
             // Programs must do without these, as on an older Linux or in a sandbox.
             SYS_clone3 | SYS_rseq | SYS_getpriority | SYS_copy_file_range | SYS_sysinfo => {
                 Err(Errno::NOSYS.into())
@@ -181,7 +181,8 @@ impl Caller<'_> {
 
     /// Reads a `timespec`.
     fn duration_at(&self, address: u64) -> Duration {
-        Duration::new(self.process.memory.u64(address), self.process.memory.u32(address + 8))
+        let words = self.process.memory.words(address, 2);
+        Duration::new(words[0], words[1] as u32)
     }
 
     /// Makes this process's polling threads look at their descriptors again.

@@ -38,10 +38,13 @@ impl Caller<'_> {
             return Ok(0);
         }
 
+        // An `epoll_event` is packed: four bytes of events, and eight of the token.
+        let event = self.process.memory.read(event, 12);
+        let (events, token) = event.split_at(4);
         let interest = Interest {
             target: Rc::downgrade(&self.process.description(descriptor)?),
-            events: self.process.memory.u32(event) as i32 | libc::EPOLLERR | libc::EPOLLHUP,
-            token: self.process.memory.u64(event + 4),
+            events: i32::from_ne_bytes(events.try_into().unwrap()) | libc::EPOLLERR | libc::EPOLLHUP,
+            token: u64::from_ne_bytes(token.try_into().unwrap()),
             reported: None,
         };
         interests.borrow_mut().insert(descriptor as i32, interest);
@@ -57,7 +60,9 @@ impl Caller<'_> {
         let mut next_turn = deadline;
         let mut ready = Vec::new();
         for interest in interests.borrow_mut().values_mut() {
+            let is_old = |edges| interest.events & libc::EPOLLET != 0 && interest.reported == Some(edges);
             let (events, edges) = match interest.target.upgrade().as_deref() {
+                Some(Description::Socket(id)) if is_old(self.network.sockets[*id].edges) => continue,
                 Some(Description::Socket(id)) => {
                     (self.network.readiness(*id), self.network.sockets[*id].edges)
                 }
@@ -73,8 +78,7 @@ impl Caller<'_> {
             };
 
             let events = events & interest.events;
-            let is_old_edge = interest.events & libc::EPOLLET != 0 && interest.reported == Some(edges);
-            if events == 0 || is_old_edge || ready.len() == count {
+            if events == 0 || is_old(edges) || ready.len() == count {
                 continue;
             }
 

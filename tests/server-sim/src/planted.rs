@@ -14,10 +14,12 @@ fn find(bug: &'static str, can_show: impl Fn(&Plan) -> bool, symptoms: &[&str]) 
     let is_strict = |plan: &Plan| {
         plan.topics.iter().all(|topic| topic.flush != Flush::Lazy && topic.cleanup == Cleanup::Never)
     };
-    // Further log directories make a run slower, and no bug needs them. A copy has no idempotent producers.
+    // Further log directories, a life and a load make a run slower, and no bug needs them. A copy has no
+    // idempotent producers.
     let worlds = (0..)
         .map(|seed| World::new(seed, false))
         .filter(|world| !world.plan.layout.has_several_log_dirs())
+        .filter(|world| world.plan.life.is_empty() && world.plan.load.is_none())
         .filter(|world| world.plan.topics.iter().all(|topic| !topic.is_copy))
         .filter(|world| is_strict(&world.plan) && can_show(&world.plan));
 
@@ -35,22 +37,26 @@ fn find(bug: &'static str, can_show: impl Fn(&Plan) -> bool, symptoms: &[&str]) 
 }
 
 #[test]
+#[ignore = "make planted"]
 fn a_batch_that_is_never_served_is_found() {
-    find("WithholdsLargeBatches", |plan| plan.servers == 1, &["gets no records"]);
+    find("WithholdsLargeBatches", |plan| plan.founders == 1, &["gets no records"]);
 }
 
 #[test]
+#[ignore = "make planted"]
 fn a_batch_that_overtakes_another_is_found() {
-    let can_show = |plan: &Plan| plan.servers == 1 && plan.faults == [Fault::FullDisk];
+    let can_show = |plan: &Plan| plan.founders == 1 && plan.faults == [Fault::FullDisk];
     find("IgnoresRefusedBatches", can_show, &["the oldest batch", "overtaken"]);
 }
 
 #[test]
+#[ignore = "make planted"]
 fn an_acknowledgement_before_the_flush_is_found() {
-    find("CountsSentRecords", |plan| plan.servers == 3, &["but flushed on"]);
+    find("CountsSentRecords", |plan| plan.founders == 3, &["but flushed on"]);
 }
 
 #[test]
+#[ignore = "make planted"]
 fn trust_in_a_replaced_directory_is_found() {
     let can_show = |plan: &Plan| plan.faults == [Fault::CopiedDirectory];
     find("TrustsAnyDirectory", can_show, &["has changed", "gone back"]);

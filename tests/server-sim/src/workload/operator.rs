@@ -1,0 +1,112 @@
+//! An operator, who runs the binary's own commands on a machine of their own, and reads the HTTP ports.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::connection::{Connection, PORT};
+use super::routing;
+use crate::cluster::Version;
+use crate::kernel::Exit;
+use crate::kernel::agenda::Host;
+use crate::kernel::network::{address_of, host_at, name_of};
+use crate::servers::{self, HTTP_PORT};
+use crate::world::{LIVENESS_TIMEOUT, World};
+
+/// A retirement may first wait for a fault to end, and then copies every replica.
+const RETIREMENT_TIMEOUT: Duration = LIVENESS_TIMEOUT.saturating_mul(2);
+
+/// Runs a command of `loggos`, and has a result if it exits with 0.
+async fn run(world: &World, arguments: &str) -> Option<()> {
+    let host = world.plan.operator_host();
+    world.note(format_args!("the operator runs: loggos {arguments}"));
+    world.kernel().start(host, servers::command(Version::Current, arguments));
+    world.until(|| !world.is_running(host)).await;
+
+    let exit = world.kernel().machines[host].exit.take();
+    world.note(format_args!("the operator's command has ended with {exit:?}"));
+    assert_ne!(exit, Some(Exit::Code(2)), "`loggos {arguments}` is refused as wrong usage");
+    (exit == Some(Exit::Code(0))).then_some(())
+}
+
+/// Repeats `loggos broker retire` until it says that the machine may go.
+pub async fn retire(world: &World, host: Host) {
+    let broker = world.oracle().broker_of(host);
+    let retired = world.retry(async || {
+        let admitted = world.cluster().admitted();
+        let other = world.pick(&admitted);
+        let addresses =
+            format!("--bootstrap {}:{PORT} --http {}:{HTTP_PORT}", name_of(other), address_of(other));
+
+        let retired = run(world, &format!("broker retire {broker} {addresses}")).await;
+        // The controller forgets a broker that is empty and long gone, so there may be nothing left to do.
+        if retired.is_none() && !world.members().contains(&host) && whole_ensemble(world).await.is_some() {
+            return is_empty(world, host).await.then_some(());
+        }
+        retired
+    });
+    world.require("a retirement", RETIREMENT_TIMEOUT, retired).await;
+}
+
+/// Whether any member knows that a broker has no replica. The others' metadata may lag.
+async fn is_empty(world: &World, host: Host) -> bool {
+    let broker = world.oracle().broker_of(host);
+    for member in world.members() {
+        let Some(metadata) = routing::metadata(world, member).await else { continue };
+        if metadata.partitions.iter().all(|partition| !partition.replicas.contains(&broker)) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Checks a server whose machine may go. The balancer would soon repair what a retirement has left, so this
+/// must follow at once. No fault may be under way.
+pub async fn check_retirement(world: &World, host: Host) {
+    assert!(is_empty(world, host).await, "server-{host} has retired, but still has replicas");
+}
+
+/// Has a result if `loggos health --can-stop` would pass on this server.
+pub async fn can_stop(world: &World, host: Host) -> Option<()> {
+    get(world, host, "/readyz/can-stop").await.map(drop)
+}
+
+/// Has a result if all members are in sync, and each lists the same ensemble: them, with an odd number of
+/// voters that is as high as can be.
+pub async fn whole_ensemble(world: &World) -> Option<()> {
+    if world.cluster().is_private {
+        return Some(());
+    }
+
+    let members = world.members();
+    let voters = if members.len().is_multiple_of(2) { members.len() - 1 } else { members.len() };
+    for host in &members {
+        get(world, *host, "/readyz/in-sync").await?;
+        let status: Value = serde_json::from_str(&get(world, *host, "/commands/status").await?).unwrap();
+        let listed = status["members"].as_array().unwrap();
+
+        let mut hosts: Vec<Host> = listed.iter().map(|one| host_at(one["peer"].as_str().unwrap())).collect();
+        hosts.sort_unstable();
+        if hosts != members || listed.iter().filter(|one| one["role"] == "voter").count() != voters {
+            world.note(format_args!("server-{host} lists the ensemble {}", status["members"]));
+            return None;
+        }
+    }
+    Some(())
+}
+
+/// The body of a response with the status 200.
+async fn get(world: &World, host: Host, path: &str) -> Option<String> {
+    let mut connection = Connection::to_port(world, host, HTTP_PORT);
+    // `/readyz/can-stop` takes up to 1.5 s.
+    connection.timeout = Duration::from_secs(3);
+    connection.write(format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", address_of(host)).as_bytes()).await?;
+
+    let response = String::from_utf8(connection.read_to_end().await?).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    if head.split(' ').nth(1) != Some("200") {
+        world.note(format_args!("{path} of server-{host}: {}", body.trim_end()));
+        return None;
+    }
+    Some(body.to_owned())
+}
