@@ -79,7 +79,7 @@ class Network:
 class Host:
     """A machine with one shell, whose last background job is its server."""
 
-    def __init__(self, network, name):
+    def __init__(self, network, name, has_own_mounts=False):
         number = next(network.numbers)
         self.network = network
         self.name = name
@@ -90,8 +90,9 @@ class Host:
         sh(f"mkdir {self.disk} && mount -t tmpfs -o size=800m disk {self.disk}")
 
         variables = {"PATH": f"{network.root}:{os.environ['PATH']}", "HOME": self.disk, "NO_COLOR": "1"}
+        namespaces = ["--net", "--uts", "--mount"] if has_own_mounts else ["--net", "--uts"]
         self.shell = subprocess.Popen(
-            ["unshare", "--net", "--uts", "bash"], stdin=subprocess.PIPE, cwd=self.disk, env=variables, text=True, bufsize=1
+            ["unshare", *namespaces, "bash"], stdin=subprocess.PIPE, cwd=self.disk, env=variables, text=True, bufsize=1
         )
         self.must("ip link set lo up")
         sh(f"ip link add v{number} up master lan type veth peer name eth0 netns {self.shell.pid}")

@@ -1,4 +1,4 @@
-//! Runs the programs in `tests/procedures`: the guides to production and its procedures, on named hosts. Needs root.
+//! Runs the programs in `tests/procedures`, which follow the guides on named hosts. Needs root.
 
 use std::process::Command;
 
