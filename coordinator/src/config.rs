@@ -233,9 +233,6 @@ impl CoordinatorOptions {
             election_min: self.lease,
             election_max: self.lease * 5 / 3,
             replace_after: self.replace_after,
-            // Brokers rely on a `sync` for a while, even after this server has stepped down. The next leader
-            // must be able to bound the time of the last one (`driver/sessions`).
-            lease_reads: false,
             // With `reconfig` the operator decides who votes.
             grows_to: if self.reconfig { 0 } else { self.grow_to },
             ..default

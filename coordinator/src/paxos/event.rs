@@ -312,8 +312,6 @@ pub struct Options {
     pub keep_bytes: usize,
     /// The longest measured round trip by which timeouts are stretched; zero keeps them as they are.
     pub round_trip_max: Duration,
-    /// Whether read barriers may use the lease.
-    pub lease_reads: bool,
     /// A caught-up learner replaces a voter that has been silent for this long.
     pub replace_after: Duration,
     /// Whether caught-up learners become voters by themselves (1 to 3, 3 to 5), and replace a dead voter of
@@ -346,7 +344,6 @@ impl Default for Options {
             keep_slots: 4096,
             keep_bytes: 4 * 1024 * 1024,
             round_trip_max: Duration::from_secs(1),
-            lease_reads: true,
             replace_after: Duration::from_secs(3 * 3600),
             auto_promote: true,
             grows_to: 5,

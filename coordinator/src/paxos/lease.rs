@@ -1,5 +1,5 @@
-//! Leader leases. Choosing a value never depends on them: a lease protects reads that skip the quorum, and
-//! keeps elections from disturbing a healthy leader.
+//! Leader leases. Choosing a value never depends on them: a lease lets the leader confirm keep-alives
+//! without a round of heartbeats, and keeps elections from disturbing a healthy leader.
 //!
 //! An acceptor that hears a leader at ballot b promises to grant no other server's prepare or pre-vote for
 //! the time L *from receipt, on its own clock*. The leader may rely on that for L, less the allowed clock
@@ -162,8 +162,8 @@ impl LeaderLease {
         least
     }
 
-    /// Until when reads may rely on the lease. Every membership that governs an open slot must have granted
-    /// it, by servers whose clocks are trusted.
+    /// Until when the leader may rely on the lease. Every membership that governs an open slot must have
+    /// granted it, by servers whose clocks are trusted.
     pub fn lease_until<'a>(
         &self,
         configs: impl Iterator<Item = &'a std::sync::Arc<Config>>,

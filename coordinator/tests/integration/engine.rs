@@ -190,29 +190,23 @@ fn a_server_that_slept_fetches_what_it_missed() {
 
 #[test]
 fn reads_anywhere_see_all_that_was_chosen_before() {
-    for lease_reads in [true, false] {
-        let mut ensemble = Ensemble::of(3);
-        ensemble.options.lease_reads = lease_reads;
-        for server in 1..=3 {
-            ensemble.crash(id(server));
-            ensemble.start(id(server));
-        }
-        let leader = ensemble.elect();
-        ensemble.run(Duration::from_millis(200));
-        ensemble.propose(leader, "a");
-        ensemble.until("chosen", |ensemble| ensemble.entries(leader) == ["a"]);
-        for server in 1..=3 {
-            ensemble.feed(id(server), Event::Read(ReadId(1)));
-            ensemble.feed(id(server), Event::Read(ReadId(2)));
-            ensemble.until("read", |ensemble| ensemble.nodes[&id(server)].reads.len() == 2);
-            assert!(ensemble.nodes[&id(server)].reads.values().all(|ready| *ready));
-            assert_eq!(ensemble.entries(id(server)), ["a"]);
-        }
+    let mut ensemble = Ensemble::of(3);
+    let leader = ensemble.elect();
+    ensemble.run(Duration::from_millis(200));
+    ensemble.propose(leader, "a");
+    ensemble.until("chosen", |ensemble| ensemble.entries(leader) == ["a"]);
+
+    for server in 1..=3 {
+        ensemble.feed(id(server), Event::Read(ReadId(1)));
+        ensemble.feed(id(server), Event::Read(ReadId(2)));
+        ensemble.until("read", |ensemble| ensemble.nodes[&id(server)].reads.len() == 2);
+        assert!(ensemble.nodes[&id(server)].reads.values().all(|ready| *ready));
+        assert_eq!(ensemble.entries(id(server)), ["a"]);
     }
 }
 
 #[test]
-fn an_isolated_leader_serves_no_read_once_another_may_lead() {
+fn an_isolated_leader_serves_no_read_even_under_its_lease() {
     let mut ensemble = Ensemble::of(3);
     let old = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
@@ -230,8 +224,8 @@ fn an_isolated_leader_serves_no_read_once_another_may_lead() {
     ensemble.feed(old, Event::Read(ReadId(9999)));
     ensemble.run(LONG);
     let reads = &ensemble.nodes[&old].reads;
-    assert!(!reads[&ReadId(9999)]);
-    assert!(reads[&ReadId(1)], "the lease still held right after the partition");
+    assert_eq!(reads.len() as u64, read + 1, "every read gets a response");
+    assert!(reads.values().all(|ready| !ready), "{reads:?}");
 }
 
 #[test]
@@ -354,7 +348,6 @@ fn a_leader_trusts_no_lease_of_servers_whose_clocks_were_set() {
     assert_eq!(ensemble.leader(), Some(leader));
     assert_eq!(ensemble.status(leader).lease_until, Some(Default::default()));
     ensemble.feed(leader, Event::Read(ReadId(1)));
-    assert!(ensemble.nodes[&leader].reads.is_empty(), "a round has to confirm it");
     ensemble.run(Duration::from_millis(10));
     assert!(ensemble.nodes[&leader].reads[&ReadId(1)]);
 }

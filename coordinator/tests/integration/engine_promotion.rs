@@ -105,7 +105,7 @@ fn a_learner_whose_fetches_take_longer_than_a_heartbeat_gets_its_vote_under_load
 /// Each read barrier begins a round of heartbeats, and brokers send them more often than heartbeats are due.
 #[test]
 fn a_replaced_server_gets_its_vote_under_steady_reads() {
-    let mut ensemble = replacing(Options { lease_reads: false, ..Options::default() });
+    let mut ensemble = replacing(Options::default());
     ensemble.start(id(4));
     for read in 0..100 {
         ensemble.feed(id(2), Event::Read(ReadId(read)));

@@ -228,8 +228,7 @@ fn learners_that_keep_up_with_a_steady_load_become_voters() {
 #[test]
 fn a_leader_whose_disk_stalls_under_steady_reads_transfers_its_leadership() {
     let members = (1..=3).map(|n| member(n, Role::Voter)).collect();
-    let options = Options { lease_reads: false, ..Options::default() };
-    let mut ensemble = Ensemble::with(members, options, Mutations::NONE);
+    let mut ensemble = Ensemble::with(members, Options::default(), Mutations::NONE);
     ensemble.elect_this(id(1));
     ensemble.nodes.get_mut(&id(1)).unwrap().stalled = true;
     ensemble.propose(id(1), "a");

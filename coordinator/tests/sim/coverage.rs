@@ -25,7 +25,7 @@ seen! {
     VotesWithoutSpace, SnapshotWithoutSpace, PieceWithoutSpace, DiskLoss, Pause, ClockDrift, ClockBeyondBound, ClockJump, WallJump,
     // Situations of the ensemble.
     Election, Canvass, CanvassRejected, Transfer, Rejected, NoopFilled, Recovered, CertainAgain, ReadIndexRead,
-    LeaseRead, ReadRejected, SnapshotTaken, SnapshotTransferred, SnapshotBroken, SnapshotInterrupted, CaughtUpByLog,
+    ReadRejected, SnapshotTaken, SnapshotTransferred, SnapshotBroken, SnapshotInterrupted, CaughtUpByLog,
     ConfigChosen, Joined, Promoted, Replaced, GrewTo3, GrewTo5, ShrankTo3, ChangeRejected, WitnessVoted, Touched, Repaired,
     // Situations of clients.
     SessionOpened, SessionMoved, SessionExpired, SessionClosed, Written, MultiWritten, ReadLocally, SyncRead,

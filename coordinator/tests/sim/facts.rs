@@ -203,8 +203,6 @@ pub struct Facts {
     pub lost: BTreeSet<(ServerId, Slot, Ballot)>,
     /// The leases that leaders rely on.
     pub leases: BTreeMap<ServerId, Lease>,
-    /// Whether fresh reads may rely on leases.
-    pub lease_reads: bool,
     /// Until when a session was promised to live.
     pub safe_until: BTreeMap<SessionId, True>,
     /// When each node's data changed.
@@ -231,7 +229,6 @@ impl Facts {
             promised: BTreeMap::new(),
             lost: BTreeSet::new(),
             leases: BTreeMap::new(),
-            lease_reads: true,
             safe_until: BTreeMap::new(),
             changes: BTreeMap::new(),
             changes_upto: Slot::ZERO,
@@ -323,11 +320,6 @@ impl Facts {
                 || voters.iter().filter(may_vote).count() >= majority(voters.len())
         };
         own.find(|(ballot, votes)| matters(ballot, votes)).map(|(ballot, _)| *ballot)
-    }
-
-    /// Whether fresh reads must be fresh: leases are not used, or the clocks are good enough for them.
-    pub fn reads_trusted(&self) -> bool {
-        self.clocks_bounded || !self.lease_reads
     }
 
     /// Records what a slot's entries changed; false if that is known already.

@@ -100,7 +100,7 @@ pub fn check(facts: &Facts, history: &[Operation]) -> Result<(), Violation> {
             _ => return Err(Violation::WrongReplyKind { operation: Box::new(operation.clone()) }),
         }
     }
-    real_time(facts, history)
+    real_time(history)
 }
 
 fn state_at(replay: &Replay, zxid: Zxid) -> Result<&Reference, Violation> {
@@ -110,7 +110,7 @@ fn state_at(replay: &Replay, zxid: Zxid) -> Result<&Reference, Violation> {
 
 /// An operation that completed before another began precedes it: strictly among writes, weakly among fresh
 /// reads and writes.
-fn real_time(facts: &Facts, history: &[Operation]) -> Result<(), Violation> {
+fn real_time(history: &[Operation]) -> Result<(), Violation> {
     let mut ends: Vec<(u64, Zxid)> = history
         .iter()
         .filter(|operation| operation.number.is_some())
@@ -132,7 +132,7 @@ fn real_time(facts: &Facts, history: &[Operation]) -> Result<(), Violation> {
             &operation.request,
             Request::Get { fresh: true, .. } | Request::Children { fresh: true, .. }
         );
-        let holds = if write { *zxid > known } else { !fresh || !facts.reads_trusted() || *zxid >= known };
+        let holds = if write { *zxid > known } else { !fresh || *zxid >= known };
         ensure(holds, || Violation::NotInRealTimeOrder {
             operation: Box::new(operation.clone()),
             zxid: known,

@@ -34,9 +34,9 @@ impl Judge {
         if self.trace {
             self.print(seen);
         }
-        if let Observation::Stepped { server, event, actions, before, after, .. } = seen {
+        if let Observation::Stepped { server, actions, before, after, .. } = seen {
             self.note_proposals(*server, actions);
-            self.count_step(event, actions);
+            self.count_step(actions);
             if before.uncertain && !after.uncertain {
                 self.coverage.count(Seen::CertainAgain);
             }
@@ -92,7 +92,7 @@ impl Judge {
         }
     }
 
-    fn count_step(&mut self, event: &Event, actions: &[Action]) {
+    fn count_step(&mut self, actions: &[Action]) {
         for action in actions {
             match action {
                 Action::Send(envelope) => match &envelope.message {
@@ -105,9 +105,6 @@ impl Judge {
                     }
                     _ => {}
                 },
-                Action::ReadReady(_) if matches!(event, Event::Read(_)) => {
-                    self.coverage.count(Seen::LeaseRead)
-                }
                 Action::ReadReady(_) => self.coverage.count(Seen::ReadIndexRead),
                 Action::ReadRejected(_) => self.coverage.count(Seen::ReadRejected),
                 _ => {}

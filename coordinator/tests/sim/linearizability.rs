@@ -10,11 +10,11 @@ use crate::workload::{Operation, REGISTERS};
 
 /// The operations on one register. A multi that succeeded, or may have, counts as the set in it, its check
 /// made.
-fn entries(register: &str, history: &[Operation], trust_reads: bool) -> Vec<Entry> {
-    history.iter().filter_map(|operation| entry(register, operation, trust_reads)).collect()
+fn entries(register: &str, history: &[Operation]) -> Vec<Entry> {
+    history.iter().filter_map(|operation| entry(register, operation)).collect()
 }
 
-fn entry(register: &str, operation: &Operation, trust_reads: bool) -> Option<Entry> {
+fn entry(register: &str, operation: &Operation) -> Option<Entry> {
     let response = operation.completed.as_ref().map(|(_, response, _)| response);
     let call = match &operation.request {
         Request::Write(Write::Create { path, data, .. }) if path == register => Call::Create(data.clone()?),
@@ -22,7 +22,7 @@ fn entry(register: &str, operation: &Operation, trust_reads: bool) -> Option<Ent
             Call::Set { value: data.clone()?, version: *version }
         }
         Request::Write(Write::Multi(parts)) => return multi(register, operation, parts),
-        Request::Get { path, fresh: true, .. } if path == register && trust_reads => Call::Get,
+        Request::Get { path, fresh: true, .. } if path == register => Call::Get,
         _ => return None,
     };
     let observed = match response {
@@ -66,10 +66,10 @@ fn multi(register: &str, operation: &Operation, parts: &[Write]) -> Option<Entry
 ///
 /// # Errors
 /// The register whose history has no order.
-pub fn check(history: &[Operation], trust_reads: bool) -> Result<usize, Violation> {
+pub fn check(history: &[Operation]) -> Result<usize, Violation> {
     let mut undecided = 0;
     for register in REGISTERS {
-        let entries = entries(register, history, trust_reads);
+        let entries = entries(register, history);
         match search(&entries) {
             Verdict::Linearizable => {}
             Verdict::Undecided => undecided += 1,

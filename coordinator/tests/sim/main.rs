@@ -127,9 +127,7 @@ fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
         let broken = |rule| move |violation| Broken::new(rule, &violation);
         history::check(&world.judge.facts, &world.workload.history)
             .map_err(broken("replies are as the log says"))?;
-        let trusted = world.judge.facts.reads_trusted();
-        linearizability::check(&world.workload.history, trusted)
-            .map_err(broken("registers are linearizable"))?;
+        linearizability::check(&world.workload.history).map_err(broken("registers are linearizable"))?;
         Ok(())
     });
     (world.judge.coverage, outcome)

@@ -135,8 +135,11 @@ impl Plan {
                 batch_entries: rng.random_range(1..8),
                 snapshot_entries: rng.random_range(20..300),
                 keep_slots: [0, 3, 30][rng.random_range(0..3)],
-                lease_reads: rng.random_bool(0.7),
-                replace_after: Duration::from_secs(rng.random_range(3..8)),
+                replace_after: {
+                    // Without this spare draw, every pinned seed would get another plan.
+                    rng.random::<u64>();
+                    Duration::from_secs(rng.random_range(3..8))
+                },
                 auto_promote: rng.random_bool(0.9),
                 ..Options::default()
             },

@@ -120,7 +120,7 @@ impl Leadership {
         }
     }
 
-    /// Until when reads may rely on the lease.
+    /// Until when this leader may rely on its lease.
     pub fn lease_until(&self, configs: &ConfigHistory, learner: &Learner, options: &Options) -> Moment {
         self.leader_lease.lease_until(configs.open(learner.chosen_upto()), options)
     }

@@ -14,7 +14,7 @@
 //! | `reconfiguration` | membership changes |
 //! | `promotion` | automatic membership changes, and why a member has no vote |
 //! | `member_state` | each member's lag and silence, for health checks |
-//! | `read_barrier` | linearizable reads, by lease or read index |
+//! | `read_barrier` | linearizable reads, by read index |
 //! | `keep_alive` | session keep-alives on their way to the leader |
 //! | `restart` | acceptor and learner rebuilt from the ledger |
 //! | `outputs` | the end of every step: writes, messages that waited for them, chosen values |

@@ -1,8 +1,12 @@
 //! Read barriers: the slot that must be applied before a read sees all writes acknowledged before it began.
 //!
-//! The leader knows it at once while its lease holds, and otherwise once majorities have acknowledged a round
-//! of heartbeats *begun after the read*. A follower requests it from the leader, and waits until it has
-//! applied that slot. Many reads share one round and one request.
+//! The leader knows it once majorities have acknowledged a round of heartbeats *begun after the read*. A
+//! follower requests it from the leader, and waits until it has applied that slot. Many reads share one round
+//! and one request.
+//!
+//! The leader's lease does not replace that round. Brokers rely on a `sync` for a while, even after this
+//! server has stepped down, so the next leader must be able to bound the time of the last one
+//! (`driver/sessions`).
 
 use std::collections::BTreeMap;
 
@@ -89,10 +93,7 @@ impl Engine {
 
     fn admit_reader(&mut self, step: &mut Step<'_>, reader: Reader) {
         let Phase::Leader(leading) = &mut self.state else { return };
-        let lease = leading.lease_until(&self.configs, &self.learner, &self.options);
-        if leading.started && self.options.lease_reads && step.at() < lease {
-            respond(reader, self.learner.chosen_upto(), step.actions, &self.addressing);
-        } else if leading.barriers.waiting.len() >= READS_LIMIT {
+        if leading.barriers.waiting.len() >= READS_LIMIT {
             reject(reader, step.actions, &self.addressing);
         } else {
             leading.barriers.waiting.push(reader);

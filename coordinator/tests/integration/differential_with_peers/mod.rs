@@ -1,5 +1,5 @@
 //! The same random operations on a server of ours and on a real ZooKeeper: results, stats, errors, events and
-//! their order must be equal, but for what docs/internals/registry.md lists as deliberate.
+//! their order must be equal, but for what docs/reference/zookeeper-compatibility.md lists as deliberate.
 //!
 //! `LOGGOS_DIFFERENTIAL_SEEDS=N` runs N seeds, or a range `A..B`;
 //! `LOGGOS_DIFFERENTIAL_SEED=S` runs that one alone, and prints every step. Skipped where there is no Java or

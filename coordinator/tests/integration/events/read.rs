@@ -5,20 +5,15 @@ use super::fixture::*;
 const READ: ReadId = ReadId(7);
 
 #[test]
-fn a_leader_with_a_lease_serves_a_read_at_once() {
-    let mut server = Server::leader();
-    assert_eq!(server.step(Event::Read(READ)), [Action::ReadReady(READ)]);
-}
+fn a_leader_waits_for_a_later_round_with_or_without_a_lease() {
+    for mut server in [Server::leader(), Server::new_leader()] {
+        let round = broadcast(Message::Heartbeat(server.heartbeat(OURS, 2, 1, 1)));
+        assert_eq!(server.step(Event::Read(READ)), round);
 
-#[test]
-fn a_leader_without_a_lease_waits_for_a_later_round() {
-    let mut server = Server::new_leader();
-    assert_eq!(
-        server.step(Event::Read(READ)),
-        broadcast(Message::Heartbeat(server.heartbeat(OURS, 2, 1, 1)))
-    );
-    assert_eq!(server.receive(2, Message::HeartbeatAck(server.ack(OURS, 1, 1))), []);
-    assert_eq!(server.receive(2, Message::HeartbeatAck(server.ack(OURS, 2, 1))), [Action::ReadReady(READ)]);
+        assert_eq!(server.receive(2, Message::HeartbeatAck(server.ack(OURS, 1, 1))), []);
+        let actions = server.receive(2, Message::HeartbeatAck(server.ack(OURS, 2, 1)));
+        assert_eq!(actions, [Action::ReadReady(READ)]);
+    }
 }
 
 #[test]

@@ -180,8 +180,11 @@ fn only_a_leader_takes_forwarded_entries() {
 fn only_a_leader_gives_a_read_index() {
     let request = Message::ReadIndex { id: 4 };
     assert_eq!(Server::follower().receive(3, request.clone()), [send(3, Message::ReadIndexNo { id: 4 })]);
+
+    let mut leader = Server::leader();
+    assert_eq!(leader.receive(3, request), broadcast(Message::Heartbeat(leader.heartbeat(OURS, 2, 1, 1))));
     assert_eq!(
-        Server::leader().receive(3, request),
+        leader.receive(2, Message::HeartbeatAck(leader.ack(OURS, 2, 1))),
         [send(3, Message::ReadIndexOk { id: 4, slot: slot(1) })]
     );
 }

@@ -1,7 +1,6 @@
 //! I16: a read that must be fresh sees every write acknowledged, anywhere, before it was requested.
 //!
-//! Source: linearizability, Herlihy and Wing (1990). If leases are used under clocks beyond the bound, reads
-//! may be stale, and nothing is checked.
+//! Source: linearizability, Herlihy and Wing (1990). It holds whatever the clocks do.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +22,7 @@ impl Invariant for Rule {
         "I16 fresh reads see what was acknowledged"
     }
 
-    fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
+    fn check(&mut self, _: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
             Observation::Acknowledged { slot } => {
                 self.acknowledged = self.acknowledged.max(*slot);
@@ -37,7 +36,7 @@ impl Invariant for Rule {
                 let Some(needed) = self.open.remove(&(*server, *read)) else {
                     return Err(Violation::UnknownRead { server: *server, read: *read });
                 };
-                ensure(*applied >= needed || !facts.reads_trusted(), || Violation::StaleRead {
+                ensure(*applied >= needed, || Violation::StaleRead {
                     server: *server,
                     read: *read,
                     applied: *applied,
