@@ -22,9 +22,9 @@ const BUGS: &[(Mutation, &str, u64)] = &[
     (Mutation::CorruptionCountsAsEmpty, "I13", 1),
     (Mutation::RejoinAfterOneInstance, "I1", 0),
     (Mutation::NoPhaseOneAtNewVoters, "I4", 0),
-    (Mutation::LeaseFromReceipt, "I14", 17),
+    (Mutation::LeaseFromReceipt, "I14", 18),
     (Mutation::NoWaitAfterRestart, "I15", 2),
-    (Mutation::LeaseKeptDuringTransfer, "I14", 18),
+    (Mutation::LeaseKeptDuringTransfer, "I14", 27),
     (Mutation::AcceptBelowPromise, "I2", 5),
     (Mutation::ServerIdReused, "I12", 2),
 ];
