@@ -158,9 +158,11 @@ soak-with-release: soak-runner
 	$(LAST_RELEASE) $(SOAK) soak
 
 # The server simulation searches for each of its planted bugs. It shares the soak's build.
+PLANTED := $(CARGO) test --profile soak -p loggos -p loggos-server-sim --lib -- --ignored planted::
 planted:
 	$(CARGO) build --profile soak -p loggos
-	$(CARGO) test --profile soak -p loggos -p loggos-server-sim --lib -- --ignored --show-output planted::
+	$(PLANTED) --list | grep -q ': test$$' || { echo "make $@ has no test on this platform" >&2; exit 1; }
+	$(PLANTED) --show-output
 
 # These are gates: a test that lacks a client or a privilege fails instead of being skipped.
 interop upgrades chaos failover: export LOGGOS_SKIPS_FAIL ?= true

@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 /// On the root disk.
 pub const DATA_DIR: &str = "/data";
 pub const DEFAULT_LOG_DIR: &str = "/data/broker";
+pub const COORDINATOR_DIR: &str = "/data/coordinator";
 const LOG_MOUNTS: [&str; 3] = ["/disk-0", "/disk-1", "/disk-2"];
 const JOURNAL_MOUNT: &str = "/journal";
 

@@ -33,6 +33,7 @@ pub enum Fault {
     CopiedDirectory,
     RestoredSnapshot,
     FlippedBit,
+    UnusableCoordinator,
     StoreOutage,
     EmptyDirectory,
     MissingDirectory,
@@ -62,8 +63,14 @@ impl Fault {
     ];
 
     /// A cluster survives these on one server at a time.
-    const OF_ONE_REPLICA: [Self; 5] =
-        [Self::WrongClock, Self::EmptyDisk, Self::CopiedDirectory, Self::RestoredSnapshot, Self::FlippedBit];
+    const OF_ONE_REPLICA: [Self; 6] = [
+        Self::WrongClock,
+        Self::EmptyDisk,
+        Self::CopiedDirectory,
+        Self::RestoredSnapshot,
+        Self::FlippedBit,
+        Self::UnusableCoordinator,
+    ];
 
     /// How many servers it takes, and so whether a cluster that grows or shrinks can suffer it now.
     pub fn servers_min(self) -> usize {

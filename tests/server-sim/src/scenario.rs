@@ -43,8 +43,8 @@ async fn course(world: &World) {
     assert!(world.cluster().is_upgraded());
 
     checks::await_moves(world).await;
+    checks::commit_transactions(world).await;
     checks::read_everything(world).await;
-    checks::check_transactional_offsets(world).await;
     checks::check_compaction(world).await;
     checks::settle_groups(world).await;
     checks::await_expiry(world).await;
@@ -53,6 +53,7 @@ async fn course(world: &World) {
     checks::wake_waiting_fetches(world).await;
     checks::probe_divergence(world).await;
     forks::replace_sources(world).await;
+    checks::check_removals(world);
 }
 
 async fn create_topics(world: &World) {

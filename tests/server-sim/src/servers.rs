@@ -91,12 +91,13 @@ fn membership_arguments(world: &World, host: Host) -> String {
 
 /// The binary of the last release, if the test is given one.
 fn released_binary() -> Option<PathBuf> {
-    std::env::var_os("LOGGOS_RELEASED_BINARY").map(PathBuf::from)
+    std::env::var_os("LOGGOS_RELEASED_BINARY").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 /// Lets a new server begin on the last release, or not.
 pub fn draw_version(world: &World, host: Host) {
-    if released_binary().is_some() && !world.one_in(3) {
+    // A release has no planted bugs.
+    if released_binary().is_some() && world.plan.planted_bug.is_none() && !world.one_in(3) {
         world.cluster().servers[host].version = Version::Released;
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::num::NonZeroUsize;
+use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -48,7 +49,16 @@ impl Options {
         let budget = Duration::try_from_secs_f64(minutes * 60.0).map_err(|_| invalid("MINUTES"))?;
         let jobs = variable("JOBS")?.unwrap_or(default_jobs).get();
         let profile = variable("PROFILE")?.unwrap_or_else(|| DEFAULT_PROFILE.to_owned());
-        let released_binary = variable(RELEASED_BINARY_VARIABLE)?;
+
+        // Tests run in their packages' directories. A wrong path would pass for a failure of each seed.
+        let released_binary = variable::<String>(RELEASED_BINARY_VARIABLE)?;
+        if released_binary.as_deref().map(Path::new).is_some_and(|path| path.is_relative() || !path.is_file())
+        {
+            return Err(io::Error::other(format!(
+                "{RELEASED_BINARY_VARIABLE} must be a binary's absolute path"
+            )));
+        }
+
         Ok(Self { target, entries, budget, jobs, profile, seed, released_binary })
     }
 

@@ -4,13 +4,20 @@ use super::Faults;
 use crate::kernel::Kernel;
 use crate::kernel::agenda::Host;
 use crate::kernel::disk::Disk;
-use crate::layout::DEFAULT_LOG_DIR;
+use crate::layout::{COORDINATOR_DIR, DEFAULT_LOG_DIR};
 use crate::plan::Fault;
 use crate::servers;
 use crate::workload::checks;
 
 impl Faults<'_> {
     pub(super) fn take_snapshots(&self) {
+        let needs_snapshot = |fault: &Fault| {
+            matches!(fault, Fault::CopiedDirectory | Fault::RestoredSnapshot | Fault::UnusableCoordinator)
+        };
+        if !self.world.plan.faults.iter().any(needs_snapshot) {
+            return;
+        }
+
         let Kernel { machines, rng, .. } = &mut *self.world.kernel();
         let snapshots = machines.iter().map(|machine| {
             let mut mounts = machine.hardware.mounts.clone();
@@ -120,6 +127,32 @@ impl Faults<'_> {
         } else {
             disk.restore(directory, snapshot, |_| agenda.new_id());
         }
+    }
+
+    /// A server's coordinator starts on an old copy of its directory, or without one of its files. It must
+    /// catch up or join anew by itself, and have its vote again.
+    pub(super) async fn spoil_coordinator(&self, host: Host) {
+        let world = self.world;
+        self.await_ensemble().await;
+        self.take_down(host).await;
+
+        if world.one_in(2) {
+            self.restore(Fault::CopiedDirectory, host, COORDINATOR_DIR);
+        } else {
+            let lost = format!("{COORDINATOR_DIR}/{}", world.pick(&["promise", "identity", "votes"]));
+            world.note(format_args!("{lost} is lost"));
+
+            let mut disk = world.disk(host, COORDINATOR_DIR);
+            for (path, _) in disk.below(COORDINATOR_DIR).into_iter().rev() {
+                if path.starts_with(&lost) {
+                    disk.remove(&path).unwrap();
+                }
+            }
+            disk.sync_everything().unwrap();
+        }
+
+        servers::start(world, host);
+        self.await_ensemble().await;
     }
 
     /// Corrupts a segment of a stopped server. Reading everything then makes its broker find and repair that.

@@ -49,7 +49,7 @@ impl Faults<'_> {
     }
 
     /// Requires that the ensemble has exactly the members, with as many voters as they allow.
-    async fn await_ensemble(&self) {
+    pub(super) async fn await_ensemble(&self) {
         let world = self.world;
         let is_whole = world.retry(async || operator::whole_ensemble(world).await);
         world.require("the ensemble to have its members and voters", LIVENESS_TIMEOUT, is_whole).await;
@@ -106,23 +106,35 @@ impl Faults<'_> {
         world.cluster().servers[host].standing = Standing::Retiring;
 
         operator::retire(world, host).await;
+        if !world.plan.is_storm {
+            operator::check_retirement(world, host).await;
+        }
+
         self.destroy(host).await;
         if world.plan.is_storm {
             // A fault may have restarted the removed server, which has then joined anew.
             operator::retire(world, host).await;
-        } else {
-            operator::check_retirement(world, host).await;
         }
     }
 
-    async fn replace(&self) {
+    /// One of three or more machines dies, and the others go on. Returns its host.
+    async fn kill_for_good(&self) -> Host {
         let world = self.world;
         let host = world.pick(&world.members());
         self.destroy(host).await;
 
+        if !world.plan.is_storm && world.one_in(2) {
+            self.require_writes().await;
+        }
+        world.pause(0..world.pick(&[100, 1_500])).await;
+        host
+    }
+
+    async fn replace(&self) {
+        let world = self.world;
+        let host = self.kill_for_good().await;
         // The longer wait may outlast the balancer's timeout.
-        self.endure().await;
-        world.pause(0..world.pick(&[10, 8_000])).await;
+        world.pause(0..world.pick(&[10, 5_000])).await;
 
         servers::upgrade(world, host);
         self.start_empty(host).await;
@@ -130,9 +142,7 @@ impl Faults<'_> {
 
     async fn lose(&self) {
         let world = self.world;
-        let host = world.pick(&world.members());
-        self.destroy(host).await;
-        self.endure().await;
+        let host = self.kill_for_good().await;
 
         if world.members().len() < REDUNDANT {
             self.join().await;

@@ -5,7 +5,7 @@
 //! | this one | of processes, clocks and networks |
 //! | `sick_disks` | a disk fails, hangs, is slow or is full |
 //! | `mounting` | a server starts with its disks missing, swapped or added |
-//! | `data_loss` | one server loses flushed records |
+//! | `data_loss` | one server loses flushed records or votes |
 //! | `life` | servers join, die for good, are replaced, retire and upgrade |
 
 mod data_loss;
@@ -22,6 +22,7 @@ use futures::future::{join, poll_fn};
 use futures::lock::Mutex;
 use rand::prelude::*;
 
+use crate::cluster::Standing;
 use crate::kernel::agenda::Host;
 use crate::kernel::disk::DiskFaults;
 use crate::kernel::hardware::{EPOCH, Hardware};
@@ -55,28 +56,30 @@ impl<'a> Faults<'a> {
 
         for change in &world.plan.life {
             if world.plan.is_storm {
-                join(self.live_through(*change), self.series(1..4)).await;
+                join(self.live_through(*change), self.suffer(1..3)).await;
             } else {
-                self.series(0..2).await;
+                self.suffer(0..2).await;
                 self.live_through(*change).await;
             }
             checks::await_recovery(world).await;
             // Earlier snapshots are of machines that were no members yet, or that are gone.
             self.take_snapshots();
         }
-
-        if !world.plan.life.is_empty() {
-            self.series(0..3).await;
-        } else if world.plan.is_storm {
-            join(self.series(2..5), self.series(2..5)).await;
-        } else {
-            self.series(2..5).await;
-        }
+        self.suffer(if world.plan.life.is_empty() { 2..5 } else { 0..3 }).await;
 
         if !world.cluster().is_upgraded() {
             checks::await_recovery(world).await;
             self.restart_in_turn().await;
-            self.series(1..3).await;
+            self.suffer(1..3).await;
+        }
+    }
+
+    /// Injects one series of faults, or in a storm two that overlap.
+    async fn suffer(&self, count: Range<u32>) {
+        if self.world.plan.is_storm {
+            join(self.series(count.clone()), self.series(count)).await;
+        } else {
+            self.series(count).await;
         }
     }
 
@@ -102,6 +105,11 @@ impl<'a> Faults<'a> {
             victims.retain(|victim| world.members().contains(victim));
             if !victims.contains(&host) {
                 continue;
+            }
+            // A new machine's disk could go missing before its first use, which no server can notice.
+            let is_new = world.cluster().servers[host].standing == Standing::Joining;
+            if is_new && matches!(fault, Fault::MissingDirectory | Fault::MissingJournal) {
+                fault = Fault::PowerCut;
             }
 
             world.note(format_args!("server-{host} is the next victim"));
@@ -199,6 +207,7 @@ impl<'a> Faults<'a> {
                 self.endure().await;
                 world.kernel().shared_disk.faults = healthy;
             }
+            Fault::UnusableCoordinator => self.spoil_coordinator(host).await,
             Fault::FlippedBit => self.flip_bit(host).await,
         }
     }

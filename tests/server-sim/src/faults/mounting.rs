@@ -46,7 +46,9 @@ impl Faults<'_> {
         self.world.note(format_args!("the disks of {pair:?} are swapped"));
         self.hardware(host).mounts.swap(pair);
         // A snapshot follows its disk, or restoring it would put the same inodes on two disks.
-        self.snapshots.borrow_mut()[host].swap(pair);
+        if let Some(snapshot) = self.snapshots.borrow_mut().get_mut(host) {
+            snapshot.swap(pair);
+        }
         self.restart(host).await;
     }
 

@@ -299,6 +299,18 @@ mod system_tests {
     }
 
     #[test]
+    fn a_move_into_a_new_directory_loses_no_file() {
+        let mut disk = with_two_directories();
+        disk.create("/a/file", 4, Inode::default()).unwrap();
+        disk.sync_everything().unwrap();
+
+        disk.create("/b/new", 5, Inode::new(true, Duration::ZERO)).unwrap();
+        disk.rename("/a/file", "/b/new/file").unwrap();
+        disk.sync(2, 0..0).unwrap();
+        assert_eq!(outcomes(&disk), ["/a /b /b/new /b/new/file"]);
+    }
+
+    #[test]
     fn a_file_that_moves_between_directories_has_one_name_after_any_power_cut() {
         let mut disk = with_two_directories();
         disk.sync_everything().unwrap();

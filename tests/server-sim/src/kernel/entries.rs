@@ -19,6 +19,37 @@ pub struct Change {
     pub removed_directory: Option<InodeId>,
 }
 
+/// What must be committed before the changes that a sync has taken so far.
+#[derive(Default)]
+struct Needs {
+    /// The synced directory, and those whose removal is committed.
+    changes_in: BTreeSet<InodeId>,
+    changes_of: BTreeSet<Entry>,
+    /// The directories that a file has moved to. No file system loses a file by committing its move.
+    names_of: BTreeSet<InodeId>,
+}
+
+impl Needs {
+    /// Returns whether an earlier change is needed, and adds its own needs if so.
+    fn take(&mut self, change: &Change) -> bool {
+        let names_target =
+            change.entries.iter().any(|(_, inode)| inode.is_some_and(|id| self.names_of.contains(&id)));
+        let is_touched =
+            |(entry, _): &(Entry, _)| self.changes_in.contains(&entry.0) || self.changes_of.contains(entry);
+        if !names_target && !change.entries.iter().any(is_touched) {
+            return false;
+        }
+
+        let directories = BTreeSet::from_iter(change.entries.iter().map(|((directory, _), _)| *directory));
+        if names_target || directories.len() > 1 {
+            self.names_of.extend(directories);
+        }
+        self.changes_of.extend(change.entries.iter().map(|(entry, _)| entry.clone()));
+        self.changes_in.extend(change.removed_directory);
+        true
+    }
+}
+
 #[derive(Clone, Default)]
 pub struct Entries {
     durable: BTreeMap<Entry, InodeId>,
@@ -40,16 +71,12 @@ impl Entries {
 
     /// Commits the changes in a directory, and the earlier ones without which those make no sense.
     pub fn commit_directory(&mut self, directory: InodeId) {
-        let mut directories = BTreeSet::from([directory]);
-        let mut touched = BTreeSet::new();
+        let mut needs = Needs { changes_in: BTreeSet::from([directory]), ..Needs::default() };
         let mut committed = Vec::new();
         let mut others = Vec::new();
 
         for change in std::mem::take(&mut self.uncommitted).into_iter().rev() {
-            let entries = || change.entries.iter().map(|(entry, _)| entry);
-            if entries().any(|entry| directories.contains(&entry.0) || touched.contains(entry)) {
-                touched.extend(entries().cloned());
-                directories.extend(change.removed_directory);
+            if needs.take(&change) {
                 committed.push(change);
             } else {
                 others.push(change);

@@ -53,6 +53,8 @@ pub struct OpenFile {
 /// A descriptor in an epoll set.
 pub struct Interest {
     pub target: std::rc::Weak<Description>,
+    /// The target, if it is a socket. Most are idle, and this tells so without a look at the description.
+    pub socket: Option<SocketId>,
     pub events: i32,
     pub token: u64,
     /// The target's count of edges at the last report.

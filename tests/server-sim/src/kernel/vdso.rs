@@ -8,7 +8,8 @@ use std::time::Duration;
 use super::tracee::Memory;
 
 /// Four words in the program's memory: the monotonic time, the wall clock's lead on it and the program's last
-/// reading, in nanoseconds, and a count of readings. Most of a server's calls would otherwise be for the time.
+/// reading, in nanoseconds, and a count of readings. Without them, most of a server's calls would be for the
+/// time.
 pub struct Clock {
     address: u64,
     /// What the first two words have.

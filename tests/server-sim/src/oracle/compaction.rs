@@ -2,6 +2,7 @@
 //! is each record known that may have superseded another.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::{History, Oracle, PartitionId, Sent, Transaction};
 
@@ -14,7 +15,7 @@ impl Oracle {
         let history = &self.histories[&partition];
         for (offset, noticed_at) in &history.removed {
             let Some(missing) = history.record_at(*offset) else { continue };
-            if !self.is_surely_visible(missing) || self.may_be_superseded(history, *offset, missing) {
+            if !self.is_surely_visible(missing) || self.may_be_superseded(history, *offset, *noticed_at) {
                 continue;
             }
 
@@ -56,19 +57,26 @@ impl Oracle {
         record.transaction.is_none_or(may_commit)
     }
 
-    /// A successor is committed at a later offset. The final read has seen each key's last record, unless
-    /// that was a tombstone which nobody acknowledged or read before its removal.
-    fn may_be_superseded(&self, history: &History, offset: i64, missing: &Sent) -> bool {
-        let is_rival = |other: &Sent| other.key == missing.key && self.may_be_visible(other);
+    /// A successor is committed at a later offset, and was made before the removal. The final read has seen
+    /// each key's last record, unless that was a tombstone which nobody acknowledged or read in time.
+    fn may_be_superseded(&self, history: &History, offset: i64, noticed_at: Duration) -> bool {
+        let missing = history.record_at(offset).unwrap();
+        let is_rival = |other: &Sent| {
+            other.key == missing.key && other.made_at <= noticed_at && self.may_be_visible(other)
+        };
         if history.records_after(offset).any(|(_, other)| is_rival(other)) {
             return true;
         }
 
+        // The successor may itself be removed before anybody has learned its offset.
+        let is_unseen = |other: &Sent| other.partition == missing.partition && !history.has_record(other.id);
         let has_unseen_record =
             history.removed.range(offset..).any(|(at, _)| history.record_at(*at).is_none());
-        let is_unseen_tombstone = |other: &Sent| {
-            other.partition == missing.partition && other.is_tombstone() && !history.has_record(other.id)
-        };
-        has_unseen_record && self.records.iter().any(|other| is_unseen_tombstone(other) && is_rival(other))
+        let is_followed = history
+            .records_after(offset)
+            .any(|(_, other)| other.key == missing.key && self.may_be_visible(other));
+
+        let mut unseen_rivals = self.records.iter().filter(|other| is_rival(other) && is_unseen(other));
+        has_unseen_record && unseen_rivals.any(|other| is_followed || other.is_tombstone())
     }
 }

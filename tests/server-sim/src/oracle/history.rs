@@ -23,6 +23,8 @@ pub struct History {
     confirmed_start: i64,
     /// The highest that it has confirmed while each of these replicas was in sync.
     confirmed_starts: BTreeMap<Host, i64>,
+    /// The first record that was made after the partition had grown to three replicas.
+    pub(super) grown_before: Option<RecordId>,
     /// The offsets that a fetch of a compacted partition has skipped, each with the time of the first.
     pub(super) removed: BTreeMap<i64, Duration>,
     /// The offsets whose acceptance by the share group is confirmed.
@@ -54,6 +56,7 @@ impl History {
             requested_start: 0,
             confirmed_start: 0,
             confirmed_starts: BTreeMap::new(),
+            grown_before: None,
             removed: BTreeMap::new(),
             accepted: BTreeSet::new(),
             given_up: BTreeSet::new(),
@@ -90,8 +93,12 @@ impl History {
         self.by_offset.values().any(|record| record.id == id)
     }
 
+    pub(super) fn min_in_sync_for(&self, id: RecordId) -> usize {
+        if self.grown_before.is_some_and(|first| id >= first) { 2 } else { self.topic.min_in_sync }
+    }
+
     /// DeleteRecords has succeeded while these replicas were in sync.
-    pub fn confirm_start(&mut self, offset: i64, in_sync: &[Host], is_everywhere: bool) {
+    pub fn confirm_start(&mut self, offset: i64, in_sync: &BTreeSet<Host>, is_everywhere: bool) {
         if is_everywhere {
             self.confirmed_start = offset;
         }

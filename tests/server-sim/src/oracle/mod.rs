@@ -99,6 +99,17 @@ impl Oracle {
         self.broker_ids[&host]
     }
 
+    pub fn is_growing(&self, partition: PartitionId) -> bool {
+        self.histories.get(&partition).is_some_and(|history| history.grown_before.is_none())
+    }
+
+    /// Every broker says that a partition which took the default now needs two replicas in sync.
+    pub fn note_grown(&mut self, partition: PartitionId) {
+        if let Some(history) = self.histories.get_mut(&partition) {
+            history.grown_before = Some(self.records.len());
+        }
+    }
+
     pub fn group_partition(&mut self, group: &str, partition: i32) -> &mut GroupPartition {
         self.groups.entry((group.to_owned(), partition)).or_default()
     }
@@ -156,7 +167,7 @@ impl Oracle {
         let sent = self.records[id];
         let Some(history) = self.binding(sent.partition) else { return };
 
-        let is_durable = copies >= history.topic.min_in_sync || history.topic.flush == Flush::Lazy;
+        let is_durable = copies >= history.min_in_sync_for(id) || history.topic.flush == Flush::Lazy;
         assert!(
             is_durable || sent.is_compressed,
             "{history}: record {id} is committed at {offset}, but flushed on {copies} disks"

@@ -101,16 +101,20 @@ async fn delete_records(world: &World, topic: &TopicPlan, partition: PartitionId
     ErrorCode::new(leader.call(2, &request).await?.topics[0].partitions[0].error_code).ok().ok()?;
     world.reach("topic: records deleted");
 
+    let mut deleted_by = BTreeSet::from([leader.broker]);
+    let is_lone = world.oracle().is_lone;
+    world.oracle().binding(partition)?.confirm_start(offset, &deleted_by, is_lone);
+
     // As in Kafka, only the in-sync replicas have deleted. A leader's metadata trails its ISR by a moment.
     world.pause(100..200).await;
     let after = routing::metadata(world, leader.broker).await?;
     let (before, after) = (before.partition(partition)?, after.partition(partition)?);
-
-    let mut deleted_by = vec![leader.broker];
-    if before.leader_epoch == after.leader_epoch {
-        deleted_by.extend(before.in_sync.iter().filter(|host| after.in_sync.contains(host)));
+    if before.leader_epoch != after.leader_epoch {
+        return None;
     }
-    let is_everywhere = before.replicas == after.replicas && after.replicas.len() < deleted_by.len();
+
+    deleted_by.extend(before.in_sync.iter().filter(|host| after.in_sync.contains(host)));
+    let is_everywhere = before.replicas == after.replicas && after.replicas.len() == deleted_by.len();
     if !is_everywhere {
         world.reach("topic: records deleted beside a replica out of sync");
     }
@@ -146,8 +150,8 @@ pub async fn healthy_replicas(world: &World) -> Option<Vec<(PartitionId, Host)>>
         }
 
         for partition in &metadata.partitions {
-            let is_short = members.len() >= REDUNDANT && partition.replicas.len() < REDUNDANT;
-            if !partition.is_healthy() || (is_short && !world.plan.moves_replicas) {
+            let has_wrong_factor = members.len() >= REDUNDANT && partition.replicas.len() != REDUNDANT;
+            if !partition.is_healthy() || (has_wrong_factor && !world.plan.moves_replicas) {
                 world.note(format_args!("server-{broker} says: {partition:?}"));
                 return None;
             }

@@ -3,6 +3,7 @@
 use futures::future::join_all;
 
 use super::cursor::EARLIEST;
+use super::transactions::Protocol;
 use super::{
     admin, consumer, dead_letters, divergence, groups, log_dirs, producer, queue, routing, transactions,
 };
@@ -34,11 +35,21 @@ pub async fn await_recovery(world: &World) {
     world.require("all replicas to be in sync", LIVENESS_TIMEOUT, in_sync).await;
 
     if world.members().len() >= REDUNDANT {
-        for topic in world.plan.topics.iter().filter(|topic| topic.replicas.is_none()) {
-            let is_deleted = || world.oracle().partitions_of(topic).is_empty();
-            let grown =
-                world.retry(async || if is_deleted() { Some(()) } else { admin::grown(world, topic).await });
-            world.require("a topic to finish its growth", LIVENESS_TIMEOUT, grown).await;
+        for (topic, id) in partitions(world).into_iter().filter(|(topic, _)| topic.replicas.is_none()) {
+            world
+                .require("a topic to finish its growth", LIVENESS_TIMEOUT, await_growth(world, &topic, id))
+                .await;
+        }
+    }
+}
+
+/// Waits until a partition that took the default needs two replicas in sync, or is deleted.
+async fn await_growth(world: &World, topic: &TopicPlan, partition: PartitionId) {
+    while world.oracle().is_growing(partition) {
+        if admin::grown(world, topic).await.is_some() {
+            world.oracle().note_grown(partition);
+        } else {
+            world.pause(20..250).await;
         }
     }
 }
@@ -83,10 +94,17 @@ pub async fn read_everything(world: &World) {
     world.require("every replica to serve its records", LIVENESS_TIMEOUT, world.retry(read_replicas)).await;
 }
 
-pub async fn check_transactional_offsets(world: &World) {
+/// Requires that a transaction with offsets commits in each version of the protocol.
+pub async fn commit_transactions(world: &World) {
     for topic in world.plan.topics.iter().filter(|topic| topic.has_transactions) {
+        // This first sees what the faults have left, which the new transactions overwrite.
         let checked = world.retry(async || transactions::check_offsets(world, topic).await);
         world.require("a transactional group's offsets", LIVENESS_TIMEOUT, checked).await;
+
+        for protocol in [Protocol::Version1, Protocol::Version2] {
+            let committed = world.retry(async || transactions::commit_one(world, topic, protocol).await);
+            world.require("a transaction with offsets", LIVENESS_TIMEOUT, committed).await;
+        }
     }
 }
 
@@ -115,10 +133,17 @@ pub async fn check_compaction(world: &World) {
             Some(())
         };
         world.require("a compacted partition's records", LIVENESS_TIMEOUT, world.retry(read_tables)).await;
-        world.oracle().check_removals(id);
+    }
+}
 
-        let removed = world.oracle().histories[&id].removed_tombstones();
-        if removed > 0 {
+/// Requires a reason for each gap that any fetch has found.
+pub fn check_removals(world: &World) {
+    for (_, id) in partitions(world) {
+        let Some(tombstones) = world.oracle().binding(id).map(|history| history.removed_tombstones()) else {
+            continue;
+        };
+        world.oracle().check_removals(id);
+        if tombstones > 0 {
             world.reach("compaction: a partition has lost tombstones");
         }
     }

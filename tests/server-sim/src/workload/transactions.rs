@@ -28,7 +28,7 @@ const TIMEOUT_MS: i32 = 3_000;
 const ATTEMPTS: u32 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Protocol {
+pub enum Protocol {
     /// The producer adds each participant. It takes a new epoch for each transaction, because a request that
     /// the network has delayed could otherwise end the next one.
     Version1,
@@ -55,17 +55,37 @@ pub async fn run(world: &World, topic: &TopicPlan) {
     }
 }
 
-async fn live(world: &World, topic: &TopicPlan) -> Option<()> {
-    let protocol = world.pick(&[Protocol::Version1, Protocol::Version2, Protocol::Version2]);
+/// Fences the previous producer, which aborts its transaction.
+async fn initialize<'a>(
+    world: &'a World,
+    topic: &'a TopicPlan,
+    protocol: Protocol,
+) -> Option<Transactor<'a>> {
     let request = InitProducerIdRequest::default()
         .with_transactional_id(Some(text(&topic.name)))
         .with_transaction_timeout_ms(TIMEOUT_MS);
     let response = transaction_coordinator(world, topic).await?.call(4, &request).await?;
     ErrorCode::new(response.error_code).ok().ok()?;
-    check_offsets(world, topic).await;
 
     let identity = (response.producer_id.0, response.producer_epoch);
-    let mut transactor = Transactor { world, topic, protocol, identity };
+    Some(Transactor { world, topic, protocol, identity })
+}
+
+/// Commits one transaction with offsets, and reads them back.
+pub async fn commit_one(world: &World, topic: &TopicPlan, protocol: Protocol) -> Option<()> {
+    let mut transactor = initialize(world, topic, protocol).await?;
+    let id = transactor.begin();
+    transactor.produce(id).await?;
+    transactor.commit_offsets(id).await?;
+    transactor.end(id, Transaction::Committed).await?;
+    check_offsets(world, topic).await
+}
+
+async fn live(world: &World, topic: &TopicPlan) -> Option<()> {
+    let protocol = world.pick(&[Protocol::Version1, Protocol::Version2, Protocol::Version2]);
+    let mut transactor = initialize(world, topic, protocol).await?;
+    check_offsets(world, topic).await;
+
     loop {
         transactor.transact().await?;
         if world.one_in(2) {
@@ -102,13 +122,18 @@ pub async fn check_offsets(world: &World, topic: &TopicPlan) -> Option<()> {
 }
 
 impl Transactor<'_> {
-    /// After a `None`, the producer must not be used again.
-    async fn transact(&mut self) -> Option<()> {
+    fn begin(&self) -> TransactionId {
         let Self { world, protocol, identity, .. } = *self;
         let id = world.oracle().transactions.len();
         world.oracle().transactions.push(Transaction::Open);
         world.note(format_args!("transaction {id} begins with producer {identity:?} in {protocol:?}"));
+        id
+    }
 
+    /// After a `None`, the producer must not be used again.
+    async fn transact(&mut self) -> Option<()> {
+        let world = self.world;
+        let id = self.begin();
         self.produce(id).await?;
         if !world.one_in(4) {
             self.commit_offsets(id).await?;
@@ -198,8 +223,9 @@ impl Transactor<'_> {
                 .await?
                 .call(version, &request)
                 .await?;
-            let errors = response.topics[0].partitions.iter().map(|result| result.error_code);
-            errors.max().map(ErrorCode::new)
+            let mut errors =
+                response.topics[0].partitions.iter().map(|result| ErrorCode::new(result.error_code));
+            Some(errors.find(|error| !error.is_none()).unwrap_or(ErrorCode::NONE))
         })
         .await
     }

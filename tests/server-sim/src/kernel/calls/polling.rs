@@ -43,6 +43,7 @@ impl Caller<'_> {
         let (events, token) = event.split_at(4);
         let interest = Interest {
             target: Rc::downgrade(&self.process.description(descriptor)?),
+            socket: self.socket(descriptor).ok(),
             events: i32::from_ne_bytes(events.try_into().unwrap()) | libc::EPOLLERR | libc::EPOLLHUP,
             token: u64::from_ne_bytes(token.try_into().unwrap()),
             reported: None,
@@ -61,8 +62,11 @@ impl Caller<'_> {
         let mut ready = Vec::new();
         for interest in interests.borrow_mut().values_mut() {
             let is_old = |edges| interest.events & libc::EPOLLET != 0 && interest.reported == Some(edges);
+            if interest.socket.is_some_and(|id| is_old(self.network.sockets[id].edges)) {
+                continue;
+            }
+
             let (events, edges) = match interest.target.upgrade().as_deref() {
-                Some(Description::Socket(id)) if is_old(self.network.sockets[*id].edges) => continue,
                 Some(Description::Socket(id)) => {
                     (self.network.readiness(*id), self.network.sockets[*id].edges)
                 }

@@ -45,7 +45,7 @@ async fn heartbeat(member: &mut Member<'_>) -> Option<ErrorCode> {
     match error {
         ErrorCode::NONE => member.confirm(sent_at),
         // A consumer commits before it gives up its partitions.
-        ErrorCode::REBALANCE_IN_PROGRESS => drop(member.commit().await),
+        ErrorCode::REBALANCE_IN_PROGRESS => _ = member.commit().await,
         _ => handle_error(member, error)?,
     }
     Some(error)

@@ -20,6 +20,13 @@ struct Lost {
     epoch: i32,
 }
 
+/// How many partitions a member owns, and since when that is unchanged.
+#[derive(Clone, Copy)]
+pub struct Share {
+    pub count: usize,
+    pub since: Duration,
+}
+
 pub struct Member<'a> {
     pub world: &'a World,
     pub topic: &'a TopicPlan,
@@ -91,9 +98,9 @@ impl<'a> Member<'a> {
         self.owned.keys().copied().collect()
     }
 
-    /// How many partitions it owns, and since when that is unchanged.
-    pub fn share(&self) -> (usize, Duration) {
-        (self.owned.len(), self.changed_at)
+    /// `None` unless it has joined.
+    pub fn share(&self) -> Option<Share> {
+        (self.epoch > 0).then_some(Share { count: self.owned.len(), since: self.changed_at })
     }
 
     /// Takes these partitions, and gives up all others.
@@ -172,7 +179,7 @@ impl<'a> Member<'a> {
         Some((response, error))
     }
 
-    async fn fetch_offsets(&mut self) -> Option<()> {
+    pub async fn fetch_offsets(&mut self) -> Option<()> {
         let mut coordinator = self.connect().await?;
         let partitions = 0..self.topic.partitions;
         let acknowledged: Vec<i64> = partitions
@@ -191,21 +198,22 @@ impl<'a> Member<'a> {
     }
 
     /// Commits an offset for one of its partitions.
-    pub async fn commit(&mut self) -> Option<()> {
+    pub async fn commit(&mut self) -> Option<Commit> {
         let owned = Vec::from_iter(self.owned());
         if owned.is_empty() {
             return None;
         }
 
         let sent_at = self.world.now();
-        if self.send_commit(self.world.pick(&owned), self.epoch).await? == Commit::Acknowledged {
+        let outcome = self.send_commit(self.world.pick(&owned), self.epoch).await?;
+        if outcome == Commit::Acknowledged {
             self.world.reach("group: a member's commit");
             self.confirm(sent_at);
         }
-        Some(())
+        Some(outcome)
     }
 
-    /// Sends a commit that was held up until the member had lost its partition, and had reached a later epoch.
+    /// Sends a commit that was held up until the member had lost its partition, and reached a later epoch.
     async fn commit_late(&mut self) -> Option<()> {
         let Lost { partition, epoch } = self.lost.take_if(|lost| lost.epoch < self.epoch)?;
         if self.owned.contains_key(&partition) {

@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use crate::oracle::Commit;
 use crate::plan::TopicPlan;
 use crate::servers::SESSION_MS;
 use crate::world::{LIVENESS_TIMEOUT, World};
-use member::Member;
+use member::{Member, Share};
 
 fn session_timeout() -> Duration {
     Duration::from_millis(SESSION_MS.parse().unwrap())
@@ -52,17 +53,17 @@ async fn live(world: &World, topic: &TopicPlan) {
     }
 }
 
-/// Requires that new members share all partitions evenly, in spite of those that have crashed; that they keep
-/// them; and that the last one takes over from one that leaves. No fault may be under way.
+/// Requires that two new members share all partitions evenly, in spite of those that have crashed; that they
+/// keep them, and can commit; and that one takes over when the other leaves. No fault may be under way.
 pub async fn settle(world: &World, topic: &TopicPlan) {
-    // For each member: how many partitions it owns, and since when.
-    let shares = RefCell::new([(0, Duration::ZERO); 2]);
+    let partitions = topic.partitions as usize;
     let mut members = [Member::new(world, topic), Member::new(world, topic)];
+    let shares = RefCell::new([None::<Share>; 2]);
 
     let is_settled = || {
-        let [(first, first_since), (second, second_since)] = *shares.borrow();
-        let has_lasted = world.now() > first_since.max(second_since) + session_timeout() * 3 / 2;
-        first + second == topic.partitions as usize && first.abs_diff(second) <= 1 && has_lasted
+        let [Some(first), Some(second)] = *shares.borrow() else { return false };
+        let has_lasted = world.now() > first.since.max(second.since) + session_timeout() * 5 / 4;
+        has_lasted && first.count + second.count == partitions && first.count.abs_diff(second.count) <= 1
     };
     let work = join_all(members.iter_mut().enumerate().map(async |(index, member)| {
         while !is_settled() {
@@ -72,15 +73,20 @@ pub async fn settle(world: &World, topic: &TopicPlan) {
     }));
     world.require("a group's members to share its partitions", LIVENESS_TIMEOUT, work).await;
 
-    let [mut leaving, mut staying] = members;
-    let has_left = leaving.leave().await.is_some();
+    members.sort_by_key(|member| member.owned().len());
+    let [mut staying, mut leaving] = members;
+    assert_eq!(leaving.commit().await, Some(Commit::Acknowledged), "an owner can't commit");
+    assert!(staying.fetch_offsets().await.is_some(), "a member can't fetch its group's offsets");
+    assert!(leaving.leave().await.is_some(), "a member can't leave");
+
     let taken_over = async {
-        while staying.share().0 < topic.partitions as usize {
+        while staying.owned().len() < partitions {
             staying.poll().await;
         }
     };
-    // After a confirmed leave, nobody may wait for the session's end.
-    let timeout = if has_left { session_timeout() * 9 / 10 } else { LIVENESS_TIMEOUT };
-    world.require("a member to take over from one that has left", timeout, taken_over).await;
+    // Nobody may wait for the end of the other's session.
+    world
+        .require("a member to take over from one that has left", session_timeout() * 9 / 10, taken_over)
+        .await;
     world.reach("group: settled");
 }
