@@ -141,6 +141,7 @@ impl Faults<'_> {
         } else {
             let lost = format!("{COORDINATOR_DIR}/{}", world.pick(&["promise", "identity", "votes"]));
             world.note(format_args!("{lost} is lost"));
+            world.oracle().expects_corruption = true;
 
             let mut disk = world.disk(host, COORDINATOR_DIR);
             for (path, _) in disk.below(COORDINATOR_DIR).into_iter().rev() {
