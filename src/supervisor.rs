@@ -271,6 +271,9 @@ impl Parts {
                 _ if is_working && self.is_applying.load(Ordering::Relaxed) => APPLYING,
                 _ if is_working => "",
                 _ if !has_quorum => "the coordination servers have no quorum",
+                _ if self.running_broker().is_some_and(BrokerHandle::has_cluster_mismatch) => {
+                    "the coordinator has lost this cluster's registry, or serves another cluster"
+                }
                 _ => "the broker has no session: the coordinator has no quorum, or can't be reached",
             });
 

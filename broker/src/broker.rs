@@ -138,10 +138,8 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let Joined { registration, identities, epoch, session, metadata, balance_default } = joined;
     let configs = balance_default.apply_to(configs);
     let me = registration.identity.broker_id;
-    let cluster_id = metadata.view().cluster_id.clone();
 
-    let (security, securing) =
-        Security::start(me, registry.clone(), cluster_id, security, trust.clone()).await?;
+    let (security, securing) = Security::start(me, registry.clone(), security, trust.clone()).await?;
     let admin = Admin::new(me, registry.clone(), metadata.clone(), configs.sources().startup.clone());
     let dialer = Dialer::new(me, metadata.clone(), trust.clone(), credentials);
     let peers = Peers::new(dialer.clone(), metadata.clone());
@@ -276,8 +274,7 @@ impl Wiring {
         let Self { me, trust, registry, security, .. } = self.clone();
         let authentication =
             Arc::new(Authentication::new(settings, trust.clone(), security, registry.clone()));
-        let cluster_id = self.metadata.view().cluster_id.clone();
-        tasks.spawn_finite("authentication", authentication.clone().run(registry.clone(), cluster_id));
+        tasks.spawn_finite("authentication", authentication.clone().run(registry.clone()));
 
         let is_standalone = options.local_coordinator.is_none();
         tasks.spawn_finite("security-policy", cluster_policy::follow(me, registry, trust, is_standalone));
@@ -529,6 +526,11 @@ impl BrokerHandle {
     /// Whether the coordinator has recently confirmed its session.
     pub fn has_lease(&self) -> bool {
         self.context.table.lease().holds(clock::moment())
+    }
+
+    /// Whether it has no session because the coordinator serves another cluster, or none.
+    pub fn has_cluster_mismatch(&self) -> bool {
+        self.context.registry.session().cluster_mismatch().is_some()
     }
 
     pub fn partitions(&self) -> usize {

@@ -66,6 +66,11 @@ pub enum BrokerError {
     )]
     OtherCluster { path: PathBuf, theirs: String, ours: String },
     #[error(
+        "--data-dir: {} belongs to cluster {theirs}, and the coordinator's registry is empty; start the \
+         coordinator on that cluster's data, or give the right --coordinator, or another directory", path.display()
+    )]
+    NoCluster { path: PathBuf, theirs: String },
+    #[error(
         "--coordinator: this tree belongs to an Apache Kafka cluster, which a Loggos broker would break; nothing \
          was written to it. Stop Kafka and run `loggos import kafka DIR`, or move while it runs with `loggos \
          migrate`; a new cluster needs a path of its own, as in HOST:2181/loggos"

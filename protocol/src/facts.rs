@@ -97,6 +97,9 @@ impl Facts {
 pub struct ExtraFacts {
     /// Whether the broker can't reach a quorum of the coordination servers.
     pub lacks_quorum: bool,
+    /// Which cluster the coordinator serves, if that is why the broker has no session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_mismatch: Option<String>,
     /// Whether it has yet to measure its traffic for the first time.
     pub lacks_rates: bool,
     /// Whether it expires nothing by time, because no majority of brokers confirms its clock.

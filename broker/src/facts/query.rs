@@ -39,6 +39,9 @@ impl Collector {
         extra.lacks_rates = !self.meter.lock().has_rates;
         extra.has_unconfirmed_clock = clock::confirmed().is_none();
         extra.group_offsets = may(Resource::CLUSTER).then(|| self.groups.offset_usage());
+        if may(Resource::CLUSTER) {
+            extra.cluster_mismatch = self.registry.session().cluster_mismatch();
+        }
 
         let mut quarantined = self.groups.quarantine.subjects(Instant::now());
         quarantined.retain(|subject| subject.is_visible(may));

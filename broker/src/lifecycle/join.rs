@@ -133,20 +133,7 @@ async fn try_join(
     let dirs = &start.dirs.open;
     let files: Vec<_> = dirs.iter().map(|dir| IdentityFiles::new(dir.path())).collect();
 
-    // A registry that has lost its data must get another id, or it would look as if all topics were deleted.
-    let may_choose = options.local_coordinator.is_some()
-        && start.dirs.offline.is_empty()
-        && dirs.iter().all(|dir| dir.is_empty());
-    let chosen = if may_choose { options.cluster_id.clone() } else { None };
-    let fresh = chosen.unwrap_or_else(|| TopicId::new(uuid::Uuid::new_v4()).to_string());
-    let cluster_id = registry.ensure_roots(&fresh).await?;
-    if let Some(given) = options.cluster_id.as_ref().filter(|given| **given != cluster_id) {
-        tracing::warn!(
-            given,
-            cluster_id,
-            "the cluster keeps its id: --cluster-id is for a new one of combined servers"
-        );
-    }
+    let cluster_id = enter_cluster(start, registry, &files).await?;
     let balance_default = DefaultMode::read(registry, &options.configs).await?;
 
     // A lone server keeps the registry beside its logs, so a copy of its directory has the whole cluster.
@@ -241,6 +228,48 @@ async fn try_join(
     // Neither case needs the start's lists of partitions, which would be outdated by then.
     registration.custody.holdings.iter_mut().for_each(|holding| holding.partitions.clear());
     Ok(Joined { registration, identities, epoch, session, metadata, balance_default })
+}
+
+/// Binds the session to the directories' cluster, or else to the tree's, which it founds if there is none.
+/// Returns the cluster's id. Nothing is written to a tree that a directory doesn't belong to.
+async fn enter_cluster(
+    start: &Startup<'_>,
+    registry: &Registry,
+    files: &[IdentityFiles],
+) -> Result<String, BrokerError> {
+    let options = start.options;
+    let dirs = &start.dirs.open;
+
+    // A registry that has lost its data must get another id, or it would look as if all topics were deleted.
+    let may_choose = options.local_coordinator.is_some()
+        && start.dirs.offline.is_empty()
+        && dirs.iter().all(|dir| dir.is_empty());
+    let chosen = if may_choose { options.cluster_id.clone() } else { None };
+
+    let found = registry.cluster_id().await?;
+    for (dir, files) in dirs.iter().zip(files) {
+        let Some(known) = files.load(false)?.known else { continue };
+        let path = dir.path().to_owned();
+        match found.as_ref().or(chosen.as_ref()) {
+            Some(id) if *id == known.cluster_id => {}
+            Some(id) => {
+                return Err(BrokerError::OtherCluster { path, theirs: known.cluster_id, ours: id.clone() });
+            }
+            None => return Err(BrokerError::NoCluster { path, theirs: known.cluster_id }),
+        }
+    }
+
+    let fresh = chosen.unwrap_or_else(|| TopicId::new(uuid::Uuid::new_v4()).to_string());
+    let cluster_id = registry.ensure_roots(&fresh).await?;
+    registry.session().bind_to_cluster(&cluster_id);
+    if let Some(given) = options.cluster_id.as_ref().filter(|given| **given != cluster_id) {
+        tracing::warn!(
+            given,
+            cluster_id,
+            "the cluster keeps its id: --cluster-id is for a new one of combined servers"
+        );
+    }
+    Ok(cluster_id)
 }
 
 /// Recovers the deferred logs that could be elected, and adds those that stay deferred to `corrupt`.

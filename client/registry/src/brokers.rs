@@ -11,6 +11,7 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{BrokerRecord, ClusterIdRecord, LifeRecord, Record};
 
+use super::session::cluster;
 use super::{Op, Registry, RegistryError, record_of};
 
 /// Ids up to this one are reserved for manual assignment (`reserved.broker.max.id`).
@@ -92,16 +93,15 @@ impl Registry {
     /// `Other` if the id differs.
     #[boxed]
     pub async fn check_cluster(&self, id: &str) -> Result<(), RegistryError> {
-        let known: Option<(ClusterIdRecord, _)> = self.record(path::CLUSTER_ID).await?;
-        match known {
-            Some((record, _)) if record.id == id => Ok(()),
-            found => {
-                let found = found.map_or_else(|| "none".to_owned(), |(record, _)| record.id);
-                let reason =
-                    format!("this broker belongs to the cluster {id}, and the ensemble's is {found}");
-                Err(RegistryError::Other { reason })
-            }
-        }
+        let mismatch = cluster::mismatch(id, self.cluster_id().await?);
+        mismatch.map_or(Ok(()), |reason| Err(RegistryError::Other { reason }))
+    }
+
+    /// The cluster's id; `None` in a tree in which no cluster was founded.
+    #[boxed]
+    pub async fn cluster_id(&self) -> Result<Option<String>, RegistryError> {
+        let known = record_of::<ClusterIdRecord>(self.session().get_latest(path::CLUSTER_ID).await?)?;
+        Ok(known.map(|(record, _)| record.id))
     }
 
     /// Generates an unused broker id.

@@ -36,3 +36,4 @@ mod topic_deletion;
 mod upgraded_configs;
 mod without_a_quorum;
 mod wrong_clocks_with_peers;
+mod wrong_starts;

@@ -33,8 +33,12 @@ impl Inspector {
         );
 
         let responding = self.responsive.keys().copied().collect();
-        let mut findings =
-            Vec::from_iter(health::quorum_finding(&self.metadata, &responding, &self.cut_off()));
+        let mismatch =
+            self.extra.iter().find_map(|(id, facts)| Some((*id, facts.cluster_mismatch.as_ref()?)));
+        let mut findings = Vec::from_iter(match mismatch {
+            Some((broker, mismatch)) => Some(health::mismatch_finding(broker, mismatch)),
+            None => health::quorum_finding(&self.metadata, &responding, &self.cut_off()),
+        });
         findings.extend(health::outage_findings(
             &health::outages(&self.metadata, &self.leaderless_since()),
             self.now,

@@ -83,7 +83,7 @@ impl Authentication {
 
     /// Keeps certificates, issuers' keys and revocations current. Never returns.
     #[boxed]
-    pub async fn run(self: Arc<Self>, registry: Registry, cluster_id: String) {
+    pub async fn run(self: Arc<Self>, registry: Registry) {
         let issuers = self.all.iter().filter_map(|one| Some(one.settings.issuer.as_ref()?.keep_fresh()));
         let issuers = join_all(issuers.collect::<Vec<_>>());
 
@@ -92,7 +92,7 @@ impl Authentication {
             // this server has the cluster's secret.
             let mut changes = self.shared.trust.changes();
             while self.shared.trust.credentials().is_none() && changes.changed().await.is_ok() {}
-            self.shared.revocations.follow(&registry, &cluster_id).await;
+            self.shared.revocations.follow(&registry).await;
         };
 
         tokio::join!(issuers, revocations, self.follow_stores());

@@ -39,20 +39,19 @@ impl Revocations {
 
     /// Follows the registry. Never returns.
     #[boxed]
-    pub async fn follow(&self, registry: &Registry, cluster_id: &str) {
+    pub async fn follow(&self, registry: &Registry) {
         loop {
-            if let Err(error) = self.watch(registry, cluster_id).await {
+            if let Err(error) = self.watch(registry).await {
                 tracing::debug!(%error, "can't read the revoked certificates; retrying");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
     }
 
-    async fn watch(&self, registry: &Registry, cluster_id: &str) -> Result<(), RegistryError> {
-        // A server that lags, or an ensemble that has lost its tree, must not seem to have no revocations.
+    async fn watch(&self, registry: &Registry) -> Result<(), RegistryError> {
+        // A server that lags must not seem to have no revocations.
         let connection = registry.session().connection();
         registry.session().sync().await?;
-        registry.check_cluster(cluster_id).await?;
 
         // The watch comes before the reads, so that no revocation falls between them.
         let mut watch = registry.session().watch_tree(ROOT).await?;

@@ -418,7 +418,6 @@ impl Watcher {
             let reloaded = async {
                 // The new server may lag behind the previous one, and nodes that it lacks would look deleted.
                 self.registry.session().sync().await?;
-                self.registry.check_cluster(&before.cluster_id).await?;
                 let watches = watch_all(&self.registry).await?;
                 let view = read_all(&self.registry, &before).await?;
                 Ok::<_, RegistryError>((watches, view))

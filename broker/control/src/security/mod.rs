@@ -60,11 +60,10 @@ impl Security {
     pub async fn start(
         me: BrokerId,
         registry: Registry,
-        cluster_id: String,
         SecurityConfig { policy, has_authorizer, quota_window, audit_level, has_default_listener }: SecurityConfig,
         trust: Trust,
     ) -> Result<(Arc<Self>, BoxFuture<'static, ()>), RegistryError> {
-        let (store, watching) = Store::load(registry.clone(), cluster_id, policy).await?;
+        let (store, watching) = Store::load(registry.clone(), policy).await?;
 
         let security = Arc::new(Self {
             audit: Audit::new(me, audit_level, trust.clone()),

@@ -9,6 +9,7 @@ use loggos_protocol::zookeeper::{WORD_REFUSED, meant_session_ms};
 use parking_lot::RwLock;
 use zookeeper_client as zk;
 
+use super::cluster::ClusterBinding;
 use super::established::{Established, declarable_min};
 use super::servers::Servers;
 use super::{CALL_DEADLINE, Session, Shared, call, ensure_node, error_of};
@@ -26,6 +27,9 @@ const DIAGNOSE_AFTER: Duration = Duration::from_secs(1);
 const RAISED_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// Pauses between attempts to replace an expired session.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The pause after a session in a foreign tree, and how often that is logged.
+const MISMATCH_PAUSE: Duration = Duration::from_secs(1);
+const MISMATCH_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a disconnected session may still reconnect once a new one could be opened. It covers the
 /// library's backoff.
 const RECONNECT_CHANCE: Duration = Duration::from_secs(2);
@@ -68,6 +72,7 @@ pub(super) struct Dialer {
     /// The client addresses in the ensemble's last known membership. `servers` are tried first, because the
     /// operator may have chosen another route.
     pub members: RwLock<Vec<String>>,
+    pub cluster: ClusterBinding,
 }
 
 impl Dialer {
@@ -156,10 +161,22 @@ impl Dialer {
         Ok(session)
     }
 
-    /// Makes one attempt to establish a session. A broker negotiates a long timeout, and declares the shorter
+    /// Makes one attempt to establish a session in the right cluster's tree.
+    async fn establish(
+        &self,
+        cluster: &str,
+        timeout: Duration,
+        is_near: bool,
+    ) -> Result<Established, RegistryError> {
+        let session = self.negotiate(cluster, timeout, is_near).await?;
+        self.cluster.check(&session).await?;
+        Ok(session)
+    }
+
+    /// Opens a session and settles its timeout. A broker negotiates a long timeout, and declares the shorter
     /// `timeout` in a node (decision 0027). If the server doesn't support that, the broker opens a
     /// second session with a fixed timeout, as any other client does.
-    async fn establish(
+    async fn negotiate(
         &self,
         cluster: &str,
         timeout: Duration,
@@ -178,7 +195,7 @@ impl Dialer {
 
             match declarable_min(&client).await {
                 Ok(Some(min)) if min > timeout => {
-                    return Box::pin(self.establish(cluster, min, is_near)).await;
+                    return Box::pin(self.negotiate(cluster, min, is_near)).await;
                 }
                 Ok(Some(_)) => return Established::declaring(client, timeout, is_near).await,
                 Err(error) if error.retriable() => return Err(error),
@@ -362,18 +379,28 @@ async fn resume_within_grace(shared: &Weak<Shared>) -> bool {
 /// Opens a session with at least this timeout; `None` once the last handle is gone.
 async fn next_session(shared: &Weak<Shared>, at_least: Duration) -> Option<Established> {
     let mut failed = 0;
+    let mut mismatch_logged: Option<Instant> = None;
     loop {
         let held = shared.upgrade()?;
         let timeout = at_least.max(*held.timeout.read());
-        match held.dialer.begin(timeout, failed, NEAR_DEADLINE).await {
+        let pause = match held.dialer.begin(timeout, failed, NEAR_DEADLINE).await {
             Ok(session) => return Some(session),
-            Err(error) => {
-                tracing::warn!(%error, "failed to open a new session with the coordinator; retrying")
+            Err(error) if !error.retriable() && held.dialer.cluster.has_mismatch() => {
+                if mismatch_logged.is_none_or(|at| at.elapsed() >= MISMATCH_LOG_INTERVAL) {
+                    mismatch_logged = Some(Instant::now());
+                    tracing::error!(%error, "the coordinator has lost this cluster's registry, or serves another; start it on the right data");
+                }
+                MISMATCH_PAUSE
             }
-        }
+            Err(error) => {
+                held.dialer.cluster.forget_mismatch();
+                tracing::warn!(%error, "failed to open a new session with the coordinator; retrying");
+                failed += 1;
+                RETRY_PAUSE
+            }
+        };
 
         drop(held);
-        failed += 1;
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(pause).await;
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `lifecycle` | connects, resumes, replaces and closes sessions |
 //! | `established` | one session and its timeout |
+//! | `cluster` | keeps a broker out of a foreign or empty tree |
 //! | `calls` | a request's deadline, retries and errors |
 //! | `servers` | parses and resolves the connection string |
 //! | `members` | follows the ensemble's membership, for brokers |
@@ -19,6 +20,7 @@
 
 mod calls;
 mod capabilities;
+pub(crate) mod cluster;
 mod ephemeral;
 mod established;
 mod four_letter;
@@ -178,7 +180,13 @@ impl Session {
         })?;
         servers.security = security.clone();
 
-        let dialer = lifecycle::Dialer { servers, near, is_broker, members: RwLock::default() };
+        let dialer = lifecycle::Dialer {
+            servers,
+            near,
+            is_broker,
+            members: RwLock::default(),
+            cluster: Default::default(),
+        };
         let established = dialer.first(timeout).await?;
         let capabilities = Capabilities::default();
         capabilities.learn(&established.client).await;

@@ -77,7 +77,7 @@ impl Finding {
     /// Orders findings by their harm, worst first.
     pub fn rank(&self) -> (Severity, u8) {
         let order = match self.reason {
-            "no_quorum" => 0,
+            "no_quorum" | "foreign_registry" => 0,
             "no_leader" => 1,
             "under_min_isr" => 2,
             "falling_behind" => 5,

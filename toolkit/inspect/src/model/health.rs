@@ -97,6 +97,15 @@ pub fn quorum_finding(
     Some(Finding::new(Critical, "no_quorum", message, remedy))
 }
 
+/// The finding about a broker that has no session because of the registry's cluster id.
+pub fn mismatch_finding(broker: BrokerId, mismatch: &str) -> Finding {
+    let message = format!(
+        "The coordinator has lost this cluster's registry, or serves another cluster. Broker {broker} says: {mismatch}."
+    );
+    let remedy = "Start the coordinator on this cluster's data. The brokers keep their records, and return by themselves.";
+    Finding::new(Critical, "foreign_registry", message, remedy)
+}
+
 /// The partitions without a leader.
 pub fn outages(
     metadata: &Metadata,

@@ -52,7 +52,6 @@ pub enum AclChange {
 }
 
 struct Shared {
-    cluster_id: String,
     state: RwLock<SecurityState>,
     has_quotas: AtomicBool,
     version: watch::Sender<u64>,
@@ -87,7 +86,6 @@ impl Store {
     /// Reads everything. The returned future keeps it current.
     pub(super) async fn load(
         registry: Registry,
-        cluster_id: String,
         policy: Policy,
     ) -> Result<(Self, BoxFuture<'static, ()>), RegistryError> {
         let mut attempt = 0;
@@ -100,7 +98,6 @@ impl Store {
 
         let state = SecurityState::new(policy, nodes);
         let shared = Arc::new(Shared {
-            cluster_id,
             has_quotas: AtomicBool::new(!state.quotas.is_empty()),
             state: RwLock::new(state),
             version: watch::Sender::new(0),

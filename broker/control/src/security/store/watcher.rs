@@ -108,13 +108,7 @@ async fn reload(shared: &Shared, registry: &Registry) -> Watches {
     loop {
         // Read before `load` syncs, so that it serves no later request.
         let ticket = shared.tickets.load(Ordering::SeqCst);
-        // An ensemble that has lost its tree must not look like one without ACLs.
-        let loaded = async {
-            registry.check_cluster(&shared.cluster_id).await?;
-            load(registry).await
-        };
-
-        match loaded.await {
+        match load(registry).await {
             Ok((watches, nodes)) => {
                 let policy = shared.state.read().authorizer.policy().clone();
                 let mut other = SecurityState::new(policy, nodes);

@@ -1,0 +1,63 @@
+//! A server whose registry, log directory or journal is another one than before: it says so, and serves all
+//! records once the right one is back.
+
+use std::fs;
+
+use loggos_harness::brokers::{Brokers, batch_of};
+use loggos_harness::wire::Client;
+use loggos_harness::{Server, eventually, http_get};
+
+use crate::support::doctor::failed_checks;
+
+/// The exit code and the log of a start that fails.
+fn refusal(server: &mut Server) -> (Option<i32>, String) {
+    let log = server.spawn();
+    let mut status = None;
+    eventually("it exits", || {
+        status = server.has_ended();
+        status.is_some()
+    });
+    (status.and_then(|status| status.code()), log.join().expect("its log"))
+}
+
+fn records(server: &Server) -> usize {
+    Brokers::new(&server.bootstrap()).read("t", 0).len()
+}
+
+fn produce(server: &Server) {
+    Brokers::new(&server.bootstrap()).produce("t", 0, &batch_of(["record"]));
+}
+
+#[test]
+fn a_running_broker_joins_no_other_cluster_and_says_why() {
+    let (mut first, second) = Server::pair(&[]);
+    Client::connect(&first).create("t", &[2], &[]);
+    produce(&first);
+
+    let right = first.data_dir().to_owned();
+    first.stop();
+    first.move_to(&right.with_file_name("other"));
+    first.restart();
+    eventually("it says why", || http_get(second.addresses().http, "/readyz").1.contains("another cluster"));
+    assert!(failed_checks(&second, "name").1.contains(&"foreign_registry".to_owned()));
+    let request = loggos_protocol::kafka::messages::MetadataRequest::default();
+    assert_eq!(Client::connect(&first).call(12, &request).brokers.len(), 1);
+
+    first.stop();
+    first.move_to(&right);
+    first.restart();
+    assert_eq!(records(&first), 1);
+}
+
+#[test]
+fn a_directory_that_has_a_cluster_founds_none() {
+    let mut server = Server::start(&[]);
+    server.stop();
+    fs::remove_dir_all(server.data_dir().join("coordinator")).expect("lost");
+
+    // The second start would find the cluster that the first had founded.
+    for _ in 0..2 {
+        let (code, log) = refusal(&mut server);
+        assert!(code == Some(2) && log.contains("registry is empty"), "{code:?}: {log}");
+    }
+}
