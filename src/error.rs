@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 use loggos_broker::error::{BrokerError, IdentityError};
 use loggos_broker::listeners::{ListenerError, Problem, address};
-use loggos_broker::log::LogError;
 use loggos_coordinator::{CoordinatorError, DriverError, LedgerError};
 use loggos_runtime::exit;
 use loggos_runtime::{data_dir, http, telemetry};
@@ -93,7 +92,8 @@ impl StartError {
                     LedgerError::Io { .. } | LedgerError::Full { .. } | LedgerError::OutOfDescriptors { .. },
                 ),
             )
-            | Self::Broker(BrokerError::Interrupted | BrokerError::Log(LogError::Full { .. })) => true,
+            | Self::Broker(BrokerError::Interrupted) => true,
+            Self::Broker(error) if error.is_passing_disk_fault() => true,
             Self::Http(error) => error.is_transient(),
             Self::Broker(BrokerError::Registry(error)) => {
                 error.root().retriable() && !error.is_misconfiguration()
@@ -116,6 +116,7 @@ impl StartError {
 
 #[cfg(test)]
 mod tests {
+    use loggos_broker::log::LogError;
     use loggos_registry::RegistryError;
     use rustix::io::Errno;
 

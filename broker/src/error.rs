@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use loggos_protocol::ids::BrokerId;
 use loggos_registry::RegistryError;
+use loggos_storage::disk::{is_full, is_unreadable};
 use loggos_trust::TrustError;
 use loggos_trust::client::ConfigError;
 use thiserror::Error;
@@ -94,6 +95,25 @@ pub enum BrokerError {
     Interrupted,
 }
 
+impl BrokerError {
+    /// Whether a volume is not mounted yet, hangs, fails or is full, so that a later start may succeed.
+    pub fn is_passing_disk_fault(&self) -> bool {
+        let is_fault = |error: &std::io::Error| is_full(error) || is_unreadable(error);
+        match self {
+            Self::Log(LogError::JournalMissing { .. } | LogError::Full { .. })
+            | Self::Directory(
+                DirectoryError::Unmounted(_) | DirectoryError::Hung(_) | DirectoryError::UnknownId(_),
+            ) => true,
+            Self::Directory(DirectoryError::NoneLeft { may_pass, .. }) => *may_pass,
+            Self::Directory(DirectoryError::Unusable { source, .. })
+            | Self::Identity { source: IdentityError::Io(source), .. } => is_fault(source),
+            Self::Log(LogError::Io { source, .. }) => is_fault(source),
+            Self::Log(LogError::Journal(error)) => error.is_full(),
+            _ => false,
+        }
+    }
+}
+
 #[derive(Debug, Error)]
 pub enum IdentityError {
     #[error(transparent)]
@@ -112,6 +132,8 @@ pub enum IdentityError {
 pub enum DirectoryError {
     #[error("{} is or lies in {}; list each directory once, and none inside another", inner.display(), outer.display())]
     Overlap { outer: PathBuf, inner: PathBuf },
+    #[error("--journal-dir {} must be outside the log directory {}, or be that directory", journal_dir.display(), log_dir.display())]
+    JournalInside { journal_dir: PathBuf, log_dir: PathBuf },
     #[error("{} and {} are copies of one log directory; list only the one that was used last", .0[0], .0[1])]
     Clones([String; 2]),
     #[error("{} has this broker's logs, and is not listed; add it, or move it to a listed path", .0.display())]
@@ -131,8 +153,12 @@ pub enum DirectoryError {
     Duplicate { dir: String, log: String },
     #[error("{} is offline, and no other directory has this broker's id; repair it, or give --broker-id", .0.display())]
     UnknownId(PathBuf),
-    #[error("none can be used: {}", .0.join("; "))]
-    NoneLeft(Vec<String>),
+    #[error("none can be used: {}", causes.join("; "))]
+    NoneLeft {
+        causes: Vec<String>,
+        /// Whether one of them is a [passing fault](BrokerError::is_passing_disk_fault).
+        may_pass: bool,
+    },
     #[error("{} belongs to broker {broker} of cluster {cluster}", path.display())]
     Foreign { path: PathBuf, cluster: String, broker: BrokerId },
     #[error("the disk of {} is not mounted", .0.display())]

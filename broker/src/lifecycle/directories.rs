@@ -59,6 +59,7 @@ pub(crate) async fn open(
     failed: &[OfflineDirectory],
 ) -> Result<Opened, BrokerError> {
     let began = Instant::now();
+    check_journal_dir(options)?;
     let (recovered, offline) = if options.log_dirs.is_empty() {
         check_list_not_forgotten(&options.data_dir)?;
         let path = options.data_dir.clone();
@@ -79,6 +80,17 @@ pub(crate) async fn open(
         "logs recovered"
     );
     Ok(Opened { dirs, unfinished_moves })
+}
+
+/// A log directory renames and removes its subdirectories, so none of them may hold another's journal.
+fn check_journal_dir(options: &BrokerOptions) -> Result<(), DirectoryError> {
+    let Some(journal_dir) = &options.journal_dir else { return Ok(()) };
+    let journal_dir = PathBuf::from(name_of(journal_dir));
+    let mut log_dirs = options.log_dirs.iter().map(|path| PathBuf::from(name_of(path)));
+    match log_dirs.find(|dir| journal_dir.starts_with(dir) && journal_dir != *dir) {
+        Some(log_dir) => Err(DirectoryError::JournalInside { journal_dir, log_dir }),
+        None => Ok(()),
+    }
 }
 
 /// Refuses to refill a whole broker in the `default` directory, which is often on the system's disk.
@@ -123,7 +135,9 @@ async fn recover_listed(
 
     let mut recovered = Vec::new();
     let mut offline = failed.to_vec();
+    let mut may_pass = false;
     for (path, outcome) in tried.into_iter().zip(outcomes) {
+        may_pass |= outcome.as_ref().is_err_and(BrokerError::is_passing_disk_fault);
         let cause = match outcome {
             Ok(one) => {
                 recovered.push(one);
@@ -143,7 +157,8 @@ async fn recover_listed(
     }
 
     if recovered.is_empty() {
-        return Err(DirectoryError::NoneLeft(offline.into_iter().map(|dir| dir.cause).collect()).into());
+        let causes = offline.into_iter().map(|dir| dir.cause).collect();
+        return Err(DirectoryError::NoneLeft { causes, may_pass }.into());
     }
     if let Err(error) =
         mounts.update(options.state_dir(), &paths, recovered.iter().map(|one| one.logs.path()))

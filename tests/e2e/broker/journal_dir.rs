@@ -25,7 +25,7 @@ fn a_start_without_the_journal_volume_is_refused_and_loses_nothing() {
         status.is_some()
     });
     let log = log.join().expect("its log");
-    assert!(status.is_some_and(|status| !status.success()), "{status:?}: {log}");
+    assert_eq!(status.and_then(|status| status.code()), Some(1), "systemd tries again: {log}");
     assert!(log.contains("mount its volume"), "{log}");
 
     fs::remove_dir(&volume).expect("the mount point is still empty");

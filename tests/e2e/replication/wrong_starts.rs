@@ -6,6 +6,7 @@ use std::fs;
 use loggos_harness::brokers::{Brokers, batch_of};
 use loggos_harness::wire::Client;
 use loggos_harness::{Server, eventually, http_get};
+use tempfile::TempDir;
 
 use crate::support::doctor::failed_checks;
 
@@ -60,4 +61,40 @@ fn a_directory_that_has_a_cluster_founds_none() {
         let (code, log) = refusal(&mut server);
         assert!(code == Some(2) && log.contains("registry is empty"), "{code:?}: {log}");
     }
+}
+
+/// A lone server with a record, and these options below a new directory.
+fn with_paths(options: &[(&str, &str)]) -> (Server, TempDir) {
+    let root = TempDir::with_prefix("loggos-parts-").expect("a temporary directory");
+    let arguments = arguments(&root, options);
+    let server = Server::start(&Vec::from_iter(arguments.iter().map(String::as_str)));
+    Brokers::new(&server.bootstrap()).create("t", 1, 1, &[]);
+    produce(&server);
+    (server, root)
+}
+
+fn arguments(root: &TempDir, options: &[(&str, &str)]) -> Vec<String> {
+    let below = |paths: &str| {
+        Vec::from_iter(paths.split(',').map(|path| root.path().join(path).display().to_string()))
+    };
+    options.iter().flat_map(|(option, paths)| [(*option).to_owned(), below(paths).join(",")]).collect()
+}
+
+#[test]
+fn a_log_directory_that_is_not_mounted_yet_is_worth_another_start() {
+    let (mut server, root) = with_paths(&[("--log-dirs", "volume/logs")]);
+    server.stop();
+    fs::rename(root.path().join("volume"), root.path().join("detached")).expect("detached");
+    let (code, log) = refusal(&mut server);
+    assert!(code == Some(1) && log.contains("is not mounted"), "{code:?}: {log}");
+}
+
+#[test]
+fn a_journal_dir_inside_any_log_directory_is_refused_before_a_journal_moves() {
+    let (mut server, root) = with_paths(&[("--log-dirs", "slow")]);
+    server.stop();
+    server.set_arguments(arguments(&root, &[("--log-dirs", "slow,fast"), ("--journal-dir", "fast/journal")]));
+    let (code, log) = refusal(&mut server);
+    assert!(code == Some(2) && log.contains("must be outside"), "{code:?}: {log}");
+    assert!(root.path().join("slow/journal").is_dir());
 }
