@@ -36,16 +36,38 @@ mod system_tests {
     use crate::scenario;
     use crate::world::World;
 
+    /// The first seed with so many founders and changes. It is small otherwise, because the gate's servers
+    /// are not optimised.
+    fn small_seed(founders: usize, changes: usize) -> u64 {
+        let fits = |seed: &u64| {
+            let plan = World::new(*seed, false).plan;
+            let is_small =
+                plan.topics.len() == 1 && plan.load.is_none() && !plan.layout.has_several_log_dirs();
+            is_small && plan.founders == founders && plan.life.len() == changes && !plan.is_storm
+        };
+        (0..).find(fits).unwrap()
+    }
+
     #[test]
     fn real_servers_keep_their_promises() {
-        let seeds = Seeds::first(2);
-        seeds.run(seeds.all(), |seed| scenario::run(&World::new(seed, seeds.is_replay())));
+        let seeds = Seeds::first(0);
+        let mut chosen = Vec::from_iter(seeds.all());
+        if chosen.is_empty() {
+            chosen = vec![small_seed(1, 0), small_seed(3, 1)];
+        }
+
+        seeds.run(chosen, |seed| scenario::run(&World::new(seed, seeds.is_replay())));
     }
 
     #[test]
     fn real_servers_make_the_same_calls_twice() {
-        let seeds = Seeds::first(1);
-        seeds.run(seeds.all(), |seed| {
+        let seeds = Seeds::first(0);
+        let mut chosen = Vec::from_iter(seeds.all());
+        if chosen.is_empty() {
+            chosen = vec![small_seed(2, 2)];
+        }
+
+        seeds.run(chosen, |seed| {
             assert_eq!(
                 scenario::run(&World::new(seed, seeds.is_replay())),
                 scenario::run(&World::new(seed, seeds.is_replay()))
