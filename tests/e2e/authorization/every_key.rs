@@ -381,9 +381,17 @@ async fn gets_nothing(user: Option<&str>) {
         fixture.allow("*", "all topic, all group, all transactional-id, all cluster").await;
     }
     let (before, security) = (state(&fixture), fixture.security(user));
+
+    // On a busy machine, hundreds of handshakes at once would time each other out.
+    let one_login = tokio::sync::Mutex::new(());
+    let connect_in_turn = async || {
+        let _turn = one_login.lock().await;
+        connect(&fixture.server, &security).await
+    };
+
     join_all(cases().map(async |(key, version)| {
-        let real = send_request(&connect(&fixture.server, &security).await, key, version, "real", id).await;
-        let fake = send_request(&connect(&fixture.server, &security).await, key, version, "fake", id).await;
+        let real = send_request(&connect_in_turn().await, key, version, "real", id).await;
+        let fake = send_request(&connect_in_turn().await, key, version, "fake", id).await;
         assert_eq!(real.replace("real", "fake"), fake, "{key:?} {version}");
         let is_harmless = match user {
             Some(_) => needs(key, version).is_empty() && real != CLOSED,

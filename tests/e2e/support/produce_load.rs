@@ -163,7 +163,7 @@ pub fn read_numbers(bootstrap: &str, topic: &str, partition: i32) -> Vec<u64> {
     librdkafka::assign(&consumer, topic, [partition], Offset::Offset(low));
     let mut numbers = Vec::new();
     let mut next = low;
-    let deadline = Instant::now() + DEADLINE;
+    let mut deadline = Instant::now() + DEADLINE;
     while next < high {
         assert!(Instant::now() < deadline, "{topic}-{partition}: stuck at {next} of {high}");
         let Some(message) = consumer.poll(Duration::from_millis(200)) else { continue };
@@ -174,6 +174,8 @@ pub fn read_numbers(bootstrap: &str, topic: &str, partition: i32) -> Vec<u64> {
         };
         assert_eq!(message.offset(), next, "{topic}-{partition}: offsets are dense");
         next += 1;
+        // Only a consumer that gets nothing is stuck. A busy machine makes it slow.
+        deadline = Instant::now() + DEADLINE;
         let text = std::str::from_utf8(message.payload().expect("a payload")).expect("text");
         numbers.push(text.trim_end().parse().expect("a number"));
     }

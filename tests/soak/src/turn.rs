@@ -15,6 +15,8 @@ use crate::catalog::{Entry, Kind};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A simulation or a property that takes this long hangs.
 const HANG_TIMEOUT: Duration = Duration::from_secs(180);
+/// A long life of five real servers takes a minute of CPU time, and one test runs it twice.
+const SERVERS_HANG_TIMEOUT: Duration = Duration::from_secs(600);
 /// The unit of CPU time in `/proc`.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 
@@ -87,7 +89,7 @@ pub fn take(entry: &Entry, executable: &Executable, seed: u64, deadline: Instant
     }
 
     let began = Instant::now();
-    let (ending, cpu_time) = wait(command.spawn()?, entry.kind, deadline)?;
+    let (ending, cpu_time) = wait(command.spawn()?, entry, deadline)?;
 
     let mut progress = Progress::parse(&String::from_utf8_lossy(&fs::read(&log)?));
     if ending == Ending::Passed && progress.passed == 0 {
@@ -110,9 +112,10 @@ pub fn take(entry: &Entry, executable: &Executable, seed: u64, deadline: Instant
 }
 
 /// Returns how the process has ended, and its CPU time.
-fn wait(mut child: Child, kind: Kind, deadline: Instant) -> io::Result<(Ending, Duration)> {
+fn wait(mut child: Child, entry: &Entry, deadline: Instant) -> io::Result<(Ending, Duration)> {
     // A killed round would leave its servers, mounts and namespaces behind. Its own waits have deadlines.
-    let may_kill = !matches!(kind, Kind::Round { .. });
+    let may_kill = !matches!(entry.kind, Kind::Round { .. });
+    let hang_timeout = if entry.has_real_servers() { SERVERS_HANG_TIMEOUT } else { HANG_TIMEOUT };
     let began = Instant::now();
 
     loop {
@@ -123,7 +126,7 @@ fn wait(mut child: Child, kind: Kind, deadline: Instant) -> io::Result<(Ending, 
             return Ok((if status.success() { Ending::Passed } else { Ending::Failed }, cpu_time));
         }
 
-        let is_hung = began.elapsed() > HANG_TIMEOUT;
+        let is_hung = began.elapsed() > hang_timeout;
         if may_kill && (is_hung || Instant::now() >= deadline) {
             child.kill()?;
             child.wait()?;
