@@ -119,6 +119,9 @@ pub async fn check_compaction(world: &World) {
     }
 
     for (topic, id) in compacted {
+        // Reads end at the last known record. One that nobody has acknowledged may be a key's successor.
+        world.require("a write", LIVENESS_TIMEOUT, producer::write_one(world, &topic, id)).await;
+
         let read_tables = async || {
             let metadata = routing::any_metadata(world).await?;
             let partition = metadata.partition(id)?;
