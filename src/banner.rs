@@ -9,6 +9,7 @@ use std::time::Duration;
 use loggos_broker::BrokerOptions;
 use loggos_broker::listeners::ListenerSpec;
 use loggos_runtime::data_dir::ADDRESSES_FILE;
+use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::{Mode, Trust};
 use serde::Serialize;
 
@@ -43,16 +44,13 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Writes the addresses into the data directory.
+    /// Writes the addresses into the data directory. The file must survive a power cut: it shows that a
+    /// server has run here, and a start on a full disk can't create it.
     pub fn save(&self, dir: &Path) -> Result<(), StartError> {
         let path: PathBuf = dir.join(ADDRESSES_FILE);
-        let temporary = dir.join("addresses.json.new");
         let save = || -> std::io::Result<()> {
             let text = serde_json::to_string_pretty(self)? + "\n";
-            let replace = || {
-                std::fs::write(&temporary, &text)?;
-                std::fs::rename(&temporary, &path)
-            };
+            let replace = || FsDisk.replace(&path, text.as_bytes());
             match loggos_runtime::data_dir::spend_reserves_on(dir, replace) {
                 // The reserves are of no use. The old file has a block, though a reader may see it change.
                 Err(error) if loggos_storage::disk::is_full(&error) && path.exists() => {

@@ -53,6 +53,9 @@ enum Subcommands {
     /// Describe, set and reset the configs of running brokers, or check a server's config file
     #[command(subcommand)]
     Config(ConfigCommand),
+    /// Browse and change the coordinator's tree like a file system, or rebuild a lost registry
+    #[command(subcommand)]
+    Registry(RegistryCommand),
     /// List the metrics of /metrics, with their descriptions
     Metrics,
     /// Write shell completions, man pages, a configuration file, alerts or a dashboard
@@ -76,6 +79,14 @@ enum ConfigCommand {
         #[command(flatten)]
         role: Box<Role<ServeOptions>>,
     },
+}
+
+#[derive(Subcommand)]
+enum RegistryCommand {
+    #[command(flatten)]
+    Tree(Box<loggos_tools::RegistryCommand>),
+    /// Make a new registry out of the logs of stopped servers that have lost theirs
+    Rebuild(Box<loggos_backup::RebuildOptions>),
 }
 
 /// A short-lived command.
@@ -210,6 +221,12 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
                 Command::Coordinator(Box::new(options))
             }),
         },
+        Some(Subcommands::Registry(RegistryCommand::Tree(command))) => {
+            Ok(Command::Tool(Tool::Operator(OperatorTool::Registry(*command))))
+        }
+        Some(Subcommands::Registry(RegistryCommand::Rebuild(options))) => {
+            Ok(Command::Tool(Tool::Backup(loggos_backup::BackupTool::Rebuild(options))))
+        }
         Some(Subcommands::Mirror(options)) => Ok(Command::Mirror(options)),
         Some(Subcommands::Migrate(step)) => Ok(Command::Migrate(step)),
         Some(Subcommands::Console(options)) => Ok(Command::Console(options)),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use loggos_coordinator::config::descriptor_limit;
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions, Unusable};
 use loggos_scheduler::on_coordination_thread;
+use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
 
 use crate::config::EnsembleOptions;
@@ -136,7 +137,7 @@ fn saved_peer(dir: &Path) -> Option<SocketAddr> {
 /// Records the peer address for the next start, because servers that join will dial it.
 fn save_peer(dir: &Path, peer: SocketAddr) -> Result<(), StartError> {
     let path = dir.join(PEER_FILE);
-    let write = || std::fs::write(&path, format!("{peer}\n"));
+    let write = || FsDisk.replace(&path, format!("{peer}\n").as_bytes());
     loggos_runtime::data_dir::spend_reserves_on(dir, write)
         .map_err(|source| StartError::Write { path, source })
 }

@@ -5,13 +5,17 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_broker::lifecycle::check_coordinator_directory;
 use loggos_broker::{BrokerOptions, LocalCoordinator};
+use loggos_coordinator::recovery::Survivor;
 use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus};
 use loggos_protocol::address::host_and_port;
 use loggos_runtime::host_address;
 use loggos_runtime::http::Port;
+use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
 
 use crate::config::EnsembleOptions;
@@ -20,6 +24,16 @@ use crate::error::StartError;
 use crate::supervisor::JOINS_ANEW;
 
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Refuses a coordinator directory of another cluster than the log directories.
+pub async fn check_directory(data_dir: &Path, broker: &BrokerOptions) -> Result<(), StartError> {
+    let dir = data_dir.join("coordinator");
+    let read_cluster_id = move || {
+        let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+        Survivor::open(&disk, &dir).ok()?.cluster_id()
+    };
+    Ok(check_coordinator_directory(broker, read_cluster_id).await?)
+}
 
 /// Starts the coordination server, and waits until it has a leader. An unusable member joins anew first.
 pub async fn start(

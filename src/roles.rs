@@ -163,6 +163,7 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
         if ensemble.zone.is_empty() {
             ensemble.zone.clone_from(&options.rack);
         }
+        local_ensemble::check_directory(&options.common.data_dir, &broker_options).await?;
         let (handle, status) =
             local_ensemble::start(&options.common.data_dir, &ensemble, &trust, &port).await?;
         broker_options = local_ensemble::broker_options(broker_options, &ensemble, &handle, &status);

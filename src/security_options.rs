@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use loggos_runtime::data_dir;
+use loggos_runtime::private_file::security_files;
 use loggos_trust::{Trust, TrustOptions};
 use rustls::pki_types::ServerName;
 
@@ -46,7 +47,7 @@ pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) 
         hosts.chain(given()).chain(addresses.map(|ip: IpAddr| ip.to_string())).collect();
 
     let options = TrustOptions {
-        data_dir: Some(common.data_dir.clone()),
+        files: Some(security_files(&common.data_dir)),
         secret_file: (!common.secret.is_empty()).then(|| common.secret.clone().into()),
         coordinator_config: (!coordinator_config.is_empty()).then(|| coordinator_config.into()),
         secure: common.secure,

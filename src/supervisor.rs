@@ -361,6 +361,28 @@ impl Parts {
     /// Returns whether the broker has restarted.
     async fn restart_broker(&mut self) -> bool {
         let Some(part) = &mut self.broker else { return false };
+        if part.handle.as_ref().is_some_and(BrokerHandle::has_outlived_registry) {
+            tracing::error!(
+                "the registry has gone back to an earlier state; the broker restarts to compare its logs with it"
+            );
+            part.failed_dir.clone_from(&self.data_dir);
+        } else if Self::is_disk_back(part, &self.data_dir).await {
+            tracing::info!("the disk works again; the broker restarts to recover its logs");
+        } else {
+            return false;
+        }
+
+        self.port.readiness().clear_stop_check();
+        self.guard.stopping();
+        part.stop().await;
+
+        let started = Broker::start(part.options.clone(), self.trust.clone(), panics::on_task_failure).await;
+        part.handle = part.restart.started("broker", started.map_err(StartError::from));
+        part.handle.is_some()
+    }
+
+    /// Whether a broker that has lost a disk, or has failed to start again, is due for its next start.
+    async fn is_disk_back(part: &mut BrokerPart, data_dir: &Path) -> bool {
         if let Some(broker) = &part.handle {
             let Some((dir, file)) = broker.disk_failure() else { return false };
             if part.restart.not_before.is_none() {
@@ -369,20 +391,9 @@ impl Parts {
             part.failed_dir = dir;
         } else if part.options.log_dirs.len() > 1 {
             // The broker can start without that directory, should it have failed again.
-            part.failed_dir.clone_from(&self.data_dir);
+            data_dir.clone_into(&mut part.failed_dir);
         }
-        if !part.restart.is_due(&part.failed_dir).await {
-            return false;
-        }
-
-        tracing::info!("the disk works again; the broker restarts to recover its logs");
-        self.port.readiness().clear_stop_check();
-        self.guard.stopping();
-        part.stop().await;
-
-        let started = Broker::start(part.options.clone(), self.trust.clone(), panics::on_task_failure).await;
-        part.handle = part.restart.started("broker", started.map_err(StartError::from));
-        part.handle.is_some()
+        part.restart.is_due(&part.failed_dir).await
     }
 
     /// Stops the parts, in the reverse order of their start.

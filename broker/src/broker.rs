@@ -27,19 +27,20 @@ use crate::config::{BrokerConfig, IGNORED_KEYS, Journal};
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
 use crate::disk_health::{self, SteppingAside, Watchdog};
-use crate::error::{BrokerError, DirectoryError};
+use crate::error::BrokerError;
 use crate::facts::Collector;
 use crate::features::Feature;
 use crate::group::ownership::table::Groups;
 use crate::health::{self, ReplicaSync};
-use crate::lifecycle::directories::{self, Opened, RepairWatch};
-use crate::lifecycle::identity::Identity;
+use crate::lifecycle::directories::{self, Opened, Registered};
+use crate::lifecycle::hung_disks::hang_timeout;
 use crate::lifecycle::join::{self, Joined, Startup};
+use crate::lifecycle::late_disks::RepairWatch;
 use crate::lifecycle::registration::{LeaseRenewer, Registration};
 use crate::lifecycle::{controlled_shutdown, deferred_logs};
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDirOptions};
-use crate::log_dirs::{Directory, OfflineDirectory, windows};
+use crate::log_dirs::{Directory, windows};
 use crate::metadata::{Metadata, View};
 use crate::mover::Mover;
 use crate::offsets_topic::OffsetsTopic;
@@ -51,6 +52,7 @@ use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
 use crate::share_delivery::{Services, Shares};
 use crate::stop_check::StopCheck;
+use crate::strays::StraySweeper;
 use crate::tasks::{self, TaskFailure, Tasks};
 use crate::tier_tasks::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
@@ -73,8 +75,7 @@ pub struct BrokerHandle {
     /// Dropped first, so that a task which sees another field go is no failure.
     tasks: Tasks,
     context: Arc<Context>,
-    /// For each open log directory, like the watchdogs.
-    identities: Vec<Identity>,
+    registered: Registered,
     authentication: Arc<Authentication>,
     watchdogs: Vec<Watchdog>,
     /// A directory of several that works again.
@@ -113,29 +114,19 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let descriptors = Descriptors::of_process(&options);
     let log_options = log_options(&configs, descriptors, options.log_dirs.len());
 
-    let mut failed = Vec::new();
-    let (Opened { dirs, unfinished_moves }, registry, joined) = loop {
-        // Recovery and the connection to the ensemble run concurrently.
-        let opening = directories::open(&options, log_options, configs.loggos_disk_timeout, &failed);
-        let connecting = cluster_policy::connect(&options, &trust);
-        let (opened, registry) = join::connect_during(opening, connecting).await;
-        let opened = opened?;
-        let registry = registry?;
-
-        let token_digest = credentials.token_digest();
-        let dirs = &opened.dirs;
-        let startup = Startup { options: &options, trust: &trust, listeners: &listeners, token_digest, dirs };
-        let joined = join::join(&startup, &registry).await;
-        let Err(BrokerError::Directory(DirectoryError::Unprepared { path, source })) = &joined else {
-            break (opened, registry, joined?);
-        };
-
-        // An incarnation's name counts its directories, so the start begins again without this one.
-        failed.push(OfflineDirectory { path: path.clone(), cause: source.to_string() });
-        registry.end(CLOSE_SESSION_DEADLINE).await;
-        tasks::spawn_blocking(move || drop(opened)).await.map_err(|_| BrokerError::Interrupted)?;
+    let hang_timeout = hang_timeout(configs.loggos_disk_timeout);
+    let token_digest = credentials.token_digest();
+    let startup = Startup {
+        options: &options,
+        trust: &trust,
+        listeners: &listeners,
+        token_digest,
+        log_options,
+        hang_timeout,
     };
-    let Joined { registration, identities, epoch, session, metadata, balance_default } = joined;
+    let (Opened { dirs, unfinished_moves }, registry, joined) =
+        join::join(&startup, cluster_policy::connect(&options, &trust)).await?;
+    let Joined { registration, registered, epoch, session, metadata, balance_default } = joined;
     let configs = balance_default.apply_to(configs);
     let me = registration.identity.broker_id;
 
@@ -180,7 +171,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     Ok(BrokerHandle {
         tasks,
         context,
-        identities,
+        registered,
         authentication,
         watchdogs,
         repaired,
@@ -293,10 +284,6 @@ impl Wiring {
                 "log-starts",
                 disk_health::follow_log_starts(table.clone(), dir.clone(), peers.clone()),
             );
-            tasks.spawn(
-                "deleted-strays",
-                disk_health::free_deleted_strays(table.clone(), dir.clone(), admin.clone()),
-            );
             tasks.spawn("disk-health", SteppingAside { table, dir, metadata, admin, peers, shared }.run());
         }
     }
@@ -310,8 +297,8 @@ impl Wiring {
         let repaired = Arc::new(OnceLock::new());
         if options.log_dirs.len() > 1 {
             let table = self.table.clone();
-            let owner = (self.metadata.view().cluster_id.clone(), self.me);
-            let watch = RepairWatch::new(options, log_options, owner);
+            let hang_timeout = hang_timeout(table.configs().loggos_disk_timeout);
+            let watch = RepairWatch::new(options, log_options, hang_timeout, self.registry.clone());
             let repaired = repaired.clone();
             tasks.spawn_finite("disk-repairs", async move {
                 watch.run(table.dirs(), &repaired).await;
@@ -350,6 +337,15 @@ impl Wiring {
             tasks.spawn("disk-space", crate::gauges::measure_space(dir.clone()));
             tasks.spawn("mover", Mover { table: table.clone(), target: dir.clone(), admin, throttle }.run());
         }
+
+        let sweeper = StraySweeper {
+            registry: registry.clone(),
+            metadata: metadata.clone(),
+            table: table.clone(),
+            dir: dir.clone(),
+            dialer: dialer.clone(),
+        };
+        tasks.spawn("strays", sweeper.run());
         tasks.spawn("repair", Repairer { me, registry, metadata, table, dir, dialer }.run());
     }
 
@@ -523,6 +519,11 @@ impl BrokerHandle {
         Some((self.repaired.get()?.clone(), None))
     }
 
+    /// Whether the registry has proved older than this broker, which follows it again only after a restart.
+    pub fn has_outlived_registry(&self) -> bool {
+        self.context.metadata.has_gone_back()
+    }
+
     /// Whether the coordinator has recently confirmed its session.
     pub fn has_lease(&self) -> bool {
         self.context.table.lease().holds(clock::moment())
@@ -542,25 +543,29 @@ impl BrokerHandle {
         Box::pin(self.end())
     }
 
-    async fn end(self) {
+    async fn end(mut self) {
         let Context { me, registry, metadata, admin, security, table, tier, shares, .. } = &*self.context;
         security.audit.flush().await;
 
         // In a cluster the snapshot needs this broker as a leader. Alone, it can follow the last request.
         let is_alone = metadata.view().brokers.keys().all(|broker| broker == me);
-        if !is_alone {
+        // An older registry is not worth a snapshot, and no view would show a handover in it.
+        let is_current = !metadata.has_gone_back();
+        if !is_alone && is_current {
             tier.snapshot_before(Purpose::Shutdown).await;
         }
 
         // The next controller can take over at once.
         self.controlling.abort();
-        controlled_shutdown::run(*me, admin, metadata, table).await;
+        if is_current {
+            controlled_shutdown::run(*me, admin, metadata, table).await;
+        }
 
         self.tasks.begin_shutdown();
         shares.begin_shutdown();
         self.stop.send_replace(true);
         let _ = tokio::time::timeout(STOP_DEADLINE, self.served).await;
-        if is_alone {
+        if is_alone && is_current {
             tier.snapshot_before(Purpose::Shutdown).await;
         }
 
@@ -577,8 +582,15 @@ impl BrokerHandle {
         if let Err(error) = registry.resign().await {
             tracing::debug!(%error, "the controller's node is left to expire");
         }
-        if let Err(error) = registry.deregister_broker(*me).await {
+        let deregistered = registry.deregister_broker(*me).await;
+        if let Err(error) = &deregistered {
             tracing::debug!(%error, "the registration is left to expire");
+        }
+
+        if metadata.has_gone_back() {
+            self.registered.outlive_registry();
+        } else if deregistered.is_ok() {
+            self.registered.record_stop(table.dirs(), registry).await;
         }
 
         let registry = registry.clone();
@@ -587,7 +599,8 @@ impl BrokerHandle {
         registry.end(CLOSE_SESSION_DEADLINE).await;
 
         let stops = self.watchdogs.into_iter().map(|watchdog| move || watchdog.stop()).collect();
-        directories::close(table.dirs(), self.identities, stops, table.configs().loggos_disk_timeout).await;
+        let hang_timeout = hang_timeout(table.configs().loggos_disk_timeout);
+        directories::close(table.dirs(), self.registered, stops, hang_timeout).await;
     }
 }
 

@@ -85,7 +85,7 @@ async fn secure_new_cluster(registry: &Registry, trust: &Trust) -> Result<(), Br
         return Ok(());
     }
 
-    crate::lifecycle::join::reject_kafkas_tree(registry).await?;
+    crate::lifecycle::survey::reject_kafkas_tree(registry).await?;
     if registry.session().latest_children(BROKER_IDS).await?.is_empty() && registry.policy().await?.is_none()
     {
         match registry

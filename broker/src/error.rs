@@ -1,7 +1,7 @@
 //! Why a broker can't start. Each message names the option and the fix.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use loggos_protocol::ids::BrokerId;
 use loggos_registry::RegistryError;
@@ -13,7 +13,7 @@ use thiserror::Error;
 use crate::authentication::AuthenticationConfigError;
 use crate::config::StartupConfigError;
 use crate::listeners::ListenerError;
-use crate::log::LogError;
+use crate::log::{AGE_FILE, LogError};
 use crate::security::authorizer::SuperUsersError;
 
 #[derive(Debug, Error)]
@@ -68,9 +68,16 @@ pub enum BrokerError {
     OtherCluster { path: PathBuf, theirs: String, ours: String },
     #[error(
         "--data-dir: {} belongs to cluster {theirs}, and the coordinator's registry is empty; start the \
-         coordinator on that cluster's data, or give the right --coordinator, or another directory", path.display()
+         coordinator on that cluster's data, or give the right --coordinator, or another directory. If the \
+         registry is lost for good, `loggos registry rebuild` makes a new one from the logs", path.display()
     )]
     NoCluster { path: PathBuf, theirs: String },
+    #[error(
+        "this server's parts differ in age: {}. No log was changed. Put the parts of one moment back. To go on \
+         with these, remove {} and start again: {}",
+        difference.describe(dir), dir.join(AGE_FILE).display(), difference.consequence()
+    )]
+    Ages { dir: PathBuf, difference: AgeDifference },
     #[error(
         "--coordinator: this tree belongs to an Apache Kafka cluster, which a Loggos broker would break; nothing \
          was written to it. Stop Kafka and run `loggos import kafka DIR`, or move while it runs with `loggos \
@@ -101,6 +108,7 @@ impl BrokerError {
         let is_fault = |error: &std::io::Error| is_full(error) || is_unreadable(error);
         match self {
             Self::Log(LogError::JournalMissing { .. } | LogError::Full { .. })
+            | Self::NoCluster { .. }
             | Self::Directory(
                 DirectoryError::Unmounted(_) | DirectoryError::Hung(_) | DirectoryError::UnknownId(_),
             ) => true,
@@ -110,6 +118,88 @@ impl BrokerError {
             Self::Log(LogError::Io { source, .. }) => is_fault(source),
             Self::Log(LogError::Journal(error)) => error.is_full(),
             _ => false,
+        }
+    }
+
+    /// The fault with which one log directory of several stays offline.
+    ///
+    /// # Errors
+    /// This one, if it shows a mistake of the operator, and no fault of one disk.
+    pub(crate) fn into_fault(self) -> Result<Fault, Self> {
+        let cause = match &self {
+            Self::Directory(error) => error.to_string(),
+            // Another process holds the directory's lock.
+            Self::Log(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::WouldBlock => {
+                return Err(self);
+            }
+            Self::Log(
+                error @ (LogError::Io { .. }
+                | LogError::Full { .. }
+                | LogError::Journal(_)
+                | LogError::Corrupt { .. }),
+            ) => error.to_string(),
+            Self::Identity { path, source } => format!("can't use {}: {source}", path.display()),
+            _ => return Err(self),
+        };
+        Ok(Fault { cause, may_pass: self.is_passing_disk_fault() })
+    }
+}
+
+/// Why a log directory is offline.
+#[derive(Clone, Debug)]
+pub(crate) struct Fault {
+    pub cause: String,
+    /// Whether it is a [passing fault](BrokerError::is_passing_disk_fault).
+    pub may_pass: bool,
+}
+
+/// How a log directory differs in age from its server's other parts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AgeDifference {
+    OlderRegistry,
+    /// It is from before the last start.
+    OlderDirectory,
+    /// It is from before the last clean stop.
+    CopiedWhileRunning,
+    /// The last run did not stop cleanly, and only some of its parts are copies.
+    CopiedApart,
+    Journal {
+        path: PathBuf,
+        is_younger: bool,
+    },
+}
+
+impl AgeDifference {
+    fn describe(&self, dir: &Path) -> String {
+        let dir = dir.display();
+        match self {
+            Self::OlderRegistry => {
+                format!("the registry, in the data directory's coordinator/, is older than {dir}")
+            }
+            Self::OlderDirectory => format!("{dir} is older than the registry, which knows a later start"),
+            Self::CopiedWhileRunning => {
+                format!("{dir} was copied while the server ran, which has gone on since")
+            }
+            Self::CopiedApart => format!(
+                "the last run did not stop cleanly, and of {dir}, the other log directories and the data \
+                 directory's coordinator/ only some are copies"
+            ),
+            Self::Journal { path, is_younger } => {
+                let age = if *is_younger { "younger" } else { "older" };
+                format!("the journal {} is {age} than {dir}", path.display())
+            }
+        }
+    }
+
+    const fn consequence(&self) -> &'static str {
+        match self {
+            Self::OlderRegistry => "the topics that this registry doesn't know are set aside, and kept",
+            Self::OlderDirectory => {
+                "its partitions then have no leader until an unclean election gives up their later records"
+            }
+            Self::CopiedWhileRunning | Self::CopiedApart | Self::Journal { .. } => {
+                "records that these parts lack are lost, and their offsets are assigned again"
+            }
         }
     }
 }
@@ -143,7 +233,7 @@ pub enum DirectoryError {
         last.join(",")
     )]
     Forgotten { last: Vec<String>, default: String },
-    #[error("can't write the broker's identity to {}: {source}", path.display())]
+    #[error("can't prepare {} for this start: {source}", path.display())]
     Unprepared { path: PathBuf, source: Box<BrokerError> },
     #[error(
         "they belong to different brokers or clusters, as each broker.json says; check the mounts, or give --broker-id"

@@ -15,8 +15,7 @@ pub(crate) async fn expire_records(table: Arc<Table>, dir: Arc<Directory>, regis
         // Only these partitions expire: one that is added meanwhile doesn't know its holds yet.
         share_delivery::holds::refresh(&registry, &table, &partitions).await;
         let table = Arc::clone(&table);
-        let dir = Arc::clone(&dir);
-        let _ = tasks::spawn_blocking(move || table.expire(&dir, partitions)).await;
+        let _ = tasks::spawn_blocking(move || table.expire(partitions)).await;
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use loggos_control::quarantine::Quarantine;
 use loggos_storage::disk::direct_write_fallbacks;
 
+use crate::log::Stray;
 use crate::log_dirs::Directory;
 use crate::partition::Table;
 use crate::{cleaner, tasks};
@@ -14,6 +15,8 @@ loggos_metrics::declare! {
     PARTITIONS: Gauge(Count) = "loggos_broker_partitions", "Partitions of which this broker keeps a replica";
     PARTITIONS_LED: Gauge(Count) = "loggos_broker_partitions_led", "Partitions that this broker leads";
     LOG_BYTES: Gauge(Bytes) = "loggos_broker_log_bytes", "Bytes of all logs that this broker keeps";
+    STRAY_BYTES: Gauge(Bytes) = "loggos_broker_stray_bytes",
+        "Bytes of records that this broker has set aside, and can't delete without an operator";
     DIR_PARTITIONS: Gauge(Count) = "loggos_log_dir_partitions", "Replicas in this log directory";
     DIR_LOG_BYTES: Gauge(Bytes) = "loggos_log_dir_log_bytes", "Bytes of the logs in this log directory";
     DIR_TOTAL_BYTES: Gauge(Bytes) = "loggos_log_dir_capacity_bytes", "The size of this log directory's disk";
@@ -46,9 +49,16 @@ pub(crate) async fn run(table: Arc<Table>, quarantine: Arc<Quarantine>) {
             due = Instant::now()
                 + tasks::spawn_in_background(move || set_gauges(&table)).await.unwrap_or_default();
         }
+        // Strays come and go without a change of `state`.
+        STRAY_BYTES.set(stray_bytes(&table) as f64);
         quarantine.set_metrics(Instant::now());
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+fn stray_bytes(table: &Table) -> u64 {
+    let strays = table.dirs().open.iter().flat_map(|dir| dir.strays());
+    strays.filter(Stray::needs_attention).map(|stray| stray.bytes).sum()
 }
 
 /// Keeps the space of one of several directories current, so that nothing else has to wait for its disk.

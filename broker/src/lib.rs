@@ -14,6 +14,7 @@
 //! | `cleaner` | schedules log compaction |
 //! | `producer_limit` | evicts the longest idle producers |
 //! | `scrubber`, `repair` | find and repair corrupt batches |
+//! | `strays` | drops the replicas that were set aside, once there is evidence |
 //! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
 //! | [`tier_tasks`] | tiered storage: uploads, eviction, cold reads and snapshots |
 //! | [`share_delivery`] | delivery to share groups: locks, retries and dead letters |
@@ -55,6 +56,7 @@ mod scrubber;
 mod server;
 pub mod share_delivery;
 mod stop_check;
+mod strays;
 mod tasks;
 pub mod tier_tasks;
 

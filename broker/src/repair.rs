@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use loggos_client::connection::Connection;
-use loggos_protocol::ids::{BrokerId, Offset};
+use loggos_protocol::ids::{BrokerId, Offset, PartitionId, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::corruption::REPAIR_TAG;
 use loggos_protocol::kafka::messages::FetchRequest;
@@ -19,7 +19,7 @@ use loggos_registry::Registry;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::dialer::Dialer;
-use crate::lifecycle::replaced_directory::{self, Distrusted};
+use crate::lifecycle::replaced_directory;
 use crate::log::LogError;
 use crate::log_dirs::Directory;
 use crate::metadata::Metadata;
@@ -39,8 +39,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause before a directory that could not be created is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-const FETCH_VERSION: i16 = 17;
+pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const FETCH_VERSION: i16 = 17;
 /// Kafka's debugging replica id, which reads from any replica. An earlier version ignores the tag, and serves
 /// what a consumer may see.
 const DEBUGGING_REPLICA_ID: i32 = -2;
@@ -104,7 +104,7 @@ impl Repairer {
         }
 
         let due = partitions.iter().filter(|partition| partition.must_leave());
-        let corrupt = Distrusted::of(due.map(|partition| partition.log()));
+        let corrupt: Vec<_> = due.map(|partition| Arc::clone(partition.log())).collect();
         if let Err(error) = replaced_directory::distrust_running(&self.registry, self.me, &corrupt).await {
             tracing::warn!(%error, "can't remove a corrupt replica from the ISR; retrying");
         }
@@ -176,15 +176,19 @@ impl Repairer {
 
 /// The fetch for another replica's records from `offset` on.
 pub fn repair_request(partition: &Partition, offset: Offset) -> FetchRequest {
+    request_for(partition.topic_id(), partition.id(), offset)
+}
+
+pub(crate) fn request_for(topic_id: TopicId, partition: PartitionId, offset: Offset) -> FetchRequest {
     let requested = FetchPartition::default()
-        .with_partition(partition.id().raw())
+        .with_partition(partition.raw())
         .with_fetch_offset(offset.raw())
         .with_partition_max_bytes(CHUNK_BYTES as i32);
     FetchRequest::default()
         .with_replica_state(ReplicaState::default().with_replica_id(DEBUGGING_REPLICA_ID.into()))
         .with_max_bytes(CHUNK_BYTES as i32)
         .with_topics(vec![
-            FetchTopic::default().with_topic_id(partition.topic_id().raw()).with_partitions(vec![requested]),
+            FetchTopic::default().with_topic_id(topic_id.raw()).with_partitions(vec![requested]),
         ])
         .with_unknown_tagged_field(REPAIR_TAG, Bytes::new())
 }

@@ -1,5 +1,6 @@
 //! Collects the security state of every server of an ensemble, for `loggos security` and `loggos secret`.
 
+use std::cmp::Ordering;
 use std::io::{self, ErrorKind};
 
 use loggos_boxed::boxed;
@@ -19,9 +20,9 @@ pub struct SecurityStatus {
     pub address: String,
     /// The epoch of its policy, or why it can't follow a change of the policy.
     pub epoch: Result<u64, NotReady>,
-    /// Whether it has moved on from the caller's secret to a newer one. The epochs may not show that: a crash
-    /// can leave the caller's server with the new epoch and the old secret.
-    pub has_newer_secret: bool,
+    /// Whether its secret is older than the caller's, the same, or newer. This counts before the epoch, since
+    /// a crash of version 0.4.0 can leave a server with the new epoch and the old secret.
+    pub secret_order: Ordering,
     /// How it receives a replaced secret; `None` if it is unavailable, or too old for that.
     pub recipient: Option<Recipient>,
     /// Whether the operator has supplied its secret, in which case it has never shared it.
@@ -43,7 +44,7 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
     for member in &info.config.members {
         let address = if member.id == info.server { first } else { &member.peer };
         let (epoch, announced) = match announcement_of(address, false).await {
-            Ok(announced) => (epoch_of(&announced, secret), Some(announced)),
+            Ok(announced) => (check_ready(&announced, secret).map(|()| announced.epoch), Some(announced)),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => (Err(NotReady::OldVersion), None),
             Err(error) => (Err(NotReady::Unavailable(error)), None),
         };
@@ -58,7 +59,9 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
             server: member.id.raw(),
             address: member.peer.clone(),
             epoch,
-            has_newer_secret: announced.as_ref().is_some_and(|other| has_newer_secret(other, secret)),
+            secret_order: announced
+                .as_ref()
+                .map_or(Ordering::Less, |other| compare_secrets(&other.secret_ids, secret)),
             is_supplied: announced.as_ref().is_some_and(|other| other.is_supplied),
             recipient: announced
                 .and_then(|other| Some(Recipient { key: other.hpke_key?, is_witness: other.is_witness })),
@@ -68,22 +71,40 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
     Ok(all)
 }
 
-fn has_newer_secret(announced: &Announcement, secret: &ClusterSecret) -> bool {
-    let previous_id = announced.secret_ids.get(1);
-    previous_id.is_some_and(|id| *id == secret.ids()[0])
+/// Orders the secret with these `ids`, the current one first, against `secret`.
+fn compare_secrets(ids: &[String], secret: &ClusterSecret) -> Ordering {
+    let own_ids = secret.ids();
+    match ids.iter().position(|id| *id == own_ids[0]) {
+        None => Ordering::Less,
+        Some(0) => Ordering::Equal,
+        Some(_) => Ordering::Greater,
+    }
 }
 
-fn epoch_of(announced: &Announcement, secret: &ClusterSecret) -> Result<u64, NotReady> {
+/// Whether a server can follow a change of the policy that a holder of `secret` makes.
+fn check_ready(announced: &Announcement, secret: &ClusterSecret) -> Result<(), NotReady> {
     if !announced.has_secret() {
         Err(NotReady::NoSecret)
     } else if !secret.ids().iter().any(|id| announced.secret_ids.contains(id)) {
         Err(NotReady::OtherSecret)
     } else if announced.peer_tls < PeerTls::Required {
         Err(NotReady::PeerTlsPending)
-    } else if secret.is_replacing() && !announced.secret_ids.contains(&secret.ids()[0]) {
-        // A crash between its two files leaves a server with the new epoch and the old secret.
-        Ok(0)
     } else {
-        Ok(announced.epoch)
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_ordered_by_their_ids() {
+        let old = ClusterSecret::generate();
+        let new = old.replacing([].into());
+
+        assert_eq!(compare_secrets(&old.ids(), &new), Ordering::Less);
+        assert_eq!(compare_secrets(&new.ids(), &old), Ordering::Greater);
+        assert_eq!(compare_secrets(&new.supersede_previous().ids(), &new), Ordering::Equal);
     }
 }

@@ -144,6 +144,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has corrupt replicas that no other replica has repaired. loggos doctor names the offsets.'
           console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosRecordsSetAside
+        expr: loggos_broker_stray_bytes > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: '{{ $labels.instance }} has set aside records that may be the only copy. loggos doctor says how to get them back; loggos broker drop-strays deletes them.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
       - alert: LoggosCellWithoutLeader
         expr: sum by (job) (loggos_coordinator_leading) != 1
         for: 15s

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
 use crate::kafka::PrivateTag;
+use crate::kafka::strays::StraySummary;
 
 /// The tagged field.
 pub const TAG: i32 = PrivateTag::Facts as i32;
@@ -120,6 +121,9 @@ pub struct ExtraFacts {
     /// in words such as `group billing`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub quarantined: Vec<String>,
+    /// The records that it has set aside and that need an operator's attention, by cause.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub strays: Vec<StraySummary>,
 }
 
 impl ExtraFacts {

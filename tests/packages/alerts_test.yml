@@ -288,6 +288,19 @@ tests:
             exp_annotations:
               summary: No majority confirms the clock of a. A broker there expires nothing by time. Check NTP.
               console: http://127.0.0.1:9644/ui/brokers
+  # One broker keeps its strays, and another deletes its own after two minutes.
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_broker_stray_bytes{job="loggos",instance="a"}', values: 0x9 4096x60}
+      - {series: 'loggos_broker_stray_bytes{job="loggos",instance="b"}', values: 0x14 4096x2 0x60}
+    alert_rule_test:
+      - alertname: LoggosRecordsSetAside
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: a}
+            exp_annotations:
+              summary: a has set aside records that may be the only copy. loggos doctor says how to get them back; loggos broker drop-strays deletes them.
+              console: http://127.0.0.1:9644/ui/brokers
   # Records of a queue are lost: one counter grows, and the other is above 0 in its first sample.
   - interval: 1m
     input_series:

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from blocks import STEP, has_output
 from hosts import Host, Network, eventually, isolated, sh
 
 HERE = Path(__file__).resolve().parent
@@ -22,19 +23,6 @@ STORE = "s3://backups/prod?endpoint=http://store:9000"
 # The store's keys are the guide's placeholders.
 KEY_ID = "YOUR_KEY_ID"
 SECRET_KEY = "YOUR_SECRET_KEY"
-# A prompt, a command with its here-document, and what the command prints. Or a comment, which names an event.
-STEP = re.compile(r"^(?:(\w+)\$ (.*<<'END'\n(?:.*\n)*?END|.*)|(# .*))\n((?:(?!\w+\$ |# ).*\n)*)", re.M)
-
-
-def has_output(printed: str, expected: str) -> bool:
-    """Column widths, the leader and the order of the brokers' ids vary, and `…` stands for any text."""
-
-    def words(text: str) -> str:
-        text = re.sub(r"\b100[1-3]\b", "BROKER", text)
-        return " ".join(word for word in text.split() if word != "yes")
-
-    pattern = ".*".join(re.escape(part) for part in words(expected).split("…"))
-    return re.search(pattern, words(printed)) is not None
 
 
 class Reader:

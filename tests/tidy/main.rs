@@ -9,5 +9,7 @@ mod imports;
 mod layers;
 mod long_runs;
 mod platform;
+mod removals;
+mod replacements;
 mod sources;
 mod style;

@@ -1,6 +1,6 @@
 //! Keeps a copy of truncated records that the leader lacks, in `<log
 //! directory>/aside/<topic>-<partition>/<first offset>-<next offset>-<time>/<offset>.log`. The files have the
-//! format of segments, and the broker never reads them again.
+//! format of segments. The broker reads them again only to put them back, after a run on an older registry.
 //!
 //! The truncation proceeds from the end, a segment at a time: each copy is durable before the log drops it,
 //! and needs no more space than one segment. A crash leaves each record in the log, in the copy, or in both.
@@ -9,13 +9,18 @@
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 
+use crate::keeping::Origin;
+use crate::removal::{Evidence, remove_replica};
+use crate::restore::segments_among;
 use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name};
 use crate::segment_list::TruncationPoint;
-use crate::{Log, LogError};
+use crate::stray::{EPOCH_GAP, Note, Stray, StrayKind};
+use crate::{Log, LogError, LogId, replica_dir};
 
 /// The subdirectory of the log directory.
 const ASIDE_DIR: &str = "aside";
@@ -28,14 +33,31 @@ impl Log {
     /// Like [`Log::truncate_to`], but keeps a copy, whose directory it returns. Waits for the disk.
     ///
     /// # Errors
-    /// `Full` if there is no space for a copy, and then the rest is still in the log; errors that take the
-    /// directory offline.
+    /// `Full` if there is no space for a copy, and `Corrupt` for unreadable bytes outside the known holes:
+    /// then the rest is still in the log. Errors that take the directory offline.
     pub fn move_aside(&self, offset: Offset, now: Timestamp) -> Result<PathBuf, LogError> {
+        self.move_aside_for(LeaderEpoch::NONE, offset, now)
+    }
+
+    /// Like [`Log::move_aside`], for records that the leader of `leader_epoch` lacks.
+    pub fn move_aside_for(
+        &self,
+        leader_epoch: LeaderEpoch,
+        offset: Offset,
+        now: Timestamp,
+    ) -> Result<PathBuf, LogError> {
         let all = aside_of(&self.core.dir);
         let target = all.join(format!("{offset}-{}-{now}", self.log_end()));
         let failed = |error| LogError::io("put records aside in", &target, error);
         let disk = self.core.disk();
-        disk.create_dir_all(&target).map_err(failed)?;
+
+        // The gap shows a change of the registry between these records and that leader, also after a restart.
+        let is_before_gap = |own: LeaderEpoch| leader_epoch.raw().saturating_sub(own.raw()) >= EPOCH_GAP;
+        let origin = Origin {
+            incarnation: self.commit.keeping.origin.lock().incarnation.clone(),
+            is_registry_behind: self.epoch_of(offset).is_some_and(is_before_gap),
+        };
+        create_copy(disk, &target, self.id(), origin).map_err(failed)?;
 
         while self.log_end() > offset {
             // No swap may replace the segment between the lookup of the position and the copy.
@@ -51,17 +73,105 @@ impl Log {
                 break;
             }
 
-            copy(&last, position..last.len(), &target, end).map_err(failed)?;
+            let is_intact = copy(&last, position..last.len(), &target, end).map_err(failed)?;
+            if !is_intact && last.holes().is_empty() {
+                // The disk may only be out of reach for a moment. A survey finds out.
+                let error = LogError::Corrupt { path: last.path().to_owned(), position };
+                self.integrity.report(&error);
+                return Err(error);
+            }
             self.truncate_to(end)?;
         }
 
         // Every byte from `offset` on is copied by now, so this drops no record.
         self.truncate_to(offset)?;
-        if let Err(error) = remove_excess(disk, &all, &target) {
-            tracing::debug!(%error, "can't remove older copies of truncated records");
+        match remove_excess(disk, &all, &target) {
+            Ok(removed) => removed.into_iter().for_each(|path| self.commit.keeping.announce_truncation(path)),
+            Err(error) => tracing::debug!(%error, "can't remove older copies of truncated records"),
         }
+        self.commit.keeping.announce_truncation(target.clone());
         Ok(disk.real_path(&target).unwrap_or(target))
     }
+
+    /// Appends what the log lacks of the truncation in `copy`, if that continues it. Returns whether the log
+    /// has all of it now. Waits for the disk.
+    pub(crate) fn append_aside(&self, copy: &Path, now: Timestamp) -> Result<bool, LogError> {
+        let failed = |error| LogError::io("read", copy, error);
+        let entries = self.core.disk().list(copy).map_err(failed)?;
+        let segments = segments_among(&self.core.files, copy, &entries);
+
+        for segment in &segments {
+            let mut scanner = Scanner::new(segment, segment.len());
+            let mut position = 0;
+            let mut next = segment.base;
+            while position < segment.len() {
+                let batch = scanner.following(position, next, failed)?;
+                position += batch.len() as u64;
+                next = batch.header.next_offset();
+
+                // What was written since the truncation has later epochs.
+                let epoch = batch.header.leader_epoch;
+                let end = self.log_end();
+                if next <= end && self.epoch_before(next) == Some(epoch) {
+                    continue;
+                }
+                if batch.header.base_offset != end || self.epoch_before(end) > Some(epoch) {
+                    return Ok(false);
+                }
+                self.append_as_follower(&[batch], now)?;
+            }
+        }
+        Ok(true)
+    }
+
+    fn epoch_before(&self, offset: Offset) -> Option<LeaderEpoch> {
+        if offset > self.log_start() { self.epoch_of(offset.plus(-1)) } else { None }
+    }
+}
+
+/// Creates the directory of a truncation, with the files that say whose it is.
+fn create_copy(disk: &dyn Disk, target: &Path, id: &LogId, origin: Origin) -> io::Result<()> {
+    disk.create_dir_all(target)?;
+    replica_dir::create_identity(disk, target, id)?;
+    Note { origin, record: None }.write(disk, target)
+}
+
+/// Keeps the end of a stray replica as a truncation: its `segments`, from a position and its offset on.
+/// Returns the copy's directory.
+pub(super) fn keep_end(
+    log_dir: &Path,
+    id: &LogId,
+    (head, rest): (&Segment, &[Arc<Segment>]),
+    (position, first): (u64, Offset),
+    origin: Origin,
+    now: Timestamp,
+) -> io::Result<PathBuf> {
+    let all = aside_of(&replica_dir::path_of(log_dir, id.topic.as_str(), id.partition));
+    let target = all.join(format!("{first}-{first}-{now}"));
+    create_copy(head.disk(), &target, id, origin)?;
+
+    let parts = rest.iter().map(|segment| (&**segment, 0, segment.base));
+    for (segment, position, first) in std::iter::once((head, position, first)).chain(parts) {
+        if position < segment.len() && !copy(segment, position..segment.len(), &target, first)? {
+            return Err(io::Error::other("a part of it is unreadable"));
+        }
+    }
+    Ok(target)
+}
+
+/// The truncations that name their replica, which the copies of earlier versions don't.
+pub(super) fn list(disk: &dyn Disk, log_dir: &Path) -> Vec<Stray> {
+    let children = |parent: PathBuf| {
+        let entries = disk.list_measuring(&parent, |_| false).unwrap_or_default();
+        entries.into_iter().map(move |entry| parent.join(entry.name))
+    };
+    children(log_dir.join(ASIDE_DIR)).flat_map(children).filter_map(|path| read(disk, path)).collect()
+}
+
+/// The truncation at `path`, if it is there and names its replica.
+pub(super) fn read(disk: &dyn Disk, path: PathBuf) -> Option<Stray> {
+    let time = path.file_name()?.to_str()?.rsplit_once('-')?.1.parse().ok()?;
+    Stray::read(disk, path, StrayKind::Truncation, Timestamp::new(time)).filter(|stray| stray.id.is_some())
 }
 
 /// The directory for the copies of the replica in `dir`.
@@ -69,19 +179,29 @@ fn aside_of(dir: &Path) -> PathBuf {
     dir.parent().unwrap_or(dir).join(ASIDE_DIR).join(dir.file_name().unwrap_or_default())
 }
 
-/// Keeps a copy of a hole's bytes, from a segment of the replica in `dir`.
-pub(super) fn keep_hole(dir: &Path, segment: &Segment, hole: &Hole, now: Timestamp) -> Result<(), LogError> {
+/// Keeps a copy of a hole's bytes, from a segment of the replica `id` in `dir`. Returns its directory, if the
+/// hole has any.
+pub(super) fn keep_hole(
+    (id, dir): (&LogId, &Path),
+    segment: &Segment,
+    hole: &Hole,
+    now: Timestamp,
+) -> Result<Option<PathBuf>, LogError> {
     if hole.bytes.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
+
+    // Without an origin it is never put back, and goes with its topic.
     let target = aside_of(dir).join(format!("{}-{}-{now}", hole.offsets.start, hole.offsets.end));
-    let made = segment.disk().create_dir_all(&target);
-    made.and_then(|()| copy(segment, hole.bytes.clone(), &target, hole.offsets.start))
-        .map_err(|error| LogError::io("put corrupt bytes aside in", &target, error))
+    let made = create_copy(segment.disk(), &target, id, Origin::default());
+    let copied = made.and_then(|()| copy(segment, hole.bytes.clone(), &target, hole.offsets.start));
+    copied.map_err(|error| LogError::io("put corrupt bytes aside in", &target, error))?;
+    Ok(Some(target))
 }
 
-/// Copies bytes durably into the file of `target` that is named after `first`.
-fn copy(from: &Segment, bytes: Range<u64>, target: &Path, first: Offset) -> io::Result<()> {
+/// Copies bytes durably into the file of `target` that is named after `first`. Returns false if zeros stand
+/// in for some that the disk couldn't read.
+fn copy(from: &Segment, bytes: Range<u64>, target: &Path, first: Offset) -> io::Result<bool> {
     let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
     let copy = from.disk().open(&target.join(file_name(first, LOG_SUFFIX)), mode)?;
     let mut scanner = Scanner::new(from, bytes.end);
@@ -91,7 +211,8 @@ fn copy(from: &Segment, bytes: Range<u64>, target: &Path, first: Offset) -> io::
     }
 
     copy.sync_data()?;
-    sync_names(from.disk(), target)
+    sync_names(from.disk(), target)?;
+    Ok(!scanner.has_failed_read())
 }
 
 /// Makes the names of the directory's files durable, and its own.
@@ -101,29 +222,32 @@ fn sync_names(disk: &dyn Disk, target: &Path) -> io::Result<()> {
 }
 
 /// Removes the smallest copies beyond the limit: a crash loop leaves many small ones. The `latest` stays,
-/// because the operator is about to be told where it is.
-fn remove_excess(disk: &dyn Disk, all: &Path, latest: &Path) -> io::Result<()> {
+/// because the operator is about to be told where it is. So do those that `doctor` reports.
+/// Returns the removed ones.
+fn remove_excess(disk: &dyn Disk, all: &Path, latest: &Path) -> io::Result<Vec<PathBuf>> {
     let mut copies = Vec::new();
     for entry in disk.list(all)?.into_iter().filter(|entry| entry.is_dir) {
         let target = all.join(&entry.name);
-        let bytes: u64 = disk.list(&target)?.iter().map(|file| file.len).sum();
-        copies.push((bytes, target));
+        if Note::read(disk, &target).is_none_or(|note| !note.origin.is_registry_behind) {
+            copies.push((replica_dir::record_bytes(disk, &target)?, target));
+        }
     }
 
     copies.sort();
     let excess = copies.len().saturating_sub(COPIES_MAX);
     copies.retain(|(_, target)| target.as_path() != latest);
-    copies.iter().take(excess).try_for_each(|(_, target)| disk.remove_dir_all(target))
+    let remove =
+        |(_, target): (u64, PathBuf)| remove_replica(disk, &target, Evidence::Truncated).map(|()| target);
+    copies.into_iter().take(excess).map(remove).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::sync::Arc;
 
     use loggos_disk_sim::{Faults, SimDisk};
     use loggos_protocol::batch::{self, Batch, BatchBuilder, BatchOptions, RecordView};
-    use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicId, TopicName};
+    use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 
     use super::*;
     use crate::{LogDir, LogDirOptions, TopicConfig};
@@ -234,12 +358,12 @@ mod tests {
         let disk = SimDisk::new(0, Faults::default());
         let (dir, log) = filled(&disk).expect("a healthy disk");
         let before = disk.steps();
-        dir.set_aside(&mut vec![log]).expect("moved");
+        assert!(dir.set_aside(&[log]));
 
         for step in before + 1..=disk.steps() {
             let disk = SimDisk::new(0, Faults { crash_at: Some(step), ..Faults::default() });
             let (dir, log) = filled(&disk).expect("the crash comes later");
-            let _ = dir.set_aside(&mut vec![log]);
+            dir.set_aside(&[log]);
 
             let after = disk.after_kill();
             let logs = open(&after).expect("it recovers").logs();
@@ -252,7 +376,7 @@ mod tests {
     fn late_retention_of_a_deleted_log_spares_its_successor() {
         let disk = SimDisk::new(0, Faults::default());
         let (dir, deleted) = filled(&disk).expect("a healthy disk");
-        dir.delete(&[Arc::clone(&deleted)]).expect("deleted");
+        dir.delete(&[Arc::clone(&deleted)], Evidence::TopicDeleted).expect("deleted");
         let requested = [(TopicId::from_bytes([2; 16]), TopicName::new("t"), PartitionId::new(0))];
         let successor = dir.create(&requested, &TopicConfig::default()).expect("created").remove(0);
         successor.append_as_leader(records(), LeaderEpoch::new(0), NOW).expect("appended");

@@ -19,6 +19,7 @@ use loggos_storage::disk::{DiskFile, OpenMode};
 use crate::open_files::{OpenFiles, SegmentFile};
 use crate::read_positions::LayoutVersion;
 use crate::reader::LARGE_BATCH_BYTES;
+use crate::removal::{self, Evidence};
 use crate::segment::{BatchPosition, EmptyPairs, Indexed, Segment};
 use crate::times::record_at;
 use crate::{AbortedTransaction, LogDir, LogError, LogSlice, TimedOffset};
@@ -38,13 +39,22 @@ pub struct PartFiles {
     next_number: AtomicU64,
 }
 
+fn is_cache_file(name: &str) -> bool {
+    name.strip_suffix(".part").is_some_and(|number| number.parse::<u64>().is_ok())
+}
+
 impl PartFiles {
     /// Removes what an earlier process has left. Waits for the disk.
     pub fn new(log_dir: &LogDir) -> Self {
         let files = Arc::clone(log_dir.files());
         let dir = log_dir.path().join(DIRECTORY);
         if files.disk().exists(&dir).unwrap_or(false)
-            && let Err(error) = files.disk().remove_dir_all(&dir)
+            && let Err(error) = removal::remove_own_directory(
+                files.disk().as_ref(),
+                &dir,
+                is_cache_file,
+                Evidence::HeldByTier,
+            )
         {
             tracing::warn!(%error, dir = %dir.display(), "can't empty the cache of the tier");
         }
@@ -195,7 +205,7 @@ impl PartWriter {
 impl Drop for PartWriter {
     fn drop(&mut self) {
         if self.file.is_some() {
-            let _ = self.files.disk().remove_file(&self.path);
+            let _ = removal::remove_records(self.files.disk().as_ref(), &self.path, Evidence::HeldByTier);
         }
     }
 }
@@ -221,7 +231,7 @@ impl CachedPart {
     /// Removes its file; slices stay readable. Waits for the disk.
     pub fn remove(&self) {
         if self.is_on_disk {
-            let _ = self.segment.disk().remove_file(self.segment.path());
+            let _ = removal::remove_records(self.segment.disk(), self.segment.path(), Evidence::HeldByTier);
         }
     }
 

@@ -2,12 +2,12 @@
 //! state there. It is one file for all logs, replaced atomically: a line of JSON and a line with its
 //! checksum.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::ops::Range;
 use std::path::Path;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, ProducerId, Timestamp, TopicId, TopicName};
-use loggos_storage::disk::{Disk, OpenMode};
+use loggos_storage::disk::{Disk, OpenMode, ReplaceOptions};
 use loggos_storage::journal::Lsn;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,8 @@ const SHARED_VERSION: u32 = 2;
 const SHARED_FILE: &str = "shared";
 /// The last line: eight hexadecimal digits and a line feed.
 const CRC_LINE_BYTES: usize = 9;
+/// The version and the position are within the first bytes of every checkpoint.
+const HEAD_BYTES: usize = 56;
 /// The file is written in pieces of about this size, so that it needs little memory.
 const PIECE_BYTES: usize = 1 << 20;
 
@@ -147,50 +149,69 @@ impl Checkpoint {
     ) -> io::Result<()> {
         let version = if disk.exists(&dir.join(SHARED_FILE))? { SHARED_VERSION } else { VERSION };
         let temporary = dir.join(TEMPORARY_FILE);
-        let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        let mut crc = crc32fast::Hasher::new();
-        let mut position = 0;
-
-        // The records are streamed into the empty list of a checkpoint without logs.
-        let mut text = serde_json::to_vec(&Self { version, lsn, logs: Vec::new() })?;
-        let closing_brackets = text.split_off(text.len() - "]}".len());
-        for (at, log) in logs.into_iter().enumerate() {
-            if at > 0 {
-                text.push(b',');
-            }
-            // Replay begins at `lsn`, so an earlier `since` excludes no entry and is left out.
-            if log.since <= lsn && !is_unset(&log.since) {
-                serde_json::to_writer(&mut text, &LogRecord { since: Lsn::default(), ..log.clone() })?;
-            } else {
-                serde_json::to_writer(&mut text, log)?;
-            }
-
-            if text.len() >= PIECE_BYTES {
-                crc.update(&text);
-                file.write_all_at(&[IoSlice::new(&text)], position)?;
-                position += text.len() as u64;
-                text.clear();
-            }
-        }
-
-        text.extend(closing_brackets);
-        text.push(b'\n');
-        crc.update(&text);
-        let crc = format!("{:08x}\n", crc.finalize());
-        file.write_all_at(&[IoSlice::new(&text), IoSlice::new(crc.as_bytes())], position)?;
+        let options = ReplaceOptions { temporary: Some(&temporary), ..ReplaceOptions::default() };
+        let mut logs = logs.into_iter();
 
         // The caller releases the journal before `lsn` next, so both content and name must be durable.
-        file.sync_data()?;
-        disk.rename(&temporary, &dir.join(FILE))?;
+        disk.replace_with(&dir.join(FILE), options, &mut |file| {
+            let mut crc = crc32fast::Hasher::new();
+
+            // The records are streamed into the empty list of a checkpoint without logs.
+            let mut text = serde_json::to_vec(&Self { version, lsn, logs: Vec::new() })?;
+            let closing_brackets = text.split_off(text.len() - "]}".len());
+            for (at, log) in logs.by_ref().enumerate() {
+                if at > 0 {
+                    text.push(b',');
+                }
+                // Replay begins at `lsn`, so an earlier `since` excludes no entry and is left out.
+                if log.since <= lsn && !is_unset(&log.since) {
+                    serde_json::to_writer(&mut text, &LogRecord { since: Lsn::default(), ..log.clone() })?;
+                } else {
+                    serde_json::to_writer(&mut text, log)?;
+                }
+
+                if text.len() >= PIECE_BYTES {
+                    crc.update(&text);
+                    file.write_all(&text)?;
+                    text.clear();
+                }
+            }
+
+            text.extend(closing_brackets);
+            text.push(b'\n');
+            crc.update(&text);
+            text.extend(format!("{:08x}\n", crc.finalize()).bytes());
+            file.write_all(&text)
+        })
+    }
+
+    /// Raises the version of all later checkpoints.
+    pub(super) fn mark_shared(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        disk.open(&dir.join(SHARED_FILE), OpenMode { create: true, ..OpenMode::default() })?;
         disk.sync_dir(dir)
     }
 
-    /// Raises the version of the checkpoint, and of all later ones.
-    pub(super) fn mark_shared(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        disk.open(&dir.join(SHARED_FILE), OpenMode { create: true, ..OpenMode::default() })?;
+    /// Writes the last checkpoint again, with the current version.
+    pub(super) fn rewrite(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         // An empty checkpoint has the whole journal replayed, as none does.
         let last = Self::read(disk, dir)?.unwrap_or_default();
         Self::write(disk, dir, last.lsn, &last.logs)
+    }
+
+    /// Whether the checkpoint is intact, and from before `position`. Only then is all of it read.
+    pub(super) fn is_before(disk: &dyn Disk, dir: &Path, position: Lsn) -> bool {
+        let claimed = || {
+            let file =
+                disk.open(&dir.join(FILE), OpenMode { read_only: true, ..OpenMode::default() }).ok()?;
+            let mut head = [0; HEAD_BYTES];
+            file.read_exact_at(&mut head, 0).ok()?;
+
+            let digits = str::from_utf8(&head).ok()?.split_once(r#""lsn":""#)?.1.split_once('"')?.0;
+            Some(Lsn::from_bytes(u128::from_str_radix(digits, 16).ok()?.to_be_bytes()))
+        };
+        claimed().is_some_and(|lsn| lsn < position)
+            && Self::read(disk, dir)
+                .is_ok_and(|read| read.is_some_and(|checkpoint| checkpoint.lsn < position))
     }
 
     /// Reads the checkpoint; `None` if there is none. `InvalidData` if it is corrupt, and [`NewerVersion`]
@@ -203,7 +224,7 @@ impl Checkpoint {
 
         let file = disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() })?;
         let mut bytes = vec![0; file.len()? as usize];
-        file.read_exact_at(&mut bytes, 0)?;
+        file.read_exact_with_retries(&mut bytes, 0)?;
 
         let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "the checkpoint is corrupt");
         let (text, crc) =

@@ -66,7 +66,8 @@ impl<'a> Checksums<'a> {
     fn bytes_from(&mut self, position: u64, len: usize) -> io::Result<&[u8]> {
         if self.buffered.end < self.left.end.min(position + len as u64) {
             let len = self.buffer.len().min((self.left.end - position) as usize);
-            if let Some(first) = disk::read_lossy(self.file, &mut self.buffer[..len], position)?.first() {
+            if let Some(first) = disk::read_lossy_once(self.file, &mut self.buffer[..len], position)?.first()
+            {
                 let position = position + first.start as u64;
                 tracing::error!(path = %self.path.display(), position, "disk read error in a segment; treating the range as corrupt");
             }

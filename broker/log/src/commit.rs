@@ -15,6 +15,7 @@ use crate::activity::Activity;
 use crate::break_even::BreakEven;
 use crate::entry::{Replica, Written};
 use crate::journal_erasure::JournalErasure;
+use crate::keeping::Keeping;
 use crate::sync_pool::SyncPool;
 use crate::throughput::Throughput;
 use crate::{Core, Log, LogDirOptions, LogError, ProducerGrowth};
@@ -53,6 +54,7 @@ pub(super) struct Commit {
     pub throughput: Arc<Throughput>,
     pub producer_growth: Arc<ProducerGrowth>,
     pub erasure: JournalErasure,
+    pub keeping: Keeping,
     /// The replay fence: no replay applies an entry before it to the segments.
     fence: Mutex<Lsn>,
     /// Bytes that have bypassed the journal since the last checkpoint.
@@ -127,6 +129,7 @@ impl Commit {
             throughput,
             producer_growth: Arc::default(),
             erasure: JournalErasure::default(),
+            keeping: Keeping::default(),
             fence: Mutex::new(fence),
             bypassed: AtomicUsize::new(0),
             journalled_total: FLUSHED_BYTES_TOTAL.with([("route", "journal")]),

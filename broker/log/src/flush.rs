@@ -383,7 +383,10 @@ impl Log {
 
     /// Notes that a checkpoint has become durable.
     pub(super) fn checkpointed(&self, recorded: &Recorded) {
-        let unflushed = &mut self.writer.lock().unflushed;
+        let mut writer = self.writer.lock();
+        writer.awaits_checkpoint = false;
+
+        let unflushed = &mut writer.unflushed;
         // After a truncation, the recorded offsets name other records.
         if recorded.record.since >= unflushed.reset_at && self.failure().is_none() {
             self.core.is_reset_in_journal.store(false, Ordering::Release);

@@ -3,12 +3,14 @@
 //! | State | Means | Ends with |
 //! |---|---|---|
 //! | Reported | A read or a check failed in a segment | `Repairer::survey`, which finds the holes, or that there are none |
-//! | Hole | These offsets are missing; the log around them is served | `Repairer::repair`, a truncation or retention |
+//! | Hole | These offsets are missing; the log around them is served | A reread that finds them intact, `Repairer::repair`, a truncation or retention |
 //! | Suspect | The journal or the checkpoint was corrupt, so the log may be shorter than it was | `Repairer::trust` |
 //!
 //! The checkpoint stores all three.
 
-use std::collections::BTreeSet;
+mod schedule;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use crate::commit::Commit;
 use crate::segment::{Hole, Segment, is_corruption};
 use crate::segment_list::Segments;
 use crate::{Core, LogError, LogId};
+use schedule::RereadSchedule;
 
 /// A log's integrity. Its lock is taken last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +60,8 @@ pub struct LogIntegrity {
     known: Mutex<Integrity>,
     /// Held during a survey, so that readers that hit the same corruption share one.
     pub(super) surveying: Mutex<()>,
+    /// For each segment with holes, by its base offset. No other lock is taken under this one.
+    schedules: Mutex<BTreeMap<Offset, RereadSchedule>>,
 }
 
 impl LogIntegrity {
@@ -64,7 +69,14 @@ impl LogIntegrity {
         let core = Arc::clone(core);
         let segments = Arc::clone(segments);
         let commit = Arc::clone(commit);
-        Self { core, segments, commit, known: Mutex::default(), surveying: Mutex::default() }
+        Self {
+            core,
+            segments,
+            commit,
+            known: Mutex::default(),
+            surveying: Mutex::default(),
+            schedules: Mutex::default(),
+        }
     }
 
     #[inline]
@@ -115,6 +127,24 @@ impl LogIntegrity {
         let find = |base| segments.binary_search_by_key(&base, |segment| segment.base).ok();
         let found = bases.into_iter().filter_map(find).map(|at| Arc::clone(&segments[at]));
         found.filter(|segment| !segment.holes().is_empty()).collect()
+    }
+
+    /// Calls `work` with the schedule for the holes that `segment` has now.
+    pub(super) fn with_schedule<T>(
+        &self,
+        segment: &Segment,
+        work: impl FnOnce(&mut RereadSchedule) -> T,
+    ) -> T {
+        let holes = segment.holes();
+        let mut schedules = self.schedules.lock();
+        let schedule = schedules.entry(segment.base).or_default();
+        schedule.update(holes);
+        work(schedule)
+    }
+
+    /// Drops the schedules of all segments but those with these base offsets.
+    pub(super) fn retain_schedules(&self, bases: &BTreeSet<Offset>) {
+        self.schedules.lock().retain(|base, _| bases.contains(base));
     }
 
     /// Schedules a survey of a segment if `error` may mean that it is corrupt. Truncation and retention cause

@@ -14,6 +14,7 @@
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
 //! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
 //! | `aside` | copies of truncated records |
+//! | `removal`, `stray`, `keeping` | the evidence with which records are deleted; those that are kept for lack of it |
 //! | `scrub`, `integrity`, `survey`, `repair` | scanning for corruption; what is known of it; finding and filling holes |
 //! | `reader`, `checksums` | reads, which return slices of files; checking what comes from the disk |
 //! | `read_positions` | where readers will continue |
@@ -27,11 +28,12 @@
 //! | `producer_limit` | the bound on the producer state of all logs |
 //! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
 //! | `room` | the lock order, and how a change gets room in the journal |
-//! | `dir`, `replica_dir` | the log directory, and the directories of its replicas |
+//! | `dir`, `replica_dir`, `file_names` | the log directory, the directories of its replicas, and their files |
 //! | `isolation` | keeps a hung disk from blocking the threads of other log directories |
 //! | `activity` | wakes the maintenance thread of an idle directory |
 //! | `recovery`, `restore`, `parallel` | recovery of the directory, and of one log; its threads |
 //! | `import` | a log directory out of Kafka's partition directories |
+//! | `inventory` | the replicas of a stopped log directory, read without a recovery |
 //!
 //! Synchronous: no tokio, no socket.
 
@@ -49,13 +51,16 @@ mod entry;
 mod epochs;
 mod erasure;
 mod error;
+mod file_names;
 mod file_system_sync;
 mod flush;
 pub mod import;
 mod index;
 mod integrity;
+pub mod inventory;
 mod isolation;
 mod journal_erasure;
+mod keeping;
 mod log_core;
 mod open_files;
 mod parallel;
@@ -66,6 +71,7 @@ mod producers;
 mod read_positions;
 mod reader;
 mod recovery;
+mod removal;
 mod repair;
 mod replay_fence;
 mod replica_dir;
@@ -78,6 +84,7 @@ mod scrub;
 mod segment;
 mod segment_list;
 mod slice_batches;
+mod stray;
 mod survey;
 mod swap;
 mod sync_pool;
@@ -102,12 +109,15 @@ use loggos_storage::contention::Device;
 pub use cached_part::{CachedPart, PartFiles, PartWriter};
 pub use commit::{Backpressure, JournalMode};
 pub use compaction::{Cleaned, Cleaner, CleanerResources, CleaningBounds, Compaction};
-pub use dir::{DiskStatus, FutureLog, LogDir, LogDirOptions, ScrubPosition};
+pub use dir::{
+    Comparison, DiskStatus, FutureLog, LeaderRead, LogDir, LogDirOptions, OddJournal, ScrubPosition,
+};
 pub use direct_read::{DirectRead, Prefetched};
 pub use epochs::Epochs;
 pub use error::LogError;
 pub use integrity::LogIntegrity;
 pub use isolation::Isolation;
+pub use keeping::Origin;
 pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
 pub use open_files::RunBlocking;
 pub use policy::LocalRetention;
@@ -119,10 +129,12 @@ pub use producers::{
     ProducerState, Producers, SequenceError, Verdict,
 };
 pub use reader::{LogSlice, ReadAhead};
+pub use removal::{Evidence, remove_metadata};
 pub use repair::{Repairer, Supply};
 pub use retention::Retention;
 pub use scrub::Scrubbed;
 pub use segment_list::Segments;
+pub use stray::{EPOCH_GAP, Stray, StrayKind};
 pub use survey::Uncertain;
 pub use times::TimedOffset;
 
@@ -134,6 +146,9 @@ use log_core::Core;
 use open_files::OpenFiles;
 use room::CheckpointLock;
 use writer::Writer;
+
+/// The file in which a broker notes a log directory's age. Without it the directory has none.
+pub const AGE_FILE: &str = "age.json";
 
 /// Identifies a log: a topic partition, and the incarnation of its replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -221,7 +236,12 @@ impl Log {
         let unflushed = Unflushed::new(reset_at);
         Arc::new_cyclic(|me| Self {
             me: me.clone(),
-            writer: CheckpointLock::new(Writer { epochs: Epochs::default(), unflushed, changes: 0 }),
+            writer: CheckpointLock::new(Writer {
+                epochs: Epochs::default(),
+                unflushed,
+                changes: 0,
+                awaits_checkpoint: false,
+            }),
             producers: ProducerStore::new(&core, &commit),
             compaction: Compaction::new(&core, &segments),
             integrity: LogIntegrity::new(&core, &segments, &commit),
@@ -432,7 +452,7 @@ impl Log {
             return Ok(None);
         }
 
-        // Only a closed segment can be deleted, and closing it writes its index.
+        // Only a closed segment can be deleted, and its successor needs a name in the directory.
         self.commit.reserve.spend_on(|| self.segments.roll())?;
         Ok(Some(end))
     }

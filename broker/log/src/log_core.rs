@@ -32,6 +32,7 @@ pub(super) struct Core {
     failed: Mutex<Option<LogError>>,
     closed: AtomicBool,
     frozen: AtomicBool,
+    lacks_directory: AtomicBool,
 }
 
 impl Core {
@@ -50,6 +51,7 @@ impl Core {
             failed: Mutex::new(None),
             closed: AtomicBool::new(false),
             frozen: AtomicBool::new(false),
+            lacks_directory: AtomicBool::new(false),
         }
     }
 
@@ -166,6 +168,15 @@ impl Core {
     /// A frozen log rejects changes like a closed one, while another log directory takes it over.
     pub(super) fn set_frozen(&self, is_frozen: bool) {
         self.frozen.store(is_frozen, Ordering::Release);
+    }
+
+    /// Whether a full disk has kept its recovery from creating `dir`. Whatever lies there is not this log's.
+    pub(super) fn lacks_directory(&self) -> bool {
+        self.lacks_directory.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_lacks_directory(&self, lacks_directory: bool) {
+        self.lacks_directory.store(lacks_directory, Ordering::Release);
     }
 
     pub(super) fn check(&self) -> Result<(), LogError> {

@@ -22,11 +22,11 @@ use loggos_storage::write_behind::WriteBehind;
 use loggos_sync::Mutex;
 
 use crate::Isolation;
+use crate::file_names::COPY_EXTENSION;
 use crate::file_system_sync::FileSystemSync;
+use crate::removal::{self, Evidence};
 use crate::throughput::ByteCount;
 
-/// The extension of a shared file's copy, until it replaces that.
-pub(super) const COPY_EXTENSION: &str = "copy";
 const COPY_BYTES: u64 = 1 << 20;
 /// The bounds of one writeback, for which timed flushes may wait.
 const WRITEBACK_STEPS: u64 = 4;
@@ -260,7 +260,7 @@ impl SegmentFile {
 
         let replaced = replace();
         if replaced.is_err() {
-            let _ = disk.remove_file(&temporary);
+            let _ = removal::remove_records(disk.as_ref(), &temporary, Evidence::UnfinishedCopy);
         }
         let copy = Arc::new(WriteBehind::new(replaced?));
         *self.slot.lock() = Some(Arc::clone(&copy));
@@ -273,7 +273,7 @@ impl SegmentFile {
         let mode = OpenMode { unshared: true, ..mode };
         match self.files.open(path, mode) {
             Err(error) if mode.truncate && error.kind() == io::ErrorKind::TooManyLinks => {
-                self.disk().remove_file(path)?;
+                removal::remove_records(self.disk().as_ref(), path, Evidence::Truncated)?;
                 self.files.open(path, mode)
             }
             opened => opened,

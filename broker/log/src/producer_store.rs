@@ -19,12 +19,11 @@ use loggos_storage::disk::{Disk, OpenMode};
 use loggos_sync::{Mutex, MutexGuard};
 
 use crate::commit::Commit;
+use crate::file_names::{ABORTED_SUFFIX, SNAPSHOT_SUFFIX};
 use crate::producers::{self, AbortedTransaction, FileId, InlineProducer, ProducerState, Producers};
+use crate::removal::remove_metadata;
 use crate::segment::{Segment, is_corruption};
 use crate::{Core, LogError};
-
-pub(super) const SNAPSHOT_SUFFIX: &str = ".producers";
-pub(super) const ABORTED_SUFFIX: &str = ".aborted";
 
 /// What a checkpoint records of a log's producers: their inline form, or a snapshot.
 pub(super) type Stored = (Vec<(ProducerId, InlineProducer)>, Option<FileId>);
@@ -283,7 +282,7 @@ impl ProducerStore {
             for entry in
                 disk.list(&self.core.dir).iter().flatten().filter(|entry| files.is_obsolete(&entry.name))
             {
-                let _ = disk.remove_file(&self.core.dir.join(&entry.name));
+                let _ = remove_metadata(disk, &self.core.dir.join(&entry.name));
             }
         }
     }
@@ -333,7 +332,7 @@ fn write_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
     let file = disk.open(path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
     let written = file.write_all_at(&[IoSlice::new(content)], 0).and_then(|()| file.sync_data());
     if written.is_err() {
-        let _ = disk.remove_file(path);
+        let _ = remove_metadata(disk, path);
     }
     written
 }

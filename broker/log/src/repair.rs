@@ -1,6 +1,8 @@
 //! Fills a log's holes (decision 0028). A segment is rewritten with its intact batches and those that
 //! another replica supplies, and is swapped in as a cleaned one is.
 
+mod reread;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use crate::compaction::Output;
 use crate::segment::{Hole, Scanner, Segment};
 use crate::{Log, LogDir, LogError, aside};
+use reread::Reread;
 
 /// A larger hole is not taken for a single batch.
 const RESTAMPED_BYTES_MAX: u64 = 128 << 20;
@@ -27,8 +30,8 @@ pub struct Repairer<'a> {
 }
 
 impl Repairer<'_> {
-    /// Fills the holes as far as `supply` can; returns whether a segment was rewritten. Appends and reads
-    /// continue meanwhile. Waits for the disk.
+    /// Reads the holes again if that is due, and fills them as far as `supply` can; returns whether a segment
+    /// was rewritten. Appends and reads continue meanwhile. Waits for the disk.
     ///
     /// # Errors
     /// The disk's, and `Closed` after a truncation. The log stays usable.
@@ -37,16 +40,25 @@ impl Repairer<'_> {
 
         let mut has_rewritten = false;
         for segment in self.log.integrity.segments_with_holes() {
-            // A segment is rewritten only if that gains something.
+            let reread = self.reread_if_due(&segment, now)?;
+            match reread {
+                // The next survey changes its holes.
+                Some(Reread::Intact) => continue,
+                // A rewrite may have to be abandoned, so it is tried only as often as the rereads.
+                None if self.awaits_disk(&segment) => continue,
+                _ => {}
+            }
+
+            // A segment is rewritten only if that gains something. Restamping reads the hole, so it shares
+            // the back-off of the rereads.
             for hole in segment.holes() {
                 let missing = self.missing(&hole);
                 if missing.is_empty()
-                    || self.restamped(&segment, &hole).is_some()
+                    || (reread.is_some() && self.restamped(&segment, &hole).is_some())
                     || !supply(missing).is_empty()
                 {
-                    self.rewrite(dir, &segment, now, supply)
-                        .inspect_err(|error| self.log.integrity.report(error))?;
-                    has_rewritten = true;
+                    let rewritten = self.rewrite(dir, &segment, now, supply);
+                    has_rewritten |= rewritten.inspect_err(|error| self.log.integrity.report(error))?;
                     break;
                 }
             }
@@ -127,7 +139,7 @@ impl Repairer<'_> {
             return None;
         }
 
-        let mut scanner = Scanner::new(segment, hole.bytes.end);
+        let mut scanner = Scanner::without_retries(segment, hole.bytes.end);
         let payload_at = hole.bytes.start + HEADER_LEN as u64;
         let mut head = BytesMut::from(scanner.bytes(hole.bytes.start, HEADER_LEN).ok()??);
         head[size_of::<i64>()..LENGTH_PREFIX]
@@ -144,17 +156,17 @@ impl Repairer<'_> {
         batch.check_crc().is_ok().then_some(batch)
     }
 
-    /// Replaces `segment` by a copy whose holes are filled as far as possible.
+    /// Replaces `segment` by a copy whose holes are filled as far as possible; returns whether it did.
     ///
-    /// Every intact batch is copied. If a hole stays in the copy, or is filled by placeholders, its corrupt
-    /// bytes are put aside before the swap.
+    /// Every intact batch is copied. If a hole stays in the copy, or is filled by placeholders, it is read
+    /// again first, and its corrupt bytes are put aside. If that doesn't confirm it, the segment stays.
     fn rewrite(
         &self,
         dir: &LogDir,
         segment: &Arc<Segment>,
         now: Timestamp,
         supply: &mut Supply<'_>,
-    ) -> Result<(), LogError> {
+    ) -> Result<bool, LogError> {
         let log = self.log;
         // A cleaning pass holds `rewriting`, and ends early once it is cancelled.
         log.compaction.cancel_cleaning(&mut log.writer.lock())?;
@@ -195,6 +207,11 @@ impl Repairer<'_> {
             while !missing.is_empty() {
                 if missing.end == end && missing.start > segment.base && output.len() >= config.segment_bytes
                 {
+                    // The new segment hides what this one has of these offsets.
+                    if !self.confirm_hole(segment, &hole)? {
+                        return Ok(false);
+                    }
+
                     // The following segments are lost too, and don't fit into this one.
                     self.insert_segment(missing.clone(), truncated_at)?;
                     end = missing.start;
@@ -212,7 +229,11 @@ impl Repairer<'_> {
             }
 
             if !has_records || !missing.is_empty() {
-                aside::keep_hole(&log.core.dir, segment, &hole, now)?;
+                if !self.confirm_hole(segment, &hole)? {
+                    return Ok(false);
+                }
+                let kept = aside::keep_hole((log.id(), &log.core.dir), segment, &hole, now)?;
+                kept.into_iter().for_each(|path| log.commit.keeping.announce_truncation(path));
             }
             position = hole.bytes.end;
             expected = hole.offsets.end;
@@ -223,7 +244,7 @@ impl Repairer<'_> {
         log.compaction.commit_swap(&output.path, swap, truncated_at)?;
         log.writer.lock().changes += 1;
         log.commit.want_checkpoint();
-        Ok(())
+        Ok(true)
     }
 
     /// Creates an empty segment for the end of a hole.

@@ -11,10 +11,11 @@ use std::path::Path;
 use loggos_storage::disk::{DirEntry, Disk, OpenMode};
 use loggos_storage::journal::Lsn;
 
-const SUFFIX: &str = ".fence";
+use crate::file_names::FENCE_SUFFIX;
+use crate::removal::remove_metadata;
 
 fn name(position: Lsn) -> String {
-    format!("{:032x}{SUFFIX}", u128::from_be_bytes(position.to_bytes()))
+    format!("{:032x}{FENCE_SUFFIX}", u128::from_be_bytes(position.to_bytes()))
 }
 
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Lsn>> {
@@ -23,8 +24,12 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Lsn>> {
 
 /// The fence among the entries of a directory.
 pub(super) fn find(entries: &[DirEntry]) -> Option<Lsn> {
-    let parse = |name: &str| u128::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok();
+    let parse = |name: &str| u128::from_str_radix(name.strip_suffix(FENCE_SUFFIX)?, 16).ok();
     entries.iter().find_map(|entry| parse(&entry.name)).map(|number| Lsn::from_bytes(number.to_be_bytes()))
+}
+
+pub(super) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    read(disk, dir)?.map_or(Ok(()), |position| remove_metadata(disk, &dir.join(name(position))))
 }
 
 /// Moves the fence, durably.

@@ -4,21 +4,20 @@ use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
-use loggos_protocol::ids::{PartitionId, TopicId};
-use loggos_storage::disk::{DirEntry, Disk, DiskFile, OpenMode, is_unreadable};
+use loggos_protocol::ids::{PartitionId, Timestamp, TopicId, TopicName};
+use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_unreadable};
 use serde::{Deserialize, Serialize};
 
 use crate::LogId;
 use crate::entry::Replica;
-use crate::producer_store::{ABORTED_SUFFIX, SNAPSHOT_SUFFIX};
-use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX};
+use crate::file_names::{DELETED_FILE, REPLICA_FILE, has_records};
+use crate::removal::{self, Evidence, is_replica_file};
 
-const REPLICA_FILE: &str = "replica.json";
-pub(super) const DELETED_SUFFIX: &str = ".deleted";
+const DELETED_SUFFIX: &str = ".deleted";
 /// The suffix for a foreign file or directory that occupied a replica's path.
 const ASIDE_SUFFIX: &str = ".aside";
 /// Where stray replicas are kept, in the log directory.
-pub(super) const STRAYS: &str = "stray";
+const STRAYS: &str = "stray";
 /// The longest name that file systems take, in bytes. The longest topic name leaves no space for a suffix.
 const NAME_MAX: usize = 255;
 
@@ -42,7 +41,7 @@ impl ReplicaFile {
         };
 
         let mut bytes = vec![0; file.len()? as usize];
-        match file.read_exact_at(&mut bytes, 0) {
+        match file.read_exact_with_retries(&mut bytes, 0) {
             Err(error) if is_unreadable(&error) => return Ok(None),
             read => read?,
         }
@@ -53,6 +52,16 @@ impl ReplicaFile {
     pub(super) fn replica(&self) -> Option<Replica> {
         let topic_id = TopicId::parse(&self.topic_id)?;
         Some(Replica { topic_id, partition: self.partition, incarnation: self.incarnation })
+    }
+
+    pub(super) fn log_id(&self) -> Option<LogId> {
+        // A corrupt name must not lead out of the log directory.
+        if self.topic.contains('/') {
+            return None;
+        }
+
+        let Replica { topic_id, partition, incarnation } = self.replica()?;
+        Some(LogId { topic_id, topic: TopicName::new(self.topic.as_str()), partition, incarnation })
     }
 }
 
@@ -69,10 +78,19 @@ pub(super) fn create(disk: &dyn Disk, dir: &Path, id: &LogId) -> io::Result<Path
     }
 
     disk.create_dir_all(&path)?;
+    create_identity(disk, &path, id)?;
+    Ok(path)
+}
+
+pub(super) fn create_identity(disk: &dyn Disk, path: &Path, id: &LogId) -> io::Result<()> {
     let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
     let file = disk.open(&path.join(REPLICA_FILE), mode)?;
-    write_identity(file.as_ref(), id)?;
-    Ok(path)
+    write_identity(file.as_ref(), id)
+}
+
+/// Gives an adopted replica its new incarnation. No crash leaves it without an identity.
+pub(super) fn rewrite_identity(disk: &dyn Disk, path: &Path, id: &LogId) -> io::Result<()> {
+    disk.replace(&path.join(REPLICA_FILE), &identity_of(id)?)
 }
 
 /// Makes the `replica.json` in `path` durable. Until the log's first checkpoint the journal can restore it;
@@ -98,38 +116,56 @@ pub(super) fn sync_identity(
 }
 
 fn write_identity(file: &dyn DiskFile, id: &LogId) -> io::Result<()> {
+    file.write_all_at(&[IoSlice::new(&identity_of(id)?)], 0)
+}
+
+fn identity_of(id: &LogId) -> io::Result<Vec<u8>> {
     let identity = ReplicaFile {
         topic: id.topic.as_str().to_owned(),
         topic_id: id.topic_id.to_string(),
         partition: id.partition,
         incarnation: id.incarnation,
     };
-    file.write_all_at(&[IoSlice::new(&serde_json::to_vec(&identity)?)], 0)
+    Ok(serde_json::to_vec(&identity)?)
 }
 
-/// Renames a directory and removes it, so that a crash leaves a name that marks it as deleted. Returns the
-/// new path for a retry if it can't be removed yet, as on NFS while its files are open; the old name is free
-/// anyway.
-pub(super) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
-    let Some(renamed) = mark_deleted(disk, path)? else { return Ok(None) };
-    match disk.remove_dir_all(&renamed) {
-        Ok(()) => Ok(None),
-        Err(_) => Ok(Some(renamed)),
-    }
-}
-
-/// Renames a directory so that its name marks it as deleted, and returns the new path if it existed.
+/// Frees the path of a replica whose deletion is decided, and returns the new one if the directory existed.
+/// The mark inside it lets a later start finish the deletion; its name alone would not.
 pub(super) fn mark_deleted(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
     if !disk.exists(path)? {
         return Ok(None);
     }
-    let aside = free_name(disk, path, DELETED_SUFFIX)?;
-    disk.rename(path, &aside)?;
-    Ok(Some(aside))
+
+    let renamed = free_name(disk, path, DELETED_SUFFIX)?;
+    disk.rename(path, &renamed)?;
+    // Without the mark, what a crash leaves is a stray.
+    let _ = disk.rename(&renamed.join(REPLICA_FILE), &renamed.join(DELETED_FILE));
+    Ok(Some(renamed))
 }
 
-/// Frees the path of a new replica. Leftovers of an older topic of this name are removed; foreign files are
-/// moved aside.
+pub(super) fn is_marked_deleted_by_name(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().ends_with(DELETED_SUFFIX))
+}
+
+/// Whether [`mark_deleted`] has left this directory, or it has no records anyway.
+pub(super) fn is_marked_deleted(disk: &dyn Disk, path: &Path) -> bool {
+    let is_marked = || disk.exists(&path.join(DELETED_FILE)).unwrap_or(false);
+    is_marked_deleted_by_name(path) && (is_marked() || record_bytes(disk, path).is_ok_and(|bytes| bytes == 0))
+}
+
+/// Marks a directory as deleted and removes it. What can't be removed yet, as on NFS while its files are
+/// open, is left to the next start; the old name is free anyway.
+pub(super) fn remove(disk: &dyn Disk, path: &Path, evidence: Evidence) -> io::Result<()> {
+    if let Some(renamed) = mark_deleted(disk, path)?
+        && let Err(error) = removal::remove_replica(disk, &renamed, evidence)
+    {
+        tracing::warn!(%error, dir = %renamed.display(), "can't remove a deleted replica's directory; retrying at the next start");
+    }
+    Ok(())
+}
+
+/// Frees the path of a new replica. Records that lie there go to the strays, and their new path is returned.
+/// Foreign files are renamed.
 ///
 /// # Errors
 /// `AlreadyExists` if a replica that is `in_use` is there, as on file systems that take `Orders` for
@@ -137,27 +173,65 @@ pub(super) fn mark_deleted(disk: &dyn Disk, path: &Path) -> io::Result<Option<Pa
 pub(super) fn clear(
     disk: &dyn Disk,
     path: &Path,
+    now: Timestamp,
     in_use: impl Fn(&Replica) -> bool,
 ) -> io::Result<Option<PathBuf>> {
     if !disk.exists(path)? {
         return Ok(None);
     }
 
-    match ReplicaFile::read(disk, path) {
-        Ok(Some(identity)) if identity.replica().is_some_and(|replica| in_use(&replica)) => {
-            let why = format!("the directory of {}-{} is there", identity.topic, identity.partition);
-            Err(io::Error::new(io::ErrorKind::AlreadyExists, why))
-        }
-        Ok(None) if !disk.list(path).is_ok_and(|found| found.iter().all(|entry| is_ours(&entry.name))) => {
-            let aside = move_aside(disk, path)?;
-            let path = path.display();
-            let aside = aside.display();
-            tracing::warn!(%path, %aside, "foreign files occupied a replica's path; moved them aside");
-            Ok(None)
-        }
-        Ok(_) => remove(disk, path),
-        Err(error) => Err(error),
+    if let Some(identity) = ReplicaFile::read(disk, path)?
+        && identity.replica().is_some_and(|replica| in_use(&replica))
+    {
+        let why = format!("the directory of {}-{} is there", identity.topic, identity.partition);
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
     }
+
+    if record_bytes(disk, path).is_ok_and(|bytes| bytes > 0) {
+        let stray = move_to_strays(disk, path.parent().unwrap_or(path), path, now)?;
+        tracing::warn!(path = %path.display(), dir = %stray.display(), "other records occupied a replica's path: they are set aside");
+        return Ok(Some(stray));
+    }
+
+    if disk.list(path).is_ok_and(|entries| entries.iter().all(is_replica_file)) {
+        remove(disk, path, Evidence::Empty)?;
+    } else {
+        let aside = move_aside(disk, path)?;
+        tracing::warn!(path = %path.display(), aside = %aside.display(), "foreign files occupied a replica's path; moved them aside");
+    }
+    Ok(None)
+}
+
+/// Creates a new *shelf*: the directory `stray/<time>`, for the replicas that are set aside together.
+pub(super) fn new_shelf(disk: &dyn Disk, log_dir: &Path, now: Timestamp) -> io::Result<PathBuf> {
+    let mut time = now.raw();
+    loop {
+        let shelf = log_dir.join(STRAYS).join(time.to_string());
+        if !disk.exists(&shelf)? {
+            disk.create_dir_all(&shelf)?;
+            return Ok(shelf);
+        }
+        time += 1;
+    }
+}
+
+/// Makes the moves onto a shelf durable: it, `stray` and the log directory are synced in this order.
+pub(super) fn sync_shelf(disk: &dyn Disk, shelf: &Path) -> io::Result<()> {
+    shelf.ancestors().take(3).try_for_each(|dir| disk.sync_dir(dir))
+}
+
+/// Moves a directory that no log owns to the strays of `log_dir`, durably, and returns its new path.
+pub(super) fn move_to_strays(
+    disk: &dyn Disk,
+    log_dir: &Path,
+    path: &Path,
+    now: Timestamp,
+) -> io::Result<PathBuf> {
+    let shelf = new_shelf(disk, log_dir, now)?;
+    let stray = shelf.join(path.file_name().unwrap_or_default());
+    disk.rename(path, &stray)?;
+    sync_shelf(disk, &shelf)?;
+    Ok(stray)
 }
 
 /// Renames a file or directory, so that its name is free; returns the new one.
@@ -167,22 +241,18 @@ pub(super) fn move_aside(disk: &dyn Disk, path: &Path) -> io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// Whether a directory is named like a replica's, and has a segment with bytes.
-pub(super) fn is_replica_with_records(disk: &dyn Disk, path: &Path) -> bool {
+/// Whether a directory's name ends in a partition number, perhaps with the suffix of a deletion.
+pub(super) fn is_named_like_replica(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let is_segment =
-        |entry: &DirEntry| entry.len > 0 && entry.name.ends_with(LOG_SUFFIX) && is_ours(&entry.name);
-    name.rsplit_once('-').is_some_and(|(_, partition)| partition.parse::<u32>().is_ok())
-        && disk.list(path).is_ok_and(|entries| entries.iter().any(is_segment))
+    let has_partition = name.rsplit_once('-').is_some_and(|(_, partition)| partition.parse::<u32>().is_ok());
+    has_partition || is_marked_deleted_by_name(path)
 }
 
-/// Whether a file in a directory without a `replica.json` may be a replica's leftover.
-fn is_ours(name: &str) -> bool {
-    let base = [LOG_SUFFIX, INDEX_SUFFIX, SNAPSHOT_SUFFIX, ABORTED_SUFFIX]
-        .iter()
-        .find_map(|suffix| name.strip_suffix(suffix));
-    name == REPLICA_FILE
-        || base.is_some_and(|base| base.len() == 20 && base.bytes().all(|b| b.is_ascii_digit()))
+/// The size of the segments in a directory, with that of an unfinished swap.
+pub(super) fn record_bytes(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
+    let entries = disk.list(path)?;
+    let segments = entries.iter().filter(|entry| !entry.is_dir && has_records(&entry.name));
+    Ok(segments.map(|segment| segment.len).sum())
 }
 
 /// An unused name beside `path`, with this suffix, and within `NAME_MAX`.

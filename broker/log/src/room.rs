@@ -5,6 +5,7 @@
 //!
 //! | lock | protects | may be held while a change is written |
 //! |---|---|---|
+//! | `strays.changing` | which strays exist | yes |
 //! | `deferred.recovering` | the recovery of deferred logs | by their checkpoint |
 //! | `checkpointing` | the checkpoint file | by the checkpoint |
 //! | `structure` | which logs exist | yes |

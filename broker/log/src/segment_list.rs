@@ -12,6 +12,7 @@ use loggos_sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use crate::commit::Commit;
 use crate::policy::{BatchFacts, SegmentFacts};
 use crate::read_positions::{BatchLocation, LayoutVersion, ReadableEnd};
+use crate::removal::Evidence;
 use crate::segment::{Hole, Segment, is_corruption};
 use crate::tail::Tail;
 use crate::{Core, LogError, TopicConfig, policy, swap};
@@ -71,6 +72,10 @@ impl Segments {
     }
 
     fn create(&self, base: Offset) -> Result<Arc<Segment>, LogError> {
+        if self.core.lacks_directory() {
+            return Err(self.commit.full_error());
+        }
+
         let made = Segment::create(&self.core.files, &self.core.dir, base);
         made.map(Arc::new).map_err(|error| LogError::io("make a segment in", &self.core.dir, error))
     }
@@ -166,7 +171,7 @@ impl Segments {
         let mut segments = self.list.write();
         // An empty segment has no record to lose. A truncation or restart has left it under another offset.
         if let Some(empty) = segments.pop_if(|last| last.len() == 0 && last.base != base) {
-            let _ = empty.remove();
+            let _ = empty.remove(Evidence::Empty);
         }
         segments.retain(|known| known.base != base);
         debug_assert!(segments.last().is_none_or(|last| last.base < base), "base offsets ascend");
@@ -192,7 +197,9 @@ impl Segments {
         };
 
         for segment in gone {
-            segment.remove().map_err(|error| LogError::io("remove", segment.path(), error))?;
+            segment
+                .remove(Evidence::BeforeLogStart)
+                .map_err(|error| LogError::io("remove", segment.path(), error))?;
         }
         Ok(())
     }
@@ -203,7 +210,7 @@ impl Segments {
         let interval = self.core.index_interval();
         let mut segments = self.list.write();
         while let Some(gone) = segments.pop_if(|other| other.base > segment) {
-            gone.remove().map_err(|error| LogError::io("remove", gone.path(), error))?;
+            gone.remove(Evidence::Truncated).map_err(|error| LogError::io("remove", gone.path(), error))?;
         }
 
         if let Some(active) = segments.last() {

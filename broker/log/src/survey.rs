@@ -5,12 +5,13 @@
 //! its end, or still have records that were truncated.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 
 use loggos_protocol::ids::{Offset, Timestamp};
 
 use crate::integrity::log_holes;
-use crate::segment::is_corruption;
+use crate::segment::{Scanner, Segment};
 use crate::{LogError, Repairer};
 
 /// What a suspect log must discard before it can be compared with its leader's by their last epochs.
@@ -63,7 +64,9 @@ impl Repairer<'_> {
         // The scan runs without the locks. Appends only add after `len`, and its result is dropped below if
         // the segment was truncated or replaced.
         segment.allow_gaps_before(log.log_start());
-        let holes = segment.find_holes(len, end, |header| epochs.admits(header));
+
+        // The broker keeps its leaderships until all surveys have ended, so none waits for a retry.
+        let holes = Scanner::without_retries(&segment, len).find_holes(end, |header| epochs.admits(header));
         if segment.lost_from().is_some() {
             return Err(LogError::Full { path: segment.path().to_owned() });
         }
@@ -76,6 +79,10 @@ impl Repairer<'_> {
 
         let holes = holes.map_err(failed)?;
         if holes != segment.holes() {
+            if holes.is_empty() {
+                let path = segment.path().display();
+                tracing::warn!(log = %log.core.id, %path, "a segment that had holes is intact again; check the disk");
+            }
             log_holes(&log.core.id, &segment, &holes);
             log.integrity.lock().with_holes.insert(segment.base);
             *segment.holes.lock() = holes;
@@ -88,13 +95,28 @@ impl Repairer<'_> {
 
         let _files = log.segments.lock_files()?;
         if log.segments.contains(&segment) {
-            // The index may be what was corrupt, or may point into a hole.
-            match segment.rebuild(log.core.index_interval(), true) {
-                Err(error) if !is_corruption(&error) => return Err(failed(error)),
-                _ => {}
-            }
+            self.reindex(&segment).map_err(failed)?;
         }
         Ok(true)
+    }
+
+    /// Rebuilds an index, which may be what was corrupt, point into a hole, or lack the batches of a former
+    /// one. A read error is returned, so that the segment stays reported until the index is complete.
+    fn reindex(&self, segment: &Segment) -> io::Result<()> {
+        let before = segment.facts();
+        match segment.rebuild(self.log.core.index_interval(), true) {
+            Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
+            _ => {}
+        }
+
+        // A hole may have the segment's newest records, which retention must not delete early. Their time may
+        // come from a corrupt header, so it counts as no later than the last append.
+        if !segment.holes().is_empty()
+            && let Some(newest) = before.max_timestamp
+        {
+            segment.index.lock().note_time(newest.min(before.changed));
+        }
+        Ok(())
     }
 
     /// What of a suspect log can't be compared with a leader's log that starts at `leader_start`.
@@ -137,6 +159,8 @@ impl Repairer<'_> {
         let mut writer = log.writer.lock();
         let with_holes: BTreeSet<_> =
             log.integrity.segments_with_holes().iter().map(|segment| segment.base).collect();
+        log.integrity.retain_schedules(&with_holes);
+
         let before = log.integrity.lock().clone();
         if with_holes.is_empty() && before.is_producer_state_partial {
             writer.rebuild_producers(log, now)?;

@@ -12,11 +12,10 @@ use std::path::{Path, PathBuf};
 use loggos_protocol::ids::Offset;
 use loggos_storage::disk::{DirEntry, Disk};
 
-use crate::open_files::COPY_EXTENSION;
+pub(super) use crate::file_names::CLEANED_SUFFIX;
+use crate::file_names::{COPY_EXTENSION, SWAP_SUFFIX};
+use crate::removal::{self, Evidence};
 use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, file_name};
-
-pub(super) const CLEANED_SUFFIX: &str = ".cleaned";
-const SWAP_SUFFIX: &str = ".swap";
 
 /// The name that commits a swap of these offsets.
 pub(super) fn path(dir: &Path, offsets: &Range<Offset>) -> PathBuf {
@@ -24,7 +23,7 @@ pub(super) fn path(dir: &Path, offsets: &Range<Offset>) -> PathBuf {
     dir.join(file_name(offsets.start, "-") + &file_name(offsets.end, SWAP_SUFFIX))
 }
 
-fn offsets_of(name: &str) -> Option<Range<Offset>> {
+pub(super) fn offsets_of(name: &str) -> Option<Range<Offset>> {
     let (base, end) = name.split_once('-')?;
     Some(base_of(base, "")?..base_of(end, SWAP_SUFFIX)?)
 }
@@ -45,7 +44,7 @@ pub(super) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> 
         for entry in disk.list(dir)? {
             let base = base_of(&entry.name, LOG_SUFFIX).or_else(|| base_of(&entry.name, INDEX_SUFFIX));
             if base.is_some_and(|base| offsets.contains(&base)) {
-                disk.remove_file(&dir.join(entry.name))?;
+                removal::remove_records(disk, &dir.join(entry.name), Evidence::Compacted)?;
             }
         }
 
@@ -63,7 +62,7 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<DirEntry>> 
     for entry in entries.iter().filter(|entry| !entry.is_dir) {
         let copy_of = entry.name.strip_suffix(COPY_EXTENSION).and_then(|name| base_of(name, "."));
         if base_of(&entry.name, CLEANED_SUFFIX).or(copy_of).is_some() {
-            disk.remove_file(&dir.join(&entry.name))?;
+            removal::remove_records(disk, &dir.join(&entry.name), Evidence::UnfinishedCopy)?;
         } else if let Some(offsets) = offsets_of(&entry.name) {
             complete(disk, dir, &offsets)?;
             has_swapped = true;

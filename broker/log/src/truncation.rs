@@ -70,6 +70,7 @@ impl Log {
             writer.changes += 1;
             return Ok(());
         }
+        writer.check_recorded(self)?;
         if self.segments.has_lost() {
             // The truncation point is read from the segments, which a checkpoint has to restore first.
             self.commit.want_checkpoint();
@@ -99,6 +100,7 @@ impl Log {
         self.try_truncate_to(room, self.log_start())?;
 
         let mut writer = self.writer.lock();
+        writer.check_recorded(self)?;
         // An empty log can still hold deleted batches, which must not follow the restart in the journal.
         writer.unflushed.journal_held(self);
         if offset < self.log_start() {

@@ -17,6 +17,8 @@ pub(super) struct Writer {
     pub unflushed: Unflushed,
     /// How often anything has changed that a checkpoint holds.
     pub changes: u64,
+    /// Whether a full disk has postponed the checkpoint that its recovery needs. Its end is fixed until then.
+    pub awaits_checkpoint: bool,
 }
 
 /// Who has sent a batch.
@@ -27,6 +29,11 @@ enum Origin {
 }
 
 impl Writer {
+    /// Refuses appends and truncations while the log awaits its checkpoint.
+    pub(super) fn check_recorded(&self, log: &Log) -> Result<(), LogError> {
+        if self.awaits_checkpoint { Err(log.commit.full_error()) } else { Ok(()) }
+    }
+
     /// Gives a batch its offsets and its leader epoch, and writes it.
     pub(super) fn append_at_end(
         &mut self,
@@ -89,6 +96,7 @@ impl Writer {
     ) -> Result<(), LogError> {
         let header = &batch.header;
         assert_eq!(header.base_offset, log.log_end(), "{}: a batch doesn't continue the log", log.id());
+        self.check_recorded(log)?;
         // A marker is tiny, and lets consumers read the transaction that it ends.
         if !header.is_control() {
             log.commit.check_space()?;

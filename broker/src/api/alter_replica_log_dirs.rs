@@ -1,4 +1,5 @@
 //! AlterReplicaLogDirs (KIP-113): requests moves between log directories, which `mover` carries out.
+//! A tagged field drops strays.
 
 use loggos_protocol::acl::Operation::Alter;
 use loggos_protocol::acl::Resource;
@@ -6,12 +7,13 @@ use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_replica_log_dirs_response::AlterReplicaLogDirTopicResult;
 use loggos_protocol::kafka::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
+use loggos_protocol::kafka::strays::TAG as STRAYS_TAG;
 
 use super::audit::{Audited, topic_failures};
 use super::guard::{Check, Verdict};
 use super::replicas::Topic;
 use super::results::WithPartitions;
-use super::{RequestContext, names};
+use super::{RequestContext, names, strays};
 use crate::log_dirs::{Directory, is_named};
 
 /// No topic can have a longer name, so no preference is kept for one.
@@ -25,31 +27,51 @@ pub(super) fn guard(
         let topics = request.dirs.iter().flat_map(|dir| &dir.topics);
         let topics = topics
             .map(|topic| AlterReplicaLogDirTopicResult::denied(&topic.name, &topic.partitions, &denial));
-        AlterReplicaLogDirsResponse::default().with_results(topics.collect())
+
+        let mut response = AlterReplicaLogDirsResponse::default().with_results(topics.collect());
+        if request.unknown_tagged_fields.contains_key(&STRAYS_TAG) {
+            response.unknown_tagged_fields.insert(STRAYS_TAG, strays::denied(&denial));
+        }
+        response
     })
 }
 
 impl Audited for AlterReplicaLogDirsRequest {
     fn actions(&self) -> Vec<String> {
         let topics = self.dirs.iter().flat_map(|dir| &dir.topics);
+        let drops = self.unknown_tagged_fields.get(&STRAYS_TAG).map(strays::actions).unwrap_or_default();
         topics
             .map(|topic| format!("change the log directory of {} {:?}", topic.name.0, topic.partitions))
+            .chain(drops)
             .collect()
     }
 
     fn errors(response: &AlterReplicaLogDirsResponse) -> Vec<String> {
-        topic_failures(&response.results).collect()
+        let kept = response.unknown_tagged_fields.get(&STRAYS_TAG).map(strays::errors).unwrap_or_default();
+        topic_failures(&response.results).chain(kept).collect()
     }
 }
 
-pub(super) fn handle(
+pub(super) async fn handle(
     context: &RequestContext,
     request: AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {
+    let mut response = request_moves(context, &request);
+    if let Some(field) = request.unknown_tagged_fields.get(&STRAYS_TAG) {
+        let outcome = strays::drop_requested(&context.table, field).await;
+        response.unknown_tagged_fields.insert(STRAYS_TAG, outcome);
+    }
+    response
+}
+
+fn request_moves(
+    context: &RequestContext,
+    request: &AlterReplicaLogDirsRequest,
+) -> AlterReplicaLogDirsResponse {
     let mut results = Vec::new();
-    for dir in request.dirs {
+    for dir in &request.dirs {
         let target = find(context, dir.path.as_str());
-        for topic in dir.topics {
+        for topic in &dir.topics {
             let name = names::topic(&topic.name);
             let partitions = topic.partitions.iter().map(|index| {
                 let moved =

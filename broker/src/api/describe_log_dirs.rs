@@ -1,4 +1,5 @@
 //! DescribeLogDirs: replica sizes, compaction status and missing offsets, and each disk's space and health.
+//! A tagged field lists the strays.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,8 +14,9 @@ use loggos_protocol::kafka::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use loggos_protocol::kafka::strays::TAG as STRAYS_TAG;
 
-use super::{Context, RequestContext, names};
+use super::{Context, RequestContext, names, strays};
 use crate::log_dirs::{Directory, name_of, severity};
 
 pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
@@ -49,7 +51,12 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
         }
         results.push(result);
     }
-    DescribeLogDirsResponse::default().with_results(results)
+
+    let mut response = DescribeLogDirsResponse::default().with_results(results);
+    if let Some(after) = request.unknown_tagged_fields.get(&STRAYS_TAG) {
+        response.unknown_tagged_fields.insert(STRAYS_TAG, strays::page(&context.table, after));
+    }
+    response
 }
 
 fn describe(context: &Context, request: &DescribeLogDirsRequest, dir: &Directory) -> DescribeLogDirsResult {

@@ -92,6 +92,7 @@ mod share_group_describe;
 mod share_group_heartbeat;
 mod share_requests;
 mod stale_clients;
+mod strays;
 mod streams_group_describe;
 mod streams_group_heartbeat;
 mod sync_group;
@@ -162,7 +163,7 @@ table::api_keys! {
     DeleteAclsRequest: acls(guard_delete, async delete) throttled audited;
     DescribeConfigsRequest: describe_configs(guard, async handle) throttled;
     AlterConfigsRequest: alter_configs(guard, async handle) throttled audited;
-    AlterReplicaLogDirsRequest: alter_replica_log_dirs(guard, sync handle) throttled audited;
+    AlterReplicaLogDirsRequest: alter_replica_log_dirs(guard, async handle) throttled audited;
     DescribeLogDirsRequest: describe_log_dirs([Describe CLUSTER], sync handle) throttled;
     CreatePartitionsRequest: create_partitions(guard, async handle) throttled audited;
     DeleteGroupsRequest: delete_groups(guard, async handle) throttled audited;

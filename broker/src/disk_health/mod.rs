@@ -9,7 +9,6 @@
 //! | `canary` | stops the heartbeats while all network threads are blocked |
 //! | `stepping_aside` | Queries the other brokers' disk health, and writes to the registry |
 //! | `log_starts` | Frees space on a full disk while the broker is not replicating |
-//! | `strays` | Frees a full disk of topics that were deleted while the broker was away |
 //!
 //! No decision takes a lock that is held during I/O.
 
@@ -17,7 +16,6 @@ pub(crate) mod canary;
 mod log_starts;
 mod monitor;
 mod stepping_aside;
-mod strays;
 mod watchdog;
 
 use std::collections::BTreeSet;
@@ -34,7 +32,6 @@ use crate::planted::Bug;
 pub(crate) use log_starts::follow_log_starts;
 pub use monitor::{Backoff, Diagnosis, Monitor};
 pub(crate) use stepping_aside::SteppingAside;
-pub(crate) use strays::free_deleted_strays;
 pub use watchdog::DISK_FAULT;
 pub(crate) use watchdog::Watchdog;
 

@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `shares` | the open records of share partitions |
+//! | `strays` | the records that are set aside, and why they are kept |
 //! | `query` | serves a client's query with what that client may see |
 //! | `clients` | connections, their software and their fetch positions |
 //! | `meter` | traffic totals and rates |
@@ -18,6 +19,7 @@ mod meter;
 mod next_record;
 pub(crate) mod query;
 mod shares;
+pub(crate) mod strays;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -9,9 +9,10 @@ use loggos_protocol::facts::{
     BrokerFacts, ExtraFacts, Facts, GroupFacts, ITEMS_MAX, Points, Probe, ProbeResult, Query, Series,
 };
 use loggos_protocol::ids::GroupId;
+use loggos_protocol::kafka::strays::StraySummary;
 use loggos_registry::clock;
 
-use super::{Collector, history, shares};
+use super::{Collector, history, shares, strays};
 
 /// Series of one query: each is a pass over the history.
 const SERIES_MAX: usize = 8;
@@ -41,6 +42,9 @@ impl Collector {
         extra.group_offsets = may(Resource::CLUSTER).then(|| self.groups.offset_usage());
         if may(Resource::CLUSTER) {
             extra.cluster_mismatch = self.registry.session().cluster_mismatch();
+
+            let kept = strays::needing_attention(&self.table);
+            extra.strays = StraySummary::by_cause(kept.iter().map(|one| &one.facts));
         }
 
         let mut quarantined = self.groups.quarantine.subjects(Instant::now());

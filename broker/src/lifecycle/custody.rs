@@ -1,11 +1,13 @@
-//! Which replicas a broker's log directories still hold of an incarnation (decision 0078). Pure.
+//! Each replica's verdict: whether the broker's log directories still hold what it acknowledged in an
+//! incarnation (decisions 0015 and 0078). Registration, elections and the choice between copies read only
+//! that. Pure.
 //!
 //! An *incarnation* is one registered run of a broker, with a random name. A directory *knows* it if its
 //! identity file has that name. A partition *awaits* it if the broker has returned without the replica that
 //! it had then, whose records the next leader may need.
 //!
-//! A directory *vouches* for a replica of an incarnation if it knows that incarnation and has a log of the
-//! partition. That log has all that the broker had acknowledged, because of three rules:
+//! A sound log in a directory that knows an incarnation has all that the broker had acknowledged then,
+//! because of three rules:
 //!
 //! 1. Before directories learn of a new incarnation, all but one copy of each partition are set aside.
 //! 2. A replica gets a second directory only by a move, and takes no appends while it has two.
@@ -13,30 +15,166 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_protocol::ids::{LeaderEpoch, TopicName};
+
 use super::incarnations::{self, Incarnations};
+use crate::log::{Log, LogDir};
 use crate::log_dirs::PartitionKey;
+
+/// From the least to the most trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    /// The records may be in a directory that isn't here. The partition waits for that one.
+    Absent,
+    /// The replica may lack acknowledged records. It leads only if there is no other candidate.
+    Doubtful,
+    Complete,
+}
+
+/// What recovery has found of a log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Condition {
+    #[default]
+    Sound,
+    /// It is the replica that was in use, and lacks some records, or may.
+    Damaged,
+    /// Nothing reliable describes it. It may have lost its end, or be an outdated copy.
+    Suspect,
+}
+
+/// A directory's log of a partition.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LocalCopy {
+    pub condition: Condition,
+    pub latest_epoch: Option<LeaderEpoch>,
+}
 
 /// What a start has found in one directory.
 #[derive(Clone, Debug)]
 pub struct Holding {
     pub incarnations: Incarnations,
-    pub partitions: BTreeSet<PartitionKey>,
+    /// Whether its journal or checkpoint was corrupt, so that it may have lost whole logs.
+    pub is_suspect: bool,
+    pub copies: BTreeMap<PartitionKey, LocalCopy>,
+    /// The topics of the copies that aren't sound.
+    pub unsound_topics: BTreeSet<TopicName>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Custody {
     /// Those of the open directories, by their index.
     pub holdings: Vec<Holding>,
     /// Whether a directory is or was one of several.
     pub is_shared: bool,
+    /// Whether a listed directory is offline.
+    pub has_offline: bool,
+    /// Whether the directories have gone on without this registry, and may have given up replicas since.
+    pub is_registry_behind: bool,
+}
+
+impl Holding {
+    /// That of a directory without logs.
+    pub const fn of(incarnations: Incarnations) -> Self {
+        Self { incarnations, is_suspect: false, copies: BTreeMap::new(), unsound_topics: BTreeSet::new() }
+    }
+
+    /// That of a recovered directory. A log is deferred only if its checkpoint calls it sound.
+    pub fn recovered(incarnations: Incarnations, dir: &LogDir) -> Self {
+        let copies = dir.partitions().into_iter().map(|key| (key, LocalCopy::default())).collect();
+        let mut holding = Self { is_suspect: dir.is_suspect(), copies, ..Self::of(incarnations) };
+        dir.logs().iter().for_each(|log| holding.note(log));
+        holding
+    }
+
+    fn note(&mut self, log: &Log) {
+        let id = log.id();
+        let key = (id.topic_id, id.partition);
+        if log.is_closed() {
+            // It only waits for its move to the strays.
+            self.copies.remove(&key);
+            return;
+        }
+
+        self.copies.insert(key, LocalCopy { condition: Condition::Sound, latest_epoch: log.latest_epoch() });
+        if log.integrity().is_suspect() {
+            self.doubt(&id.topic, key, Condition::Suspect);
+        } else if self.is_suspect || log.integrity().is_corrupt() {
+            self.doubt(&id.topic, key, Condition::Damaged);
+        }
+    }
+
+    /// Notes that a sound copy is in another condition after all.
+    pub fn doubt(&mut self, topic: &TopicName, key: PartitionKey, condition: Condition) {
+        if let Some(copy) = self.copies.get_mut(&key).filter(|copy| copy.condition == Condition::Sound) {
+            copy.condition = condition;
+            self.unsound_topics.insert(topic.clone());
+        }
+    }
 }
 
 impl Custody {
+    /// The verdict on a replica as it was in the incarnation that the registry names for it.
+    pub fn verdict(&self, incarnation: &str, key: PartitionKey) -> Verdict {
+        let name = incarnations::plain(incarnation);
+        let of_copies = self.knowing(name).filter_map(|(_, one)| one.copies.get(&key));
+        if let Some(best) = of_copies.map(|copy| self.verdict_on(name, copy.condition)).max() {
+            return best;
+        }
+
+        if self.is_registry_behind || !self.is_whole(incarnation) {
+            Verdict::Absent
+        } else if self.holdings.iter().any(|one| one.is_suspect) {
+            Verdict::Doubtful
+        } else {
+            // Every log of that incarnation is here, so this replica never had a record.
+            Verdict::Complete
+        }
+    }
+
+    /// The verdict on a log in a directory that knows `incarnation`.
+    fn verdict_on(&self, incarnation: &str, condition: Condition) -> Verdict {
+        match condition {
+            Condition::Sound => Verdict::Complete,
+            Condition::Suspect if self.may_return(incarnation) => Verdict::Absent,
+            Condition::Suspect | Condition::Damaged => Verdict::Doubtful,
+        }
+    }
+
+    /// Whether a directory of `incarnation` is missing that the operator has not taken off the list.
+    fn may_return(&self, incarnation: &str) -> bool {
+        let has_stand_in = self.knowing(incarnation).count() < self.holdings.len();
+        !self.is_whole(incarnation) && (self.has_offline || has_stand_in)
+    }
+
+    /// The topics in which a verdict on `incarnation` may be less than complete; `None` for all.
+    pub fn topics_in_doubt(&self, incarnation: &str) -> Option<BTreeSet<TopicName>> {
+        if self.is_registry_behind
+            || !self.is_whole(incarnation)
+            || self.holdings.iter().any(|one| one.is_suspect)
+        {
+            return None;
+        }
+        Some(self.holdings.iter().flat_map(|one| &one.unsound_topics).cloned().collect())
+    }
+
+    pub fn latest_epoch(&self, key: PartitionKey) -> Option<LeaderEpoch> {
+        self.holdings.iter().filter_map(|one| one.copies.get(&key)?.latest_epoch).max()
+    }
+
+    /// Drops what the start has found, once the registry has it. A later registration of this process finds
+    /// its incarnation whole, or one that no directory here knows.
+    pub fn settle(&mut self) {
+        self.is_registry_behind = false;
+        for holding in &mut self.holdings {
+            *holding = Holding::of(holding.incarnations.clone());
+        }
+    }
+
     fn knowing(&self, incarnation: &str) -> impl Iterator<Item = (usize, &Holding)> {
         self.holdings.iter().enumerate().filter(move |(_, one)| one.incarnations.contains(incarnation))
     }
 
-    /// Whether all directories of an incarnation are here. Then a replica that none has never had a record.
+    /// Whether all directories of an incarnation are here.
     pub fn is_whole(&self, incarnation: &str) -> bool {
         // An import's incarnation has no name, so nothing says how many directories it had.
         if incarnation.is_empty() && self.is_shared {
@@ -56,10 +194,6 @@ impl Custody {
         whole
     }
 
-    pub fn vouches(&self, incarnation: &str, key: PartitionKey) -> bool {
-        self.knowing(incarnation).any(|(_, one)| one.partitions.contains(&key))
-    }
-
     /// Two directories that know an incarnation which had only one, so that one is a copy of the other.
     pub fn clones(&self) -> Option<[usize; 2]> {
         let names = self.holdings.iter().flat_map(|one| one.incarnations.names());
@@ -73,7 +207,7 @@ impl Custody {
     pub fn duplicates(&self) -> BTreeMap<PartitionKey, Vec<usize>> {
         let mut holders = BTreeMap::<_, Vec<_>>::new();
         for (dir, holding) in self.holdings.iter().enumerate() {
-            for key in &holding.partitions {
+            for key in holding.copies.keys() {
                 holders.entry(*key).or_default().push(dir);
             }
         }
@@ -81,17 +215,36 @@ impl Custody {
         holders
     }
 
-    /// Keeps one of a partition's `copies`, each a directory and its log's incarnation, and returns the other
+    /// Whether each copy of a partition is complete for the incarnation `needed`.
+    pub fn are_all_complete(&self, key: PartitionKey, needed: &str) -> bool {
+        self.holdings.iter().all(|one| {
+            let is_known = one.incarnations.contains(incarnations::plain(needed));
+            one.copies.get(&key).is_none_or(|copy| is_known && copy.condition == Condition::Sound)
+        })
+    }
+
+    /// Keeps one of a partition's `copies`, each a directory and its log's rank, and returns the other
     /// directories. `needed` is the broker's incarnation that the partition awaits, or else its last.
     ///
-    /// A copy whose directory knows `needed` wins. Two such copies are from an interrupted move, and both
-    /// have every acknowledged record (rule 2). The move's target stays: its log has the higher incarnation.
-    pub fn keep_one(&mut self, key: PartitionKey, mut copies: Vec<(usize, u64)>, needed: &str) -> Vec<usize> {
-        copies.sort_by_key(|(dir, created)| (self.holdings[*dir].incarnations.contains(needed), *created));
+    /// The best verdict wins, and then the highest rank. Two complete copies are from an interrupted move,
+    /// and both have every acknowledged record (rule 2).
+    pub fn keep_one<R: Ord + Copy>(
+        &mut self,
+        key: PartitionKey,
+        mut copies: Vec<(usize, R)>,
+        needed: &str,
+    ) -> Vec<usize> {
+        let needed = incarnations::plain(needed);
+        let verdict = |dir: usize| {
+            let holding = &self.holdings[dir];
+            let copy = holding.copies.get(&key)?;
+            holding.incarnations.contains(needed).then(|| self.verdict_on(needed, copy.condition))
+        };
+        copies.sort_by_key(|(dir, rank)| (verdict(*dir), *rank));
         copies.pop();
 
         for (dir, _) in &copies {
-            self.holdings[*dir].partitions.remove(&key);
+            self.holdings[*dir].copies.remove(&key);
         }
         copies.into_iter().map(|(dir, _)| dir).collect()
     }
@@ -122,12 +275,11 @@ mod tests {
     #[derive(Clone)]
     struct Disk {
         incarnations: Incarnations,
-        is_shared: bool,
         /// When each log was created, and its last write.
         logs: BTreeMap<PartitionKey, (u64, u64)>,
     }
 
-    const BLANK: Disk = Disk { incarnations: Incarnations::none(), is_shared: false, logs: BTreeMap::new() };
+    const BLANK: Disk = Disk { incarnations: Incarnations::none(), logs: BTreeMap::new() };
 
     /// A partition whose only replica is on this broker.
     #[derive(Default)]
@@ -153,11 +305,13 @@ mod tests {
         fn start(&mut self, listed: &[usize]) -> Option<()> {
             let name = incarnations::name(&self.now.to_string(), listed.len());
             let holding = |disk: &usize| {
-                let Disk { mut incarnations, logs, .. } = self.disks[*disk].clone();
+                let Disk { mut incarnations, logs } = self.disks[*disk].clone();
                 incarnations.begin(name.clone());
-                Holding { incarnations, partitions: logs.into_keys().collect() }
+                let copies = logs.into_keys().map(|key| (key, LocalCopy::default())).collect();
+                Holding { copies, ..Holding::of(incarnations) }
             };
-            let mut custody = Custody { holdings: listed.iter().map(holding).collect(), is_shared: true };
+            let holdings = listed.iter().map(holding).collect();
+            let mut custody = Custody { holdings, is_shared: true, ..Custody::default() };
             assert_eq!(custody.clones(), None);
 
             for (key, dirs) in custody.duplicates() {
@@ -170,12 +324,11 @@ mod tests {
             }
             for disk in listed {
                 self.disks[*disk].incarnations.begin(name.clone());
-                self.disks[*disk].is_shared |= listed.len() > 1;
                 self.survive()?;
             }
 
             for (key, state) in &mut self.partitions {
-                if !custody.is_whole(&self.registered) && !custody.vouches(&self.registered, *key) {
+                if custody.verdict(&self.registered, *key) == Verdict::Absent {
                     state.awaited.get_or_insert_with(|| self.registered.clone());
                 }
             }
@@ -183,9 +336,8 @@ mod tests {
             self.registered = name;
             self.survive()?;
 
-            let named = custody.whole_incarnations();
             for (key, state) in &mut self.partitions {
-                state.awaited.take_if(|awaited| named.contains(awaited) || custody.vouches(awaited, *key));
+                state.awaited.take_if(|awaited| custody.verdict(awaited, *key) == Verdict::Complete);
             }
             Some(())
         }
@@ -195,7 +347,7 @@ mod tests {
             for key in Vec::from_iter(self.partitions.keys().copied()) {
                 self.now += 2;
                 let is_awaited = self.partitions[&key].awaited.is_some();
-                if is_awaited && self.disks[listed[0]].is_shared {
+                if is_awaited {
                     continue;
                 }
 
@@ -203,10 +355,6 @@ mod tests {
                 let home = listed.iter().copied().find(|disk| self.disks[*disk].logs.contains_key(&key));
                 let home = home.unwrap_or(other);
                 let (_, written) = self.disks[home].logs.entry(key).or_insert((self.now, 0));
-                if is_awaited {
-                    continue;
-                }
-
                 let state = self.partitions.get_mut(&key)?;
                 assert_eq!(*written, state.acknowledged, "a leader lacks acknowledged records");
                 *written = self.now;
@@ -267,12 +415,82 @@ mod tests {
     #[test]
     fn a_part_of_an_import_vouches_only_for_its_own_replicas() {
         let [own, other] = [0, 1].map(|id| (TopicId::NONE, PartitionId::new(id)));
-        let holdings = vec![Holding { incarnations: Incarnations::of_new_id(), partitions: [own].into() }];
-        let part = Custody { holdings, is_shared: true };
+        let copies = [(own, LocalCopy::default())].into();
+        let holdings = vec![Holding { copies, ..Holding::of(Incarnations::of_new_id()) }];
+        let part = Custody { holdings, is_shared: true, ..Custody::default() };
 
         assert!(part.whole_incarnations().is_empty());
-        assert!(part.vouches("", own) && !part.vouches("", other));
+        assert_eq!([own, other].map(|key| part.verdict("", key)), [Verdict::Complete, Verdict::Absent]);
         assert!(Custody { is_shared: false, ..part }.is_whole(""));
+    }
+
+    const KEY: PartitionKey = (TopicId::NONE, PartitionId::new(0));
+    const NAME: &str = "last+2";
+
+    /// What became of the second directory of the incarnation.
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Sibling {
+        Here,
+        Suspect,
+        Offline,
+        Replaced,
+        Unlisted,
+    }
+
+    fn holding(knows: bool, copy: Option<Condition>) -> Holding {
+        let mut holding = Holding::of(Incarnations::none());
+        holding.incarnations.begin(if knows { NAME } else { "other" }.to_owned());
+        holding.copies.extend(copy.map(|condition| (KEY, LocalCopy { condition, latest_epoch: None })));
+        holding
+    }
+
+    /// The second table of docs/internals/starts.md.
+    #[test]
+    fn each_combination_has_the_verdict_of_the_table() {
+        use Condition::{Damaged, Sound, Suspect};
+        let siblings =
+            [Sibling::Here, Sibling::Suspect, Sibling::Offline, Sibling::Replaced, Sibling::Unlisted];
+
+        for (sibling, copy) in siblings
+            .iter()
+            .flat_map(|one| [None, Some(Sound), Some(Damaged), Some(Suspect)].map(|copy| (*one, copy)))
+        {
+            for [knows, is_registry_behind, is_given_up] in
+                (0..8).map(|bits| [1, 2, 4].map(|bit| bits & bit != 0))
+            {
+                let mut holdings = vec![holding(knows, copy)];
+                holdings.extend(match sibling {
+                    Sibling::Here => Some(holding(true, None)),
+                    Sibling::Suspect => Some(Holding { is_suspect: true, ..holding(true, None) }),
+                    Sibling::Replaced => Some(holding(false, None)),
+                    Sibling::Offline | Sibling::Unlisted => None,
+                });
+                let has_offline = sibling == Sibling::Offline;
+                let custody = Custody { holdings, is_shared: true, has_offline, is_registry_behind };
+
+                let expected = match (copy, sibling) {
+                    _ if !knows => Verdict::Absent,
+                    (Some(Sound), _) => Verdict::Complete,
+                    (Some(Suspect), Sibling::Offline | Sibling::Replaced) => Verdict::Absent,
+                    (Some(Damaged | Suspect), _) => Verdict::Doubtful,
+                    (None, _) if is_registry_behind || is_given_up => Verdict::Absent,
+                    (None, Sibling::Here) => Verdict::Complete,
+                    (None, Sibling::Suspect) => Verdict::Doubtful,
+                    (None, _) => Verdict::Absent,
+                };
+                let name = if is_given_up { incarnations::without_replica(NAME) } else { NAME.to_owned() };
+                assert_eq!(custody.verdict(&name, KEY), expected, "{name}: {custody:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_doubtful_copy_never_beats_a_complete_one() {
+        for doubt in [Condition::Damaged, Condition::Suspect] {
+            let holdings = vec![holding(true, Some(Condition::Sound)), holding(true, Some(doubt))];
+            let mut custody = Custody { holdings, is_shared: true, ..Custody::default() };
+            assert_eq!(custody.keep_one(KEY, vec![(0, 1), (1, 2)], NAME), [1]);
+        }
     }
 
     #[test]

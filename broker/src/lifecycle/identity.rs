@@ -19,13 +19,14 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use loggos_protocol::ids::BrokerId;
-use loggos_storage::disk::is_full;
+use loggos_storage::disk::{FsDisk, is_full};
 use loggos_storage::reserve::Reserve;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::incarnations::Incarnations;
 use crate::error::{BrokerError, IdentityError};
+use crate::log::remove_metadata;
 
 const FILE: &str = "broker.json";
 const NEXT: &str = "broker.json.next";
@@ -47,11 +48,14 @@ pub struct Identity {
     /// The checksum of the other fields. Earlier versions wrote none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     crc: Option<u32>,
+    /// Whether the file that this was read from is a copy of the one that was written.
+    #[serde(skip)]
+    pub is_copy: bool,
 }
 
 /// Distinguishes a file from its copies, even after its disk has moved to another machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct FileId {
+pub struct FileId {
     inode: u64,
     /// Its creation time in nanoseconds since 1970, if the file system has one.
     #[serde(default)]
@@ -59,12 +63,17 @@ struct FileId {
 }
 
 impl FileId {
-    fn of(metadata: &Metadata) -> Self {
+    pub fn of(metadata: &Metadata) -> Self {
         let born = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         Self { inode: metadata.ino(), born: born.and_then(|since| u64::try_from(since.as_nanos()).ok()) }
     }
 
-    fn is_same(self, other: Self) -> bool {
+    #[cfg(test)]
+    pub const fn numbered(inode: u64) -> Self {
+        Self { inode, born: None }
+    }
+
+    pub fn is_same(self, other: Self) -> bool {
         match (self.born, other.born) {
             (Some(one), Some(other)) => one == other,
             _ => self.inode == other.inode,
@@ -79,6 +88,7 @@ pub struct Rejection {
     pub broker_id: BrokerId,
 }
 
+#[derive(Clone, Debug, Default)]
 pub struct Found {
     /// The identity registered last.
     pub known: Option<Identity>,
@@ -117,20 +127,18 @@ impl IdentityFiles {
         self.dir.join(FILE)
     }
 
-    /// Reads the files. A copy holds only the completed incarnations, unless it `is_whole_cluster`: then the
-    /// registry was copied with it, and nothing newer exists to wait for.
-    pub fn load(&self, is_whole_cluster: bool) -> Result<Found, BrokerError> {
-        let known = self.registered(is_whole_cluster)?;
+    pub fn load(&self) -> Result<Found, BrokerError> {
+        let known = self.registered()?;
         // These files are temporary, so a torn one counts as absent.
-        let next = self.identity(NEXT, is_whole_cluster).ok().flatten();
+        let next = self.identity(NEXT).ok().flatten();
         let rejection = self.read(REJECTED).ok().flatten().map(|(rejection, _)| rejection);
         Ok(Found { known, next, rejection })
     }
 
-    fn registered(&self, is_whole_cluster: bool) -> Result<Option<Identity>, BrokerError> {
-        let known = self.identity(FILE, is_whole_cluster);
+    fn registered(&self) -> Result<Option<Identity>, BrokerError> {
+        let known = self.identity(FILE);
         if !matches!(known, Ok(Some(_)))
-            && let Ok(Some(spare)) = self.identity(SPARE, is_whole_cluster)
+            && let Ok(Some(spare)) = self.identity(SPARE)
         {
             tracing::error!(path = %self.file().display(), "the broker's identity is corrupt or missing; using its spare copy");
             return Ok(Some(spare));
@@ -138,22 +146,14 @@ impl IdentityFiles {
         known
     }
 
-    fn identity(&self, name: &str, is_whole_cluster: bool) -> Result<Option<Identity>, BrokerError> {
+    fn identity(&self, name: &str) -> Result<Option<Identity>, BrokerError> {
         let Some((found, file_id)) = self.read::<Identity>(name)? else { return Ok(None) };
         if found.crc.is_some_and(|crc| crc != found.checksum()) {
             return Err(BrokerError::Identity { path: self.dir.join(name), source: IdentityError::Checksum });
         }
 
         let is_copy = found.file.is_some_and(|file| !file.is_same(file_id));
-        if is_copy && is_whole_cluster && found.incarnations.is_begun() {
-            tracing::warn!(
-                "this data directory was copied from a running server; serving it without the writes made after the copy"
-            );
-        }
-
-        let incarnations =
-            if is_copy && !is_whole_cluster { found.incarnations.in_copy() } else { found.incarnations };
-        Ok(Some(Identity { incarnations, ..found }))
+        Ok(Some(Identity { is_copy, ..found }))
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<(T, FileId)>, BrokerError> {
@@ -185,7 +185,15 @@ impl IdentityFiles {
             }
             written => written,
         };
-        written.map_err(|error| BrokerError::Identity { path: next, source: error.into() })
+
+        written.map_err(|mut error| {
+            if is_full(&error) {
+                let remedy =
+                    "no space left; free 1 MiB on its file system, beyond the blocks that are kept for root";
+                error = io::Error::new(error.kind(), remedy);
+            }
+            BrokerError::Identity { path: next, source: error.into() }
+        })
     }
 
     /// Checks that an identity could be prepared. It may leave an empty file, which counts as absent.
@@ -223,12 +231,14 @@ impl IdentityFiles {
         let path = self.dir.join(FILE);
         let committed = || -> io::Result<()> {
             let spare = self.dir.join(SPARE);
-            if !spare.exists() && path.exists() && self.dir.join(NEXT).exists() {
+            // A full disk leaves a new spare empty, and so without a block.
+            let has_spare = fs::metadata(&spare).is_ok_and(|metadata| metadata.len() > 0);
+            if !has_spare && path.exists() && self.dir.join(NEXT).exists() {
                 // The old file's block becomes the spare's. After a crash here, a start reads the spare.
                 fs::rename(&path, spare)?;
             }
             Reserve::of(&self.dir).spend_on(|| fs::rename(self.dir.join(NEXT), &path))?;
-            let _ = fs::remove_file(self.dir.join(REJECTED));
+            let _ = remove_metadata(&FsDisk, &self.dir.join(REJECTED));
             self.sync()
         };
         committed().map_err(|error| BrokerError::Identity { path, source: error.into() })?;
@@ -245,21 +255,19 @@ impl IdentityFiles {
     pub fn complete(&self, identity: &Identity) -> Result<(), BrokerError> {
         let mut ended = identity.clone();
         ended.incarnations.complete();
-        self.prepare(&ended)?;
-        self.commit()
+        self.replace(&ended)
     }
 
-    /// For a directory whose logs were removed: it keeps its id, but holds no incarnation.
-    pub fn clear_incarnations(&self) -> Result<(), BrokerError> {
-        let Some(known) = self.registered(false)? else { return Ok(()) };
-        self.prepare(&Identity { incarnations: Incarnations::none(), ..known })?;
+    /// Writes an identity that needs no registration.
+    pub fn replace(&self, identity: &Identity) -> Result<(), BrokerError> {
+        self.prepare(identity)?;
         self.commit()
     }
 
     /// Records the id that the directory was rejected for, so that its holder has precedence at the next
     /// start.
     pub fn record_rejection(&self, rejection: Rejection) {
-        let _ = fs::remove_file(self.dir.join(NEXT));
+        let _ = remove_metadata(&FsDisk, &self.dir.join(NEXT));
         let written = serde_json::to_vec(&rejection).map_err(io::Error::from);
         let written = written.and_then(|bytes| fs::write(self.dir.join(REJECTED), bytes));
         if let Err(error) = written {
@@ -274,7 +282,15 @@ impl IdentityFiles {
 
 impl Identity {
     pub const fn new(broker_id: BrokerId, cluster_id: String, incarnations: Incarnations) -> Self {
-        Self { broker_id, cluster_id, incarnations, directory_id: None, file: None, crc: None }
+        Self {
+            broker_id,
+            cluster_id,
+            incarnations,
+            directory_id: None,
+            file: None,
+            crc: None,
+            is_copy: false,
+        }
     }
 
     fn checksum(&self) -> u32 {
@@ -293,7 +309,7 @@ mod tests {
     }
 
     fn known(dir: &Path) -> Option<Identity> {
-        IdentityFiles::new(dir).load(false).expect("readable").known
+        IdentityFiles::new(dir).load().expect("readable").known
     }
 
     #[test]
@@ -302,7 +318,7 @@ mod tests {
         let files = IdentityFiles::new(dir.path());
         files.prepare(&identity(&["a"])).expect("written");
         assert!(known(dir.path()).is_none());
-        assert!(files.load(false).expect("readable").next.expect("prepared").incarnations.contains("a"));
+        assert!(files.load().expect("readable").next.expect("prepared").incarnations.contains("a"));
         files.commit().expect("renamed");
         assert!(known(dir.path()).expect("registered").incarnations.contains("a"));
     }
@@ -315,12 +331,14 @@ mod tests {
             let mut cp = std::process::Command::new("cp");
             let done = cp.arg("-a").arg(dir.path().join(FILE)).arg(copy.path()).status();
             assert!(done.expect("cp").success());
-            known(copy.path()).expect("it has the file").incarnations
+            let copied = known(copy.path()).expect("it has the file");
+            assert!(copied.is_copy);
+            copied.incarnations.in_copy()
         };
         let files = IdentityFiles::new(dir.path());
         let identity = identity(&["a"]);
         files.prepare(&identity).and_then(|()| files.commit()).expect("registered");
-        assert!(!copied().contains("a") && known(dir.path()).expect("registered").incarnations.contains("a"));
+        assert!(!copied().contains("a") && !known(dir.path()).expect("registered").is_copy);
         files.complete(&identity).expect("stopped");
         assert!(copied().contains("a"));
     }

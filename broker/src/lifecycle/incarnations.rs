@@ -9,6 +9,7 @@ use crate::planted::Bug;
 /// The most names that are kept. A partition that waits for one of them gets a leader as soon as a controller
 /// sees this broker.
 const NAMES_MAX: usize = 32;
+const WITHOUT_REPLICA: char = '!';
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnations {
@@ -28,6 +29,17 @@ pub fn name(random: &str, directories: usize) -> String {
 /// How many log directories the incarnation with this name had.
 pub fn directories_of(name: &str) -> usize {
     name.rsplit_once('+').and_then(|(_, count)| count.parse().ok()).unwrap_or(1)
+}
+
+/// What a partition awaits if the broker's directories know the incarnation `name`, but have given up the
+/// replica since. No registration lists this name, so only a log of the partition ends the wait.
+pub fn without_replica(name: &str) -> String {
+    format!("{}{WITHOUT_REPLICA}", plain(name))
+}
+
+/// The incarnation that an awaited name stands for.
+pub fn plain(awaited: &str) -> &str {
+    awaited.strip_suffix(WITHOUT_REPLICA).unwrap_or(awaited)
 }
 
 fn unnamed() -> Vec<String> {
@@ -63,6 +75,18 @@ impl Incarnations {
         self.names.drain(..excess);
     }
 
+    /// Whether earlier names may have been dropped.
+    pub const fn is_full(&self) -> bool {
+        self.names.len() >= NAMES_MAX
+    }
+
+    /// Knows a dropped name again, as the oldest, at least during the next incarnation.
+    pub fn recall(&mut self, name: &str) {
+        if self.is_full() && !self.contains(name) {
+            self.names.splice(..2, [name.to_owned()]);
+        }
+    }
+
     /// Records that the last incarnation has shut down cleanly.
     pub fn complete(&mut self) {
         self.complete = self.names.last().cloned();
@@ -81,6 +105,12 @@ impl Incarnations {
     /// Whether the directory holds all data of the incarnation with this name.
     pub fn contains(&self, name: &str) -> bool {
         self.names.iter().any(|known| known == name)
+    }
+
+    /// The incarnation with this name and all later ones.
+    pub fn since(&self, name: &str) -> &[String] {
+        let first = self.names.iter().position(|known| known == name);
+        &self.names[first.unwrap_or(self.names.len())..]
     }
 
     pub const fn is_empty(&self) -> bool {

@@ -1,57 +1,51 @@
-//! Joins the cluster at startup: finds the broker's id in its options, its data directory or the registry,
-//! and registers it.
+//! Runs the steps of a start: surveys all parts, has the start decided, opens the log directories, and
+//! registers the broker under the id from its options, its directories or the registry.
 //!
 //! An *incarnation*, in the registry a *life*, is one registered run of a broker, with a random name. A log
-//! directory whose identity file has the registry's latest name holds what its logs have acknowledged. An
-//! incarnation is *whole* if all of its directories are here. [`Custody`] lists what each directory holds,
-//! and [`Succession`] gives the directories the new name.
+//! directory whose identity file has the registry's latest name holds what its logs have acknowledged.
+//! [`Custody`] gives each replica its verdict, and [`Succession`] gives the directories the new name.
 //!
-//! A registered broker can be elected. So the registration first withdraws the replicas that are corrupt, or
-//! that no directory holds any more, as `replaced_directory` describes.
+//! A registered broker can be elected. So the registration first withdraws the replicas that aren't complete,
+//! as `replaced_directory` describes.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, TopicId};
 use loggos_protocol::registry::endpoints::{Endpoint, Endpoints};
-use loggos_protocol::registry::path;
-use loggos_registry::Registry;
-use loggos_registry::stalls;
+use loggos_registry::{Registry, stalls};
 use loggos_trust::Trust;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
-use super::custody::Custody;
-use super::deferred_logs;
-use super::duplicate_id;
-use super::identity::{Found, Identity, IdentityFiles, Rejection};
+use super::age::{Age, Stop};
+use super::custody::{Condition, Custody};
+use super::decision::{Plan, Survey, decide};
+use super::directories::{self, Opened, Registered};
+use super::identity::{Identity, IdentityFiles, Rejection};
 use super::previous_session::PreviousSession;
 use super::registration::Registration;
-use super::replaced_directory::{self, Distrusted};
 use super::server_names::ServerNames;
 use super::succession::{self, Succession};
+use super::{deferred_logs, duplicate_id, replaced_directory, survey};
 use crate::balancer::DefaultMode;
-use crate::error::{BrokerError, DirectoryError, IdentityError};
+use crate::error::{BrokerError, DirectoryError};
 use crate::listeners::ListenerSpec;
-use crate::log_dirs::{Directory, LogDirs};
+use crate::log::{LogDirOptions, Origin};
+use crate::log_dirs::{Directory, LogDirs, OfflineDirectory};
 use crate::metadata::{BrokerStates, Metadata, View};
 use crate::options::BrokerOptions;
 use crate::tasks;
 
-/// How long a start tries to join the cluster.
+/// How long a start tries to read the registry, and then to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a view from before the registration may take to show it.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 const RENEW_PAUSE: Duration = Duration::from_millis(100);
-/// Nodes that Kafka makes, and Loggos doesn't.
-const KAFKAS_NODES: [&str; 3] = ["/feature", "/log_dir_event_notification", "/migration"];
 
-pub struct Joined {
+pub(crate) struct Joined {
     pub registration: Registration,
-    /// That of each open log directory.
-    pub identities: Vec<Identity>,
+    pub registered: Registered,
     pub epoch: BrokerEpoch,
     /// The session of its registration.
     pub session: i64,
@@ -60,33 +54,47 @@ pub struct Joined {
 }
 
 /// What a broker knows before it joins.
-pub struct Startup<'a> {
+pub(crate) struct Startup<'a> {
     pub options: &'a BrokerOptions,
     pub listeners: &'a [ListenerSpec],
     pub token_digest: String,
     pub trust: &'a Trust,
-    pub dirs: &'a LogDirs,
+    pub log_options: LogDirOptions,
+    /// After so long, a disk of several counts as hung.
+    pub hang_timeout: Duration,
 }
 
-/// Connects while the logs are recovered, and keeps the session until then: a broker's lasts for less than a
-/// second, and nothing renews it before the registration.
-pub async fn connect_during<T, E>(
-    recovering: impl Future<Output = T>,
-    connecting: impl Future<Output = Result<Registry, E>>,
-) -> (T, Result<Registry, E>) {
-    let (done, recovered) = oneshot::channel::<()>();
-    let recovering = async {
-        let _done = done;
-        recovering.await
-    };
-    let connecting = async {
-        let registry = connecting.await?;
-        let _ = renewing(&registry, recovered).await;
-        Ok(registry)
-    };
-    tokio::join!(recovering, connecting)
+/// Starts a broker as far as its registration. Nothing in a log directory changes before the start is
+/// decided.
+pub(crate) async fn join(
+    start: &Startup<'_>,
+    connecting: impl Future<Output = Result<Registry, BrokerError>>,
+) -> Result<(Opened, Registry, Joined), BrokerError> {
+    let mut surveyed = survey::disks(start.options, start.hang_timeout, &[]).await?;
+    decide(&surveyed)?;
+    let registry = connecting.await?;
+
+    let mut failed = Vec::new();
+    loop {
+        let mut plan = plan(start, &registry, surveyed).await?;
+        let opening = directories::open(start.options, &mut plan, start.log_options, start.hang_timeout);
+        let opened = renewing(&registry, opening).await?;
+
+        let joined = register(start, &registry, &plan, &opened.dirs).await;
+        let Err(BrokerError::Directory(DirectoryError::Unprepared { path, source })) = &joined else {
+            return Ok((opened, registry, joined?));
+        };
+
+        // An incarnation's name counts its directories, so the start begins again without this one.
+        failed.push(OfflineDirectory { path: path.clone(), cause: source.to_string() });
+        let closing = tasks::spawn_blocking(move || drop(opened));
+        renewing(&registry, closing).await.map_err(|_| BrokerError::Interrupted)?;
+        surveyed = renewing(&registry, survey::disks(start.options, start.hang_timeout, &failed)).await?;
+    }
 }
 
+/// Keeps the session during `work`: a broker's lasts for less than a second, and nothing else renews it
+/// before the registration.
 async fn renewing<T>(registry: &Registry, work: impl Future<Output = T>) -> T {
     let renewals = async {
         loop {
@@ -100,112 +108,153 @@ async fn renewing<T>(registry: &Registry, work: impl Future<Output = T>) -> T {
     }
 }
 
-/// Joins the cluster. Retries while the ensemble forms, elects a leader or expires the session of a stalled
-/// machine, each time with a longer session timeout.
-pub async fn join(start: &Startup<'_>, registry: &Registry) -> Result<Joined, BrokerError> {
-    let deadline = Instant::now() + JOIN_DEADLINE;
-    let mut attempts = 1;
-    let mut assigned = None;
-    loop {
-        match try_join(start, registry, &mut assigned).await {
-            Err(BrokerError::Registry(error)) if error.retriable() && Instant::now() < deadline => {
+/// Retries while the ensemble forms, elects a leader or expires the session of a stalled machine, each time
+/// with a longer session timeout.
+struct Retries<'a> {
+    registry: &'a Registry,
+    session_timeout: Duration,
+    deadline: Instant,
+    attempts: u32,
+}
+
+impl<'a> Retries<'a> {
+    fn new(start: &Startup<'_>, registry: &'a Registry) -> Self {
+        let deadline = Instant::now() + JOIN_DEADLINE;
+        Self { registry, session_timeout: start.options.session_timeout, deadline, attempts: 1 }
+    }
+
+    /// Waits for the next attempt, or returns the `error` of the last one.
+    async fn after(&mut self, error: BrokerError) -> Result<(), BrokerError> {
+        match error {
+            BrokerError::Registry(error) if error.retriable() && Instant::now() < self.deadline => {
                 tracing::warn!(%error, "this broker can't join the cluster yet; retrying");
-                attempts += 1;
-                let timeout = stalls::stretched(start.options.session_timeout, attempts);
-                registry.session().ask_for(timeout);
-                tokio::time::sleep(RETRY_PAUSE).await;
             }
-            other => return other,
+            error => return Err(error),
+        }
+
+        self.attempts += 1;
+        self.registry.session().ask_for(stalls::stretched(self.session_timeout, self.attempts));
+        tokio::time::sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+}
+
+/// Completes the survey of the disks with that of the registry, and has the start decided.
+async fn plan(start: &Startup<'_>, registry: &Registry, mut surveyed: Survey) -> Result<Plan, BrokerError> {
+    let mut retries = Retries::new(start, registry);
+    let remembered = loop {
+        match survey::registry(start.options, registry, &surveyed).await {
+            Ok(remembered) => break remembered,
+            Err(error) => retries.after(error).await?,
+        }
+    };
+
+    // No later session may lead into another registry than the one that the plan is for.
+    if let Some(cluster_id) = &remembered.cluster_id {
+        registry.session().bind_to_cluster(cluster_id);
+    }
+    surveyed.registry = Some(remembered);
+    let plan = decide(&surveyed)?;
+
+    if plan.is_registry_behind() {
+        tracing::error!(
+            "this broker's logs have gone on without this registry, which is an old copy or back from before one. \
+             Nothing that it doesn't know is deleted; see loggos doctor"
+        );
+    }
+    let mut identities = plan.open.iter().filter_map(|dir| dir.found.known.as_ref());
+    if identities.any(|known| known.is_copy && known.incarnations.is_begun()) {
+        tracing::warn!(
+            "this data directory was copied from a running server; serving it without the writes made after the copy"
+        );
+    }
+    Ok(plan)
+}
+
+async fn register(
+    start: &Startup<'_>,
+    registry: &Registry,
+    plan: &Plan,
+    dirs: &LogDirs,
+) -> Result<Joined, BrokerError> {
+    let mut retries = Retries::new(start, registry);
+    let mut succession = None;
+    loop {
+        match try_register(start, registry, plan, dirs, &mut succession).await {
+            Ok(joined) => return Ok(joined),
+            Err(error) => retries.after(error).await?,
         }
     }
 }
 
-/// Finds this broker's id and registers it. Can be repeated after any failure, because the data directory has
-/// no owner until the registration succeeds. `assigned` is the id that the registry assigned in an earlier
-/// attempt.
-async fn try_join(
+/// Can be repeated after any failure, because the directories have no new owner until the registration
+/// succeeds. `planned` keeps the id and the incarnation of an earlier attempt.
+async fn try_register(
     start: &Startup<'_>,
     registry: &Registry,
-    assigned: &mut Option<BrokerId>,
+    plan: &Plan,
+    dirs: &LogDirs,
+    planned: &mut Option<Succession>,
 ) -> Result<Joined, BrokerError> {
     let options = start.options;
-    reject_kafkas_tree(registry).await?;
-    let dirs = &start.dirs.open;
-    let files: Vec<_> = dirs.iter().map(|dir| IdentityFiles::new(dir.path())).collect();
-
-    let cluster_id = enter_cluster(start, registry, &files).await?;
+    let cluster_id = enter_cluster(options, registry, plan).await?;
     let balance_default = DefaultMode::read(registry, &options.configs).await?;
-
-    // A lone server keeps the registry beside its logs, so a copy of its directory has the whole cluster.
-    let is_alone =
-        options.local_coordinator.as_ref().is_some_and(|local| local.address == options.coordinator)
-            && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
-    let mut found = Vec::new();
-    let mut known = options.broker_id;
-    for (dir, files) in dirs.iter().zip(&files) {
-        let mut own = files.load(is_alone)?;
-        promote(&mut own, registry).await?;
-        known = known_id(dir.path(), known, own.known.as_ref(), &cluster_id)?;
-        found.push(own);
-    }
 
     let server = options.local_coordinator.as_ref();
     let server_names = ServerNames::read(registry).await?;
-    let inherited = server.and_then(|server| server_names.inherited_by(server));
-    let id = match known.or(*assigned).or(inherited) {
-        Some(id) => id,
-        // The broker's id may be in a directory that is offline.
-        None if let Some(offline) = start.dirs.offline.first() => {
-            return Err(DirectoryError::UnknownId(offline.path.clone()).into());
+    let succession = match planned {
+        Some(succession) => succession,
+        None => {
+            let inherited = server.and_then(|server| server_names.inherited_by(server));
+            let (id, is_new) = broker_id(registry, plan.broker_id.or(inherited), dirs).await?;
+            planned.insert(Succession::plan(dirs, plan, id, &cluster_id, is_new))
         }
-        None => *assigned.insert(registry.next_broker_id().await?),
     };
 
-    let mut succession = Succession::plan(start.dirs, &found, id, &cluster_id, *assigned == Some(id))?;
+    let id = succession.identities[0].broker_id;
     // A directory that never had this id yields to the broker that has it.
-    if succession.is_newcomer && found.iter().any(|one| one.rejection == Some(Rejection { broker_id: id })) {
+    let was_rejected = plan.open.iter().any(|dir| dir.found.rejection == Some(Rejection { broker_id: id }));
+    if succession.is_newcomer && was_rejected {
         duplicate_id::give_precedence(registry, start.trust, id).await?;
     }
 
+    renewing(registry, succession.bring_back(dirs, plan)).await?;
     // Of a partition in several directories, all copies but one are set aside first. Otherwise the new name
     // would make an outdated copy look current.
-    renewing(registry, succession.remove_duplicates(start.dirs, registry)).await?;
-    let mut registration = registration(start, succession.identities[0].clone(), succession.custody.clone());
+    renewing(registry, succession.remove_duplicates(dirs, registry)).await?;
+
+    let files: Vec<_> = dirs.open.iter().map(|dir| IdentityFiles::new(dir.path())).collect();
+    let mut registration = registration(start, succession.identities[0].clone());
     registration.end_previous(registry).await?;
     // The directories learn the incarnation's name before the registry does. Otherwise a crash in between
     // would make them look replaced.
-    succession.prepare(start.dirs, &found)?;
+    succession.prepare(dirs)?;
     registration.ignores_case = files.iter().any(IdentityFiles::ignores_case);
-    let Succession { identities, custody, is_newcomer } = succession;
 
     // Only the metadata shows which deferred logs must be recovered before the registration.
     let read_metadata = || Metadata::start(registry.clone(), cluster_id.clone(), &options.configs);
     let mut early_metadata = None;
-    if start.dirs.deferred_count() > 0 {
+    if dirs.deferred_count() > 0 {
         early_metadata = Some(read_metadata().await?);
     }
-
-    let mut corrupt = Distrusted::default();
-    for dir in dirs {
-        if let Some(metadata) = &early_metadata {
-            renewing(registry, recover_contested(dir, metadata, id, &mut corrupt)).await?;
+    registration.custody = renewing(registry, custody(succession, dirs, early_metadata.as_ref())).await?;
+    if early_metadata.is_some() {
+        let in_doubt = registration.custody.topics_in_doubt(&registry.number(id).await?.life);
+        if in_doubt.is_none_or(|topics| !topics.is_empty()) {
+            // The registration changes partition states, which the first view must show.
+            early_metadata = None;
         }
-        corrupt.add_directory(dir, dirs.iter().map(|dir| &***dir));
-    }
-    if early_metadata.is_some() && !(corrupt.is_empty() && custody.is_whole(&registry.number(id).await?.life))
-    {
-        // The registration changes partition states, which the first view must show.
-        early_metadata = None;
     }
 
-    let registered = registration.register(registry, &corrupt).await;
+    let registered = registration.register(registry, &plan.remembered.incarnation).await;
     if let Err(BrokerError::DuplicateId { .. }) = &registered {
         files.iter().for_each(|files| files.record_rejection(Rejection { broker_id: id }));
     }
     let (epoch, session) = registered?;
 
-    BrokerStates::note_start(registry, id, is_newcomer).await?;
+    BrokerStates::note_start(registry, id, succession.is_newcomer).await?;
     succession::commit(&files)?;
+    let age = begin_incarnation(plan, dirs, succession.incarnation());
     server_names.record(registry, id, server).await?;
 
     let is_registered = |view: &View| view.brokers.get(&id).is_some_and(|me| me.epoch == epoch);
@@ -217,51 +266,37 @@ async fn try_join(
         }
         _ => read_metadata().await?,
     };
-    // The registration has left the ISRs. A crash before this only makes the next start do that again.
-    dirs.iter().try_for_each(|dir| dir.clear_suspicion())?;
 
     // A partition may wait for a replica of an earlier incarnation. If that replica's directory is back, it
     // has the awaited records and can be elected, even while other directories are still missing.
-    let incarnation = identities[0].incarnations.last();
-    replaced_directory::reclaim(registry, &metadata.view(), id, incarnation, &custody).await?;
-    // A later registration finds this incarnation whole, or one that no directory here knows.
-    // Neither case needs the start's lists of partitions, which would be outdated by then.
-    registration.custody.holdings.iter_mut().for_each(|holding| holding.partitions.clear());
-    Ok(Joined { registration, identities, epoch, session, metadata, balance_default })
+    let incarnation = succession.incarnation();
+    replaced_directory::reclaim(registry, &metadata.view(), id, incarnation, &registration.custody).await?;
+    // The registry has the verdicts now. A crash before this only makes the next start write them again.
+    dirs.open.iter().try_for_each(|dir| dir.clear_suspicion())?;
+    registration.custody.settle();
+
+    let registered = Registered { identities: succession.identities.clone(), age, is_lone: plan.is_lone };
+    Ok(Joined { registration, registered, epoch, session, metadata, balance_default })
 }
 
-/// Binds the session to the directories' cluster, or else to the tree's, which it founds if there is none.
-/// Returns the cluster's id. Nothing is written to a tree that a directory doesn't belong to.
+/// Founds the cluster if the registry has none, and returns its id. No later session may use another's tree.
 async fn enter_cluster(
-    start: &Startup<'_>,
+    options: &BrokerOptions,
     registry: &Registry,
-    files: &[IdentityFiles],
+    plan: &Plan,
 ) -> Result<String, BrokerError> {
-    let options = start.options;
-    let dirs = &start.dirs.open;
+    let fresh = plan.cluster_id.clone().unwrap_or_else(|| TopicId::new(uuid::Uuid::new_v4()).to_string());
+    let cluster_id = registry.ensure_roots(&fresh).await?;
+    registry.session().bind_to_cluster(&cluster_id);
 
-    // A registry that has lost its data must get another id, or it would look as if all topics were deleted.
-    let may_choose = options.local_coordinator.is_some()
-        && start.dirs.offline.is_empty()
-        && dirs.iter().all(|dir| dir.is_empty());
-    let chosen = if may_choose { options.cluster_id.clone() } else { None };
-
-    let found = registry.cluster_id().await?;
-    for (dir, files) in dirs.iter().zip(files) {
-        let Some(known) = files.load(false)?.known else { continue };
-        let path = dir.path().to_owned();
-        match found.as_ref().or(chosen.as_ref()) {
-            Some(id) if *id == known.cluster_id => {}
-            Some(id) => {
-                return Err(BrokerError::OtherCluster { path, theirs: known.cluster_id, ours: id.clone() });
-            }
-            None => return Err(BrokerError::NoCluster { path, theirs: known.cluster_id }),
+    // Another server may have founded the cluster since the survey.
+    for dir in &plan.open {
+        if let Some(known) = dir.found.known.as_ref().filter(|known| known.cluster_id != cluster_id) {
+            let theirs = known.cluster_id.clone();
+            return Err(BrokerError::OtherCluster { path: dir.path.clone(), theirs, ours: cluster_id });
         }
     }
 
-    let fresh = chosen.unwrap_or_else(|| TopicId::new(uuid::Uuid::new_v4()).to_string());
-    let cluster_id = registry.ensure_roots(&fresh).await?;
-    registry.session().bind_to_cluster(&cluster_id);
     if let Some(given) = options.cluster_id.as_ref().filter(|given| **given != cluster_id) {
         tracing::warn!(
             given,
@@ -272,12 +307,67 @@ async fn enter_cluster(
     Ok(cluster_id)
 }
 
-/// Recovers the deferred logs that could be elected, and adds those that stay deferred to `corrupt`.
+/// The `known` id, or else a new one; and whether it is new.
+async fn broker_id(
+    registry: &Registry,
+    known: Option<BrokerId>,
+    dirs: &LogDirs,
+) -> Result<(BrokerId, bool), BrokerError> {
+    match (known, dirs.offline.first()) {
+        (Some(id), _) => Ok((id, false)),
+        // The broker's id may be in a directory that is offline.
+        (None, Some(offline)) => Err(DirectoryError::UnknownId(offline.path.clone()).into()),
+        (None, None) => Ok((registry.next_broker_id().await?, true)),
+    }
+}
+
+/// What the directories hold, after the recovery of those deferred logs that `metadata` shows to be
+/// contested.
+async fn custody(
+    succession: &Succession,
+    dirs: &LogDirs,
+    metadata: Option<&Metadata>,
+) -> Result<Custody, BrokerError> {
+    let Some(metadata) = metadata else { return Ok(succession.custody(dirs)) };
+    let id = succession.identities[0].broker_id;
+    for dir in &dirs.open {
+        recover_contested(dir, metadata, id).await?;
+    }
+
+    // A log that is still deferred may prove corrupt, and must not be a candidate by then.
+    let mut custody = succession.custody(dirs);
+    let view = metadata.view();
+    for (dir, holding) in dirs.open.iter().zip(&mut custody.holdings) {
+        for key in deferred_logs::contested(dir, &view, id) {
+            holding.doubt(&view.names[&key.0], key, Condition::Damaged);
+        }
+    }
+    Ok(custody)
+}
+
+/// Gives the directories of a registered incarnation their age, and returns it. Waits for the disks.
+fn begin_incarnation(plan: &Plan, dirs: &LogDirs, incarnation: &str) -> Age {
+    let age = Age {
+        incarnation: incarnation.to_owned(),
+        registrations: plan.remembered.registrations.saturating_add(1),
+        stop: Stop::None,
+        coordinator: plan.coordinator,
+    };
+    let is_registry_behind = plan.is_registry_behind();
+    for dir in &dirs.open {
+        dir.set_origin(Origin { incarnation: incarnation.to_owned(), is_registry_behind });
+        if let Err(error) = age.write(dir.path()) {
+            tracing::warn!(%error, dir = dir.name, "can't record a log directory's age; an old copy of it may go unnoticed");
+        }
+    }
+    age
+}
+
+/// Recovers the deferred logs that could be elected.
 async fn recover_contested(
     dir: &Arc<Directory>,
     metadata: &Metadata,
     id: BrokerId,
-    corrupt: &mut Distrusted,
 ) -> Result<(), BrokerError> {
     let own = Arc::clone(dir);
     let view = metadata.view();
@@ -288,65 +378,10 @@ async fn recover_contested(
         }
         tracing::error!(%error, "can't recover some logs; other replicas lead them where possible");
     }
-
-    // A log that is still deferred may prove corrupt, and must not be a candidate by then.
-    let view = metadata.view();
-    for (topic, partition) in deferred_logs::contested(dir, &view, id) {
-        corrupt.insert(view.names[&topic].clone(), topic, partition);
-    }
     Ok(())
 }
 
-/// Refuses a tree that Apache Kafka has used and no Loggos broker has. A broker that registered there would
-/// become Kafka's controller, and stop its producers.
-pub(crate) async fn reject_kafkas_tree(registry: &Registry) -> Result<(), BrokerError> {
-    let session = registry.session();
-    if session.get_many(&KAFKAS_NODES.map(str::to_owned)).await?.iter().all(Option::is_none) {
-        return Ok(());
-    }
-
-    let ids = session.children(path::BROKER_LIVES).await?;
-    let paths: Vec<_> = ids.iter().map(|id| format!("{}/{id}", path::BROKER_LIVES)).collect();
-    // The node is made before the first attempt, and its version counts the registrations.
-    let has_registered = session.get_many(&paths).await?.iter().flatten().any(|lives| lives.version > 0);
-    if has_registered { Ok(()) } else { Err(BrokerError::KafkasTree) }
-}
-
-/// Accepts a registration that succeeded although its process ended before it could record that.
-async fn promote(found: &mut Found, registry: &Registry) -> Result<(), BrokerError> {
-    if let (None, Some(next)) = (&found.known, &found.next)
-        && !next.incarnations.last().is_empty()
-        && registry.number(next.broker_id).await?.life == next.incarnations.last()
-    {
-        found.known = found.next.clone();
-    }
-    Ok(())
-}
-
-/// The `requested` id or that of the log directory at `path`; `None` if a new one must be assigned.
-fn known_id(
-    path: &Path,
-    requested: Option<BrokerId>,
-    known: Option<&Identity>,
-    cluster_id: &str,
-) -> Result<Option<BrokerId>, BrokerError> {
-    let Some(known) = known else { return Ok(requested) };
-    if known.cluster_id != cluster_id {
-        let theirs = known.cluster_id.clone();
-        let ours = cluster_id.to_owned();
-        return Err(BrokerError::OtherCluster { path: path.to_owned(), theirs, ours });
-    }
-
-    match requested {
-        Some(requested) if requested != known.broker_id => {
-            let source = IdentityError::OtherId { stored: known.broker_id, requested };
-            Err(BrokerError::Identity { path: IdentityFiles::new(path).file(), source })
-        }
-        _ => Ok(Some(known.broker_id)),
-    }
-}
-
-fn registration(start: &Startup<'_>, identity: Identity, custody: Custody) -> Registration {
+fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
     let options = start.options;
     let endpoint = |listener: &ListenerSpec| {
         let (host, port) = options.advertised(listener);
@@ -368,7 +403,7 @@ fn registration(start: &Startup<'_>, identity: Identity, custody: Custody) -> Re
         has_tier_store: options.tier.is_some(),
         ignores_case: false,
         identity,
-        custody,
+        custody: Custody::default(),
         endpoints,
         trust: start.trust.clone(),
         replication,

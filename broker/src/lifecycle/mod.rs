@@ -1,31 +1,46 @@
 //! How a broker joins its cluster, stays registered and leaves.
 //!
+//! A start has three steps: `survey` reads all parts, `decision` refuses the start or plans it, and the other
+//! modules act on that plan (docs/internals/starts.md).
+//!
 //! | module | responsibility |
 //! |---|---|
-//! | `directories`, `mounts` | opens and closes the log directories; notices an unmounted one |
-//! | `join` | finds the broker's id and registers it at startup |
+//! | `survey`, `decision` | the paths, identities and ages of all parts; what follows from them |
+//! | `identity`, `age`, `mounts` | the files that say whose a log directory is, how old, and on which disk |
+//! | [`incarnations`] | which incarnations of the broker a log directory has the data of |
+//! | [`custody`] | each replica's verdict: complete, doubtful or absent |
+//! | `directories`, `hung_disks` | opens and closes the log directories, without waiting for a hung one |
 //! | [`deferred_logs`] | the logs that are recovered after the log directory is open |
+//! | `older_registry` | brings back what was set aside since the registry's moment |
+//! | `succession` | the directories' step into the next incarnation |
+//! | `join` | runs the steps of a start, up to the registration |
 //! | `server_names` | the id that a replaced server inherits |
-//! | `identity` | the identity file in the data directory |
-//! | [`incarnations`] | which incarnations of the broker a data directory has the data of |
-//! | [`custody`], `succession` | which replicas the directories hold of an incarnation; their step into the next |
 //! | `previous_session` | the session that a restart after a crash may close |
 //! | `duplicate_id` | another broker that is registered under the same id |
-//! | [`replaced_directory`] | an id on a different or corrupt data directory |
+//! | [`replaced_directory`] | writes the verdicts into the partition states |
 //! | `registration` | the registration in the ensemble, and its lease |
+//! | `late_disks` | a log directory that works again |
 //! | `controlled_shutdown` | moves leadership to other brokers before a stop |
 
+mod age;
 pub(crate) mod controlled_shutdown;
 pub mod custody;
+mod decision;
 pub mod deferred_logs;
 pub(crate) mod directories;
 mod duplicate_id;
-pub(crate) mod identity;
+pub(crate) mod hung_disks;
+mod identity;
 pub mod incarnations;
 pub(crate) mod join;
+pub(crate) mod late_disks;
 mod mounts;
+mod older_registry;
 mod previous_session;
 pub(crate) mod registration;
 pub mod replaced_directory;
 mod server_names;
 mod succession;
+pub(crate) mod survey;
+
+pub use survey::check_coordinator_directory;

@@ -2,8 +2,8 @@
 //! must not pass for a new disk and fill the file system below it.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -49,12 +49,7 @@ impl Mounts {
             return Ok(());
         }
 
-        let temporary = dir.join(FILE).with_extension("new");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec_pretty(&next)?)?;
-        file.sync_all()?;
-        fs::rename(temporary, dir.join(FILE))?;
-        FsDisk.sync_dir(dir)
+        FsDisk.replace(&dir.join(FILE), &serde_json::to_vec_pretty(&next)?)
     }
 }
 

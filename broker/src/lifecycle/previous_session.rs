@@ -68,10 +68,11 @@ impl PreviousSession {
     pub fn store(&mut self, session: i64) {
         let written = match self.record(session) {
             Some(record) => self.reserve.spend_on(|| {
-                self.file.set_len(0)?;
+                // In place, because a full disk may not give a released block back.
+                let bytes = serde_json::to_vec(&record)?;
                 self.file.seek(SeekFrom::Start(0))?;
-                serde_json::to_writer(&mut self.file, &record)?;
-                self.file.flush()
+                self.file.write_all(&bytes)?;
+                self.file.set_len(bytes.len() as u64)
             }),
             None => Err(std::io::Error::other("can't read the file's metadata")),
         };

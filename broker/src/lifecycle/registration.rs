@@ -17,7 +17,7 @@ use super::custody::Custody;
 use super::duplicate_id;
 use super::identity::Identity;
 use super::previous_session::PreviousSession;
-use super::replaced_directory::{self, Distrusted, Withdrawal};
+use super::replaced_directory::{self, Withdrawal};
 use crate::error::BrokerError;
 use crate::metadata::Metadata;
 use crate::partition::Table;
@@ -62,23 +62,33 @@ impl Registration {
         }
     }
 
-    /// Leaves the ISRs of the `corrupt` logs and registers; returns the broker epoch and its session. Until
-    /// it succeeds, nothing changes that a live broker depends on.
-    /// Fails with `DuplicateId` if a live broker has this id.
+    /// Withdraws the replicas that aren't complete, and registers; returns the broker epoch and its session.
+    /// Until it succeeds, nothing changes that a live broker depends on. Fails with `DuplicateId` if a live
+    /// broker has this id, and with `Interrupted` if the registry has gone back from the `surveyed`
+    /// incarnation, for which the start was decided.
     pub async fn register(
         &self,
         registry: &Registry,
-        corrupt: &Distrusted,
+        surveyed: &str,
     ) -> Result<(BrokerEpoch, i64), BrokerError> {
         loop {
             let number = registry.number(self.identity.broker_id).await?;
+            if number.life != surveyed && self.has_outlived(&number.life) {
+                return Err(BrokerError::Interrupted);
+            }
             if number.holder.as_ref().is_some_and(|holder| holder.session != registry.session().id()) {
                 duplicate_id::await_vacancy(registry, &self.trust, self.identity.broker_id, &number).await?;
             }
-            if let Some(registered) = self.try_to_register(registry, corrupt).await? {
+            if let Some(registered) = self.try_to_register(registry).await? {
                 return Ok(registered);
             }
         }
+    }
+
+    /// Whether an incarnation is an earlier one of these directories.
+    fn has_outlived(&self, incarnation: &str) -> bool {
+        let incarnations = &self.identity.incarnations;
+        incarnation != incarnations.last() && incarnations.contains(incarnation)
     }
 
     /// One attempt to register; `None` while another session has the id.
@@ -89,7 +99,6 @@ impl Registration {
     async fn try_to_register(
         &self,
         registry: &Registry,
-        corrupt: &Distrusted,
     ) -> Result<Option<(BrokerEpoch, i64)>, RegistryError> {
         let id = self.identity.broker_id;
         let incarnations = &self.identity.incarnations;
@@ -108,7 +117,7 @@ impl Registration {
             // The response to this broker's own registration was lost.
             Some(holder) => (holder.session == session).then_some(holder.epoch),
             None => {
-                let count = match Withdrawal::due(id, &number.life, &self.custody, corrupt) {
+                let count = match Withdrawal::due(id, &number.life, &self.custody) {
                     Some(withdrawal) => replaced_directory::withdraw(registry, &number, &withdrawal).await?,
                     None => Some(number.lives),
                 };
@@ -180,6 +189,21 @@ impl LeaseRenewer {
         }
     }
 
+    /// Never returns if the registry is older than this broker's view or incarnation. Only a restart can give
+    /// the replicas their verdicts under it.
+    async fn stop_if_registry_has_gone_back(&self) -> Result<(), RegistryError> {
+        self.registry.session().sync().await?;
+        let last = self.registry.number(self.registration.identity.broker_id).await?.life;
+        if self.registration.has_outlived(&last) {
+            self.metadata.note_gone_back();
+        }
+
+        if self.metadata.has_gone_back() {
+            std::future::pending::<()>().await;
+        }
+        Ok(())
+    }
+
     /// Registers in a new session, and returns it. Leaderships of the previous broker epoch end.
     async fn register_again(&self) -> i64 {
         debug_assert!(!self.table.lease().holds(clock::moment()), "the lease outlives its session");
@@ -188,7 +212,11 @@ impl LeaseRenewer {
         let since = Instant::now();
         let mut is_logged = false;
         loop {
-            match self.registration.try_to_register(&self.registry, &Distrusted::default()).await {
+            let attempt = async {
+                self.stop_if_registry_has_gone_back().await?;
+                self.registration.try_to_register(&self.registry).await
+            };
+            match attempt.await {
                 // A hung disk must not keep the lease from the others, so each directory follows by itself.
                 Ok(Some((epoch, session))) if self.table.dirs().are_several() => {
                     self.table.set_epoch(epoch);

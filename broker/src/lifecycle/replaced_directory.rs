@@ -1,10 +1,11 @@
-//! Handles a broker id on a different data directory: an empty one, an old copy or another broker's. The id's
-//! in-sync data is in the old directory, so the broker leaves all ISRs before it registers and could be
-//! elected. A partition whose last in-sync replica it was has no leader until the old directory returns.
-//! With several log directories, this concerns only the replicas that none of them vouches for.
+//! Writes a broker's [verdicts](super::custody::Verdict) into the partition states, before it registers and
+//! could be elected.
 //!
-//! A directory with corrupt logs leaves in the same way, but stays where it is the last candidate
-//! (decision 0028).
+//! | Verdict | The replica |
+//! |---|---|
+//! | Absent | Leaves the ISR and the ELR. Without another leader, the partition awaits its directory |
+//! | Doubtful | Leaves the ISR, the ELR and the awaited replicas, unless it is the last candidate (decision 0028) |
+//! | Complete | Stays |
 //!
 //! # Why this is safe
 //!
@@ -24,13 +25,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicName};
 use loggos_protocol::registry::record::PartitionState;
-use loggos_registry::{BrokerNumber, NewState, Op, Registry, RegistryError, StoredTopic};
+use loggos_registry::{BrokerNumber, NewState, Op, Registry, RegistryError};
 
-use super::custody::Custody;
+use super::custody::{Custody, Verdict};
+use super::incarnations;
 use crate::controller::election;
-use crate::log::{Log, LogDir};
+use crate::log::{EPOCH_GAP, Log};
 use crate::log_dirs::PartitionKey;
 use crate::metadata::View;
 use crate::planted::Bug;
@@ -40,112 +42,74 @@ const STATES_MAX: usize = 400;
 /// The most topics that are logged by name.
 const LOGGED_MAX: usize = 20;
 
-/// The replicas of a broker that must not be elected while there is another candidate.
-#[derive(Debug, Default)]
-pub struct Distrusted {
-    /// Whether the whole directory is suspect, and not only the listed partitions.
-    is_all: bool,
-    /// The replicas that are not suspect even so, because they are in other directories.
-    elsewhere: BTreeSet<(TopicId, PartitionId)>,
-    partitions: BTreeMap<TopicName, BTreeSet<(TopicId, PartitionId)>>,
-}
-
-impl Distrusted {
-    /// The distrusted replicas of a directory that has just been recovered.
-    pub fn at_start(dir: &LogDir) -> Self {
-        let mut distrusted = Self::default();
-        distrusted.add_directory(dir, std::iter::empty());
-        distrusted
-    }
-
-    /// Adds the distrusted replicas of `dir`, which is one of `all`.
-    pub(super) fn add_directory<'a>(&mut self, dir: &LogDir, all: impl Iterator<Item = &'a LogDir>) {
-        if dir.is_suspect() {
-            self.is_all = true;
-            self.elsewhere = all.filter(|other| !other.is_suspect()).flat_map(LogDir::partitions).collect();
-        }
-        for log in dir.logs().iter().filter(|log| log.integrity().is_corrupt()) {
-            self.insert(log.id().topic.clone(), log.id().topic_id, log.id().partition);
-        }
-    }
-
-    pub fn of<'a>(logs: impl Iterator<Item = &'a Arc<Log>>) -> Self {
-        let mut partitions = BTreeMap::<_, BTreeSet<_>>::new();
-        for id in logs.map(|log| log.id()) {
-            partitions.entry(id.topic.clone()).or_default().insert((id.topic_id, id.partition));
-        }
-        Self { partitions, ..Self::default() }
-    }
-
-    pub(super) fn insert(&mut self, name: TopicName, topic: TopicId, partition: PartitionId) {
-        self.partitions.entry(name).or_default().insert((topic, partition));
-    }
-
-    pub fn is_empty(&self) -> bool {
-        !self.is_all && self.partitions.is_empty()
-    }
-
-    pub fn contains(&self, name: &TopicName, topic: TopicId, partition: PartitionId) -> bool {
-        (self.is_all && !self.elsewhere.contains(&(topic, partition)))
-            || self.partitions.get(name).is_some_and(|known| known.contains(&(topic, partition)))
-    }
-}
-
-/// The ISRs and ELRs that a broker has to leave before it registers.
+/// What a broker has to change in the partition states before it registers.
 pub struct Withdrawal<'a> {
     me: BrokerId,
     last_incarnation: &'a str,
-    /// The broker's directories, if one of the last incarnation's is gone.
-    remaining: Option<&'a Custody>,
-    corrupt: &'a Distrusted,
+    custody: &'a Custody,
+    /// `None` for all.
+    topics: Option<BTreeSet<TopicName>>,
 }
 
 impl<'a> Withdrawal<'a> {
-    /// `None` if the broker has all directories of the id's `last_incarnation`, and no `corrupt` replica.
-    pub fn due(
-        me: BrokerId,
-        last_incarnation: &'a str,
-        custody: &'a Custody,
-        corrupt: &'a Distrusted,
-    ) -> Option<Self> {
-        let is_replaced = !custody.is_whole(last_incarnation) && !Bug::TrustsAnyDirectory.is_planted();
-        let is_corrupt = !corrupt.is_empty() && !Bug::TrustsCorruptLogs.is_planted();
-        let remaining = is_replaced.then_some(custody);
-        (is_replaced || is_corrupt).then_some(Self { me, last_incarnation, remaining, corrupt })
+    /// `None` if each replica of the id's `last_incarnation` is complete.
+    pub fn due(me: BrokerId, last_incarnation: &'a str, custody: &'a Custody) -> Option<Self> {
+        let topics = custody.topics_in_doubt(last_incarnation);
+        let is_due = topics.as_ref().is_none_or(|topics| !topics.is_empty());
+        is_due.then_some(Self { me, last_incarnation, custody, topics })
     }
 
-    /// A partition's next state if the replica's directory may be gone; `None` if the state stays. Without
-    /// another live leader it notes the last incarnation, whose directory can be elected if it returns.
-    pub fn disowned(
+    /// A partition's next state; `None` if it stays.
+    pub fn next_state(
         &self,
         key: PartitionKey,
         state: &PartitionState,
         is_alive: &dyn Fn(BrokerId) -> bool,
     ) -> Option<PartitionState> {
-        if self.remaining?.vouches(self.last_incarnation, key) {
-            return None;
+        let needed = state.awaited.get(&self.me).map_or(self.last_incarnation, String::as_str);
+        let next = match self.custody.verdict(needed, key) {
+            Verdict::Absent if !Bug::TrustsAnyDirectory.is_planted() => {
+                self.without_replica(state, needed, is_alive)
+            }
+            Verdict::Doubtful if !Bug::TrustsCorruptLogs.is_planted() => {
+                election::distrust(state, self.me, is_alive)
+            }
+            _ => None,
+        };
+
+        if !self.custody.is_registry_behind {
+            return next;
         }
 
-        let next = election::disown(state, self.me, self.last_incarnation, is_alive)?;
-        debug_assert!(
-            !next.isr.contains(&self.me) && !next.elr.replicas.contains(&self.me),
-            "a replaced directory stays electable"
-        );
+        let Some(own_epoch) = self.custody.latest_epoch(key) else { return next };
+        let mut next = next.unwrap_or_else(|| state.clone());
+        next.leader_epoch =
+            LeaderEpoch::new(own_epoch.max(next.leader_epoch).raw().saturating_add(EPOCH_GAP));
         Some(next)
     }
 
-    /// A partition's next state if the replica is corrupt; `None` if the state stays.
-    pub fn distrusted(
+    /// Without another live leader the state notes the `needed` incarnation, whose directory can be elected
+    /// if it returns.
+    fn without_replica(
         &self,
-        name: &TopicName,
-        (topic, partition): PartitionKey,
         state: &PartitionState,
+        needed: &str,
         is_alive: &dyn Fn(BrokerId) -> bool,
     ) -> Option<PartitionState> {
-        if !self.corrupt.contains(name, topic, partition) {
-            return None;
+        if !self.custody.is_registry_behind {
+            return election::disown(state, self.me, needed, is_alive);
         }
-        election::distrust(state, self.me, is_alive)
+
+        // The directories of `needed` may all be here, and must not be elected for that.
+        let awaited = incarnations::without_replica(needed);
+        if state.awaited.get(&self.me).is_none_or(|known| *known == awaited) {
+            return election::disown(state, self.me, &awaited, is_alive);
+        }
+
+        let mut next = state.clone();
+        next.awaited.insert(self.me, awaited);
+        next.leader_epoch = state.leader_epoch.next();
+        Some(next)
     }
 }
 
@@ -157,27 +121,33 @@ pub(super) async fn withdraw(
     withdrawal: &Withdrawal<'_>,
 ) -> Result<Option<i32>, RegistryError> {
     debug_assert!(number.holder.is_none(), "a registered broker is disowned");
-    let me = withdrawal.me;
+    let Withdrawal { me, last_incarnation, custody, topics } = withdrawal;
 
     // Fence first: an ISR change that a leader requested for the previous incarnation must not apply after
     // these writes.
-    let Some(count) = registry.fence_lives(me, number).await? else { return Ok(None) };
-    let vacant = Registry::check_vacant(me, count);
+    let Some(count) = registry.fence_lives(*me, number).await? else { return Ok(None) };
+    let vacant = Registry::check_vacant(*me, count);
 
-    if withdrawal.remaining.is_some() && !disown(registry, withdrawal, &vacant).await? {
-        return Ok(None);
-    }
-    let is_done = leave(registry, me, withdrawal.corrupt, &vacant, |name, key, state, is_alive| {
-        withdrawal.distrusted(name, key, state, is_alive)
-    })
-    .await?;
-    Ok(is_done.then_some(count))
+    let names = match topics {
+        Some(topics) => topics.clone(),
+        None => registry.topic_names().await?.into_iter().collect(),
+    };
+    let is_absent = |awaited: &str, key| custody.verdict(awaited, key) == Verdict::Absent;
+    let rewriting = rewrite(registry, *me, names, &vacant, is_absent, |key, state, is_alive| {
+        withdrawal.next_state(key, state, is_alive)
+    });
+    let Some(departures) = rewriting.await? else { return Ok(None) };
+
+    let is_replaced = custody.is_registry_behind || !custody.is_whole(last_incarnation);
+    departures.log(*me, is_replaced);
+    Ok(Some(count))
 }
 
 /// Lets partitions await the registered `incarnation` in place of an earlier one that isn't whole, if their
 /// own directory is back. The controller then elects them.
 ///
-/// That is safe because the directory has the awaited records, and knows the new incarnation too.
+/// That is safe because the directory has the awaited records, and knows the new incarnation too. A doubtful
+/// replica is still awaited only as the last candidate.
 pub(super) async fn reclaim(
     registry: &Registry,
     view: &View,
@@ -186,7 +156,9 @@ pub(super) async fn reclaim(
     custody: &Custody,
 ) -> Result<(), RegistryError> {
     let is_back = |awaited: Option<&String>, key| {
-        awaited.is_some_and(|awaited| !custody.is_whole(awaited) && custody.vouches(awaited, key))
+        awaited.is_some_and(|awaited| {
+            !custody.is_whole(awaited) && custody.verdict(awaited, key) != Verdict::Absent
+        })
     };
 
     for known in view.topics.values() {
@@ -231,12 +203,25 @@ pub(super) async fn reclaim(
 pub(crate) async fn distrust_running(
     registry: &Registry,
     me: BrokerId,
-    corrupt: &Distrusted,
+    corrupt: &[Arc<Log>],
 ) -> Result<(), RegistryError> {
-    let left = leave(registry, me, corrupt, &[], |name, (topic, partition), state, is_alive| {
-        if corrupt.contains(name, topic, partition) { running_state(state, me, is_alive) } else { None }
-    });
-    left.await.map(drop)
+    let names = corrupt.iter().map(|log| log.id().topic.clone()).collect();
+    let keys: BTreeSet<_> = corrupt.iter().map(|log| (log.id().topic_id, log.id().partition)).collect();
+    let rewriting = rewrite(
+        registry,
+        me,
+        names,
+        &[],
+        |_, _| false,
+        |key, state, is_alive| {
+            if keys.contains(&key) { running_state(state, me, is_alive) } else { None }
+        },
+    );
+
+    if let Some(departures) = rewriting.await? {
+        departures.log(me, false);
+    }
+    Ok(())
 }
 
 /// The state that a registered broker writes for a corrupt replica; `None` if the state stays.
@@ -260,119 +245,71 @@ pub fn running_state(
     Some(next)
 }
 
-/// Writes the states that `decide` gives in the `corrupt` topics; false if one of the `checks` has failed.
-async fn leave(
+/// What the states that a broker has written mean for it.
+#[derive(Default)]
+struct Departures {
+    /// How many partitions it can no longer be elected in.
+    left: usize,
+    /// The partitions that have no candidate, and await its previous directory.
+    awaited: BTreeMap<TopicName, Vec<PartitionId>>,
+}
+
+/// Writes the states that `decide` gives in these topics; `None` if one of the `checks` has failed.
+async fn rewrite(
     registry: &Registry,
     me: BrokerId,
-    corrupt: &Distrusted,
+    names: BTreeSet<TopicName>,
     checks: &[Op],
-    decide: impl Fn(
-        &TopicName,
-        PartitionKey,
-        &PartitionState,
-        &dyn Fn(BrokerId) -> bool,
-    ) -> Option<PartitionState>,
-) -> Result<bool, RegistryError> {
-    let names: Vec<TopicName> = if corrupt.is_all {
-        registry.topic_names().await?.into_iter().collect()
-    } else {
-        corrupt.partitions.keys().cloned().collect()
-    };
-
-    let mut left = 0;
+    is_absent: impl Fn(&str, PartitionKey) -> bool,
+    decide: impl Fn(PartitionKey, &PartitionState, &dyn Fn(BrokerId) -> bool) -> Option<PartitionState>,
+) -> Result<Option<Departures>, RegistryError> {
+    let is_candidate = |state: &PartitionState| state.isr.contains(&me) || state.elr.replicas.contains(&me);
+    let mut departures = Departures::default();
     for name in names {
         // After a conflict the topic is read again, until it is written or deleted.
         while let Some(topic) = registry.topic(&name).await? {
+            let stored = topic.partitions.iter().filter_map(|(id, one)| Some((*id, one.state.as_ref()?)));
+            // Read after the states: a broker that isn't registered now has led in none of them since.
             let live = registry.brokers().await?;
-            let due = topic.partitions.iter().filter_map(|(&partition, stored)| {
-                let stored = stored.state.as_ref()?;
-                let key = (topic.id, partition);
-                let state = decide(&name, key, &stored.state, &|broker| live.contains_key(&broker))?;
+
+            let mut states = Vec::new();
+            let mut left = 0;
+            let mut awaited = Vec::new();
+            for (partition, stored) in stored {
+                let next = decide((topic.id, partition), &stored.state, &|broker| live.contains_key(&broker));
+                let after = next.as_ref().unwrap_or(&stored.state);
+                left += usize::from(is_candidate(&stored.state) && !is_candidate(after));
+
+                let has_candidate = !after.isr.is_empty() || !after.elr.is_empty();
+                if !has_candidate
+                    && after.awaited.get(&me).is_some_and(|name| is_absent(name, (topic.id, partition)))
+                {
+                    awaited.push(partition);
+                }
+
+                let Some(state) = next else { continue };
                 debug_assert!(
-                    state.leader_epoch == stored.state.leader_epoch.next(),
-                    "a corrupt replica leaves without a new leader epoch"
+                    state.leader_epoch > stored.state.leader_epoch,
+                    "a replica leaves in a new epoch"
                 );
-                Some(NewState {
-                    topic: name.clone(),
-                    topic_id: topic.id,
-                    partition,
-                    state,
-                    version: stored.version,
-                })
-            });
-            let states: Vec<_> = due.collect();
+                let version = stored.version;
+                states.push(NewState { topic: name.clone(), topic_id: topic.id, partition, state, version });
+            }
 
             match write(registry, &states, checks).await? {
-                Written::All => left += states.len(),
-                Written::Conflict => continue,
-                Written::IdInUse => return Ok(false),
-            }
-            break;
-        }
-    }
-
-    if left > 0 {
-        tracing::warn!(broker = %me, partitions = left, "logs are corrupt: they leave the replicas in sync until they are repaired");
-    }
-    Ok(true)
-}
-
-/// Writes the states of [`Withdrawal::disowned`]; false if the id is no longer `vacant`.
-async fn disown(
-    registry: &Registry,
-    withdrawal: &Withdrawal<'_>,
-    vacant: &[Op],
-) -> Result<bool, RegistryError> {
-    let me = withdrawal.me;
-    let mut left = 0;
-    let mut awaited = BTreeMap::new();
-    for name in registry.topic_names().await? {
-        // After a conflict the topic is read again, until it is written or deleted.
-        loop {
-            let Some(topic) = registry.topic(&name).await? else { break };
-            let states = disowned_states(registry, withdrawal, &name, &topic).await?;
-            match write(registry, &states, vacant).await? {
                 Written::All => {}
                 Written::Conflict => continue,
-                Written::IdInUse => return Ok(false),
+                Written::IdInUse => return Ok(None),
             }
 
-            left += states.len();
-            let leaderless = awaiting_directory(me, &topic, &states);
-            if !leaderless.is_empty() {
-                awaited.insert(name.clone(), leaderless);
+            departures.left += left;
+            if !awaited.is_empty() {
+                departures.awaited.insert(name.clone(), awaited);
             }
             break;
         }
     }
-
-    log_departures(me, left, &awaited);
-    Ok(true)
-}
-
-/// The states of [`Withdrawal::disowned`] in one topic.
-async fn disowned_states(
-    registry: &Registry,
-    withdrawal: &Withdrawal<'_>,
-    name: &TopicName,
-    topic: &StoredTopic,
-) -> Result<Vec<NewState>, RegistryError> {
-    let me = withdrawal.me;
-    let mut affected = topic.partitions.iter().filter_map(|(id, partition)| {
-        let stored = partition.state.as_ref()?;
-        let is_candidate = stored.state.isr.contains(&me) || stored.state.elr.replicas.contains(&me);
-        is_candidate.then_some((*id, stored))
-    });
-    let Some(first) = affected.next() else { return Ok(Vec::new()) };
-
-    // Read after the states: a broker that isn't registered now has led in none of them since.
-    let live = registry.brokers().await?;
-    let states = std::iter::once(first).chain(affected).filter_map(|(partition, stored)| {
-        let state = withdrawal
-            .disowned((topic.id, partition), &stored.state, &|broker| live.contains_key(&broker))?;
-        Some(NewState { topic: name.clone(), topic_id: topic.id, partition, state, version: stored.version })
-    });
-    Ok(states.collect())
+    Ok(Some(departures))
 }
 
 enum Written {
@@ -397,36 +334,31 @@ async fn write(registry: &Registry, states: &[NewState], vacant: &[Op]) -> Resul
     Ok(Written::All)
 }
 
-/// The partitions that have no electable replica after `states`, and await the previous directory of `me`.
-fn awaiting_directory(me: BrokerId, topic: &StoredTopic, states: &[NewState]) -> Vec<PartitionId> {
-    let lost = topic.partitions.iter().filter_map(|(id, partition)| {
-        let written = states.iter().find(|new| new.partition == *id).map(|new| &new.state);
-        let state = written.or_else(|| partition.state.as_ref().map(|stored| &stored.state))?;
-        (state.isr.is_empty() && state.elr.is_empty() && state.awaited.contains_key(&me)).then_some(*id)
-    });
-    lost.collect()
-}
+impl Departures {
+    /// `is_replaced` says that the broker lacks replicas, and not only that some are corrupt.
+    fn log(&self, me: BrokerId, is_replaced: bool) {
+        if self.left > 0 && is_replaced {
+            tracing::warn!(
+                broker = %me,
+                partitions = self.left,
+                "this data directory isn't the one that this broker used last: it leaves the replicas in sync, and is refilled from the others"
+            );
+        } else if self.left > 0 {
+            tracing::warn!(broker = %me, partitions = self.left, "logs are corrupt: they leave the replicas in sync until they are repaired");
+        }
 
-fn log_departures(me: BrokerId, left: usize, awaited: &BTreeMap<TopicName, Vec<PartitionId>>) {
-    if left > 0 {
-        tracing::warn!(
-            broker = %me,
-            partitions = left,
-            "this data directory isn't the one that this broker used last: it leaves the replicas in sync, and is refilled from the others"
-        );
-    }
-
-    for (topic, partitions) in awaited.iter().take(LOGGED_MAX) {
-        let partitions: Vec<i32> = partitions.iter().map(|partition| partition.raw()).collect();
-        tracing::error!(
-            broker = %me, %topic, ?partitions,
-            "no leader: the only replica in sync is in the data directory that this broker used last; start the broker with that one, or accept that its records are lost: loggos topic alter {topic} --config unclean.leader.election.enable=true"
-        );
-    }
-    if awaited.len() > LOGGED_MAX {
-        tracing::error!(
-            topics = awaited.len() - LOGGED_MAX,
-            "more topics have no leader until the previous data directory is back"
-        );
+        for (topic, partitions) in self.awaited.iter().take(LOGGED_MAX) {
+            let partitions: Vec<i32> = partitions.iter().map(|partition| partition.raw()).collect();
+            tracing::error!(
+                broker = %me, %topic, ?partitions,
+                "no leader: the only replica in sync is in the data directory that this broker used last; start the broker with that one, or accept that its records are lost: loggos topic alter {topic} --config unclean.leader.election.enable=true"
+            );
+        }
+        if self.awaited.len() > LOGGED_MAX {
+            tracing::error!(
+                topics = self.awaited.len() - LOGGED_MAX,
+                "more topics have no leader until the previous data directory is back"
+            );
+        }
     }
 }

@@ -5,85 +5,121 @@
 //! start: `remove_duplicates`, so that no outdated copy gains that trust; `prepare`, so that no crash leaves
 //! the name only in the registry; the registration; and `commit`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use loggos_protocol::ids::BrokerId;
 use loggos_registry::Registry;
 
-use super::custody::{Custody, Holding};
+use super::custody::{Condition, Custody, Holding};
+use super::decision::Plan;
 use super::identity::{Found, Identity, IdentityFiles};
 use super::incarnations::{self, Incarnations};
+use super::older_registry;
 use crate::error::{BrokerError, DirectoryError};
-use crate::log_dirs::LogDirs;
+use crate::log::{Evidence, Log};
+use crate::log_dirs::{Directory, LogDirs, PartitionKey};
 use crate::tasks;
 
-/// The identity that each open directory is about to get, and what they hold.
+/// The identity that each open directory is about to get.
 pub(super) struct Succession {
     pub identities: Vec<Identity>,
-    pub custody: Custody,
     /// Whether no directory was ever registered, other than as the original of a copy.
     pub is_newcomer: bool,
+    /// Whether each directory is marked as one of several.
+    are_marked: Vec<bool>,
+    is_registry_behind: bool,
+    /// The partitions of which records stay aside that this registry may have acknowledged.
+    incomplete: BTreeSet<PartitionKey>,
 }
 
 impl Succession {
     /// `is_new` says that the registry has just assigned the id.
-    pub fn plan(
-        dirs: &LogDirs,
-        found: &[Found],
-        id: BrokerId,
-        cluster_id: &str,
-        is_new: bool,
-    ) -> Result<Self, BrokerError> {
+    pub fn plan(dirs: &LogDirs, plan: &Plan, id: BrokerId, cluster_id: &str, is_new: bool) -> Self {
         let random = || uuid::Uuid::new_v4().simple().to_string();
+        let found: Vec<_> = plan.open.iter().map(|dir| dir.found.clone()).collect();
         let has_logs = dirs.open.iter().any(|dir| !dir.is_empty());
-        let (all, is_newcomer) = next_incarnations(found, id, has_logs, is_new, &random());
-        let clones = |pair: [usize; 2]| DirectoryError::Clones(pair.map(|dir| dirs.open[dir].name.clone()));
+        let (all, is_newcomer) = next_incarnations(&found, id, has_logs, is_new, &random());
 
-        let mut identities = Vec::<Identity>::new();
-        let mut holdings = Vec::new();
-        for (dir, incarnations) in dirs.open.iter().zip(all) {
-            let mut identity = Identity::new(id, cluster_id.to_owned(), incarnations.clone());
-            identity.directory_id = found[dir.index].directory_id().or_else(|| dirs.is_shared.then(random));
-
-            // Only a lone directory can lack an id, so equal ids mean that one is a copy.
-            if let Some(twin) =
-                identities.iter().position(|other| other.directory_id == identity.directory_id)
-            {
-                return Err(clones([twin, dir.index]).into());
-            }
+        let mut identities = Vec::new();
+        for (found, incarnations) in found.iter().zip(all) {
+            let mut identity = Identity::new(id, cluster_id.to_owned(), incarnations);
+            identity.directory_id = found.directory_id().or_else(|| dirs.is_shared.then(random));
             identities.push(identity);
-            holdings.push(Holding { incarnations, partitions: dir.partitions() });
         }
 
-        let custody = Custody { holdings, is_shared: dirs.is_shared };
-        if let Some(pair) = custody.clones() {
-            return Err(clones(pair).into());
+        Self {
+            identities,
+            is_newcomer,
+            are_marked: found.iter().map(Found::is_marked_shared).collect(),
+            is_registry_behind: plan.is_registry_behind(),
+            incomplete: BTreeSet::new(),
         }
-        Ok(Self { identities, custody, is_newcomer })
+    }
+
+    pub fn incarnation(&self) -> &str {
+        self.identities[0].incarnations.last()
+    }
+
+    /// What the directories hold now.
+    pub fn custody(&self, dirs: &LogDirs) -> Custody {
+        let mut holdings = Vec::new();
+        for (dir, identity) in dirs.open.iter().zip(&self.identities) {
+            let mut holding = Holding::recovered(identity.incarnations.clone(), dir);
+            for log in
+                self.incomplete.iter().filter_map(|(topic_id, partition)| dir.log(*topic_id, *partition))
+            {
+                holding.doubt(&log.id().topic, (log.id().topic_id, log.id().partition), Condition::Damaged);
+            }
+            holdings.push(holding);
+        }
+
+        let has_offline = !dirs.offline.is_empty();
+        Custody {
+            holdings,
+            is_shared: dirs.is_shared,
+            has_offline,
+            is_registry_behind: self.is_registry_behind,
+        }
+    }
+
+    /// Brings back what each directory has set aside since the incarnation that an older registry counts on.
+    pub async fn bring_back(&mut self, dirs: &LogDirs, plan: &Plan) -> Result<(), BrokerError> {
+        for (dir, planned) in dirs.open.iter().zip(&plan.open) {
+            let Some(remembered) = planned.registry_behind_at.clone() else { continue };
+            let own = Arc::clone(dir);
+            let incarnations = self.identities[dir.index].incarnations.clone();
+            let work = move || Ok(older_registry::bring_back(&own, &incarnations, &remembered)?);
+
+            let incomplete = tasks::blocking(BrokerError::Interrupted, work).await;
+            self.incomplete.extend(incomplete.map_err(|error| unprepared(dirs, dir, error))?);
+        }
+        Ok(())
     }
 
     /// Leaves one copy of each partition, and sets the others aside as strays.
-    pub async fn remove_duplicates(
-        &mut self,
-        dirs: &LogDirs,
-        registry: &Registry,
-    ) -> Result<(), BrokerError> {
+    pub async fn remove_duplicates(&self, dirs: &LogDirs, registry: &Registry) -> Result<(), BrokerError> {
         if !dirs.are_several() {
             return Ok(());
         }
 
-        let duplicates = self.custody.duplicates();
+        let duplicates = self.custody(dirs).duplicates();
+        if duplicates.is_empty() {
+            return Ok(());
+        }
         for dir in &dirs.open {
             let dir = Arc::clone(dir);
             let keys = Vec::from_iter(duplicates.keys().copied());
             tasks::blocking(BrokerError::Interrupted, move || Ok(dir.recover(&keys)?)).await?;
         }
 
+        // Their recovery may have changed the verdicts.
+        let mut custody = self.custody(dirs);
         let me = self.identities[0].broker_id;
         let last = registry.number(me).await?.life;
         let mut topics = BTreeMap::new();
         let mut strays = vec![Vec::new(); dirs.open.len()];
+        let mut moved = vec![Vec::new(); dirs.open.len()];
         for (key @ (topic_id, partition), holders) in duplicates {
             let log_in = |dir: usize| Some((dir, dirs.open[dir].log(topic_id, partition)?));
             let logs: BTreeMap<_, _> = holders.into_iter().filter_map(log_in).collect();
@@ -95,19 +131,32 @@ impl Succession {
             let topic = topics[name].as_ref().filter(|topic| topic.id == topic_id);
             let stored = topic.and_then(|topic| topic.partitions.get(&partition)?.state.as_ref());
             let needed = stored.and_then(|stored| stored.state.awaited.get(&me)).unwrap_or(&last);
-            let copies = logs.iter().map(|(dir, log)| (*dir, log.id().incarnation)).collect();
-            for dir in self.custody.keep_one(key, copies, needed) {
+            let copies = logs.iter().map(|(dir, log)| (*dir, rank(log))).collect();
+            // Sound and equal copies are the two sides of an interrupted move, whose source may be on a full
+            // disk.
+            let is_move =
+                !self.is_registry_behind && custody.are_all_complete(key, needed) && are_equal(&logs);
+            for dir in custody.keep_one(key, copies, needed) {
+                if is_move {
+                    moved[dir].push(Arc::clone(&logs[&dir]));
+                    continue;
+                }
                 tracing::warn!(log = %logs[&dir].id(), dir = dirs.open[dir].name, "another log directory has the current copy of a replica");
                 strays[dir].push(Arc::clone(&logs[&dir]));
             }
         }
 
-        for (dir, mut strays) in dirs.open.iter().cloned().zip(strays) {
+        for ((dir, strays), moved) in dirs.open.iter().cloned().zip(strays).zip(moved) {
             let set_aside = move || {
-                dir.set_aside(&mut strays)?;
-                // The directory must not learn of the new incarnation, or it would vouch for this copy.
-                let Some(left) = strays.first() else { return Ok(()) };
-                Err(DirectoryError::Duplicate { dir: dir.name.clone(), log: left.id().to_string() }.into())
+                dir.delete(&moved, Evidence::HeldLocally)?;
+                match strays.first() {
+                    // The directory must not learn of the new incarnation, or it would vouch for this copy.
+                    Some(first) if !dir.set_aside(&strays) => {
+                        Err(DirectoryError::Duplicate { dir: dir.name.clone(), log: first.id().to_string() }
+                            .into())
+                    }
+                    _ => Ok(()),
+                }
             };
             tasks::blocking(BrokerError::Interrupted, set_aside).await?;
         }
@@ -115,25 +164,39 @@ impl Succession {
     }
 
     /// Writes the identities that are about to be registered. Waits for the disks.
-    pub fn prepare(&self, dirs: &LogDirs, found: &[Found]) -> Result<(), BrokerError> {
+    pub fn prepare(&self, dirs: &LogDirs) -> Result<(), BrokerError> {
         for (dir, identity) in dirs.open.iter().zip(&self.identities) {
             let prepare = || -> Result<(), BrokerError> {
-                if dirs.is_shared && !found[dir.index].is_marked_shared() {
+                if dirs.is_shared && !self.are_marked[dir.index] {
                     dir.mark_shared()?;
                 }
                 IdentityFiles::new(dir.path()).prepare(identity)
             };
 
-            match prepare() {
-                Err(error) if dirs.are_several() => {
-                    let path = dir.path().to_owned();
-                    return Err(DirectoryError::Unprepared { path, source: Box::new(error) }.into());
-                }
-                prepared => prepared?,
-            }
+            prepare().map_err(|error| unprepared(dirs, dir, error))?;
         }
         Ok(())
     }
+}
+
+/// The error with which a start begins again without `dir`, if it has other directories.
+fn unprepared(dirs: &LogDirs, dir: &Directory, error: BrokerError) -> BrokerError {
+    if !dirs.are_several() {
+        return error;
+    }
+    DirectoryError::Unprepared { path: dir.path().to_owned(), source: Box::new(error) }.into()
+}
+
+fn are_equal(logs: &BTreeMap<usize, Arc<Log>>) -> bool {
+    let extents: BTreeSet<_> =
+        logs.values().map(|log| (log.log_start(), log.log_end(), log.latest_epoch())).collect();
+    extents.len() == 1
+}
+
+/// Among copies with one verdict, the one with the most records stays, or else a move's target.
+fn rank(log: &Log) -> (i64, u64) {
+    let missing: i64 = log.integrity().holes().iter().map(|hole| hole.end.raw() - hole.start.raw()).sum();
+    (log.log_end().raw() - missing, log.id().incarnation)
 }
 
 /// Commits the identities that are registered. Waits for the disks.

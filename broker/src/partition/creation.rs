@@ -1,16 +1,24 @@
-//! Opens or creates the logs of the replicas that are new to this broker's table.
+//! Opens, adopts or creates the logs of the replicas that are new to this broker's table.
 
 use std::sync::Arc;
 
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 
 use crate::config::TopicConfig;
-use crate::log::{Log, LogDir, LogError};
+use crate::log::{Log, LogDir, LogError, Stray};
+use crate::log_dirs::PartitionKey;
 
 /// The most logs that one journal write creates.
 const CREATED_AT_ONCE: usize = 1000;
 
-type MissingLog = (TopicId, TopicName, PartitionId);
+pub(super) struct MissingLog {
+    pub topic_id: TopicId,
+    pub topic: TopicName,
+    pub partition: PartitionId,
+    /// Whether the replica could be elected, so that its partition may need what a stray has.
+    pub may_lead: bool,
+}
+
 type Uncreated = Vec<(TopicId, PartitionId)>;
 
 /// The logs of these partitions, and the partitions whose logs could not be created. Waits for the disk.
@@ -18,17 +26,37 @@ pub(super) fn open_or_create(
     dir: &LogDir,
     missing: Vec<MissingLog>,
 ) -> Result<(Vec<Arc<Log>>, Uncreated), LogError> {
+    let without_log = missing.iter().filter(|one| !dir.holds(one.topic_id, one.partition));
+    let strays: Vec<_> = without_log
+        .filter_map(|one| dir.longest(adoptable_strays(dir, (one.topic_id, one.partition), one.may_lead)))
+        .collect();
+    if !strays.is_empty() {
+        dir.adopt(&strays, |stray| {
+            !stray.origin.incarnation.is_empty() && !stray.origin.is_registry_behind && !stray.is_in_place()
+        });
+    }
+
     let (mut logs, absent) = find_logs(dir, missing);
-    let mut failed = Vec::new();
+    // An empty log must not lead in place of a stray whose adoption has failed.
+    let (unadopted, absent): (Vec<_>, Vec<_>) = absent.into_iter().partition(|one| {
+        one.may_lead && !adoptable_strays(dir, (one.topic_id, one.partition), true).is_empty()
+    });
+    let mut failed: Uncreated = unadopted.iter().map(|one| (one.topic_id, one.partition)).collect();
+
     for chunk in absent.chunks(CREATED_AT_ONCE) {
+        let requested: Vec<_> =
+            chunk.iter().map(|one| (one.topic_id, one.topic.clone(), one.partition)).collect();
         // `Partition::new` gives each log its topic's config before the first append.
-        match dir.create(chunk, &TopicConfig::default()) {
+        match dir.create(&requested, &TopicConfig::default()) {
             Ok(made) => logs.extend(made),
             // The failure is logged already, and the other partitions need their roles.
             Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Journal(_)) => {
-                let (made, uncreated) = find_logs(dir, chunk.to_vec());
-                logs.extend(made);
-                failed.extend(uncreated.into_iter().map(|(topic, _, partition)| (topic, partition)));
+                for one in chunk {
+                    match dir.log(one.topic_id, one.partition) {
+                        Some(log) => logs.push(log),
+                        None => failed.push((one.topic_id, one.partition)),
+                    }
+                }
             }
             Err(error) => return Err(error),
         }
@@ -36,12 +64,24 @@ pub(super) fn open_or_create(
     Ok((logs, failed))
 }
 
+/// The strays that a missing replica may become. Never waits for the disk.
+pub(super) fn adoptable_strays(
+    dir: &LogDir,
+    (topic_id, partition): PartitionKey,
+    may_lead: bool,
+) -> Vec<Stray> {
+    let mut strays = dir.strays_of(topic_id, partition);
+    // One from another registry may have other records than the leader under the same epochs.
+    strays.retain(|stray| stray.is_adoptable() && (may_lead || !stray.origin.is_registry_behind));
+    strays
+}
+
 /// The existing logs of these partitions, and the partitions that have none.
 fn find_logs(dir: &LogDir, partitions: Vec<MissingLog>) -> (Vec<Arc<Log>>, Vec<MissingLog>) {
     let mut logs = Vec::new();
     let mut absent = Vec::new();
     for missing in partitions {
-        match dir.log(missing.0, missing.2) {
+        match dir.log(missing.topic_id, missing.partition) {
             Some(log) => logs.push(log),
             None => absent.push(missing),
         }

@@ -1,5 +1,7 @@
 //! Repairs a corrupt replica (decision 0028): it fills its holes from the other replicas, and truncates
 //! only what its leader can't confirm. Until then it doesn't fetch, and so joins no ISR.
+//!
+//! A hole may come from a read error that has passed, so it is read again before its records are dropped.
 
 use std::ops::Range;
 
@@ -63,6 +65,7 @@ impl Partition {
     /// The log's; `Closed` when the leader has changed.
     pub fn repair(&self, me: BrokerId, dir: &LogDir, fetch: &mut FetchFrom<'_>) -> Result<bool, LogError> {
         if self.remote.must_upload_before_repair() {
+            self.log.repairer().reread_holes(clock::now())?;
             return Ok(false);
         }
 
@@ -91,6 +94,7 @@ impl Partition {
         let accepts_loss =
             role.leader == me && role.isr.len() == 1 && self.config().unclean_leader_election_enable;
         let mut unconfirmed = None;
+        let mut is_loss_confirmed = None;
         has_changed |= self.log.repairer().repair(dir, clock::now(), &mut |missing| {
             let mut is_lost = true;
             for &source in &sources {
@@ -112,14 +116,24 @@ impl Partition {
             }
 
             is_lost &= !self.remote.can_supply(&missing);
-            if is_lost && accepts_loss { self.give_up(missing) } else { Vec::new() }
+            if !(is_lost && accepts_loss) {
+                return Vec::new();
+            }
+
+            // Once a round, since a hole can take many placeholders. The log checks again before its swap.
+            match is_loss_confirmed.get_or_insert_with(|| self.log.repairer().confirm_holes()) {
+                Ok(true) => self.give_up(missing),
+                _ => Vec::new(),
+            }
         })?;
+        is_loss_confirmed.transpose()?;
 
         // The leader has no batch that fits this hole, so the log is fetched again from there.
         let holes = self.log.integrity().holes();
         if follows
             && let Some(unconfirmed) = unconfirmed
             && let Some(hole) = holes.iter().find(|hole| hole.contains(&unconfirmed))
+            && self.log.repairer().confirm_holes()?
         {
             self.follower.copy_again_from(hole.start, role.leader_epoch)?;
             self.log.repairer().repair(dir, clock::now(), &mut |_| Vec::new())?;
@@ -135,5 +149,70 @@ impl Partition {
         let next = missing.end;
         tracing::error!(%topic, %partition, %first, %next, "data loss: no replica has these offsets, and unclean.leader.election.enable gives them up");
         self.log.repairer().placeholders(missing, clock::now())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use loggos_disk_sim::{Faults, SimDisk};
+    use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+    use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicId, TopicName};
+
+    use super::*;
+    use crate::config::{BrokerConfig, TopicConfig};
+    use crate::log::LogDirOptions;
+    use crate::partition::replication::Role;
+
+    #[test]
+    fn a_lone_leader_that_accepts_loss_gives_up_nothing_for_a_passing_read_error() {
+        let me = BrokerId::new(1);
+        let epoch = LeaderEpoch::new(0);
+        let disk = SimDisk::new(0, Faults::default());
+        let options = LogDirOptions { inline: true, journal_bytes: 8 << 20, ..LogDirOptions::default() };
+        let dir = LogDir::open(Arc::new(disk.clone()), Path::new("/data"), options, clock::now).unwrap();
+        let configs = [("unclean.leader.election.enable".to_owned(), "true".to_owned())];
+        let config = Arc::new(TopicConfig::new(&configs.into(), &BrokerConfig::default()));
+        let logs = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
+        let log = dir.create(&logs, &config).unwrap().remove(0);
+
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(&RecordView {
+            key: None,
+            value: Some(&[7; 100]),
+            headers: &[],
+            timestamp: clock::now(),
+        });
+        log.append_as_leader(builder.build(), epoch, clock::now()).unwrap();
+        log.flush();
+        dir.checkpoint().unwrap();
+        let size = log.size();
+
+        let partition = Partition::new(me, Arc::clone(&log), config, Arc::default());
+        partition.set_role(Role {
+            leader: me,
+            leader_epoch: epoch,
+            isr: [me].into(),
+            elr: Default::default(),
+            replicas: vec![me],
+            replication_factor: 1,
+            version: 1,
+        });
+        let round = |second: i64| {
+            clock::VIRTUAL_MS.set(Some(second * 1000));
+            log.repairer().survey().unwrap();
+            partition.repair(me, &dir, &mut |_, _| panic!("there is no other replica")).unwrap()
+        };
+
+        let segment = Path::new("/data/t-0/00000000000000000000.log");
+        disk.fail_reads(segment, 0, u64::MAX);
+        log.repairer().scrub(Offset::ZERO, 1 << 20).unwrap();
+        assert!(!(0..30).any(round) && log.integrity().is_corrupt());
+
+        disk.fail_reads(segment, 0, 0);
+        assert!(!(30..100).any(round) && !log.integrity().needs_repair());
+        assert_eq!(log.size(), size);
     }
 }

@@ -232,7 +232,7 @@ impl Replica {
             return Ok(());
         }
 
-        match self.log.move_aside(offset, clock::now()) {
+        match self.log.move_aside_for(self.leader().1, offset, clock::now()) {
             Ok(directory) => {
                 let directory = directory.display();
                 tracing::warn!(%topic, %partition, first = %offset, next = %end, %directory, "truncated records that the leader lacks; a copy is put aside in this directory");

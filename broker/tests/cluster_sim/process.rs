@@ -11,7 +11,7 @@ use loggos_broker::controller::states::{self, Due};
 use loggos_broker::controller::{election, reassignment};
 use loggos_broker::lifecycle::custody::{Custody, Holding};
 use loggos_broker::lifecycle::deferred_logs::recover_contested;
-use loggos_broker::lifecycle::replaced_directory::{Distrusted, Withdrawal, running_state};
+use loggos_broker::lifecycle::replaced_directory::{Withdrawal, running_state};
 use loggos_broker::log::{CleanerResources, JournalMode, LogDir, LogDirOptions, Prefetched, Scrubbed};
 use loggos_broker::metadata::View;
 use loggos_broker::partition::{Partition, Table, isr};
@@ -57,7 +57,8 @@ pub struct Process {
     fenced: Option<i32>,
     withdrawn: Option<i32>,
     /// What it has to leave before its first registration.
-    corrupt: Distrusted,
+    /// What its start has found, until it has registered.
+    holding: Holding,
     is_flush_scheduled: bool,
 }
 
@@ -102,11 +103,12 @@ impl World {
                 }
             };
         directory.begin_incarnation(address.incarnation);
+        let holding = Holding::recovered(directory.incarnations.clone(), &dir);
         self.trace(format_args!("broker {broker} starts with {:?}", dir.logs()));
         dir.step_journal();
         let process = Process {
             address,
-            corrupt: Distrusted::at_start(&dir),
+            holding,
             tier: Tasks::new(&self.tier, &dir),
             table: Arc::new(Table::new(broker, Arc::new(dir), BrokerConfig::default(), BrokerEpoch::new(-1))),
             session: 0,
@@ -262,18 +264,15 @@ impl World {
             return;
         }
 
-        let holding = Holding {
-            incarnations: self.directories[&broker].incarnations.clone(),
-            partitions: process.table.dir().partitions(),
-        };
-        let custody = Custody { holdings: vec![holding], is_shared: false };
+        let mut custody = Custody { holdings: vec![process.holding.clone()], ..Custody::default() };
         if !self.write_withdrawal(broker, &custody) {
             return;
         }
 
         let process = self.running.get_mut(&broker).unwrap();
         let epoch = self.registry.register(broker, process.session, custody.whole_incarnations());
-        (process.is_registered, process.corrupt) = (true, Distrusted::default());
+        custody.settle();
+        (process.is_registered, process.holding) = (true, custody.holdings.remove(0));
         let _ = process.table.dir().clear_suspicion();
         process.table.set_epoch(epoch);
         let view = process.view.clone().unwrap_or_else(|| Arc::clone(&self.registry.view));
@@ -284,7 +283,7 @@ impl World {
     fn write_withdrawal(&mut self, broker: BrokerId, custody: &Custody) -> bool {
         let (version, incarnation) = self.registry.last_incarnation(broker);
         let process = self.running.get_mut(&broker).unwrap();
-        let Some(withdrawal) = Withdrawal::due(broker, &incarnation, custody, &process.corrupt) else {
+        let Some(withdrawal) = Withdrawal::due(broker, &incarnation, custody) else {
             return true;
         };
         if process.withdrawn == Some(version) {
@@ -295,9 +294,7 @@ impl World {
             process.withdrawn = Some(version);
             let view = Arc::clone(&self.registry.view);
             let is_alive = |other: BrokerId| view.brokers.contains_key(&other);
-            let name = &topic(&view).name;
-            self.registry.rewrite(|id, state| withdrawal.disowned((TOPIC_ID, id), state, &is_alive));
-            self.registry.rewrite(|id, state| withdrawal.distrusted(name, (TOPIC_ID, id), state, &is_alive));
+            self.registry.rewrite(|id, state| withdrawal.next_state((TOPIC_ID, id), state, &is_alive));
         } else {
             process.fenced = Some(self.registry.fence_incarnations(broker));
         }

@@ -1,7 +1,7 @@
 //! Topics that come and go under one name, with any flush policy and one replica on each broker. They share
 //! the journal and the checkpoints with the topic that the oracle follows.
 
-use loggos_broker::log::Log;
+use loggos_broker::log::{Evidence, Log};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, TopicId};
 use loggos_registry::clock;
@@ -48,8 +48,10 @@ impl World {
         let disk_fault = self.faults.disk_faults.get(&broker).copied();
         let process = self.running.get_mut(&broker).unwrap();
         let dir = process.table.dir();
-        if dir.disk_status().is_full {
-            process.table.delete_strays_of(dir, &self.registry.deleted_topics);
+        for stray in dir.strays() {
+            if stray.id.as_ref().is_some_and(|id| self.registry.deleted_topics.contains(&id.topic_id)) {
+                let _ = dir.drop_stray(&stray, Evidence::TopicDeleted);
+            }
         }
 
         let view = process.view.as_ref().unwrap();

@@ -150,7 +150,7 @@ impl Block {
     /// The sequence number and the payload of one copy; `None` unless it is intact.
     fn read(&self, copy: usize) -> Result<Option<(u64, Vec<u8>)>, LedgerError> {
         let mut bytes = vec![0; self.copy_len];
-        match self.file.read_exact_at(&mut bytes, (copy * self.copy_len) as u64) {
+        match self.file.read_exact_with_retries(&mut bytes, (copy * self.copy_len) as u64) {
             Ok(()) => {}
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(None),
             // The caller falls back to the other copy.
@@ -185,7 +185,7 @@ impl Block {
         }
 
         let mut bytes = vec![0; (length - second).min(second) as usize];
-        match self.file.read_exact_at(&mut bytes, second) {
+        match self.file.read_exact_with_retries(&mut bytes, second) {
             Err(error) if is_unreadable(&error) => return Ok(false),
             read => read.map_err(|e| LedgerError::io("read", &self.path, &e))?,
         }

@@ -1,10 +1,9 @@
 //! The seed: an imported tree, in a directory that belongs to no ensemble yet.
 
-use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use loggos_storage::disk::{Disk, OpenMode};
+use loggos_storage::disk::{Disk, OpenMode, ReplaceOptions};
 
 use crate::error::LedgerError;
 
@@ -43,14 +42,10 @@ pub(crate) fn remove_seed(disk: &dyn Disk, dir: &Path) -> Result<(), LedgerError
 pub fn write_seed(disk: &dyn Disk, dir: &Path, state: &[u8]) -> Result<(), LedgerError> {
     let path = seed_path(dir);
     let temporary = path.with_extension("tmp");
+    let options = ReplaceOptions { temporary: Some(&temporary), ..ReplaceOptions::default() };
     let write = || {
         disk.create_dir_all(dir)?;
-        let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        file.write_all_at(&[IoSlice::new(state)], 0)?;
-        file.sync_data()?;
-
-        disk.rename(&temporary, &path)?;
-        disk.sync_dir(dir)
+        disk.replace_with(&path, options, &mut |file| file.write_all(state))
     };
     write().map_err(|e| LedgerError::io("write", &path, &e))
 }

@@ -321,7 +321,7 @@ impl SnapshotStore {
         }
 
         let mut bytes = vec![0; length];
-        file.read_exact_at(&mut bytes, 0).map_err(io)?;
+        file.read_exact_with_retries(&mut bytes, 0).map_err(io)?;
         let bytes = Bytes::from(bytes);
 
         let mut fields = bytes.slice(8..HEADER_LEN);

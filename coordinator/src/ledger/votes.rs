@@ -6,12 +6,11 @@
 //! missing.
 
 use std::collections::VecDeque;
-use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use loggos_storage::disk::{Disk, OpenMode, is_unreadable};
+use loggos_storage::disk::{Disk, OpenMode, ReplaceOptions, is_unreadable};
 use loggos_storage::journal::{Entry, Journal, JournalError, JournalOptions, Lsn, Replayed, Scrubbed, Space};
 use loggos_storage::reserve::Reserve;
 use parking_lot::Mutex;
@@ -322,7 +321,7 @@ fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerE
 
     let file = disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() }).map_err(io)?;
     let mut bytes = [0; 20];
-    let was_read = match file.read_exact_at(&mut bytes, 0) {
+    let was_read = match file.read_exact_with_retries(&mut bytes, 0) {
         Ok(()) => true,
         Err(error) if is_unreadable(&error) || error.kind() == std::io::ErrorKind::UnexpectedEof => false,
         Err(error) => return Err(io(error)),
@@ -346,13 +345,8 @@ fn write_release(disk: &Arc<dyn Disk>, dir: &Path, lsn: Lsn) -> Result<(), Ledge
     let mut bytes = lsn.to_bytes().to_vec();
     bytes.extend_from_slice(&crc32fast::hash(&bytes).to_be_bytes());
 
-    let write = || {
-        let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        file.write_all_at(&[IoSlice::new(&bytes)], 0)?;
-        file.sync_data()?;
-        disk.rename(&temporary, &path)?;
-        disk.sync_dir(dir)
-    };
+    let options = ReplaceOptions { temporary: Some(&temporary), ..ReplaceOptions::default() };
+    let write = || disk.replace_with(&path, options, &mut |file| file.write_all(&bytes));
     Reserve::new(Arc::clone(disk), dir)
         .spend_on(write)
         .map_err(|e: std::io::Error| LedgerError::io("write", &path, &e))

@@ -17,6 +17,8 @@ use std::sync::Arc;
 
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, Timestamp};
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::{self, ClusterIdRecord};
 use loggos_storage::disk::Disk;
 use loggos_trust::Trust;
 
@@ -157,11 +159,22 @@ impl Survivor {
         &self.preview
     }
 
+    /// The id of the brokers' cluster, if its tree has one.
+    pub fn cluster_id(&self) -> Option<String> {
+        let data = self.tree.data(path::CLUSTER_ID)?;
+        <ClusterIdRecord as record::Record>::from_bytes(&data).ok().map(|record| record.id)
+    }
+
     /// Whether it is a standalone server that can start.
     pub fn is_standalone(&self) -> bool {
         self.others().next().is_none()
             && !self.preview.has_lost_votes
             && self.config.may_lead(self.file.get().server)
+    }
+
+    /// The number of servers in its ensemble, including itself.
+    pub fn member_count(&self) -> usize {
+        self.others().count() + 1
     }
 
     fn others(&self) -> impl Iterator<Item = &Member> {

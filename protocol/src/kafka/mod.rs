@@ -10,6 +10,7 @@
 //! | [`compaction`] | a replica's compaction status inside DescribeLogDirs |
 //! | [`disk_health`] | a disk's health inside DescribeLogDirs |
 //! | [`corruption`] | repairs inside Fetch, and missing offsets inside DescribeLogDirs |
+//! | [`strays`] | records that are set aside, inside DescribeLogDirs and AlterReplicaLogDirs |
 //! | [`produce`] | a Produce request from batches |
 //! | `produce_in_place`, `commit_in_place`, `cursor` | the broker's side of Produce and OffsetCommit, without message structs |
 //! | [`redrive`] | reopening a share group's records inside ShareAcknowledge |
@@ -43,6 +44,7 @@ pub mod produce;
 pub mod produce_in_place;
 pub mod redrive;
 mod schema;
+pub mod strays;
 mod unsupported_version;
 pub mod write_txn_markers;
 

@@ -35,4 +35,6 @@ pub enum PrivateTag {
     Schemas = 10_065,
     /// ListPartitionReassignments: the balancer's status. AlterPartitionReassignments: a request to it.
     Balance = 10_072,
+    /// DescribeLogDirs: the records that a broker has set aside. AlterReplicaLogDirs: drops them.
+    Strays = 10_086,
 }

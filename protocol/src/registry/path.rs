@@ -45,6 +45,8 @@ pub const CONTROLLER: &str = "/controller";
 pub const CONTROLLER_EPOCH: &str = "/controller_epoch";
 /// The cluster's name.
 pub const CLUSTER_ID: &str = "/cluster/id";
+/// For each broker, the name of its last incarnation that has stopped cleanly. Kafka has no such node.
+pub const BROKER_STOPS: &str = "/cluster/stops";
 /// Exists in a cluster that has balanced itself by default since it was founded.
 pub const BALANCED_BY_DEFAULT: &str = "/cluster/balanced_by_default";
 /// Topics' configs.
@@ -99,6 +101,11 @@ pub fn broker(id: BrokerId) -> String {
 /// How often a broker has registered.
 pub fn lives(id: BrokerId) -> String {
     format!("{BROKER_LIVES}/{id}")
+}
+
+/// A broker's last clean stop.
+pub fn stop(id: BrokerId) -> String {
+    format!("{BROKER_STOPS}/{id}")
 }
 
 /// A topic.

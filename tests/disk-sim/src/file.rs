@@ -74,25 +74,23 @@ impl DiskFile for SimFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        self.with(|inode| {
-            let position = position as usize;
+        let position = position as usize;
+        let read = self.with(|inode| {
+            let len = inode.cache.len().saturating_sub(position).min(buffer.len());
+            let read = inode.readable(position, len)?;
             let rest = inode.cache.get(position..).unwrap_or_default();
-            let mut read = rest.len().min(buffer.len());
-            if read > 0
-                && let Some(bad) = inode.bad.range(sectors(position, read)).next()
-            {
-                // The bytes before the bad sector are returned.
-                read = (bad * SECTOR).saturating_sub(position);
-                if read == 0 {
-                    return Err(rustix::io::Errno::IO.into());
-                }
-            }
             buffer[..read].copy_from_slice(&rest[..read]);
             if self.mode.direct {
                 inode.read_clean_sectors(&mut buffer[..read], position);
             }
-            Ok(read)
-        })?
+            Some(read)
+        })?;
+
+        let Some(read) = read else {
+            self.disk.state.lock().failed_reads += 1;
+            return Err(rustix::io::Errno::IO.into());
+        };
+        Ok(read)
     }
 
     fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {

@@ -17,6 +17,8 @@ pub(super) struct Inode {
     pub dirty: BTreeSet<usize>,
     /// Sectors of the platter that can't be read.
     pub bad: BTreeSet<usize>,
+    /// The position from which reads fail for now, and how many more of them do.
+    pub outage: (usize, u64),
     /// The bytes reserved for it, whatever its length.
     pub reserved: usize,
     /// The step at which a sync of the file system last lost its pages, and the error.
@@ -36,6 +38,27 @@ pub(super) fn sectors(position: usize, len: usize) -> std::ops::Range<usize> {
 }
 
 impl Inode {
+    /// How many of the `len` bytes at `position` precede a bad sector or an outage; `None` if the read fails.
+    pub(super) fn readable(&mut self, position: usize, len: usize) -> Option<usize> {
+        if len == 0 {
+            return Some(0);
+        }
+
+        let mut end = position + len;
+        if let Some(bad) = self.bad.range(sectors(position, len)).next() {
+            end = bad * SECTOR;
+        }
+
+        let (from, failures) = &mut self.outage;
+        if *failures > 0 {
+            end = end.min(*from);
+            if *from <= position {
+                *failures -= 1;
+            }
+        }
+        if end > position { Some(end - position) } else { None }
+    }
+
     /// Writes into the cache, and marks the sectors dirty.
     pub(super) fn write(&mut self, position: usize, part: &[u8]) {
         write_into(&mut self.cache, position, part);

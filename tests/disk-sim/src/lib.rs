@@ -10,6 +10,7 @@
 //! - A failed sync of the file system loses the pages of some files. A file reports that too, but only
 //!   through a descriptor that was open then.
 //! - An unreadable sector is an error until it is written again.
+//! - Reads can also fail for a while, cached or not, and then work again.
 
 mod file;
 mod file_system;
@@ -41,7 +42,10 @@ pub struct Faults {
     /// Every write and sync fails with EIO.
     pub is_failed: bool,
     /// Bytes that all files together may have; beyond it there is no space.
+    /// With 0, not even released bytes come back, as when ext4 keeps them for root.
     pub capacity: Option<u64>,
+    /// There is no space for a new directory, which takes a block on a real disk.
+    pub refuses_directories: bool,
     /// One in this many writes finds no space, even an overwrite, as on copy-on-write file systems.
     pub full_write_in: Option<u32>,
     /// One in this many syncs finds no space for the earlier writes, which are lost.
@@ -61,6 +65,7 @@ struct Volume {
     rng: SmallRng,
     faults: Faults,
     steps: u64,
+    failed_reads: u64,
     crashed: bool,
     has_syncfs: bool,
     next_inode: u64,
@@ -81,6 +86,7 @@ impl SimDisk {
             rng: SmallRng::seed_from_u64(seed),
             faults,
             steps: 0,
+            failed_reads: 0,
             crashed: false,
             has_syncfs: false,
             next_inode: 0,
@@ -109,6 +115,13 @@ impl SimDisk {
     /// The [capacity](Faults::capacity) at which no byte is free.
     pub fn used_bytes(&self) -> u64 {
         self.state.lock().allocated()
+    }
+
+    /// Frees the space that files have reserved beyond their ends, as a power cut may.
+    pub fn drop_reservations(&self) {
+        for inode in self.state.lock().inodes.values_mut() {
+            inode.reserved = 0;
+        }
     }
 
     /// Whether the crash has come.
@@ -239,6 +252,22 @@ impl SimDisk {
             inode.bad.insert(position / SECTOR);
         }
     }
+
+    /// Fails the next `count` reads of a file from `position` on with EIO, and changes no byte. A `count` of
+    /// 0 ends that, as does a crash.
+    pub fn fail_reads(&self, path: &Path, position: usize, count: u64) {
+        let mut state = self.state.lock();
+        if let Some(number) = state.inode_at(path)
+            && let Some(inode) = state.inodes.get_mut(&number)
+        {
+            inode.outage = (position, count);
+        }
+    }
+
+    /// How many reads have met a bad sector, or [`SimDisk::fail_reads`].
+    pub fn failed_reads(&self) -> u64 {
+        self.state.lock().failed_reads
+    }
 }
 
 impl Volume {
@@ -330,6 +359,10 @@ impl Disk for SimDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.unless_crashed(())?;
+        if state.faults.refuses_directories && !state.dirs.contains(path) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+
         for parent in path.ancestors() {
             state.dirs.insert(parent.to_owned());
         }

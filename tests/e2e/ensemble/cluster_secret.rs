@@ -338,7 +338,7 @@ fn a_replacement_is_not_overwritten_until_its_recipient_restarts() {
 }
 
 #[test]
-fn a_server_that_crashed_between_its_epoch_and_its_secret_overwrites_no_replacement() {
+fn a_server_that_missed_a_replacement_does_not_overwrite_it_and_catches_up() {
     let dir = TempDir::new().unwrap();
     let scratch = Scratch::new();
     let mut servers = cluster(&dir, &[&["--names", "cluster.example"], &STEADY[..]].concat());
@@ -361,9 +361,7 @@ fn a_server_that_crashed_between_its_epoch_and_its_secret_overwrites_no_replacem
     eventually("the recipients apply it", || servers.iter().filter(|server| has_new(server)).count() == 2);
     servers.sort_by_key(has_new);
 
-    // The other one gets only the epoch, and the restarts discard the recipients' keys.
-    let [crashed, applied] = [0, 1].map(|index| servers[index].data_dir().join("security.json"));
-    std::fs::copy(applied, crashed).unwrap();
+    // The restarts discard the recipients' keys.
     for server in &mut servers {
         assert_eq!(server.stop(), Some(0));
         server.restart();
@@ -371,6 +369,15 @@ fn a_server_that_crashed_between_its_epoch_and_its_secret_overwrites_no_replacem
     wait_until_ready(servers[0].data_dir(), 6);
 
     let replace_on = |server: &Server| format!("secret replace --yes {}", server.as_server());
+    scratch.run(&replace_on(&servers[0]), 1, &["run the command on its machine"]);
+
+    // A crash of 0.4.0 could leave it with the new epoch and the old secret.
+    assert_eq!(servers[0].stop(), Some(0));
+    let [crashed, applied] = [0, 1].map(|index| servers[index].data_dir().join("security.json"));
+    std::fs::copy(applied, crashed).unwrap();
+    servers[0].restart();
+    wait_until_ready(servers[0].data_dir(), 6);
+
     scratch.run(&replace_on(&servers[0]), 1, &["run the command on its machine"]);
     scratch.ok(&replace_on(&servers[1]));
     for server in &servers {

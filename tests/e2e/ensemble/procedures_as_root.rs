@@ -2,7 +2,9 @@
 
 use std::process::Command;
 
-use loggos_harness::{Release, binary, fetched, have, is_root, python, released_binary, root};
+use loggos_harness::{
+    Java, Release, binary, fetched, have, is_root, python, released_binary, root, zookeeper,
+};
 
 fn run(program: &str, arguments: &[&str]) {
     if !is_root() || !have("ip") || !have("unshare") {
@@ -31,6 +33,14 @@ fn the_path_to_production_works_as_it_is_printed() {
     let Some(prometheus) = fetched("prometheus/usr/bin/prometheus") else { return };
 
     run("production.py", &[minio.to_str().expect("a path"), prometheus.to_str().expect("a path")]);
+}
+
+#[test]
+fn backups_are_made_and_restored_as_the_guide_prints_it() {
+    let Some(java) = Java::fetched(zookeeper::PEER) else { return };
+    let words = java.heap("200m").lean().words();
+    let quoted: Vec<_> = words.iter().map(|word| format!("'{word}'")).collect();
+    run("backups.py", &[&quoted.join(" ")]);
 }
 
 #[test]

@@ -201,7 +201,8 @@ fn records_that_a_shorter_leader_lacks_are_set_aside() {
     let aside = two.second.data_dir().join("broker/aside/cut-0");
     let truncated: Vec<_> = std::fs::read_dir(aside).expect("what it had is put aside").flatten().collect();
     assert_eq!(truncated.len(), 1);
-    let file = std::fs::read_dir(truncated[0].path()).expect("a directory").flatten().next().expect("a file");
+    let mut files = std::fs::read_dir(truncated[0].path()).expect("a directory").flatten();
+    let file = files.find(|file| file.path().extension().is_some_and(|own| own == "log")).expect("a segment");
     let dumped = loggos_ok(&["dump-log", file.path().to_str().expect("text")]);
     assert!(dumped.lines().count() > 1, "{dumped}");
 }
@@ -238,24 +239,4 @@ fn an_identity_file_without_the_logs_vouches_for_nothing() {
     two.second.restart();
     two.second.logs(&["no leader", "unclean.leader.election.enable"]);
     eventually("nobody leads", || two.row("only")[1] == "none");
-}
-
-#[test]
-fn a_registry_from_an_old_backup_deletes_no_newer_topic() {
-    let (mut first, second) = Server::pair(&["--set", "log.retention.check.interval.ms=100"]);
-    let backup = first.data_dir().with_file_name("backup");
-    first.stop();
-    copy(first.data_dir(), &backup);
-    first.restart();
-    one_record(&second, 2);
-    first.stop();
-    first.move_to(&backup);
-    first.restart();
-    second.logs(&["set aside", "only-0", "stray"]);
-    let strays = second.data_dir().join("broker/stray");
-    let kept = std::fs::read_dir(&strays).expect("a directory").flatten().next().expect("one").path();
-    std::fs::create_dir(strays.join("1000")).expect("a stray of 1970");
-    eventually("old strays expire", || !strays.join("1000").exists());
-    let segment = std::fs::read(kept.join("only-0/00000000000000000000.log")).expect("its segment");
-    assert!(segment.windows(5).any(|bytes| bytes == b"value"));
 }

@@ -144,7 +144,7 @@ impl Scene {
     }
 }
 
-fn request_move(server: &Server, topic: &str, dir: &Path) -> ErrorCode {
+pub(super) fn request_move(server: &Server, topic: &str, dir: &Path) -> ErrorCode {
     let topic = AlterReplicaLogDirTopic::default().with_name(name(topic)).with_partitions(vec![0]);
     let path = text(&dir.display().to_string());
     let dirs = vec![AlterReplicaLogDir::default().with_path(path).with_topics(vec![topic])];

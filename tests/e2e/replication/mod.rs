@@ -13,6 +13,8 @@ mod corruption;
 mod elections;
 mod eligible_replicas;
 #[cfg(feature = "librdkafka-tests")]
+mod full_start;
+#[cfg(feature = "librdkafka-tests")]
 mod in_sync_replicas;
 #[cfg(feature = "librdkafka-tests")]
 mod log_dirs;
@@ -21,6 +23,7 @@ mod metadata_consistency;
 mod paused_leader;
 #[cfg(feature = "librdkafka-tests")]
 mod reassignment;
+mod rebuild;
 #[cfg(feature = "librdkafka-tests")]
 mod rolling_restart;
 mod safe_defaults;

@@ -16,3 +16,4 @@ mod perf;
 mod produce;
 mod records;
 mod service;
+mod strays;

@@ -46,6 +46,9 @@ impl Inspector {
                 broker.log_dir_offline = dirs.is_offline;
                 broker.disk_health.clone_from(&dirs.health);
             }
+            if let Some(extra) = self.extra.get(&broker.broker) {
+                broker.strays.clone_from(&extra.strays);
+            }
             if let Some(forecast) = forecasts.remove(&broker.broker) {
                 broker.set_forecast(forecast, self.now);
             }

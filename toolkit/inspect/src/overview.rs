@@ -14,7 +14,7 @@ use crate::model::finding::{Finding, Fix, Severity};
 use crate::model::group::GroupSummary;
 use crate::model::health::{self, Overview};
 use crate::model::humanize::some_of;
-use crate::model::{balance, quorum, stuck};
+use crate::model::{balance, quorum, strays, stuck};
 
 /// The most lagging groups that the overview lists.
 const LAGGING_MAX: usize = 8;
@@ -44,6 +44,7 @@ impl Inspector {
             self.now,
         ));
         findings.extend(brokers.iter().filter_map(|broker| health::broker_finding(broker, self.now)));
+        findings.extend(brokers.iter().flat_map(|broker| strays::findings(broker, self.now)));
         findings.extend(health::replication_findings(&self.metadata, &min_isr, &moving));
         findings.extend(voters.as_deref().and_then(quorum::voter_finding));
         findings.extend(tiering.findings(self.now));

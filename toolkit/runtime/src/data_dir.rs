@@ -1,6 +1,5 @@
 //! A server's data directory, as far as both servers and tools use it.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
@@ -102,7 +101,7 @@ pub fn record_broker_id(dir: &Path, id: i32) -> io::Result<()> {
     if fs::read_to_string(dir.join(BROKER_ID_FILE)).is_ok_and(|known| known == text) {
         return Ok(());
     }
-    replace_file(dir, BROKER_ID_FILE, &text)
+    FsDisk.replace(&dir.join(BROKER_ID_FILE), text.as_bytes())
 }
 
 fn with_checksum(line: &str) -> String {
@@ -119,15 +118,5 @@ fn read_format(dir: &Path) -> Option<Format> {
 fn write_format(dir: &Path) -> io::Result<()> {
     let line =
         serde_json::to_string(&Format { format: FORMAT.0, oldest_version: FORMAT.1.to_owned() })? + "\n";
-    replace_file(dir, FORMAT_FILE, &with_checksum(&line))
-}
-
-fn replace_file(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let temporary = dir.join(name).with_extension("new");
-    let mut file = fs::File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_data()?;
-
-    fs::rename(temporary, dir.join(name))?;
-    FsDisk.sync_dir(dir)
+    FsDisk.replace(&dir.join(FORMAT_FILE), with_checksum(&line).as_bytes())
 }

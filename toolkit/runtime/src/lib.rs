@@ -14,6 +14,7 @@ pub mod http;
 pub mod instant;
 pub mod json;
 pub mod options;
+pub mod private_file;
 pub mod progress;
 pub mod record_json;
 pub mod registry_access;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use loggos_storage::disk::{Disk, FsDisk, ReplaceOptions};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
@@ -194,23 +195,24 @@ impl Checkpoints {
         let temporary = self.dir.join(format!("{FILE}.new"));
         let index = index(&path)?;
         if fs::metadata(&path)?.len() > index.bytes + index.bytes / 2 {
-            let mut file = BufWriter::new(
-                File::options().create(true).write(true).truncate(true).mode(MODE).open(&temporary)?,
-            );
-            let copied = for_each_line(&path, |number, line| {
-                if index.lines.binary_search(&number).is_ok() {
-                    file.write_all(line)?;
-                }
-                Ok(())
+            let options = ReplaceOptions { temporary: Some(&temporary), permissions: Some(MODE) };
+            let replaced = FsDisk.replace_with(&path, options, &mut |file| {
+                let mut file = BufWriter::new(file);
+                for_each_line(&path, |number, line| {
+                    if index.lines.binary_search(&number).is_ok() {
+                        file.write_all(line)?;
+                    }
+                    Ok(())
+                })?;
+                file.flush()
             });
-            if let Err(error) = copied.and_then(|()| file.into_inner()?.sync_all()) {
+
+            // An error may have come after the rename.
+            self.is_name_durable = replaced.is_ok();
+            if let Err(error) = replaced {
                 let _ = fs::remove_file(&temporary);
                 return Err(error);
             }
-
-            // The copy is synced and has every live line, so a crash may leave either file under this name.
-            fs::rename(&temporary, &path)?;
-            self.is_name_durable = false;
         }
         self.live_bytes = index.bytes;
         Ok(())

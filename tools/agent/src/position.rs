@@ -7,11 +7,11 @@
 //! save only repeats records.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
+use loggos_storage::disk::{Disk, FsDisk};
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoints::{Checkpoint, Checkpoints, ReadProgress, Restored};
@@ -134,13 +134,7 @@ impl Positions {
         }
 
         let saved = Saved { clean, files: Vec::new(), journals: self.journals.clone(), spool: self.spool };
-        let temporary = self.dir.join("positions.json.new");
-        let path = self.dir.join(FILE);
-        let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec(&saved).map_err(io::Error::other)?)?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        File::open(&self.dir)?.sync_all()?;
+        FsDisk.replace(&self.dir.join(FILE), &serde_json::to_vec(&saved).map_err(io::Error::other)?)?;
         self.dirty = false;
         Ok(())
     }

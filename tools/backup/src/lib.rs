@@ -1,10 +1,12 @@
-//! The commands of tiered storage (decision 0049).
+//! The commands of tiered storage (decision 0049), and the way back from a lost registry.
 //!
 //! | file | command |
 //! |---|---|
+//! | `rebuild` | `loggos registry rebuild` |
 //! | `restore` | `loggos restore` |
 //! | `tier` | `loggos tier status, verify, snapshot, reset` |
 
+mod rebuild;
 mod restore;
 mod tier;
 
@@ -12,7 +14,9 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-/// A command about the object store of tiered storage.
+pub use rebuild::Options as RebuildOptions;
+
+/// A command about backups, and the ways back from a loss.
 #[derive(Subcommand)]
 pub enum BackupTool {
     /// Show the state of tiered storage, check its objects, or take a snapshot
@@ -20,6 +24,9 @@ pub enum BackupTool {
     Tier(Box<tier::Command>),
     /// Fill an empty cluster from the snapshots in an object store
     Restore(Box<restore::Options>),
+    /// `loggos registry rebuild`
+    #[command(skip)]
+    Rebuild(Box<RebuildOptions>),
 }
 
 impl BackupTool {
@@ -28,6 +35,7 @@ impl BackupTool {
             match self {
                 Self::Tier(command) => tier::run(*command).await,
                 Self::Restore(options) => restore::run(*options).await,
+                Self::Rebuild(options) => rebuild::run(&options).await,
             }
         })
     }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `topic`, `reassign`, `topic_elect`, `topic_records`, `topic_tier` | `loggos topic create, list, describe, alter, delete, fork, reassign, elect-leaders, delete-records` |
 //! | `apply` | `loggos apply`, and what `serve --apply` and `kubernetes apply` share with it |
-//! | `broker` | `loggos broker list, describe, drain, maintenance, retire, log-level`; `loggos config describe, set, reset` |
+//! | `broker` | `loggos broker list, describe, drain, maintenance, retire, drop-strays, log-level`; `loggos config describe, set, reset` |
 //! | `balance`, `follower` | `loggos balance`; the progress of the controller's moves |
 //! | `produce` | `loggos produce`: lines to records |
 //! | `group`, `group_reset`, `group_configure`, `group_redrive` | `loggos group list, describe, reset-offsets, configure, redrive, delete` |
@@ -74,6 +74,7 @@ use loggos_runtime::{json, registry_access, table};
 pub use self::apply::file::{DeclaredFile, FileError as DeclaredFileError};
 pub use self::apply::startup::{Rejected as DeclaredFileRejected, Start};
 pub use self::broker::config::Command as BrokerConfigCommand;
+pub use self::registry::Command as RegistryCommand;
 
 /// A command about topics, brokers, records, groups, users or transactions.
 #[derive(Subcommand)]
@@ -84,7 +85,7 @@ pub enum ClientTool {
     /// Make topics, group configs, users, ACLs and quotas match a file; it deletes no topic or user
     #[command(after_help = apply::command::EXAMPLES)]
     Apply(Box<json::Shown<apply::command::Options>>),
-    /// List, describe, drain and retire brokers, put one into maintenance, or change their log levels
+    /// List, describe, drain and retire brokers, begin maintenance, drop strays, or change log levels
     #[command(subcommand)]
     Broker(broker::Command),
     /// Show or run the moves that even out the brokers, and see what is moving
@@ -118,9 +119,9 @@ pub enum ClientTool {
 pub enum OperatorTool {
     /// Measure this machine and a broker on it; or, with a subcommand, a running cluster
     Perf(perf::Options),
-    /// Browse and change the coordinator's tree, like a file system
-    #[command(subcommand)]
-    Registry(registry::Command),
+    /// The subcommands of `loggos registry` for a running coordinator
+    #[command(skip)]
+    Registry(RegistryCommand),
     /// Show whether the cluster requires TLS and logins, or change that while it runs
     Security(security::Options),
     /// Make, show and rotate the cluster secret

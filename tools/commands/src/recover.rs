@@ -7,6 +7,7 @@ use std::sync::Arc;
 use clap::Args;
 use loggos_coordinator::recovery::{PeerState, Preview, RecoveryError, Survivor};
 use loggos_inspect::model::humanize;
+use loggos_runtime::private_file::security_files;
 use loggos_runtime::terminal;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::{Trust, TrustOptions};
@@ -52,7 +53,8 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     }
 
     let names = vec!["localhost".to_owned()];
-    let trust = Trust::open(TrustOptions { data_dir: Some(data_dir), names, ..TrustOptions::default() });
+    let files = Some(security_files(&data_dir));
+    let trust = Trust::open(TrustOptions { files, names, ..TrustOptions::default() });
     let peers = survivor.peers(&trust.map_err(|error| invalid(&error))?).await;
     for (member, state) in &peers {
         let state = match state {

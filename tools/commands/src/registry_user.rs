@@ -7,10 +7,11 @@ use clap::{ArgGroup, Args, Subcommand};
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::policy_path::{self, FORMER_REGISTRY_USERS, REGISTRY_USERS};
+use loggos_runtime::private_file::write_private;
 use loggos_runtime::terminal;
 use loggos_trust::client::properties::escape;
 use loggos_trust::password::Password;
-use loggos_trust::{Authority, IssuedCertificate, RegistryUser, write_private};
+use loggos_trust::{Authority, IssuedCertificate, RegistryUser};
 
 use crate::security::cluster::{SecuredCluster, Target};
 use crate::{Failure, table};

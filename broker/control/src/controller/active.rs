@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::balance;
 use super::states::{Due, due_completions, due_elections, new_state, unsettled};
-use crate::metadata::{Metadata, TopicView, View};
+use crate::metadata::{Metadata, TopicView, View, complete_deletion};
 use loggos_config::{BrokerConfig, Configs};
 
 loggos_metrics::declare! {
@@ -176,7 +176,7 @@ impl Controller {
             let Ok(marked) = marked.await.map(|view| view.deletions.clone()) else { return };
 
             for name in &marked {
-                match self.registry.delete_topic(name, fence).await {
+                match complete_deletion(&self.registry, name, fence).await {
                     // The broker that got the request is deleting too; if it stops, the next pass finishes.
                     Ok(()) | Err(RegistryError::Conflict) => {}
                     Err(error) => {

@@ -88,15 +88,24 @@ pub fn disown(
     Some(next)
 }
 
-/// The state of a partition once the log of `broker` is known to be corrupt: it is neither in sync nor
-/// eligible. `None` when it was neither, or when no other replica could ever lead.
+/// The state of a partition once the replica of `broker` is doubtful: it is neither in sync, eligible nor
+/// awaited. `None` when it was none of these, or when no other replica could ever lead.
 pub fn distrust(
     state: &PartitionState,
     broker: BrokerId,
     is_alive: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionState> {
-    let mut next = without(state, broker)?;
-    if next.isr.is_empty() && next.elr.is_empty() {
+    let mut next = match without(state, broker) {
+        Some(next) => next,
+        None if state.awaited.contains_key(&broker) => {
+            let mut next = state.clone();
+            next.leader_epoch = state.leader_epoch.next();
+            next
+        }
+        None => return None,
+    };
+    next.awaited.remove(&broker);
+    if next.isr.is_empty() && next.elr.is_empty() && next.awaited.is_empty() {
         return None;
     }
 
@@ -394,5 +403,24 @@ mod tests {
         assert_eq!(leave(&partition(2, &[1, 2]), one, |_| true).map(shown), Some((2, 6, vec![2])));
         assert_eq!(leave(&partition(1, &[1]), one, |_| true), None);
         assert_eq!(leave(&partition(2, &[2]), one, |_| true), None);
+    }
+
+    #[test]
+    fn a_doubtful_replica_yields_to_every_other_candidate_and_stays_as_the_last() {
+        let [me, other] = [1, 2].map(BrokerId::new);
+        let state = |isr: &[BrokerId], awaited: &[BrokerId]| {
+            let mut state = PartitionState::new(BrokerId::NONE, LeaderEpoch::new(5), 1, isr.to_vec());
+            state.awaited = awaited.iter().map(|broker| (*broker, "last".to_owned())).collect();
+            state
+        };
+
+        for before in [state(&[other], &[me]), state(&[me], &[other]), state(&[], &[me, other])] {
+            let after = distrust(&before, me, |_| false).expect("it yields");
+            assert!(!after.isr.contains(&me) && !after.awaited.contains_key(&me), "{after:?}");
+            assert!(after.leader_epoch > before.leader_epoch);
+        }
+        for last in [state(&[me], &[]), state(&[], &[me])] {
+            assert_eq!(distrust(&last, me, |_| false), None);
+        }
     }
 }

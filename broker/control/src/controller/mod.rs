@@ -7,7 +7,6 @@
 //! | `configs` | Changes of configs, and the checks across their keys |
 //! | `moves` | Requested elections, reassignments and controlled shutdown |
 //! | `defaults` | A new topic's defaults |
-//! | `deleted_topics` | The last deletions, for brokers that have missed them |
 //! | `tiering` | Which topics may be tiered, and which are by default |
 //! | `upgrade` | What waits until all brokers support it |
 //! | `schemas` | What protects a writable `_schemas` (pure) |
@@ -19,7 +18,6 @@ mod active;
 mod balance;
 mod configs;
 mod defaults;
-mod deleted_topics;
 mod durability;
 pub mod election;
 mod moves;
@@ -48,7 +46,7 @@ use tokio::time::Instant;
 
 use crate::features::IGNORES_CASE;
 use crate::group::offsets_topic;
-use crate::metadata::{Metadata, TopicView, View};
+use crate::metadata::{Metadata, TopicView, View, complete_deletion};
 use loggos_config::change::{Change, ConfigResourceType};
 use loggos_config::{BrokerConfig, ChangeError, Configs, layers};
 use placement::Placer;
@@ -343,20 +341,11 @@ impl Admin {
     /// removes the mark together with the topic's node, before which the name can't be taken again.
     #[boxed]
     pub async fn delete_topic(&self, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
-        // A view that lags names an earlier topic of this name, which is deleted as well.
-        let known_id = id.or_else(|| self.metadata.view().topics.get(name).map(|topic| topic.id));
         self.registry.mark_deleted(name, id).await?;
-
-        // Only after the mark: a broker with a full disk deletes its stray logs of the recorded ids.
-        if let Some(id) = known_id
-            && let Err(error) = self.record_deletion(id).await
-        {
-            tracing::warn!(topic = %name, %error, "can't record a deletion; absent brokers keep the records for seven days");
-        }
 
         for _ in 0..ATTEMPTS {
             let fence = self.registry.current_fence().await?;
-            match self.registry.delete_topic(name, &fence).await {
+            match complete_deletion(&self.registry, name, &fence).await {
                 // The controller is deleting it too, or a new one was elected.
                 Err(RegistryError::Conflict) => tokio::time::sleep(RETRY_PAUSE).await,
                 other => return other.map_err(AdminError::from),

@@ -2,6 +2,7 @@
 //! metadata to each other.
 
 mod broker_states;
+mod deleted_topics;
 mod offline;
 #[cfg(test)]
 mod tests;
@@ -9,6 +10,7 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
@@ -20,6 +22,8 @@ use loggos_registry::{Registry, RegistryError, TreeWatch};
 use tokio::sync::{mpsc, watch};
 
 pub use broker_states::BrokerStates;
+pub(crate) use deleted_topics::complete_deletion;
+pub use deleted_topics::deleted_among;
 pub use offline::OfflineReplicas;
 pub use view::{BrokerView, PartitionView, Partitions, ReplicaCounts, TopicChange, TopicView, View};
 use view::{min_in_sync_of, topic_view};
@@ -41,12 +45,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub struct Metadata {
     views: watch::Receiver<Arc<View>>,
+    has_gone_back: Arc<AtomicBool>,
 }
 
 impl From<watch::Receiver<Arc<View>>> for Metadata {
     /// Follows views that are published elsewhere, as in a simulation.
     fn from(views: watch::Receiver<Arc<View>>) -> Self {
-        Self { views }
+        Self { views, has_gone_back: Arc::default() }
     }
 }
 
@@ -64,9 +69,20 @@ impl Metadata {
         let view = read_all(&registry, &given).await?;
 
         let (publish, views) = watch::channel(Arc::new(view));
-        let watcher = Watcher { registry, publish };
+        let metadata = Self::from(views);
+        let watcher = Watcher { registry, publish, has_gone_back: Arc::clone(&metadata.has_gone_back) };
         tokio::spawn(watcher.run(changes, watches));
-        Ok(Self { views })
+        Ok(metadata)
+    }
+
+    /// Whether the registry has proved older than this broker. No view follows then, and the broker must
+    /// restart.
+    pub fn has_gone_back(&self) -> bool {
+        self.has_gone_back.load(Ordering::Acquire)
+    }
+
+    pub fn note_gone_back(&self) {
+        self.has_gone_back.store(true, Ordering::Release);
     }
 
     pub fn view(&self) -> Arc<View> {
@@ -311,6 +327,7 @@ impl Failures {
 struct Watcher {
     registry: Registry,
     publish: watch::Sender<Arc<View>>,
+    has_gone_back: Arc<AtomicBool>,
 }
 
 impl Watcher {
@@ -336,7 +353,8 @@ impl Watcher {
                         None => {
                             generation.mark_unchanged();
                             watches.abort_all();
-                            (changes, watches) = self.reload().await;
+                            let Some(reloaded) = self.reload().await else { return self.publish.closed().await };
+                            (changes, watches) = reloaded;
                             continue;
                         }
                     };
@@ -346,7 +364,8 @@ impl Watcher {
                         return;
                     }
                     watches.abort_all();
-                    (changes, watches) = self.reload().await;
+                    let Some(reloaded) = self.reload().await else { return self.publish.closed().await };
+                    (changes, watches) = reloaded;
                     continue;
                 }
                 () = self.publish.closed() => return,
@@ -410,8 +429,9 @@ impl Watcher {
         }
     }
 
-    /// Sets new watches and reads everything, after a reconnect or a new session.
-    async fn reload(&self) -> (mpsc::Receiver<String>, Watches) {
+    /// Sets new watches and reads everything, after a reconnect or a new session. `None` if the registry has
+    /// gone back.
+    async fn reload(&self) -> Option<(mpsc::Receiver<String>, Watches)> {
         let mut failures = Failures::default();
         loop {
             let before = Arc::clone(&self.publish.borrow());
@@ -420,12 +440,19 @@ impl Watcher {
                 self.registry.session().sync().await?;
                 let watches = watch_all(&self.registry).await?;
                 let view = read_all(&self.registry, &before).await?;
+
+                // A deletion is recorded before it takes the first node away.
+                let undone = view.undone_since(&before);
+                if deleted_among(&self.registry, &undone).await? != undone {
+                    self.has_gone_back.store(true, Ordering::Release);
+                }
                 Ok::<_, RegistryError>((watches, view))
             };
             match reloaded.await {
+                Ok(_) if self.has_gone_back.load(Ordering::Acquire) => return None,
                 Ok((watches, view)) => {
                     self.publish.send_replace(Arc::new(view));
-                    return watches;
+                    return Some(watches);
                 }
                 Err(error) => {
                     failures.log(&error);

@@ -305,6 +305,26 @@ impl View {
         })
     }
 
+    /// The topics of `before` that this view lacks, or has in an earlier state, although neither has a mark
+    /// for their deletion. Only a deletion and an older registry do that.
+    pub(super) fn undone_since(&self, before: &Self) -> BTreeSet<TopicId> {
+        let is_undone = |earlier: &TopicView, now: &TopicView| {
+            let is_older = |(id, earlier): (&PartitionId, &PartitionView)| {
+                now.partitions.get(id).is_none_or(|now| {
+                    now.leader_epoch < earlier.leader_epoch || now.state_version < earlier.state_version
+                })
+            };
+            now.id != earlier.id || now.version < earlier.version || earlier.partitions.iter().any(is_older)
+        };
+
+        let is_marked = |name: &TopicName| before.deletions.contains(name) || self.deletions.contains(name);
+        let changes = self.topic_changes(before).filter(|change| !is_marked(change.name));
+        let undone = changes.filter_map(|change| {
+            change.before.filter(|earlier| change.after.is_none_or(|now| is_undone(earlier, now)))
+        });
+        undone.map(|topic| topic.id).collect()
+    }
+
     /// Like [`View::topic_changes`], but a topic counts as deleted once it is marked for deletion.
     pub fn unmarked_topic_changes<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = TopicChange<'a>> {
         let mut names: BTreeSet<_> = self.topic_changes(before).map(|change| change.name).collect();

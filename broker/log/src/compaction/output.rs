@@ -12,6 +12,7 @@ use loggos_storage::disk::{DiskFile, OpenMode};
 
 use crate::Log;
 use crate::policy::SegmentFacts;
+use crate::removal::{self, Evidence};
 use crate::segment::{BatchPosition, Hole, Segment, file_name};
 use crate::segment_list::Swap;
 use crate::swap::CLEANED_SUFFIX;
@@ -132,6 +133,6 @@ impl Output {
 impl Drop for Output {
     fn drop(&mut self) {
         // After a swap there is no such file. One that can't be removed now is removed at the next start.
-        let _ = self.segment.disk().remove_file(&self.path);
+        let _ = removal::remove_records(self.segment.disk(), &self.path, Evidence::UnfinishedCopy);
     }
 }

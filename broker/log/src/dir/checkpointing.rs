@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use loggos_storage::journal::Lsn;
 use loggos_sync::Instant;
@@ -47,6 +48,7 @@ impl Inner {
     fn try_checkpoint(&self) -> Result<(), LogError> {
         let logs: Vec<_> = self.logs.read().values().cloned().collect();
         for log in &logs {
+            self.write_postponed(log)?;
             if log.failure().is_none() && log.producers.lock().needs_rebuild() {
                 // This replaces lost files. A failure closes the log and is logged.
                 let _ = log.writer.lock().rebuild_producers(log, (self.clock)());
@@ -90,10 +92,19 @@ impl Inner {
     pub(super) fn write_checkpoint(&self, lsn: Lsn, changed: Vec<Changed>) -> Result<(), LogError> {
         debug_assert!(changed.is_sorted_by_key(|one| one.log.id().replica()), "the merge below skips no log");
         debug_assert!(changed.iter().all(|one| one.now.record.since >= lsn), "logs are captured after `lsn`");
-        if changed.is_empty() && self.commit.is_checkpointed(lsn) {
+        let has_forgotten_logs = self.has_forgotten_logs.swap(false, Ordering::AcqRel);
+        if changed.is_empty() && !has_forgotten_logs && self.commit.is_checkpointed(lsn) {
             return Ok(());
         }
 
+        let written = self.sync_and_record(lsn, changed);
+        if has_forgotten_logs && written.is_err() {
+            self.has_forgotten_logs.store(true, Ordering::Release);
+        }
+        written
+    }
+
+    fn sync_and_record(&self, lsn: Lsn, changed: Vec<Changed>) -> Result<(), LogError> {
         let began = Instant::now();
         self.sync_all(&changed)?;
         if let Some(error) = self.commit.failure() {
@@ -202,9 +213,9 @@ impl Inner {
         Ok(())
     }
 
-    /// Whether all logs are durable in their segments.
-    pub(super) fn is_synced(&self) -> bool {
-        self.logs.read().values().all(|log| log.segments.dirty().is_empty())
+    /// Whether a full disk has dropped bytes of any log.
+    pub(super) fn has_lost(&self) -> bool {
+        self.logs.read().values().any(|log| log.segments.has_lost())
     }
 
     /// Whether the journal is half full, an append waits for space in it, or much has bypassed it.

@@ -121,10 +121,13 @@ impl LogDir {
         if !unrecorded.is_empty()
             && let Err(error) = inner.checkpoint()
         {
-            // On a full disk, a log that the last checkpoint covers can still be read and deleted.
+            // On a full disk the checkpoint can wait, unless it has to keep a suspicion.
+            let is_servable = |replica: &Replica| {
+                let Some(log) = inner.logs.read().get(replica).cloned() else { return false };
+                !log.integrity.is_suspect() && inner.postpone_checkpoint(&[log]).is_ok()
+            };
             let count = unrecorded.len();
-            unrecorded
-                .retain(|replica| matches!(error, LogError::Full { .. }) && self.is_as_recorded(replica));
+            unrecorded.retain(|replica| matches!(error, LogError::Full { .. }) && is_servable(replica));
             if unrecorded.len() < count {
                 failure.get_or_insert(error);
             }
@@ -135,11 +138,5 @@ impl LogDir {
             replicas.write().remove(replica);
         }
         failure.map_or(Ok(()), Err)
-    }
-
-    fn is_as_recorded(&self, replica: &Replica) -> bool {
-        let end = self.inner.recorded.lock()[replica].record.end;
-        let log = self.inner.logs.read()[replica].clone();
-        log.log_end() == end && !log.integrity.is_suspect() && log.segments.dirty().is_empty()
     }
 }

@@ -12,7 +12,7 @@
 //! | Delete the source, and only then append to the new log | The new log |
 //!
 //! `future/<name>/` is the move's *marker*. It outlasts the rename, and shows that a `<name>/` which no log
-//! owns is only a copy.
+//! owns is only a copy. A copy whose source is gone or corrupt is set aside instead of removed.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,6 +24,7 @@ use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId};
 
 use super::{Inner, LogDir};
 use crate::checkpoint::LogRecord;
+use crate::removal::{self, Evidence};
 use crate::replica_dir::{self, ReplicaFile};
 use crate::segment::{Piece, Scanner, Segment};
 use crate::segment_list::corrupt;
@@ -71,7 +72,7 @@ impl LogDir {
 
         let marker = inner.marker_of(&id);
         let create = || {
-            inner.remove_future(&marker)?;
+            inner.remove_future(&marker, is_intact(source))?;
             inner.disk.create_dir_durably(&marker)?;
             replica_dir::create(inner.disk.as_ref(), &marker, &id)
         };
@@ -87,9 +88,12 @@ impl LogDir {
         })
     }
 
-    /// Removes the future logs of an earlier process, and returns the partitions that it was still copying.
-    /// Waits for the disk.
-    pub fn discard_futures(&self) -> Result<Vec<(TopicId, PartitionId)>, LogError> {
+    /// Removes the future logs of an earlier process, and returns the partitions that it was still copying. A
+    /// copy is set aside unless another log directory `has_intact_source` of it. Waits for the disk.
+    pub fn discard_futures(
+        &self,
+        has_intact_source: impl Fn(TopicId, PartitionId) -> bool,
+    ) -> Result<Vec<(TopicId, PartitionId)>, LogError> {
         let disk = self.inner.disk.as_ref();
         let all = self.path().join(FUTURE);
         let entries = match disk.list(&all) {
@@ -104,7 +108,10 @@ impl LogDir {
                 .into_iter()
                 .find_map(|parent| ReplicaFile::read(disk, &parent.join(&entry.name)).ok()??.replica());
             unfinished.extend(replica.map(|replica| (replica.topic_id, replica.partition)));
-            self.inner.remove_future(&marker).map_err(|error| LogError::io("remove", &marker, error))?;
+
+            let is_source_intact = replica.is_some_and(|one| has_intact_source(one.topic_id, one.partition));
+            let removed = self.inner.remove_future(&marker, is_source_intact);
+            removed.map_err(|error| LogError::io("remove", &marker, error))?;
         }
         Ok(unfinished)
     }
@@ -115,24 +122,49 @@ impl Inner {
         replica_dir::path_of(&self.path.join(FUTURE), id.topic.as_str(), id.partition)
     }
 
-    /// Removes a future log, also one that was renamed but has become no log of this directory. No record is
-    /// only there, because a source is deleted after the checkpoint that has its copy.
-    fn remove_future(&self, marker: &Path) -> io::Result<()> {
-        if !self.disk.exists(marker)? {
+    /// Removes a future log, also one that was renamed but has become no log of this directory. An intact
+    /// source has all its records, because a source is deleted after the checkpoint that has its copy.
+    fn remove_future(&self, marker: &Path, is_source_intact: bool) -> io::Result<()> {
+        let disk = self.disk.as_ref();
+        if !disk.exists(marker)? {
             return Ok(());
         }
 
+        let name = marker.file_name().unwrap_or_default();
         let structure = self.structure.lock();
-        let renamed = self.path.join(marker.file_name().unwrap_or_default());
-        let replica = ReplicaFile::read(self.disk.as_ref(), &renamed)?.and_then(|file| file.replica());
-        if replica.is_some_and(|one| !self.deferred.contains(&one) && !self.logs.read().contains_key(&one)) {
-            replica_dir::remove(self.disk.as_ref(), &renamed)?;
-            self.disk.sync_dir(&self.path)?;
+        let renamed = self.path.join(name);
+        let replica = ReplicaFile::read(disk, &renamed)?.and_then(|file| file.replica());
+        if replica.is_some_and(|one| !self.is_in_use(&one)) {
+            if is_source_intact {
+                replica_dir::remove(disk, &renamed, Evidence::UnfinishedCopy)?;
+                disk.sync_dir(&self.path)?;
+                self.note_cleared(&renamed, None);
+            } else {
+                self.keep_copy(&renamed)?;
+            }
+        }
+
+        let partial = marker.join(name);
+        if !is_source_intact && replica_dir::record_bytes(disk, &partial).is_ok_and(|bytes| bytes > 0) {
+            self.keep_copy(&partial)?;
+            disk.sync_dir(marker)?;
         }
         drop(structure);
 
-        self.disk.remove_dir_all(marker)
+        removal::remove_replica(disk, &partial, Evidence::UnfinishedCopy)?;
+        removal::remove_replica(disk, marker, Evidence::Empty)
     }
+
+    fn keep_copy(&self, copy: &Path) -> io::Result<()> {
+        let stray = replica_dir::move_to_strays(self.disk.as_ref(), &self.path, copy, (self.clock)())?;
+        tracing::warn!(dir = %stray.display(), "the source of an unfinished move is gone or corrupt: its copy is set aside");
+        self.note_cleared(copy, Some(stray));
+        Ok(())
+    }
+}
+
+fn is_intact(source: &Log) -> bool {
+    source.failure().is_none() && !source.integrity().is_corrupt()
 }
 
 impl FutureLog {
@@ -190,7 +222,8 @@ impl FutureLog {
             is_truncated || !at.is_ok_and(|at| Arc::ptr_eq(&originals[at], &known.original))
         };
         for (_, SegmentCopy { copy, .. }) in self.segments.extract_if(.., is_outdated) {
-            copy.remove().map_err(|error| LogError::io("remove", copy.path(), error))?;
+            copy.remove(Evidence::UnfinishedCopy)
+                .map_err(|error| LogError::io("remove", copy.path(), error))?;
         }
         Ok(originals)
     }
@@ -267,7 +300,7 @@ impl FutureLog {
         let log = self.adopt(record)?;
         self.target.checkpoint()?;
         // The next start removes a marker that stays, and spares the log.
-        let _ = disk.remove_dir_all(&self.target.marker_of(&self.id));
+        let _ = removal::remove_replica(disk, &self.target.marker_of(&self.id), Evidence::Empty);
         Ok(log)
     }
 
@@ -332,14 +365,15 @@ impl FutureLog {
     /// start would prefer the copy. The call can be repeated.
     pub fn discard(&mut self) -> Result<(), LogError> {
         let adopted = self.target.logs.read().get(&self.id.replica()).cloned();
-        self.target.delete(adopted.as_slice())?;
+        self.target.delete(adopted.as_slice(), Evidence::UnfinishedCopy)?;
         if self.has_frozen_source {
             self.source.core.set_frozen(false);
             self.has_frozen_source = false;
         }
 
         self.segments.clear();
-        if let Err(error) = self.target.remove_future(&self.target.marker_of(&self.id)) {
+        let marker = self.target.marker_of(&self.id);
+        if let Err(error) = self.target.remove_future(&marker, is_intact(&self.source)) {
             tracing::warn!(%error, dir = %self.dir.display(), "can't remove a future log; retrying at the next start");
         }
         Ok(())

@@ -12,12 +12,15 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use loggos_storage::disk::{DirEntry, Disk, DiskFile, OpenMode, read_lossy};
+use loggos_storage::disk::{DirEntry, Disk, DiskFile, OpenMode, is_full, read_lossy};
 use loggos_storage::reserve::{self, Reserve};
 use serde::{Deserialize, Serialize};
 
+use super::journal_age::{self, Age, OddJournal, Relation};
+use crate::checkpoint::Checkpoint;
 use crate::recovery::SUSPECT_FILE;
-use crate::{LogError, replica_dir};
+use crate::removal::{self, Evidence};
+use crate::{LogError, replay_fence, replica_dir};
 
 pub(super) const JOURNAL: &str = "journal";
 pub(super) const NEW_JOURNAL: &str = "journal.moving-in";
@@ -37,6 +40,9 @@ pub(super) struct JournalLocation {
     pub reserve: Reserve,
     /// Whether the journal is on another file system than the segments, and takes none of their bandwidth.
     pub has_own_volume: bool,
+    /// What the journal that was found is to the log directory. Unless it is the same or older, this is a new
+    /// one.
+    pub relation: Relation,
     /// Only a journal outside its log directory needs a lock of its own.
     lock: Option<Lock>,
 }
@@ -49,15 +55,18 @@ impl JournalLocation {
         log_dir: &Path,
         journal_dir: Option<&Path>,
     ) -> Result<Self, LogError> {
-        let absolute = |path| std::path::absolute(path).map_err(failed("resolve", path));
-        let locator = Locator {
-            disk: disk.as_ref(),
-            log_dir: absolute(log_dir)?,
-            journal_dir: journal_dir.map(absolute).transpose()?,
-        };
-        locator.check_journal_dir()?;
-
+        let locator = Locator::new(disk.as_ref(), log_dir, journal_dir)?;
         let mut found = locator.find()?;
+
+        let mut relation = Relation::Same;
+        if let Some((link, _)) = &found {
+            relation = locator.relation_of(link)?;
+            if matches!(relation, Relation::Needless | Relation::Younger) {
+                locator.begin_new_journal(link, relation)?;
+                found = locator.find()?;
+            }
+        }
+
         if !locator.is_in_place(found.as_ref().map(|(link, _)| link)) {
             let from = found.as_ref().map_or_else(|| log_dir.join(JOURNAL), |(link, _)| link.target());
             locator.move_from(&from)?;
@@ -66,7 +75,13 @@ impl JournalLocation {
 
         let Some((link, lock)) = found else {
             let reserve = Reserve::new(Arc::clone(disk), log_dir);
-            return Ok(Self { path: log_dir.join(JOURNAL), reserve, has_own_volume: false, lock: None });
+            return Ok(Self {
+                path: log_dir.join(JOURNAL),
+                reserve,
+                has_own_volume: false,
+                relation,
+                lock: None,
+            });
         };
 
         let path = link.target();
@@ -75,12 +90,50 @@ impl JournalLocation {
             reserve: Reserve::new(Arc::clone(disk), &path),
             has_own_volume: device.is_none() || device != disk.device(log_dir).number(),
             path,
+            relation,
             lock: Some(lock),
         };
         if !location.has_own_volume {
             tracing::info!(path = %location.path.display(), "the journal shares its log directory's file system");
         }
         Ok(location)
+    }
+
+    /// The journal of `log_dir`, if it is odd. Changes nothing.
+    pub(super) fn survey(
+        disk: &dyn Disk,
+        log_dir: &Path,
+        journal_dir: Option<&Path>,
+    ) -> Result<Option<OddJournal>, LogError> {
+        let locator = Locator::new(disk, log_dir, journal_dir)?;
+        let path = locator.log_dir.join(JOURNAL);
+        let Entry::Link(stored) = Entry::read(disk, &path).map_err(failed("read", &path))? else {
+            return Ok(None);
+        };
+
+        let link = locator.resolve(&stored)?;
+        Ok(match locator.relation_of(&link)? {
+            Relation::Same | Relation::Needless => None,
+            odd => Some(OddJournal { path: link.target(), is_younger: odd == Relation::Younger }),
+        })
+    }
+
+    /// Gives a separate journal and its log directory their next age.
+    pub(super) fn advance_age(
+        &self,
+        disk: &dyn Disk,
+        log_dir: &Path,
+        is_closed: bool,
+    ) -> Result<(), LogError> {
+        if !self.is_separate() {
+            return Ok(());
+        }
+
+        match journal_age::advance(disk, log_dir, &self.path, is_closed) {
+            // Each step leaves ages that belong together, as a crash would.
+            Err(error) if is_full(&error) => Ok(()),
+            advanced => advanced.map_err(failed("record the age of", &self.path)),
+        }
     }
 
     /// Whether the journal is below `--journal-dir`, and so can fail, fill up or be restored by itself.
@@ -152,20 +205,10 @@ struct Locator<'a> {
     journal_dir: Option<PathBuf>,
 }
 
-impl Locator<'_> {
-    /// A log directory renames and removes its subdirectories, so none of them may hold journals.
-    fn check_journal_dir(&self) -> Result<(), LogError> {
-        match &self.journal_dir {
-            Some(dir) if dir.starts_with(&self.log_dir) && *dir != self.log_dir => {
-                let reason = "--journal-dir must be outside the log directory";
-                Err(LogError::io(
-                    "keep a journal in",
-                    dir,
-                    io::Error::new(io::ErrorKind::InvalidInput, reason),
-                ))
-            }
-            _ => Ok(()),
-        }
+impl<'a> Locator<'a> {
+    fn new(disk: &'a dyn Disk, log_dir: &Path, journal_dir: Option<&Path>) -> Result<Self, LogError> {
+        let absolute = |path| std::path::absolute(path).map_err(failed("resolve", path));
+        Ok(Self { disk, log_dir: absolute(log_dir)?, journal_dir: journal_dir.map(absolute).transpose()? })
     }
 
     fn is_in_place(&self, link: Option<&Link>) -> bool {
@@ -195,17 +238,7 @@ impl Locator<'_> {
 
     /// Locks a link's journal, and updates the link if either volume is mounted at a new path.
     fn follow(&self, stored: &Link) -> Result<(Link, Lock), LogError> {
-        let mut link = stored.clone();
-        if !self.has_files(&link.target())? {
-            link.journal_dir = self.journal_dir.clone().unwrap_or(link.journal_dir);
-            if !self.has_files(&link.target())? {
-                return Err(LogError::JournalMissing {
-                    log_dir: self.log_dir.clone(),
-                    path: stored.target(),
-                });
-            }
-        }
-
+        let mut link = self.resolve(stored)?;
         let target = link.target();
         let lock = self.disk.lock(&target.join(LOCK_FILE)).map_err(failed("lock", &target))?;
         if link.log_dir != self.log_dir && !self.has_other_owner(&link) {
@@ -217,6 +250,69 @@ impl Locator<'_> {
             self.rename(TEMPORARY_LINK, JOURNAL)?;
         }
         Ok((link, lock))
+    }
+
+    /// The link as it leads to its journal, whose volume may be mounted at `--journal-dir` now.
+    fn resolve(&self, stored: &Link) -> Result<Link, LogError> {
+        if self.has_files(&stored.target())? {
+            return Ok(stored.clone());
+        }
+
+        let journal_dir = self.journal_dir.clone().unwrap_or_else(|| stored.journal_dir.clone());
+        let moved = Link { journal_dir, ..stored.clone() };
+        if self.has_files(&moved.target())? {
+            return Ok(moved);
+        }
+        Err(LogError::JournalMissing { log_dir: self.log_dir.clone(), path: stored.target() })
+    }
+
+    fn relation_of(&self, link: &Link) -> Result<Relation, LogError> {
+        let target = link.target();
+        let own = Age::read(self.disk, &self.log_dir).map_err(failed("list", &self.log_dir))?;
+        let journals = Age::read(self.disk, &target).map_err(failed("list", &target))?;
+
+        let fence = replay_fence::read(self.disk, &target).map_err(failed("list", &target))?;
+        let is_fence_ahead =
+            fence.is_some_and(|fence| Checkpoint::is_before(self.disk, &self.log_dir, fence));
+        Ok(journal_age::relation(own, journals, is_fence_ahead))
+    }
+
+    /// Links to a new journal. The one of `old` stays as it is, for the log directory of its own moment.
+    fn begin_new_journal(&self, old: &Link, relation: Relation) -> Result<(), LogError> {
+        let link = self.new_link(old.journal_dir.clone());
+        let target = link.target();
+        let create = || {
+            if relation == Relation::Younger {
+                // After a crash, nothing else would show that the directory has lost its journal.
+                self.create(&self.log_dir.join(SUSPECT_FILE))?;
+                self.disk.sync_dir(&self.log_dir)?;
+            }
+            self.create_journal_directory(&target, true)?;
+            self.disk.sync_dir(&target)
+        };
+        create().map_err(failed("make", &target))?;
+
+        self.write_link(TEMPORARY_LINK, &link)?;
+        self.rename(TEMPORARY_LINK, JOURNAL)?;
+        tracing::warn!(
+            log_dir = %self.log_dir.display(), journal = %old.target().display(),
+            "the journal is from a later moment than its log directory, which gets a new one; delete the old journal once you no longer need the log directory of its moment"
+        );
+        Ok(())
+    }
+
+    fn new_link(&self, journal_dir: PathBuf) -> Link {
+        Link { journal_dir, id: RandomState::new().hash_one(&self.log_dir), log_dir: self.log_dir.clone() }
+    }
+
+    fn create_journal_directory(&self, path: &Path, is_linked: bool) -> io::Result<()> {
+        self.disk.create_dir_durably(path)?;
+        self.disk.prefer_in_place(path);
+        if is_linked {
+            // A link's target without any file counts as missing.
+            self.create(&path.join(LOCK_FILE))?;
+        }
+        Ok(())
     }
 
     fn has_files(&self, dir: &Path) -> Result<bool, LogError> {
@@ -251,8 +347,7 @@ impl Locator<'_> {
         let to = match self.journal_dir.clone() {
             Some(journal_dir) => {
                 // The link comes first, so that the start after a crash finds the partial copy.
-                let id = RandomState::new().hash_one(&self.log_dir);
-                let link = Link { journal_dir, id, log_dir: self.log_dir.clone() };
+                let link = self.new_link(journal_dir);
                 self.write_link(NEW_JOURNAL, &link)?;
                 link.target()
             }
@@ -270,13 +365,7 @@ impl Locator<'_> {
 
     /// The copy is exact, so its replay finds the entries and the corruption that the original's would.
     fn copy_journal(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.disk.create_dir_durably(to)?;
-        self.disk.prefer_in_place(to);
-        if self.journal_dir.is_some() {
-            // A link's target without any file counts as missing.
-            self.create(&to.join(LOCK_FILE))?;
-        }
-
+        self.create_journal_directory(to, self.journal_dir.is_some())?;
         for entry in self.disk.list(from)?.into_iter().filter(is_journal_file) {
             self.copy_file(&from.join(&entry.name), &to.join(&entry.name))?;
         }
@@ -316,22 +405,32 @@ impl Locator<'_> {
             // A killed process may have left its renames in the page cache.
             self.disk.sync_dir(&self.log_dir)?;
             match entry {
-                Entry::Directory => self.disk.remove_dir_all(&path)?,
+                Entry::Directory => self.remove_journal(&path)?,
                 Entry::Link(link) if link.log_dir == self.log_dir => {
                     self.remove_target(&link);
-                    self.disk.remove_file(&path)?;
+                    removal::remove_metadata(self.disk, &path)?;
                 }
-                _ => self.disk.remove_file(&path)?,
+                _ => removal::remove_metadata(self.disk, &path)?,
             }
             self.disk.sync_dir(&self.log_dir)
         };
         remove().map_err(failed("remove", &path))
     }
 
+    /// Removes the files that a move has copied, and with them their directory.
+    fn remove_journal(&self, dir: &Path) -> io::Result<()> {
+        removal::remove_own_directory(self.disk, dir, |_| true, Evidence::HeldLocally)?;
+        if self.disk.exists(dir)? && dir.starts_with(&self.log_dir) {
+            // Its subdirectories are not ours, and the next move needs its name.
+            replica_dir::move_aside(self.disk, dir)?;
+        }
+        Ok(())
+    }
+
     /// A volume that is no longer used must not prevent a start, so an error is only logged.
     fn remove_target(&self, link: &Link) {
         let target = link.target();
-        let removed = self.disk.remove_dir_all(&target).and_then(|()| self.disk.sync_dir(&link.journal_dir));
+        let removed = self.remove_journal(&target).and_then(|()| self.disk.sync_dir(&link.journal_dir));
         if let Err(error) = removed
             && error.kind() != io::ErrorKind::NotFound
         {

@@ -7,6 +7,8 @@
 //! <dir>/checkpoint    up to where the journal isn't needed, and every log as it was
 //! <dir>/reserve       space for deletions, checkpoints and a start on a full disk
 //! <dir>/future/       copies of the logs that move here
+//! <dir>/stray/        replicas that are set aside
+//! <dir>/aside/        truncated records
 //! <dir>/cache/        copies of the tier's parts; removed at a start
 //! <dir>/<topic>-<partition>/replica.json, <base offset>.log, <base offset>.index
 //! ```
@@ -16,9 +18,11 @@
 //! the journal may have lost entries, `lose_entries` marks all logs as suspect: they may lack acknowledged
 //! records.
 
+mod adoption;
 mod checkpointing;
 mod deferred;
 mod future;
+mod journal_age;
 mod journal_location;
 mod maintenance;
 mod probing;
@@ -26,8 +30,12 @@ mod remover;
 mod replicas;
 mod resumption;
 mod rewrite;
+mod stray_comparison;
+#[cfg(test)]
+mod stray_tests;
 mod strays;
 mod suspicion;
+mod without_space;
 mod writeback;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +43,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use loggos_protocol::ids::Timestamp;
@@ -54,8 +63,11 @@ use crate::room::CheckpointLock;
 use crate::segment::is_corruption;
 use crate::{Log, LogError, Recorded, replay_fence};
 pub use future::FutureLog;
+pub use journal_age::OddJournal;
+use journal_age::Relation;
 use journal_location::{JOURNAL, JournalLocation, LOCK_FILE, NEW_JOURNAL};
 pub use probing::DiskStatus;
+pub use stray_comparison::{Comparison, LeaderRead};
 pub use suspicion::ScrubPosition;
 
 /// A new journal is written in so many files at least, so that a small ring has small ones.
@@ -128,6 +140,10 @@ struct Inner {
     untouched: BTreeSet<Replica>,
     /// Held while a checkpoint is written.
     checkpointing: CheckpointLock<()>,
+    /// Whether the last checkpoint has logs that were taken out without a journal entry, or an outdated
+    /// version.
+    has_forgotten_logs: AtomicBool,
+    strays: strays::Strays,
     remover: Arc<remover::Remover>,
     probing: probing::Probing,
     progress: writeback::Progress,
@@ -166,7 +182,8 @@ impl LogDir {
         // An attempt that finds the disk full leaves no more than a crash at that step would.
         let reserve = Reserve::new(Arc::clone(&disk), path);
         let dir = reserve
-            .spend_on(|| Self::try_open(Arc::clone(&disk), path, journal_dir, &reserve, options, clock))?;
+            .spend_on(|| Self::try_open(Arc::clone(&disk), path, journal_dir, &reserve, options, clock))
+            .map_err(|error| without_space::with_remedy(error, disk.as_ref(), path, options))?;
         dir.inner.keep_reserve();
         Ok(dir)
     }
@@ -197,16 +214,21 @@ impl LogDir {
         let fence = fence.unwrap_or_default();
 
         let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
+        let is_checkpoint_intact = matches!(checkpoint, Found::Intact(_));
         let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
-        if journal_location.is_separate() && from.is_none() {
-            // The log directory may be an old snapshot, whose segments lack entries before the fence.
-            recovery.lose_entries()?;
+        match journal_location.relation {
+            Relation::Needless if is_checkpoint_intact => recovery.begin_new_journal(),
+            // Without its checkpoint, the log directory may be an old snapshot that lacks earlier entries.
+            Relation::Same if from.is_some() || !journal_location.is_separate() => {}
+            _ => recovery.lose_entries()?,
         }
+        journal_location.advance_age(disk.as_ref(), path, false)?;
 
         let journal = replay_journal(&disk, &journal_location, options, from, &mut recovery)?;
         // The fence names a position that was durable, so a journal that ends before it has lost entries.
         let is_short = journal.durable_end() < fence;
-        if is_short || (journal_location.is_separate() && may_be_stale(&journal, from, fence)) {
+        let is_found = journal_location.is_separate() && journal_location.relation == Relation::Same;
+        if is_short || (is_found && may_be_stale(&journal, from, fence)) {
             recovery.lose_entries()?;
         }
 
@@ -218,7 +240,7 @@ impl LogDir {
             commit.erasure.request();
         }
 
-        let Recovered { logs, deferred, untouched, changed, needs_checkpoint, tails } =
+        let Recovered { logs, deferred, untouched, unowned, changed, needs_checkpoint, unrecorded, tails } =
             recovery.finish(&commit)?;
         let incarnations = logs.keys().chain(deferred.keys()).map(|replica| replica.incarnation);
         let inner = Arc::new(Inner {
@@ -235,6 +257,8 @@ impl LogDir {
             recorded: Mutex::new(deferred::recorded(deferred)),
             untouched,
             checkpointing: CheckpointLock::new(()),
+            has_forgotten_logs: AtomicBool::new(false),
+            strays: strays::Strays::default(),
             probing: probing::Probing::default(),
             progress: writeback::Progress::default(),
             stop: Mutex::new(false),
@@ -242,6 +266,9 @@ impl LogDir {
             clock,
             _lock: lock,
         });
+
+        let unowned = unowned.into_iter().map(|dir| (dir, clock())).collect();
+        inner.find_replica_strays(unowned).into_iter().for_each(|stray| inner.strays.insert(stray));
 
         // Tails are the batches that segments had after their last journal entry. If recovery has repaired
         // and truncated nothing, journalling them can take the place of a checkpoint.
@@ -252,11 +279,10 @@ impl LogDir {
         if !is_durable {
             // Replayed and kept data is made durable before any client is served.
             match inner.checkpoint() {
-                // Without space for a new checkpoint, the last one and the journal still hold: reads are
-                // served, and deletions free space.
-                Err(error @ LogError::Full { .. }) if !needs_checkpoint && inner.is_synced() => {
+                // What a full disk has dropped can't be read before a checkpoint has rewritten it.
+                Err(error @ LogError::Full { .. }) if !needs_checkpoint && !inner.has_lost() => {
+                    inner.postpone_checkpoint(&unrecorded)?;
                     tracing::warn!(%error, "disk full at start: no checkpoint written; serving reads and retrying");
-                    inner.commit.want_checkpoint();
                 }
                 done => done?,
             }
@@ -272,6 +298,19 @@ impl LogDir {
         [JOURNAL, NEW_JOURNAL, checkpoint::FILE]
             .iter()
             .all(|name| disk.exists(&path.join(name)).is_ok_and(|exists| !exists))
+    }
+
+    /// The journal of the log directory at `path`, if it is on another volume and from another moment. A
+    /// directory that was closed cleanly needs no later one. Changes nothing.
+    ///
+    /// # Errors
+    /// `JournalMissing`, and the disk's.
+    pub fn odd_journal(
+        disk: &dyn Disk,
+        path: &Path,
+        journal_dir: Option<&Path>,
+    ) -> Result<Option<OddJournal>, LogError> {
+        JournalLocation::survey(disk, path, journal_dir)
     }
 
     pub(crate) fn files(&self) -> &Arc<OpenFiles> {
@@ -296,15 +335,6 @@ impl LogDir {
     #[inline]
     pub fn isolation(&self) -> &crate::Isolation {
         &self.inner.files.isolation
-    }
-
-    /// Marks the directory as one of several, for good. Versions that would take it for all of its broker's
-    /// data then refuse it. Waits for the disk.
-    pub fn mark_shared(&self) -> Result<(), LogError> {
-        let Inner { disk, path, commit, checkpointing, .. } = &*self.inner;
-        let _checkpointing = checkpointing.lock();
-        let marked = commit.reserve.spend_on(|| Checkpoint::mark_shared(disk.as_ref(), path));
-        marked.map_err(|error| LogError::io("write a checkpoint in", path, error))
     }
 
     pub fn path(&self) -> &Path {
@@ -390,7 +420,9 @@ impl LogDir {
         }
 
         self.inner.commit.close();
-        if let Err(error) = self.inner.checkpoint() {
+        let Inner { disk, path, journal_location, .. } = &*self.inner;
+        let closed = self.inner.checkpoint().and_then(|()| self.failure().map_or(Ok(()), Err));
+        if let Err(error) = closed.and_then(|()| journal_location.advance_age(disk.as_ref(), path, true)) {
             tracing::error!(%error, "the last checkpoint failed; the next start replays the journal");
         }
     }
@@ -474,7 +506,7 @@ impl Drop for LogDir {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LogId, TopicConfig, replica_dir};
+    use crate::{Evidence, LogId, TopicConfig, replica_dir};
     use loggos_disk_sim::{Faults, SimDisk};
     use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
     use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
@@ -614,7 +646,7 @@ mod tests {
         log.append_as_leader(records(10), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
         let lsn = dir.inner.commit.journal().durable_end();
         let seen = dir.inner.capture();
-        dir.delete(&[log]).expect("deleted");
+        dir.delete(&[log], Evidence::TopicDeleted).expect("deleted");
         dir.inner.write_checkpoint(lsn, seen).expect("a checkpoint");
         // The next one releases the journal past the deletion.
         dir.checkpoint().expect("another");
@@ -623,15 +655,19 @@ mod tests {
     }
 
     #[test]
-    fn many_logs_are_deleted_or_set_aside_with_one_journal_write() {
+    fn many_logs_are_deleted_with_one_journal_write_and_set_aside_with_none() {
         for is_stray in [false, true] {
             let (disk, dir, _) = with_a_log();
             let wide = |id| (TopicId::from_bytes([2; 16]), TopicName::new("wide"), PartitionId::new(id));
             let wide: Vec<_> = (0..100).map(wide).collect();
-            let mut logs = dir.create(&wide, &TopicConfig::default()).expect("created");
+            let logs = dir.create(&wide, &TopicConfig::default()).expect("created");
             dir.checkpoint().expect("a checkpoint");
             let from = dir.inner.commit.journal().durable_end();
-            if is_stray { dir.set_aside(&mut logs) } else { dir.delete(&logs) }.expect("deleted");
+            assert!(if is_stray {
+                dir.set_aside(&logs)
+            } else {
+                dir.delete(&logs, Evidence::TopicDeleted).is_ok()
+            });
             let path = Path::new("/data");
             let mut groups = Vec::new();
             let copy: Arc<dyn Disk> = Arc::new(disk.after_crash(1, Faults::default()));
@@ -647,7 +683,7 @@ mod tests {
                 &mut count,
             )
             .expect("replayed");
-            assert_eq!(groups, [100]);
+            assert_eq!(groups, if is_stray { vec![] } else { vec![100] });
             let disk = disk.after_crash(2, Faults::default());
             assert_eq!(open(&disk).logs().len(), 1);
             assert!(disk.list(path).expect("listed").iter().all(|entry| !entry.name.starts_with("wide")));

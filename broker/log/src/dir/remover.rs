@@ -7,17 +7,27 @@ use std::sync::Arc;
 use loggos_storage::disk::Disk;
 use loggos_sync::{Mutex, thread};
 
+use crate::entry::Replica;
+use crate::removal::{self, Evidence};
+
 pub(super) struct Remover {
     disk: Arc<dyn Disk>,
     /// `None` while no thread runs.
     queue: Mutex<Option<Vec<PathBuf>>>,
     /// Directories whose removal failed, and is retried after each checkpoint.
     pub(super) failed: Mutex<Vec<PathBuf>>,
+    /// Those that still have their replica's path, because their renaming failed.
+    pub(super) unrenamed: Mutex<Vec<(PathBuf, Replica)>>,
 }
 
 impl Remover {
     pub(super) fn new(disk: Arc<dyn Disk>) -> Arc<Self> {
-        Arc::new(Self { disk, queue: Mutex::default(), failed: Mutex::default() })
+        Arc::new(Self {
+            disk,
+            queue: Mutex::default(),
+            failed: Mutex::default(),
+            unrenamed: Mutex::default(),
+        })
     }
 
     /// Waits for the disk only if it `is_inline`, or no thread can be started.
@@ -42,7 +52,7 @@ impl Remover {
 
     fn run(&self) {
         while let Some(path) = self.next() {
-            if self.disk.remove_dir_all(&path).is_err() {
+            if removal::remove_replica(self.disk.as_ref(), &path, Evidence::Decided).is_err() {
                 self.failed.lock().push(path);
             }
         }

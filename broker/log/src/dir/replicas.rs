@@ -10,6 +10,8 @@ use loggos_storage::journal::{Claim, Order};
 
 use super::{Inner, LogDir};
 use crate::entry::{self, Change, Replica};
+use crate::removal::{self, Evidence};
+use crate::replica_dir::ReplicaFile;
 use crate::room::Room;
 use crate::{Log, LogError, LogId, TopicConfig, replica_dir};
 
@@ -145,14 +147,16 @@ impl LogDir {
     /// # Errors
     /// `Full`, after which the call can be repeated, and errors that take the directory offline. The logs are
     /// closed then.
-    pub fn delete(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
-        self.inner.delete(logs)
+    pub fn delete(&self, logs: &[Arc<Log>], evidence: Evidence) -> Result<(), LogError> {
+        self.inner.delete(logs, evidence)
     }
 }
 
 impl Inner {
-    pub(super) fn delete(&self, logs: &[Arc<Log>]) -> Result<(), LogError> {
+    pub(super) fn delete(&self, logs: &[Arc<Log>], evidence: Evidence) -> Result<(), LogError> {
         for log in logs {
+            let LogId { topic, topic_id, partition, .. } = log.id();
+            tracing::debug!(%topic, %topic_id, %partition, ?evidence, "deleting a log");
             log.core.close();
         }
 
@@ -190,13 +194,17 @@ impl Inner {
             self.logs.write().remove(&log.id().replica());
             self.recorded.lock().remove(&log.id().replica());
 
+            if log.core.lacks_directory() {
+                continue;
+            }
+
             let dir = &log.core.dir;
             match self.commit.reserve.spend_on(|| replica_dir::mark_deleted(self.disk.as_ref(), dir)) {
                 Ok(path) => renamed.extend(path),
                 Err(error) => {
                     let LogId { topic, partition, .. } = log.id();
                     tracing::error!(%topic, %partition, dir = %dir.display(), %error, "can't remove a deleted replica's directory; retrying");
-                    self.remover.failed.lock().push(dir.clone());
+                    self.remover.unrenamed.lock().push((dir.clone(), log.id().replica()));
                 }
             }
         }
@@ -209,8 +217,12 @@ impl Inner {
         self.logs.read().contains_key(&log.id().replica())
     }
 
-    /// Removes what an older topic of this name left at a new log's path. The paths of `closed` logs are yet
-    /// to be moved or removed, with whatever lies there.
+    pub(super) fn is_in_use(&self, replica: &Replica) -> bool {
+        self.deferred.contains(replica) || self.logs.read().contains_key(replica)
+    }
+
+    /// Frees a new log's path. The paths of `closed` logs are yet to be moved or removed, with whatever lies
+    /// there. The caller holds `structure`.
     pub(super) fn clear(&self, id: &LogId, closed: &BTreeSet<PathBuf>) -> Result<(), LogError> {
         let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
         if self.is_reserved(id) || closed.contains(&path) {
@@ -218,10 +230,10 @@ impl Inner {
             return Err(self.creation_failed(id, io::Error::new(io::ErrorKind::AlreadyExists, why)));
         }
 
-        let in_use =
-            |replica: &Replica| self.deferred.contains(replica) || self.logs.read().contains_key(replica);
-        let cleared = replica_dir::clear(self.disk.as_ref(), &path, in_use);
-        self.remover.failed.lock().extend(cleared.map_err(|error| self.creation_failed(id, error))?);
+        let in_use = |replica: &Replica| self.is_in_use(replica);
+        let cleared = replica_dir::clear(self.disk.as_ref(), &path, (self.clock)(), in_use);
+        let moved_to = cleared.map_err(|error| self.creation_failed(id, error))?;
+        self.note_cleared(&path, moved_to);
         Ok(())
     }
 
@@ -242,15 +254,19 @@ impl Inner {
     /// Tries again to remove what could not be removed.
     pub(super) fn remove_leftovers(&self) {
         let _structure = self.structure.lock();
-        self.remover.failed.lock().retain(|path| {
-            // A new topic of the name may lie there by now.
-            let in_use = self.logs.read().values().any(|log| log.core.dir == *path);
-            if in_use || !self.disk.exists(path).unwrap_or(true) {
-                return false;
-            }
+        let disk = self.disk.as_ref();
+        self.remover
+            .failed
+            .lock()
+            .retain(|path| removal::remove_replica(disk, path, Evidence::Decided).is_err());
 
-            // The path stays listed if this fails again.
-            self.disk.remove_dir_all(path).is_err()
+        self.remover.unrenamed.lock().retain(|(path, deleted)| match ReplicaFile::read(disk, path) {
+            Ok(Some(identity)) if identity.replica() == Some(*deleted) => {
+                removal::remove_replica(disk, path, Evidence::Decided).is_err()
+            }
+            // A new topic of the name may lie there by now.
+            Ok(_) => false,
+            Err(_) => true,
         });
     }
 }

@@ -10,6 +10,7 @@ use loggos_storage::disk::OpenMode;
 use super::Inner;
 use crate::entry::Written;
 use crate::recovery::Tail;
+use crate::removal::remove_metadata;
 use crate::segment::Segment;
 use crate::{LogError, checkpoint};
 
@@ -51,7 +52,7 @@ impl Inner {
         let path = self.path.join(checkpoint::TEMPORARY_FILE);
         let file = self.disk.open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
         let reserved = file.reserve(0, (self.commit.journal().capacity_bytes() / 4).min(4 * TAIL_BYTES_MAX));
-        self.disk.remove_file(&path).and(reserved)
+        remove_metadata(self.disk.as_ref(), &path).and(reserved)
     }
 
     /// A killed process may have left the last group, or the checkpoint's name, in the page cache.

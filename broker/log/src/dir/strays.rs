@@ -1,124 +1,354 @@
-//! Stray replicas: the registry doesn't assign them to this broker, which never saw them being deleted or
-//! moved. The registry may be an old backup, or another cluster's, so they are kept for a week in
-//! `stray/<time>/<topic>-<partition>`.
+//! A log directory's [strays](crate::Stray): setting replicas aside, listing them, and dropping them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use loggos_protocol::ids::{Timestamp, TopicId};
+use loggos_protocol::ids::{PartitionId, Timestamp, TopicId};
+use loggos_sync::Mutex;
 
-use super::LogDir;
-use crate::replica_dir::{self, ReplicaFile, STRAYS};
-use crate::{Log, LogError};
+use super::{Inner, LogDir};
+use crate::keeping::Origin;
+use crate::removal::{self, Evidence};
+use crate::replica_dir::ReplicaFile;
+use crate::stray::{Note, Stray, StrayKind};
+use crate::{Log, LogError, aside, replica_dir};
 
-/// How long a stray replica is kept: seven days.
-const KEPT_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+type PartitionKey = (TopicId, PartitionId);
+
+#[derive(Default)]
+pub(super) struct Strays {
+    /// Never locked during I/O.
+    known: Mutex<Index>,
+    /// Held while strays are made, listed, adopted or dropped. Taken before all other locks.
+    pub changing: Mutex<()>,
+    /// Whether a closed log may still have to be moved.
+    has_unmoved: AtomicBool,
+}
+
+#[derive(Default)]
+struct Index {
+    by_path: BTreeMap<PathBuf, Stray>,
+    /// The paths of each topic partition's strays. Some may be another's by now.
+    paths: BTreeMap<PartitionKey, BTreeSet<PathBuf>>,
+}
+
+impl Index {
+    fn insert(&mut self, stray: Stray) {
+        if let Some(id) = &stray.id {
+            self.paths.entry((id.topic_id, id.partition)).or_default().insert(stray.path.clone());
+        }
+        self.by_path.insert(stray.path.clone(), stray);
+    }
+
+    fn of(&self, key: PartitionKey) -> Vec<Stray> {
+        let listed = self.paths.get(&key).into_iter().flatten().filter_map(|path| self.by_path.get(path));
+        let is_of_key =
+            |stray: &&Stray| stray.id.as_ref().is_some_and(|id| (id.topic_id, id.partition) == key);
+        listed.filter(is_of_key).cloned().collect()
+    }
+}
+
+impl Strays {
+    fn all(&self) -> Vec<Stray> {
+        self.known.lock().by_path.values().cloned().collect()
+    }
+
+    pub(super) fn insert(&self, stray: Stray) {
+        self.known.lock().insert(stray);
+    }
+
+    pub(super) fn contains(&self, stray: &Stray) -> bool {
+        self.known.lock().by_path.get(&stray.path).is_some_and(|known| known.id == stray.id)
+    }
+
+    pub(super) fn forget(&self, path: &Path) {
+        let mut known = self.known.lock();
+        let Some(id) = known.by_path.remove(path).and_then(|stray| stray.id) else { return };
+
+        let key = (id.topic_id, id.partition);
+        if known.paths.get_mut(&key).is_some_and(|paths| paths.remove(path) && paths.is_empty()) {
+            known.paths.remove(&key);
+        }
+    }
+}
 
 impl LogDir {
-    /// Takes logs out of the directory and keeps their files. Those that can't be moved now stay in `strays`,
-    /// closed. Waits for the disk.
+    /// The strays as they were last listed. Truncations are among them from the first
+    /// [listing](Self::list_strays) on. Never waits for the disk.
+    pub fn strays(&self) -> Vec<Stray> {
+        self.inner.strays.all()
+    }
+
+    /// Like [`LogDir::strays`], for one topic partition.
+    pub fn strays_of(&self, topic_id: TopicId, partition: PartitionId) -> Vec<Stray> {
+        self.inner.strays.known.lock().of((topic_id, partition))
+    }
+
+    /// The stray at `path`, if there is one.
+    pub fn stray_at(&self, path: &Path) -> Option<Stray> {
+        self.inner.strays.known.lock().by_path.get(path).cloned()
+    }
+
+    /// Notes that the registry's first view is applied. What a later one doesn't assign is no longer due to
+    /// its age.
+    pub fn settle_origin(&self) {
+        self.inner.commit.keeping.origin.lock().is_registry_behind = false;
+    }
+
+    /// Names the broker's run in what is set aside from now on.
+    pub fn set_origin(&self, origin: Origin) {
+        *self.inner.commit.keeping.origin.lock() = origin;
+    }
+
+    /// Has `listener` called after records were set aside. It must not block.
+    pub fn listen_for_strays(&self, listener: impl Fn() + Send + Sync + 'static) {
+        let _ = self.inner.commit.keeping.listener.set(Box::new(listener));
+    }
+
+    /// Lists the strays anew, since an operator may have removed or added some. Waits for the disk.
+    pub fn list_strays(&self) -> Vec<Stray> {
+        let inner = &self.inner;
+        // There can be many truncations, and no change of a role may wait for their listing.
+        let truncations = aside::list(inner.disk.as_ref(), &inner.path);
+        let _changing = inner.strays.changing.lock();
+        let before = inner.strays.all();
+
+        let (unmoved, others): (Vec<_>, Vec<_>) = before.into_iter().partition(|one| one.unmoved.is_some());
+        let is_beside_logs = |stray: &Stray| stray.path.parent() == Some(&inner.path);
+        let unowned = others.into_iter().filter(is_beside_logs).map(|stray| (stray.path, stray.since));
+
+        let mut all = inner.find_replica_strays(unowned.collect());
+        all.extend(unmoved);
+        all.extend(truncations);
+
+        let mut known = Index::default();
+        all.iter().for_each(|stray| known.insert(stray.clone()));
+        *inner.strays.known.lock() = known;
+        all
+    }
+
+    /// Like [`LogDir::list_strays`], but reads only the truncations that have changed since the last call.
+    pub fn refresh_strays(&self) -> Vec<Stray> {
+        let inner = &self.inner;
+        let changed = std::mem::take(&mut *inner.commit.keeping.changed_truncations.lock());
+        for path in changed {
+            inner.strays.forget(&path);
+            if let Some(truncation) = aside::read(inner.disk.as_ref(), path) {
+                inner.strays.insert(truncation);
+            }
+        }
+        inner.strays.all()
+    }
+
+    /// Takes logs out of the directory, and keeps their files. Those that can't be moved now stay where they
+    /// are, closed, and each call tries them again. Returns whether all are moved. Waits for the disk.
     ///
-    /// # Errors
-    /// As [`LogDir::delete`].
-    pub fn set_aside(&self, strays: &mut Vec<Arc<Log>>) -> Result<(), LogError> {
-        if strays.is_empty() {
-            return Ok(());
+    /// The journal gets no deletion, whose replay could reach the files after an operator has put them back.
+    pub fn set_aside(&self, logs: &[Arc<Log>]) -> bool {
+        let inner = &self.inner;
+        if logs.is_empty() && !inner.strays.has_unmoved.load(Ordering::Acquire) {
+            return true;
         }
 
-        let disk = &self.inner.disk;
-        let all = self.path().join(STRAYS);
-        let dir = all.join((self.inner.clock)().to_string());
-        // Afterwards the segments hold everything, and no replay looks for them.
-        let ready = self
-            .checkpoint()
-            .map_err(io::Error::other)
-            .and_then(|()| self.inner.commit.reserve.spend_on(|| disk.create_dir_all(&dir)));
-        let target = |log: &Log| dir.join(log.core.dir.file_name().unwrap_or_default());
-        let mut failure = ready.err();
-        let is_ready = failure.is_none();
-
-        for log in strays.iter() {
-            log.core.close();
+        let _changing = inner.strays.changing.lock();
+        for log in logs {
+            inner.close_as_stray(log);
         }
 
-        let mut try_move = |log: &Log| {
-            if matches!(disk.exists(&log.core.dir), Ok(false)) {
-                // An earlier attempt or an operator has moved it.
-                return true;
-            }
-            match self.inner.commit.reserve.spend_on(|| disk.rename(&log.core.dir, &target(log))) {
-                Ok(()) => true,
-                Err(error) => {
-                    failure = Some(error);
-                    false
-                }
-            }
-        };
-        let mut moved: Vec<_> =
-            if is_ready { strays.extract_if(.., |log| try_move(log)).collect() } else { Vec::new() };
-        if !moved.is_empty()
-            && let Err(error) =
-                [&dir, &all, self.path()].into_iter().try_for_each(|parent| disk.sync_dir(parent))
-        {
-            strays.append(&mut moved);
-            failure = Some(error);
-        }
+        let mut unmoved = inner.strays.all();
+        unmoved.retain(|stray| stray.unmoved.is_some());
+        let moved = if unmoved.is_empty() { Ok(()) } else { inner.move_strays(&unmoved) };
+        inner.strays.has_unmoved.store(moved.is_err(), Ordering::Release);
 
-        if let Some(log) = strays.first()
-            && let Some(error) = failure
+        if let Err(error) = &moved
+            && let Some(log) = logs.first()
         {
             tracing::error!(
-                log = %log.id(), logs = strays.len(), %error,
+                log = %log.id(), logs = logs.len(), %error,
                 "a stray replica can't be set aside: it stays unserved in its directory until it can"
             );
         }
-        for log in &moved {
-            tracing::warn!(
-                log = %log.id(), dir = %target(log).display(),
-                "a replica left the registry while this broker was away: it is set aside, and deleted in seven days"
-            );
+        if moved.is_ok() || !logs.is_empty() {
+            inner.commit.keeping.announce_stray();
         }
-
-        // The moves are durable, so neither this deletion nor its replay reaches the moved files.
-        let deleted = self.delete(&moved);
-        if deleted.is_err() {
-            strays.append(&mut moved);
-        }
-        deleted
+        moved.is_ok()
     }
 
-    /// Deletes the stray replicas of these topics before their week is over. The caller knows that users have
-    /// deleted the topics, so no old registry has merely forgotten them. Waits for the disk.
-    pub fn delete_strays_of(&self, deleted: &[TopicId]) {
-        let disk = self.inner.disk.as_ref();
-        for dir in replica_dir::strays(disk, self.path()) {
-            let Ok(Some(identity)) = ReplicaFile::read(disk, &dir) else { continue };
-            if !identity.replica().is_some_and(|replica| deleted.contains(&replica.topic_id)) {
+    /// Deletes a stray, unless it was adopted or dropped since it was listed. Waits for the disk.
+    ///
+    /// # Errors
+    /// `Io`, and those of [`LogDir::delete`]. The stray stays listed then.
+    pub fn drop_stray(&self, stray: &Stray, evidence: Evidence) -> Result<(), LogError> {
+        let inner = &self.inner;
+        let _changing = inner.strays.changing.lock();
+        if !inner.strays.contains(stray) {
+            return Ok(());
+        }
+
+        match &stray.unmoved {
+            Some(log) => inner.delete(std::slice::from_ref(log), evidence)?,
+            None => {
+                let removed = inner.remove_stray(stray, evidence);
+                removed.map_err(|error| LogError::io("remove", &stray.path, error))?;
+            }
+        }
+
+        inner.strays.forget(&stray.path);
+        inner.commit.erasure.request();
+        tracing::info!(dir = %stray.path.display(), bytes = stray.bytes, ?evidence, "a stray is deleted");
+        Ok(())
+    }
+}
+
+impl Inner {
+    /// The replicas in `stray/`, and those among the `unowned` directories, each with the time of its find.
+    pub(super) fn find_replica_strays(&self, unowned: Vec<(PathBuf, Timestamp)>) -> Vec<Stray> {
+        let disk = self.disk.as_ref();
+        let mut found = Vec::new();
+        for path in replica_dir::strays(disk, &self.path) {
+            let time = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()?.parse().ok());
+            found.extend(Stray::read(disk, path, StrayKind::Replica, Timestamp::new(time.unwrap_or(0))));
+        }
+
+        found.extend(self.find_unowned_strays(unowned));
+        found
+    }
+
+    pub(super) fn find_unowned_strays(&self, unowned: Vec<(PathBuf, Timestamp)>) -> Vec<Stray> {
+        let disk = self.disk.as_ref();
+        let mut found = Vec::new();
+        for (path, since) in unowned {
+            let Some(mut stray) = Stray::read(disk, path, StrayKind::Replica, since) else { continue };
+            let Some(id) = &stray.id else {
+                // Only its name says that this is a replica.
+                if replica_dir::is_named_like_replica(&stray.path) {
+                    found.push(stray);
+                }
                 continue;
-            }
-            match disk.remove_dir_all(&dir) {
-                Ok(()) => tracing::info!(dir = %dir.display(), "a deleted topic's stray replica is removed"),
-                Err(error) => {
-                    tracing::warn!(%error, dir = %dir.display(), "a stray replica can't be removed; retrying")
-                }
+            };
+
+            // A copy under a name of the operator's is not ours, and a log may have taken the path since.
+            stray.is_in_place =
+                stray.path == replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
+            let is_ours = stray.is_in_place || replica_dir::is_marked_deleted_by_name(&stray.path);
+            if is_ours && !self.is_in_use(&id.replica()) {
+                found.push(stray);
             }
         }
+        found
     }
 
-    /// Deletes the stray replicas whose week is over. Waits for the disk.
-    pub fn expire_strays(&self, now: Timestamp) {
-        let disk = &self.inner.disk;
-        let all = self.path().join(STRAYS);
-        let oldest = now.raw().saturating_sub(KEPT_MS);
-        let entries = disk.list(&all).unwrap_or_default().into_iter();
-        for old in entries.filter(|entry| entry.name.parse().is_ok_and(|time: i64| time < oldest)) {
-            let dir = all.join(old.name);
-            match disk.remove_dir_all(&dir) {
-                Ok(()) => tracing::info!(dir = %dir.display(), "stray replicas deleted"),
-                Err(error) => {
-                    tracing::warn!(%error, dir = %dir.display(), "stray replicas can't be deleted; retrying later")
-                }
+    fn close_as_stray(&self, log: &Arc<Log>) {
+        log.flush();
+        log.core.close();
+        self.strays.insert(Stray {
+            path: log.core.dir.clone(),
+            id: Some(log.id().clone()),
+            kind: StrayKind::Replica,
+            bytes: log.size(),
+            since: (self.clock)(),
+            origin: self.commit.keeping.origin.lock().clone(),
+            end: Some((log.latest_epoch(), log.log_end())),
+            is_in_place: false,
+            unmoved: Some(Arc::clone(log)),
+        });
+    }
+
+    /// Moves closed logs to `stray/`. A start after a crash finds each either as a log or as a stray.
+    fn move_strays(&self, unmoved: &[Stray]) -> Result<(), LogError> {
+        // Afterwards the segments hold everything, and no replay looks for them.
+        self.checkpoint()?;
+
+        let disk = self.disk.as_ref();
+        let failed = |error| LogError::io("set a replica aside in", &self.path, error);
+        let shelf = self.commit.reserve.spend_on(|| replica_dir::new_shelf(disk, &self.path, (self.clock)()));
+        let shelf = shelf.map_err(failed)?;
+
+        let mut failure = None;
+        let mut moved = Vec::new();
+        for (stray, log) in unmoved.iter().filter_map(|stray| Some((stray, stray.unmoved.as_ref()?))) {
+            match self.move_stray(stray, log, &shelf) {
+                Ok(path) => moved.push((stray, log, path)),
+                Err(error) => failure = Some(error),
             }
+        }
+        // The moves are durable before a checkpoint forgets the logs.
+        replica_dir::sync_shelf(disk, &shelf).map_err(failed)?;
+
+        for (stray, log, path) in moved {
+            self.forget_log(log);
+            self.strays.forget(&stray.path);
+            let Some(path) = path else { continue };
+
+            tracing::warn!(
+                log = %log.id(), dir = %path.display(),
+                "this broker has no use for a replica, and no evidence that it may go: it is set aside"
+            );
+            self.strays.insert(Stray { path, unmoved: None, ..stray.clone() });
+        }
+        self.checkpoint()?;
+        failure.map_or(Ok(()), |error| Err(failed(error)))
+    }
+
+    /// Returns the new path; `None` if an earlier attempt or an operator has moved the log.
+    fn move_stray(&self, stray: &Stray, log: &Log, shelf: &Path) -> io::Result<Option<PathBuf>> {
+        let disk = self.disk.as_ref();
+        if !disk.exists(&stray.path)? {
+            return Ok(None);
+        }
+
+        // A swap in progress must not continue in the directory of a new topic of this name.
+        drop(log.segments.lock_files().map_err(io::Error::other)?);
+
+        let record = self.recorded.lock().get(&log.id().replica()).map(|known| known.record.clone());
+        let note = Note { origin: stray.origin.clone(), record };
+        let target = shelf.join(stray.path.file_name().unwrap_or_default());
+        self.commit.reserve.spend_on(|| note.write(disk, &stray.path))?;
+        self.commit.reserve.spend_on(|| disk.rename(&stray.path, &target))?;
+        Ok(Some(target))
+    }
+
+    /// Takes a closed log out of the directory, and out of the next checkpoint.
+    pub(super) fn forget_log(&self, log: &Log) {
+        assert!(log.is_closed(), "a forgotten log takes no appends");
+        let _structure = self.structure.lock();
+        self.logs.write().remove(&log.id().replica());
+        self.recorded.lock().remove(&log.id().replica());
+        self.has_forgotten_logs.store(true, Ordering::Release);
+    }
+
+    fn remove_stray(&self, stray: &Stray, evidence: Evidence) -> io::Result<()> {
+        let disk = self.disk.as_ref();
+        let Some(parent) = stray.path.parent().filter(|parent| *parent != self.path) else {
+            // No log may take the path meanwhile, or have taken it since the stray was listed.
+            let _structure = self.structure.lock();
+            let owner = ReplicaFile::read(disk, &stray.path)?.and_then(|identity| identity.log_id());
+            if !self.strays.contains(stray) || owner != stray.id {
+                return Ok(());
+            }
+            return removal::remove_replica(disk, &stray.path, evidence);
+        };
+
+        removal::remove_replica(disk, &stray.path, evidence)?;
+        if stray.kind == StrayKind::Replica {
+            // Only under this lock can a new log's creation put something on a shelf.
+            let _structure = self.structure.lock();
+            disk.remove_dir_if_empty(parent);
+        }
+        Ok(())
+    }
+
+    /// Notes that `path` is free for a log, and where the records that lay there were moved to.
+    pub(super) fn note_cleared(&self, path: &Path, moved_to: Option<PathBuf>) {
+        self.strays.forget(path);
+
+        let Some(moved_to) = moved_to else { return };
+        if let Some(stray) = Stray::read(self.disk.as_ref(), moved_to, StrayKind::Replica, (self.clock)()) {
+            self.strays.insert(stray);
+            self.commit.keeping.announce_stray();
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The two small files with which a log directory remembers corruption, and the search for it, across
 //! restarts.
 
-use std::io::{self, IoSlice};
+use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use loggos_storage::disk::OpenMode;
 
 use super::LogDir;
 use crate::recovery::SUSPECT_FILE;
+use crate::removal::remove_metadata;
 use crate::{Log, LogError};
 
 /// Where the scrubber continues: topic id, partition and offset, as text. It is a hint, and is never synced.
@@ -30,12 +31,12 @@ impl LogDir {
     pub fn clear_suspicion(&self) -> Result<(), LogError> {
         let disk = &self.inner.disk;
         let path = self.path().join(SUSPECT_FILE);
-        match disk.remove_file(&path).and_then(|()| disk.sync_dir(self.path())) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(LogError::io("remove", &path, error))
-            }
-            _ => Ok(()),
+        if !self.is_suspect() {
+            return Ok(());
         }
+
+        let removed = remove_metadata(disk.as_ref(), &path).and_then(|()| disk.sync_dir(self.path()));
+        removed.map_err(|error| LogError::io("remove", &path, error))
     }
 
     /// The logs that [need a repair](crate::LogIntegrity::needs_repair). It doesn't visit the others.
@@ -67,7 +68,9 @@ impl LogDir {
     /// Stores where the scrubber is, or that its pass is complete. Waits for the disk.
     pub fn set_scrub_position(&self, position: Option<ScrubPosition>) {
         let write = |path: &Path| {
-            let Some((topic, partition, offset)) = position else { return self.inner.disk.remove_file(path) };
+            let Some((topic, partition, offset)) = position else {
+                return remove_metadata(self.inner.disk.as_ref(), path);
+            };
             let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
             let text = format!("{topic} {partition} {offset}\n");
             self.inner.disk.open(path, mode)?.write_all_at(&[IoSlice::new(text.as_bytes())], 0)

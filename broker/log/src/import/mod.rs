@@ -31,6 +31,7 @@ use loggos_storage::journal::Lsn;
 use loggos_sync::thread;
 
 use crate::checkpoint::Checkpoint;
+use crate::removal::remove_unfinished_import;
 use crate::segment::INDEX_SUFFIX;
 use crate::{LogId, replica_dir};
 pub use batches::Batches;
@@ -80,8 +81,8 @@ pub fn import(
     name.push(".importing");
     let staging = target.with_file_name(name);
     if disk.exists(&staging).map_err(&failed)? {
-        // An interrupted import has left it. It holds only copies of Kafka's files, and links to them.
-        disk.remove_dir_all(&staging).map_err(&failed)?;
+        // An interrupted import has left it.
+        remove_unfinished_import(disk, &staging).map_err(&failed)?;
     }
 
     let staged = disk.create_dir_all(&staging).map_err(&failed).and_then(|()| {
@@ -90,13 +91,13 @@ pub fn import(
         Ok(imported)
     });
     if staged.is_err() {
-        let _ = disk.remove_dir_all(&staging);
+        let _ = remove_unfinished_import(disk, &staging);
     }
     let imported = staged?;
 
     let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if let Err(error) = disk.sync_dir(parent) {
-        let _ = disk.rename(target, &staging).and_then(|()| disk.remove_dir_all(&staging));
+        let _ = disk.rename(target, &staging).and_then(|()| remove_unfinished_import(disk, &staging));
         return Err(failed(error));
     }
     Ok(imported)

@@ -14,18 +14,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use loggos_protocol::ids::{Offset, Timestamp, TopicName};
-use loggos_storage::disk::OpenMode;
+use loggos_storage::disk::{OpenMode, is_full};
 use loggos_storage::journal::{Lsn, Replayed};
 
 use crate::checkpoint::{Checkpoint, LogRecord};
 use crate::commit::Commit;
 use crate::entry::{self, Change, Replica};
 use crate::open_files::OpenFiles;
-use crate::replica_dir::{self, DELETED_SUFFIX, ReplicaFile};
-use crate::restore::{Recovering, open_segments};
-use crate::{Log, LogDirOptions, LogError, LogId, parallel, replay_fence};
-use one_log::Listed;
-pub(super) use one_log::recover;
+use crate::removal::{self, Evidence};
+use crate::replica_dir::{self, ReplicaFile};
+use crate::restore::Recovering;
+use crate::{Log, LogDirOptions, LogError, LogId, parallel};
+use one_log::{Listed, Loaded};
+pub(super) use one_log::{recover, scan};
 
 /// An empty file that says that the directory's journal or checkpoint was corrupt. It is durable before
 /// recovery changes anything that shows this, and stays until the broker has left the ISRs.
@@ -47,6 +48,8 @@ pub(super) struct Recovery {
     path: PathBuf,
     /// Whether everything happens in the caller's thread.
     inline: bool,
+    /// Whether the checkpoint has so many logs that their recovery is deferred.
+    is_many: bool,
     logs: BTreeMap<Replica, Box<Recovering>>,
     /// The checkpoint's logs whose directories are not visited yet.
     deferred: BTreeMap<Replica, LogRecord>,
@@ -61,8 +64,8 @@ pub(super) struct Recovery {
     /// The logs that are as the checkpoint describes them.
     untouched: BTreeSet<Replica>,
     changed: bool,
-    /// Whether batches were kept that the journal doesn't hold: the next replay must begin after them.
-    kept: bool,
+    /// Whether something was found that only a new checkpoint keeps: corruption, or a new journal.
+    needs_checkpoint: bool,
     is_suspect: bool,
     /// Whether journal entries may be lost. A missing checkpoint alone loses none.
     has_lost_entries: bool,
@@ -75,6 +78,13 @@ pub(super) struct Recovery {
     undescribed: Vec<PathBuf>,
     /// The undescribed directories that are listed ahead of the journal entry that creates them.
     listed: HashMap<OsString, Listed>,
+    /// The replicas whose deletion the replay has met.
+    deleted: BTreeSet<Replica>,
+    /// The directories that lay at the path of another replica, and are strays unless the replay creates
+    /// them.
+    displaced: BTreeMap<Replica, PathBuf>,
+    /// Whether the checkpoint has everything, and the journal is a new one.
+    has_new_journal: bool,
     /// The segments have the effect of all journal entries before it.
     fence: Lsn,
     now: Timestamp,
@@ -86,10 +96,14 @@ pub(super) struct Recovered {
     pub(super) deferred: BTreeMap<Replica, LogRecord>,
     /// The logs whose directories need no sync.
     pub(super) untouched: BTreeSet<Replica>,
+    /// The directories that no log owns. Some may be strays.
+    pub(super) unowned: Vec<PathBuf>,
     /// Whether anything is to be made durable.
     pub(super) changed: bool,
-    /// Whether a new checkpoint is needed, because the last one and the journal don't cover all changes.
+    /// Whether nothing may be served before a new checkpoint, even on a full disk.
     pub(super) needs_checkpoint: bool,
+    /// The logs whose files have more, or less, than the last checkpoint and the journal say.
+    pub(super) unrecorded: Vec<Arc<Log>>,
     /// All batches that neither the checkpoint nor the journal covers; `None` if recovery has also repaired
     /// or truncated something.
     pub(super) tails: Option<Vec<Tail>>,
@@ -118,6 +132,7 @@ impl Recovery {
             files,
             path: path.to_owned(),
             inline,
+            is_many: false,
             logs: BTreeMap::new(),
             deferred: BTreeMap::new(),
             awaiting_load: BTreeMap::new(),
@@ -127,13 +142,16 @@ impl Recovery {
             owners: HashMap::new(),
             untouched: BTreeSet::new(),
             changed: false,
-            kept: false,
+            needs_checkpoint: false,
             is_suspect: false,
             has_lost_entries: false,
             failure: None,
             is_newer: false,
             has_checkpoint: matches!(checkpoint, Found::Intact(_)),
             undescribed: Vec::new(),
+            deleted: BTreeSet::new(),
+            displaced: BTreeMap::new(),
+            has_new_journal: false,
             fence,
             now,
         };
@@ -142,12 +160,13 @@ impl Recovery {
         let was_suspect = recovery.files.disk().exists(&path.join(SUSPECT_FILE)).map_err(failed)?;
         if let Found::Intact(checkpoint) = checkpoint {
             let is_many = checkpoint.logs.len() >= defer_from;
+            recovery.is_many = is_many;
             let strays = replica_dir::moved_to_strays(recovery.files.disk().as_ref(), path);
             let mut due = Vec::new();
             let records = checkpoint.logs.into_iter().filter_map(|record| {
                 let replica = record.id()?.replica();
                 if strays.contains(&replica) {
-                    // A crash may have come between its move and its deletion in the journal. Its files are
+                    // A crash may have come between its move and the next checkpoint. Its files are
                     // not lost, so the log is neither corrupt nor needed.
                     return None;
                 }
@@ -167,8 +186,9 @@ impl Recovery {
         let entries = recovery.files.disk().list_measuring(path, |_| false).map_err(failed)?;
         for entry in entries.into_iter().filter(|entry| entry.is_dir) {
             let log_path = path.join(&entry.name);
-            if entry.name.ends_with(DELETED_SUFFIX) {
-                if let Err(error) = recovery.files.disk().remove_dir_all(&log_path) {
+            let disk = recovery.files.disk().as_ref();
+            if replica_dir::is_marked_deleted(disk, &log_path) {
+                if let Err(error) = removal::remove_replica(disk, &log_path, Evidence::Decided) {
                     tracing::warn!(%error, dir = %log_path.display(), "can't remove a deleted replica's directory; retrying at the next start");
                 }
             } else if !recovery.owners.contains_key(log_path.as_os_str()) {
@@ -198,12 +218,13 @@ impl Recovery {
     /// Visits the directories of these logs, unless that is done.
     fn load(&mut self, replicas: Vec<Replica>) -> Result<(), LogError> {
         let records: Vec<_> = replicas.iter().filter_map(|replica| self.deferred.remove(replica)).collect();
-        let loaded: Vec<_> =
-            parallel::map(records, self.inline, |record| one_log::load(&self.files, &self.path, record))
-                .collect();
+        let is_many = self.is_many;
+        let load = |record| one_log::load(&self.files, &self.path, record, is_many, self.now);
+        let loaded: Vec<_> = parallel::map(records, self.inline, load).collect();
 
         for loaded in loaded {
-            let (mut log, was_there) = loaded?;
+            let Loaded { mut log, was_there, displaced } = loaded?;
+            self.displaced.extend(displaced);
             log.pending = self.awaiting_load.remove(&log.id.replica()).unwrap_or_default();
             if was_there && log.pending.is_empty() {
                 self.untouched.insert(log.id.replica());
@@ -238,6 +259,7 @@ impl Recovery {
         for log_path in std::mem::take(&mut self.undescribed) {
             if !self.owners.contains_key(log_path.as_os_str()) {
                 self.adopt(&log_path)?;
+                self.undescribed.push(log_path);
             }
         }
         Ok(())
@@ -253,6 +275,13 @@ impl Recovery {
         let path = self.path.join(SUSPECT_FILE);
         let made = disk.open(&path, OpenMode { create: true, ..OpenMode::default() });
         made.and_then(|_| disk.sync_dir(&self.path)).map_err(|error| LogError::io("create", &path, error))
+    }
+
+    /// Notes that the directory was closed cleanly, and has a new journal in place of one from another
+    /// moment. That journal lacks the checkpoint's position, but no entry that is needed.
+    pub(super) fn begin_new_journal(&mut self) {
+        self.has_new_journal = true;
+        self.needs_checkpoint = true;
     }
 
     /// Notes that the journal may lack entries here, of any log.
@@ -277,59 +306,18 @@ impl Recovery {
             identity => identity.map_err(failed)?,
         };
 
-        // A copy under another name isn't the replica.
-        let is_here = |identity: &ReplicaFile| {
-            replica_dir::path_of(&self.path, &identity.topic, identity.partition) == log_path
-        };
-        let Some(identity) = identity.filter(is_here) else { return self.keep_unidentified(log_path) };
-        let topic_id = match identity.replica() {
-            Some(replica) if !self.logs.contains_key(&replica) => replica.topic_id,
-            _ => return self.keep_unidentified(log_path),
-        };
-
-        self.mark_suspect()?;
-        let id = LogId {
-            topic_id,
-            topic: TopicName::new(identity.topic.as_str()),
-            partition: identity.partition,
-            incarnation: identity.incarnation,
-        };
-
-        let segments = open_segments(&self.files, log_path).map_err(failed)?;
-        // The version that wrote the indexes is unknown.
-        for segment in &segments {
-            segment.set_times(None, Timestamp::NONE, false);
-        }
-        let start = segments.first().map_or(Offset::ZERO, |first| first.base);
-        let since =
-            replay_fence::read(self.files.disk().as_ref(), log_path).map_err(failed)?.unwrap_or_default();
-
-        let mut log = Recovering::new(id, log_path.to_owned(), segments, start, since);
-        log.adopt(self.now)?;
-        self.kept = true;
-        self.insert(Box::new(log));
-        Ok(())
-    }
-
-    /// Moves a directory whose `replica.json` is lost to the strays, where no new replica of its name removes
-    /// it.
-    fn keep_unidentified(&self, log_path: &Path) -> Result<(), LogError> {
-        let disk = self.files.disk().as_ref();
-        if !self.is_suspect || !replica_dir::is_replica_with_records(disk, log_path) {
+        // A copy under another name isn't the replica, and a directory without an identity is a stray.
+        let is_here =
+            |id: &LogId| replica_dir::path_of(&self.path, id.topic.as_str(), id.partition) == log_path;
+        let Some(id) = identity.and_then(|identity| identity.log_id()).filter(is_here) else { return Ok(()) };
+        if self.logs.contains_key(&id.replica()) {
             return Ok(());
         }
 
-        let strays = self.path.join(replica_dir::STRAYS);
-        let parent = strays.join(self.now.to_string());
-        let to = parent.join(log_path.file_name().unwrap_or_default());
-        let failed = |error| LogError::io("set aside", log_path, error);
-        disk.create_dir_all(&parent).map_err(failed)?;
-        disk.rename(log_path, &to).map_err(failed)?;
-        for dir in [&parent, &strays, &self.path] {
-            disk.sync_dir(dir).map_err(failed)?;
-        }
-
-        tracing::error!(dir = %to.display(), "the checkpoint and replica.json of a replica are lost: it is set aside, and deleted in seven days");
+        self.mark_suspect()?;
+        let log = one_log::adopt(&self.files, log_path, id, self.now)?;
+        self.needs_checkpoint = true;
+        self.insert(log);
         Ok(())
     }
 
@@ -337,6 +325,7 @@ impl Recovery {
     pub(super) fn replay(&mut self, replayed: Replayed) {
         match replayed {
             _ if self.is_newer => {}
+            Replayed::Corruption { .. } if self.has_new_journal => {}
             Replayed::Group { entries, .. } if entries.iter().any(|bytes| entry::is_newer(bytes)) => {
                 self.is_newer = true
             }
@@ -416,11 +405,7 @@ impl Recovery {
             return;
         }
         if change == Change::Delete {
-            if let Some(gone) = self.logs.remove(&replica)
-                && let Err(error) = replica_dir::remove(self.files.disk().as_ref(), &gone.dir)
-            {
-                tracing::error!(%error, log = %gone.id, "can't remove a deleted log's directory; recovery continues without it");
-            }
+            self.delete(replica);
             return;
         }
 
@@ -431,6 +416,42 @@ impl Recovery {
             }
             log.pending.push(change);
         }
+    }
+
+    fn delete(&mut self, replica: Replica) {
+        self.deleted.insert(replica);
+        let Some(gone) = self.logs.remove(&replica) else { return };
+        if gone.lacks_directory {
+            return;
+        }
+
+        if let Err(error) = replica_dir::remove(self.files.disk().as_ref(), &gone.dir, Evidence::Decided) {
+            tracing::error!(%error, log = %gone.id, "can't remove a deleted log's directory; recovery continues without it");
+        }
+    }
+
+    /// Removes the directories that a crash has left of deleted replicas, and returns the other unowned ones.
+    fn unowned(&mut self) -> Vec<PathBuf> {
+        let disk = self.files.disk().as_ref();
+        let is_owned =
+            |dir: &PathBuf| self.owners.get(dir.as_os_str()).is_some_and(|one| self.logs.contains_key(one));
+        let mut unowned = std::mem::take(&mut self.undescribed);
+        unowned.retain(|dir| !is_owned(dir));
+
+        // An operator's copy under another name has the same identity.
+        let is_deleted = |dir: &Path| {
+            let Ok(Some(identity)) = ReplicaFile::read(disk, dir) else { return false };
+            let is_ours = replica_dir::path_of(&self.path, &identity.topic, identity.partition) == dir
+                || replica_dir::is_marked_deleted_by_name(dir);
+            is_ours && identity.replica().is_some_and(|replica| self.deleted.contains(&replica))
+        };
+        unowned.retain(|dir| !is_deleted(dir) || replica_dir::remove(disk, dir, Evidence::Decided).is_err());
+
+        let displaced = self.displaced.iter().filter(|(replica, _)| self.deleted.contains(replica));
+        for (_, dir) in displaced {
+            let _ = removal::remove_replica(disk, dir, Evidence::Decided);
+        }
+        unowned
     }
 
     fn redo_pending(&mut self) {
@@ -468,22 +489,40 @@ impl Recovery {
             None => one_log::list(&self.files, &dir, |identity| identity.replica() == Some(replica)),
         };
         let made = listed.and_then(|listed| {
-            if listed.is_none() {
-                replica_dir::clear(disk, &dir, |other| {
-                    self.logs.contains_key(other) || self.deferred.contains_key(other)
-                })?;
-                replica_dir::create(disk, &self.path, &id)?;
+            if listed.is_some() {
+                return Ok(listed);
             }
-            Ok(listed)
+
+            // The directory may be that of a later topic of this name, whose creation follows.
+            let occupant = ReplicaFile::read(disk, &dir)?.and_then(|identity| identity.replica());
+            let in_use = |other: &Replica| self.logs.contains_key(other) || self.deferred.contains_key(other);
+            let moved_to = replica_dir::clear(disk, &dir, self.now, in_use)?;
+            self.displaced.extend(occupant.zip(moved_to));
+
+            let Some(stray) = self.displaced.remove(&replica) else {
+                replica_dir::create(disk, &self.path, &id)?;
+                return Ok(None);
+            };
+            disk.rename(&stray, &dir)?;
+            disk.sync_dir(&self.path)?;
+            if let Some(shelf) = stray.parent() {
+                disk.sync_dir(shelf)?;
+                disk.remove_dir_if_empty(shelf);
+            }
+            one_log::list(&self.files, &dir, |_| true)
         });
 
+        // The journal has all of a log whose creation it has, unless it is corrupt.
+        let lacks_directory = !self.is_suspect && made.as_ref().is_err_and(is_full);
         let (listed, failure) = match made {
             Ok(listed) => (listed, None),
+            Err(_) if lacks_directory => (None, None),
             Err(error) => (None, Some(LogError::io("make", &dir, error))),
         };
         let (segments, since) = listed.map(|listed| (listed.segments, listed.since)).unwrap_or_default();
         self.insert(Box::new(Recovering {
             failure,
+            lacks_directory,
             ..Recovering::new(id, dir, segments, Offset::ZERO, since)
         }));
     }
@@ -496,8 +535,7 @@ impl Recovery {
     /// Examines what follows the flushed ends, and returns the logs.
     ///
     /// # Errors
-    /// The disk's, including `Full` if it couldn't take the journal's entries, which must not be released
-    /// then.
+    /// The disk's, including `Full` if it has dropped what was written.
     pub(super) fn finish(mut self, commit: &Arc<Commit>) -> Result<Recovered, LogError> {
         self.redo_pending();
         if let Some(failure) = self.failure.take() {
@@ -513,6 +551,7 @@ impl Recovery {
             }
         }
 
+        let unowned = self.unowned();
         let mut found = Vec::with_capacity(self.logs.len());
         for (replica, mut log) in std::mem::take(&mut self.logs) {
             match log.failure.take() {
@@ -528,7 +567,6 @@ impl Recovery {
                 None => {}
             }
 
-            log.check_restored()?;
             if one_log::needs_directory_sync(&log) {
                 self.untouched.remove(&replica);
             }
@@ -544,6 +582,7 @@ impl Recovery {
 
         let mut logs = Vec::with_capacity(finished.len());
         let mut tails = Vec::new();
+        let mut unrecorded = Vec::new();
         for (log, (end, location), has_changed) in finished {
             let replica = log.id.replica();
             let has_tail = log.end != end;
@@ -551,31 +590,49 @@ impl Recovery {
                 self.changed = true;
                 self.untouched.remove(&replica);
             }
-            self.is_plain &= !has_changed && log.integrity.is_sound();
-            self.kept |= has_tail || log.integrity.certain_end.is_some();
+            let has_postponed = log.has_postponed();
+            let is_unrecorded = has_tail || has_changed || has_postponed || log.has_scanned;
+            let is_log_suspect = log.integrity.certain_end.is_some();
+            self.is_plain &= !has_changed && !has_postponed && log.integrity.is_sound();
+            self.changed |= is_unrecorded || is_log_suspect;
+            self.needs_checkpoint |= (self.is_suspect && is_log_suspect) || log.has_unrecorded_corruption();
 
             one_log::check_written(&log)?;
             let log = log.into_log(&self.files, commit);
             if has_tail {
                 tails.push(Tail { log: Arc::clone(&log), from: location });
             }
+            if is_unrecorded {
+                unrecorded.push(Arc::clone(&log));
+            }
             logs.push((replica, log));
         }
 
-        if self.has_lost_entries {
-            assert!(self.is_suspect, "a loss is marked on the disk before the journal continues");
+        assert!(self.is_suspect || !self.has_lost_entries, "a loss is marked before the journal continues");
+        if self.has_lost_entries || self.has_new_journal {
             // The next checkpoint must name a position that the journal has.
             commit.drain_journal()?;
         }
 
-        let Self { deferred, untouched, changed, kept, is_plain, is_suspect, .. } = self;
+        let Self {
+            deferred,
+            untouched,
+            changed,
+            needs_checkpoint,
+            is_plain,
+            is_suspect,
+            has_new_journal,
+            ..
+        } = self;
         Ok(Recovered {
             logs: logs.into_iter().collect(),
             deferred,
             untouched,
-            changed: changed || kept,
-            needs_checkpoint: kept,
-            tails: (is_plain && !is_suspect).then_some(tails),
+            unowned,
+            changed: changed || needs_checkpoint,
+            needs_checkpoint,
+            unrecorded,
+            tails: (is_plain && !is_suspect && !has_new_journal).then_some(tails),
         })
     }
 }

@@ -5,10 +5,11 @@
 //! short or absent segment is found as corruption, and never passes for a shorter log.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::disk::{Disk, is_full};
 use loggos_storage::journal::Lsn;
 
 use crate::checkpoint::LogRecord;
@@ -19,7 +20,7 @@ use crate::producers::Producers;
 use crate::replica_dir::{self, ReplicaFile};
 use crate::restore::{Missing, Recovering, open_segments, segments_among};
 use crate::segment::Segment;
-use crate::{LogError, producer_store, replay_fence, swap};
+use crate::{LogError, LogId, producer_store, replay_fence, swap};
 
 /// The directory of a replica that no checkpoint describes.
 pub(super) struct Listed {
@@ -36,7 +37,7 @@ pub(super) fn list(
     dir: &Path,
     wanted: impl Fn(&ReplicaFile) -> bool,
 ) -> io::Result<Option<Listed>> {
-    // An I/O error must not pass for another replica's directory, which the replay of a creation removes.
+    // An I/O error must not pass for another replica's directory, which the replay of a creation moves away.
     let identity = ReplicaFile::read(files.disk().as_ref(), dir)?.filter(wanted);
     let Some(replica) = identity.and_then(|identity| identity.replica()) else { return Ok(None) };
 
@@ -45,21 +46,71 @@ pub(super) fn list(
     Ok(Some(Listed { replica, segments: segments_among(files, dir, &entries), since }))
 }
 
-/// A log of the checkpoint of the log directory at `path`, and whether its directory was there.
+pub(super) struct Loaded {
+    pub log: Box<Recovering>,
+    /// Whether its directory was there.
+    pub was_there: bool,
+    /// The replica that lay at its path instead, and where that is now.
+    pub displaced: Option<(Replica, PathBuf)>,
+}
+
+/// Moves the directory of another topic's replica from the path of `id` to the strays.
+fn displace_other(
+    disk: &dyn Disk,
+    dir: &Path,
+    id: &LogId,
+    now: Timestamp,
+) -> io::Result<Option<(Replica, PathBuf)>> {
+    // Corruption changes one field at most, and must not cost the log its directory.
+    let is_other = |other: &Replica| other.topic_id != id.topic_id && other.incarnation != id.incarnation;
+    let other = ReplicaFile::read(disk, dir)?.and_then(|identity| identity.replica()).filter(is_other);
+    let Some(other) = other else { return Ok(None) };
+
+    let stray = replica_dir::move_to_strays(disk, dir.parent().unwrap_or(dir), dir, now)?;
+    Ok(Some((other, stray)))
+}
+
+/// Loads a log of the checkpoint of the log directory at `path`. If it `is_one_of_many`, a directory that has
+/// the recorded length passes for its own.
 pub(super) fn load(
     files: &Arc<OpenFiles>,
     path: &Path,
     record: LogRecord,
-) -> Result<(Box<Recovering>, bool), LogError> {
+    is_one_of_many: bool,
+    now: Timestamp,
+) -> Result<Loaded, LogError> {
     let id = record.id().expect("a record without an id is dropped when it is read");
     let dir = replica_dir::path_of(path, id.topic.as_str(), id.partition);
-    let (segments, was_there) = match open_segments(files, &dir) {
+    let mut opened = open_segments(files, &dir);
+
+    let mut displaced = None;
+    let recorded_end = (record.active, record.active_len);
+    let is_as_recorded = |segments: &[Arc<Segment>]| {
+        segments.last().map_or(record.active_len == 0, |last| (last.base, last.len()) == recorded_end)
+    };
+    let mut lacks_directory = false;
+    if opened.as_ref().is_ok_and(|segments| !is_one_of_many || !is_as_recorded(segments)) {
+        match displace_other(files.disk().as_ref(), &dir, &id, now) {
+            Ok(moved) => displaced = moved,
+            Err(error) if is_full(&error) => lacks_directory = true,
+            Err(error) => return Err(LogError::io("identify", &dir, error)),
+        }
+    }
+    if displaced.is_some() {
+        opened = Err(io::ErrorKind::NotFound.into());
+    }
+
+    let (segments, was_there) = match opened {
+        _ if lacks_directory => (Vec::new(), false),
         Ok(segments) => (segments, true),
         // Its deletion was in progress. If not, the journal has its content, or it is reported missing in the
         // end.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let made = replica_dir::create(files.disk().as_ref(), path, &id);
-            made.map_err(|error| LogError::io("make", &dir, error))?;
+            match replica_dir::create(files.disk().as_ref(), path, &id) {
+                Ok(_) => {}
+                Err(error) if is_full(&error) => lacks_directory = true,
+                Err(error) => return Err(LogError::io("make", &dir, error)),
+            }
             (Vec::new(), false)
         }
         Err(error) => return Err(LogError::io("open", &dir, error)),
@@ -104,10 +155,47 @@ pub(super) fn load(
         producer_snapshot: record.producer_snapshot,
         missing: if len < record.active_len { vec![missing] } else { Vec::new() },
         closed: closed.collect(),
+        lacks_directory,
+        recorded_certain_end: record.integrity.certain_end,
         integrity: record.integrity,
         ..Recovering::new(id, dir, segments, record.start, record.since)
     };
-    Ok((Box::new(log), was_there))
+    Ok(Loaded { log: Box::new(log), was_there, displaced })
+}
+
+/// Scans the contiguous batches of a log that no checkpoint describes. It is suspect.
+pub(super) fn adopt(
+    files: &Arc<OpenFiles>,
+    dir: &Path,
+    id: LogId,
+    now: Timestamp,
+) -> Result<Box<Recovering>, LogError> {
+    let failed = |error| LogError::io("read", dir, error);
+    let segments = open_segments(files, dir).map_err(failed)?;
+    // The version that wrote the indexes is unknown.
+    for segment in &segments {
+        segment.set_times(None, Timestamp::NONE, false);
+    }
+    let start = segments.first().map_or(Offset::ZERO, |first| first.base);
+    let since = replay_fence::read(files.disk().as_ref(), dir).map_err(failed)?.unwrap_or_default();
+
+    let mut log = Recovering::new(id, dir.to_owned(), segments, start, since);
+    log.adopt(now)?;
+    Ok(Box::new(log))
+}
+
+/// Recovers a log from its segments alone. It needs a checkpoint before it is served.
+pub(crate) fn scan(
+    files: &Arc<OpenFiles>,
+    dir: &Path,
+    id: LogId,
+    now: Timestamp,
+) -> Result<Box<Recovering>, LogError> {
+    let mut log = adopt(files, dir, id, now)?;
+    log.suspect();
+    log.finish(files, now)?;
+    check_complete(&log)?;
+    Ok(log)
 }
 
 /// Recovers a log for which the journal has nothing. Also returns whether it needs a checkpoint before it is
@@ -118,11 +206,11 @@ pub(crate) fn recover(
     record: LogRecord,
     now: Timestamp,
 ) -> Result<(Box<Recovering>, bool), LogError> {
-    let (mut log, was_there) = load(files, path, record)?;
+    let Loaded { mut log, was_there, .. } = load(files, path, record, true, now)?;
     let end = log.end;
     let has_new_names = !was_there || needs_directory_sync(&log);
     let has_changed = log.finish(files, now)?;
-    check_written(&log)?;
+    check_complete(&log)?;
 
     // Before the log takes appends, no power cut may drop a new segment or bring back a removed one.
     if has_new_names || has_changed {
@@ -138,6 +226,15 @@ pub(crate) fn recover(
 /// Whether the name of a later segment, or its removal, may be yet to be synced.
 pub(super) fn needs_directory_sync(log: &Recovering) -> bool {
     log.segments.last().is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.location)
+}
+
+/// Fails unless the files have all that recovery has written. Without a replay, only the replacement of lost
+/// files is ever postponed, and no journal stands in for that.
+fn check_complete(log: &Recovering) -> Result<(), LogError> {
+    if log.has_postponed() {
+        return Err(LogError::Full { path: log.dir.clone() });
+    }
+    check_written(log)
 }
 
 /// Fails if a full disk may have dropped what recovery has written.

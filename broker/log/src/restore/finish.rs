@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Arc;
 
 use loggos_protocol::ids::Timestamp;
-use loggos_storage::disk::is_full;
 
 use super::{CONFIG, Recovering, UNLIMITED};
 use crate::commit::Commit;
 use crate::integrity::log_holes;
 use crate::open_files::OpenFiles;
-use crate::segment::{Hole, Scanner, Segment, is_corruption};
+use crate::removal::Evidence;
+use crate::segment::{Hole, Scanner, is_corruption};
 use crate::{Log, LogError, aside, producer_store};
 
 impl Recovering {
@@ -28,9 +28,12 @@ impl Recovering {
         // Deleted segments may reappear, because their removal isn't synced.
         let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
         for segment in self.segments.drain(..removed) {
-            segment.remove().map_err(&failed)?;
+            segment.remove(Evidence::BeforeLogStart).map_err(&failed)?;
         }
 
+        if self.is_newer_than_checkpoint() {
+            self.suspect();
+        }
         self.scan(None, now)?;
         if self.is_suspect() {
             self.keep_corrupt_tail(now)?;
@@ -39,7 +42,7 @@ impl Recovering {
         let mut has_changed =
             self.segments.last().is_some_and(|last| (last.base, last.len()) > self.location);
         let (base, len) = self.location;
-        if let Some(active) = self.remove_after(base).map_err(&failed)?
+        if let Some(active) = self.remove_after(base, Evidence::NeverFlushed).map_err(&failed)?
             && active.len() > len
         {
             active.truncate(len).map_err(&failed)?;
@@ -81,6 +84,14 @@ impl Recovering {
         Ok(has_changed)
     }
 
+    /// Whether records follow a part that the checkpoint promises and the files lack. No crash leaves that;
+    /// the directory may be from a later moment than the checkpoint, and its end is no torn write.
+    fn is_newer_than_checkpoint(&self) -> bool {
+        let has_later_records =
+            self.segments.last().is_some_and(|last| last.base > self.end && last.len() > 0);
+        has_later_records && self.missing.iter().any(|missing| missing.upto > self.start)
+    }
+
     /// Replaces the segments of a log without records by an empty one; whether it did. A crash can lose the
     /// roll before retention's last deletion, and the replay then recreates only a part of that segment.
     fn roll_if_emptied(&mut self, files: &Arc<OpenFiles>) -> io::Result<bool> {
@@ -88,16 +99,14 @@ impl Recovering {
             return Ok(false);
         }
 
-        // Its name records the end offset once more, but a full disk must not keep the log from being served.
-        let empty = match Segment::create(files, &self.dir, self.start) {
-            Err(error) if is_full(&error) => Vec::new(),
-            created => vec![Arc::new(created?)],
-        };
+        // Its name records the end offset once more, but the log can do without that.
+        let made = self.create_segment(files, self.start)?;
+        let empty = if made.lacks_file() { Vec::new() } else { vec![Arc::new(made)] };
 
         self.location = (self.start, 0);
         for segment in std::mem::replace(&mut self.segments, empty) {
             self.integrity.with_holes.remove(&segment.base);
-            segment.remove()?;
+            segment.remove(Evidence::BeforeLogStart)?;
         }
         Ok(true)
     }
@@ -122,7 +131,7 @@ impl Recovering {
             let (first, position) =
                 if segment.base == self.location.0 { (self.end, self.location.1) } else { (segment.base, 0) };
             let rest = Hole { offsets: first..first, bytes: position..segment.len() };
-            aside::keep_hole(&self.dir, segment, &rest, now)?;
+            aside::keep_hole((&self.id, &self.dir), segment, &rest, now)?;
         }
         Ok(())
     }
@@ -139,12 +148,12 @@ impl Recovering {
             Some(file_len) if file_len >= len => {}
             None if start == self.end => {}
             // Zeros keep the positions of later batches what the journal says.
-            _ if len > 0 => self.write(files, active, len - 1, &[0])?,
-            _ => self.write(files, active, 0, &[])?,
+            _ if len > 0 => self.restore(files, (active, len - 1), &[0])?,
+            _ => self.restore(files, (active, 0), &[])?,
         }
 
         if start < self.end && self.segments.first().is_some_and(|first| first.base > start) {
-            self.write(files, start, 0, &[])?;
+            self.restore(files, (start, 0), &[])?;
             self.integrity.reported.insert(start);
         }
 
@@ -204,8 +213,8 @@ impl Recovering {
                 continue;
             }
 
-            let holes = segment
-                .find_holes(segment.len(), next.unwrap_or(self.end), |header| self.epochs.admits(header))?;
+            let holes = Scanner::new(segment, segment.len())
+                .find_holes(next.unwrap_or(self.end), |header| self.epochs.admits(header))?;
             if holes != segment.holes() {
                 log_holes(&self.id, segment, &holes);
             }
@@ -232,6 +241,7 @@ impl Recovering {
         log.producers.restore(self.producers, self.producers_from, self.producer_snapshot);
         log.compaction.restore(self.compaction);
         log.core.reset(self.start..self.end);
+        log.core.set_lacks_directory(self.lacks_directory);
         {
             let mut writer = log.writer.lock();
             writer.epochs = self.epochs;

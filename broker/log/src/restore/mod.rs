@@ -16,7 +16,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{Offset, Timestamp};
-use loggos_storage::disk::DirEntry;
+use loggos_storage::disk::{DirEntry, is_full};
 use loggos_storage::journal::Lsn;
 
 use crate::compaction::Progress;
@@ -25,6 +25,7 @@ use crate::epochs::Epochs;
 use crate::integrity::Integrity;
 use crate::open_files::OpenFiles;
 use crate::producers::{FileId, Producers};
+use crate::removal::Evidence;
 use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, Scanner, Segment, file_name};
 use crate::{LogError, LogId, TopicConfig, swap};
 
@@ -62,8 +63,10 @@ pub(super) struct Recovering {
     pub(super) failure: Option<LogError>,
     /// Whether a failure kept some of its journal entries from being replayed.
     pub(super) is_incomplete: bool,
-    /// The last segment whose batches a full disk kept the replay from rewriting.
-    pub(super) unrestored: Option<Offset>,
+    /// Whether a full disk has kept its directory from being created. Its segments have no files then.
+    pub(super) lacks_directory: bool,
+    /// What the checkpoint has of `integrity.certain_end`.
+    pub(super) recorded_certain_end: Option<Offset>,
     /// Whether it has taken batches from its segments that the journal lacks.
     pub(super) has_scanned: bool,
     /// The log's journal entries that are read and not replayed yet.
@@ -125,7 +128,8 @@ impl Recovering {
             is_adopted: false,
             failure: None,
             is_incomplete: false,
-            unrestored: None,
+            lacks_directory: false,
+            recorded_certain_end: None,
             has_scanned: false,
             pending: Vec::new(),
         }
@@ -134,6 +138,19 @@ impl Recovering {
     /// Whether the segments can hold acknowledged batches that neither the checkpoint nor the journal knows.
     const fn is_suspect(&self) -> bool {
         self.integrity.certain_end.is_some()
+    }
+
+    /// Whether a full disk has postponed the creation of its directory, or writes to its segments.
+    pub(super) fn has_postponed(&self) -> bool {
+        self.lacks_directory || self.segments.iter().any(|segment| segment.has_postponed())
+    }
+
+    /// Whether its recovery has met corruption that only a checkpoint can keep, or that a repair needs the
+    /// files for.
+    pub(super) fn has_unrecorded_corruption(&self) -> bool {
+        self.has_diverged
+            || self.integrity.certain_end != self.recorded_certain_end
+            || (!self.integrity.is_sound() && self.has_postponed())
     }
 
     /// Notes that journal entries of this log may be lost here.
@@ -258,45 +275,34 @@ impl Recovering {
         self.segments.binary_search_by_key(&base, |segment| segment.base).ok().map(|at| &self.segments[at])
     }
 
-    /// Rewrites journalled bytes. A full disk is no error yet: a later entry may delete their segment, whose
-    /// space another file has taken since.
+    /// Rewrites journalled bytes. What a full disk refuses is postponed.
     fn restore(
         &mut self,
         files: &Arc<OpenFiles>,
         (base, position): (Offset, u64),
         bytes: &[u8],
     ) -> Result<(), LogError> {
-        match self.write(files, base, position, bytes) {
-            Err(LogError::Full { .. }) => self.unrestored = self.unrestored.max(Some(base)),
-            written => written?,
-        }
-        Ok(())
-    }
-
-    /// Fails unless all segments that the replay could not rewrite lie before the log start.
-    pub(super) fn check_restored(&self) -> Result<(), LogError> {
-        let Some(unrestored) = self.unrestored else { return Ok(()) };
-        let is_deleted =
-            self.segments.iter().any(|later| unrestored < later.base && later.base <= self.start);
-        if is_deleted { Ok(()) } else { Err(LogError::Full { path: self.dir.clone() }) }
-    }
-
-    fn write(
-        &mut self,
-        files: &Arc<OpenFiles>,
-        base: Offset,
-        position: u64,
-        bytes: &[u8],
-    ) -> Result<(), LogError> {
         let at = self.segments.partition_point(|segment| segment.base < base);
         if self.segment(base).is_none() {
-            let made = Segment::create(files, &self.dir, base).map_err(self.failed("make a segment in"))?;
-            // The index of a truncated segment with this base offset can outlive it.
-            made.remove_index().map_err(self.failed("remove an index of"))?;
+            let made = self.create_segment(files, base).map_err(self.failed("make a segment in"))?;
             self.segments.insert(at, Arc::new(made));
         }
 
-        self.segments[at].restore(position, bytes).map_err(self.failed("restore"))
+        self.segments[at].restore_or_postpone(position, bytes).map_err(self.failed("restore"))
+    }
+
+    fn create_segment(&self, files: &Arc<OpenFiles>, base: Offset) -> io::Result<Segment> {
+        if self.lacks_directory {
+            return Ok(Segment::without_file(files, &self.dir, base));
+        }
+
+        let made = match Segment::create(files, &self.dir, base) {
+            Err(error) if is_full(&error) => return Ok(Segment::without_file(files, &self.dir, base)),
+            made => made?,
+        };
+        // The index of a truncated segment with this base offset can outlive it.
+        made.remove_index()?;
+        Ok(made)
     }
 
     /// Records a batch at `location`, whose maximum timestamp is `time`.
@@ -333,7 +339,7 @@ impl Recovering {
         now: Timestamp,
     ) -> Result<(), LogError> {
         let failed = self.failed("truncate");
-        if let Some(active) = self.remove_after(location.0).map_err(&failed)? {
+        if let Some(active) = self.remove_after(location.0, Evidence::Truncated).map_err(&failed)? {
             // Even if it is short enough: a killed process leaves its truncation in the page cache, so the
             // next checkpoint has to sync it again.
             active.truncate(active.len().min(location.1)).map_err(&failed)?;
@@ -371,7 +377,7 @@ impl Recovering {
         self.start = self.start.max(offset);
         let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
         for segment in self.segments.drain(..removed) {
-            segment.remove().map_err(&failed)?;
+            segment.remove(Evidence::BeforeLogStart).map_err(&failed)?;
         }
 
         // A log that never flushes has no entries for the batches around its new start.
@@ -392,7 +398,7 @@ impl Recovering {
             // `offset` is missing. Otherwise they don't continue the log, and `finish` removes them.
             let unusable = self.segments.partition_point(|segment| segment.base <= offset);
             for segment in self.segments.drain(..unusable) {
-                segment.remove().map_err(&failed)?;
+                segment.remove(Evidence::BeforeLogStart).map_err(&failed)?;
             }
             self.begin_at(offset);
         }
@@ -451,7 +457,7 @@ impl Recovering {
                     self.has_scanned = true;
                     if !self.is_adopted {
                         // The batch may be in the page cache alone, and no sync would write it.
-                        segment.restore(position, &batch.to_bytes()).map_err(&failed)?;
+                        segment.restore_scanned(position, &batch.to_bytes()).map_err(&failed)?;
                     }
                     let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
                     self.note(&batch, (base, position), time, now);
@@ -474,9 +480,9 @@ impl Recovering {
     }
 
     /// Removes the segments after the one with this base offset, and returns that one.
-    fn remove_after(&mut self, base: Offset) -> io::Result<Option<&Arc<Segment>>> {
+    fn remove_after(&mut self, base: Offset, evidence: Evidence) -> io::Result<Option<&Arc<Segment>>> {
         while let Some(removed) = self.segments.pop_if(|segment| segment.base > base) {
-            removed.remove()?;
+            removed.remove(evidence)?;
         }
         Ok(self.segment(base))
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
 use loggos_protocol::ids::Offset;
-use loggos_storage::disk::read_lossy;
+use loggos_storage::disk::{read_lossy, read_lossy_once};
 
 use super::Segment;
 use crate::LogError;
@@ -40,17 +40,46 @@ impl Segment {
     pub(crate) fn follows(&self, expected: Offset, found: Offset) -> bool {
         found == expected || (expected < found && found.raw() <= self.gaps_before.load(Ordering::Relaxed))
     }
+}
 
-    /// Reads the first `len` bytes, which must hold the offsets up to `end`, and returns their holes.
+/// Reads a segment's batches with their checksums. What the disk can't read, or the file lacks, reads as
+/// zeros.
+pub(crate) struct Scanner<'a> {
+    segment: &'a Segment,
+    len: u64,
+    buffer: Bytes,
+    buffer_position: u64,
+    /// Whether a failed read is retried. The first that stays unreadable ends that, so a scan waits once.
+    retries: bool,
+    has_failed_read: bool,
+}
+
+impl<'a> Scanner<'a> {
+    /// A scanner of the segment's first `len` bytes.
+    pub(crate) const fn new(segment: &'a Segment, len: u64) -> Self {
+        Self { segment, len, buffer: Bytes::new(), buffer_position: 0, retries: true, has_failed_read: false }
+    }
+
+    /// Like [`Scanner::new`], for finding and reading holes, whose rereads have a back-off of their own.
+    pub(crate) fn without_retries(segment: &'a Segment, len: u64) -> Self {
+        Self { retries: false, ..Self::new(segment, len) }
+    }
+
+    /// Whether zeros have stood in for bytes that the disk couldn't read.
+    pub(crate) const fn has_failed_read(&self) -> bool {
+        self.has_failed_read
+    }
+
+    /// Reads all its bytes, which must hold the offsets up to `end`, and returns their holes.
     pub(crate) fn find_holes(
-        &self,
-        len: u64,
+        mut self,
         end: Offset,
         has_right_epoch: impl Fn(&BatchHeader) -> bool,
     ) -> io::Result<Vec<Hole>> {
+        let (segment, len) = (self.segment, self.len);
         let mut holes: Vec<Hole> = Vec::new();
         let mut add = |offsets: Range<Offset>, bytes: Range<u64>| match holes.last_mut() {
-            _ if bytes.is_empty() && self.follows(offsets.start, offsets.end) => {}
+            _ if bytes.is_empty() && segment.follows(offsets.start, offsets.end) => {}
             Some(last) if last.bytes.end == bytes.start => {
                 last.offsets.end = offsets.end;
                 last.bytes.end = bytes.end;
@@ -58,11 +87,10 @@ impl Segment {
             _ => holes.push(Hole { offsets, bytes }),
         };
 
-        let mut scanner = Scanner::new(self, len);
         let mut position = 0;
-        let mut expected = self.base;
+        let mut expected = segment.base;
         while expected < end
-            && let Some((at, batch)) = scanner.next_intact(position, expected..end)?
+            && let Some((at, batch)) = self.next_intact(position, expected..end)?
         {
             let header = &batch.header;
             debug_assert!(at >= position && header.base_offset >= expected, "a survey moves forward");
@@ -79,22 +107,6 @@ impl Segment {
         debug_assert!(holes.last().is_none_or(|last| last.bytes.end <= len), "holes lie within the segment");
         Ok(holes)
     }
-}
-
-/// Reads a segment's batches with their checksums. What the disk can't read, or the file lacks, reads as
-/// zeros.
-pub(crate) struct Scanner<'a> {
-    segment: &'a Segment,
-    len: u64,
-    buffer: Bytes,
-    buffer_position: u64,
-}
-
-impl<'a> Scanner<'a> {
-    /// A scanner of the segment's first `len` bytes.
-    pub(crate) const fn new(segment: &'a Segment, len: u64) -> Self {
-        Self { segment, len, buffer: Bytes::new(), buffer_position: 0 }
-    }
 
     /// Brings `count` bytes into the buffer and returns their range in it; `None` beyond the end.
     fn load(&mut self, position: u64, count: usize) -> io::Result<Option<Range<usize>>> {
@@ -106,13 +118,19 @@ impl<'a> Scanner<'a> {
         if position < self.buffer_position || end > self.buffer_position + self.buffer.len() as u64 {
             let mut bytes = vec![0; count.max(READ_BYTES).min((self.len - position) as usize)];
             let file = self.segment.file()?;
-            if let Err(error) = read_lossy(file.as_ref(), &mut bytes, position) {
-                if error.kind() != io::ErrorKind::UnexpectedEof {
-                    return Err(error);
+            let read = if self.retries { read_lossy } else { read_lossy_once };
+            let unreadable = match read(file.as_ref(), &mut bytes, position) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    let available = (file.len()?.saturating_sub(position) as usize).min(bytes.len());
+                    read(file.as_ref(), &mut bytes[..available], position)?
                 }
-                let available = (file.len()?.saturating_sub(position) as usize).min(bytes.len());
-                read_lossy(file.as_ref(), &mut bytes[..available], position)?;
+                outcome => outcome?,
+            };
+            if !unreadable.is_empty() {
+                self.retries = false;
+                self.has_failed_read = true;
             }
+
             self.buffer = bytes.into();
             self.buffer_position = position;
         }

@@ -15,6 +15,7 @@ use loggos_storage::disk::DiskFile;
 
 use super::Segment;
 use crate::index::{Index, IndexEntry, NotCached, is_before};
+use crate::removal::remove_metadata;
 
 /// How much is read at once among small batches. Of the first batch and after a large one, only a header is.
 const WALK_BYTES: usize = 32 << 10;
@@ -390,7 +391,7 @@ impl Segment {
         }
 
         if self.disk().exists(&self.index_path)? {
-            self.disk().remove_file(&self.index_path)?;
+            remove_metadata(self.disk(), &self.index_path)?;
         }
         let seals = stays_sealed && known.index.is_sealed();
         known.replace_by(fresh);

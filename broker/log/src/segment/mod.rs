@@ -6,6 +6,7 @@
 mod cleaned;
 mod holes;
 mod lookup;
+mod postponed;
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -20,17 +21,17 @@ use loggos_storage::contention::Device;
 use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full, is_out_of_descriptors};
 use loggos_sync::Mutex;
 
+pub(super) use crate::file_names::{INDEX_SUFFIX, LOG_SUFFIX};
 use crate::file_system_sync::FileSystemSync;
 use crate::index::Index;
 use crate::open_files::{OpenFiles, SegmentFile, Unsynced};
 use crate::policy::SegmentFacts;
+use crate::removal::{self, Evidence};
 use crate::throughput::ByteCount;
 pub(super) use cleaned::EmptyPairs;
 pub(super) use holes::{Hole, Scanner};
 pub(super) use lookup::{BatchPosition, Indexed, is_corruption};
 
-pub(super) const LOG_SUFFIX: &str = ".log";
-pub(super) const INDEX_SUFFIX: &str = ".index";
 /// Space is reserved ahead in steps of a segment's own size, between these bounds, so that a full disk shows
 /// at the append and a small log stays small.
 const RESERVE_MIN: u64 = 4 << 10;
@@ -41,6 +42,7 @@ const INDEX_EVERY: u64 = 4096;
 pub(super) struct Segment {
     pub base: Offset,
     file: Arc<SegmentFile>,
+    postponed: postponed::Postponed,
     pub(super) index_path: PathBuf,
     /// Whether the start has listed its directory without an index file, and so needn't look for one.
     pub lacked_index_file: bool,
@@ -169,6 +171,7 @@ impl Segment {
         Self {
             base,
             file: SegmentFile::new(Arc::clone(files), path, len),
+            postponed: postponed::Postponed::default(),
             reserved: AtomicU64::new(0),
             name_changes: AtomicU32::new(1),
             name_changes_synced: AtomicU32::new(0),
@@ -205,10 +208,6 @@ impl Segment {
 
     pub(super) fn disk(&self) -> &dyn Disk {
         self.file.disk().as_ref()
-    }
-
-    pub(super) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.file.open_to_read()?)
     }
 
     /// As [`OpenFiles::blocking`].
@@ -250,6 +249,10 @@ impl Segment {
 
     /// Replaces a file that was removed from outside by an empty one.
     pub(super) fn create_if_removed(&self) -> io::Result<()> {
+        if self.lacks_file() {
+            return Ok(());
+        }
+
         match self.file.open() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.file.create(),
             opened => opened.map(drop),
@@ -258,6 +261,7 @@ impl Segment {
 
     /// Appends one batch, header and payload side by side, at the end. On an error the file is as it was.
     pub(super) fn append(&self, piece: Piece<'_>, now: Timestamp, interval: u64) -> io::Result<u64> {
+        debug_assert!(!self.has_postponed(), "a log with postponed writes takes no appends");
         self.file.check()?;
         let file = self.file.open_to_write()?;
         let position = self.len();
@@ -361,8 +365,13 @@ impl Segment {
         known.is_timed = is_timed;
     }
 
-    /// Makes the segment final: nothing is appended any more.
+    /// Makes the segment final: nothing is appended any more. This needs no space, because only a closed
+    /// segment can be deleted. An index that a full disk refuses stays in memory, and a start rebuilds it.
     pub(super) fn seal(&self) -> io::Result<()> {
+        if self.has_postponed() {
+            return Ok(());
+        }
+
         let file = self.file()?;
         self.file.check()?;
         self.drain()?;
@@ -374,7 +383,8 @@ impl Segment {
 
         let sealed = self.index.lock().index.seal(self.disk(), self.len());
         match sealed {
-            Err(error) if !is_full(&error) && !is_out_of_descriptors(&error) => {
+            Err(error) if is_full(&error) => Ok(()),
+            Err(error) if !is_out_of_descriptors(&error) => {
                 let path = self.index_path.display();
                 tracing::warn!(%error, %path, "can't seal an index; rebuilding it from its segment");
                 self.rebuild_index(INDEX_EVERY)?;
@@ -387,6 +397,7 @@ impl Segment {
     /// Writes the index entries that only memory has, and all else that isn't on the disk, and waits for it:
     /// everything but the sync. Returns how many of its bytes that were.
     pub(super) fn write_out(&self) -> io::Result<u64> {
+        self.check_complete()?;
         self.store_index()?;
         self.file.write_out()
     }
@@ -410,7 +421,7 @@ impl Segment {
 
     /// Before a sync of the file system: what that will cover. `None` if it needs a sync of its own.
     pub(super) fn begin_shared_sync(&self, file_system: &FileSystemSync) -> Option<SharedSync> {
-        if !self.file.is_covered_by(file_system) {
+        if self.has_postponed() || !self.file.is_covered_by(file_system) {
             return None;
         }
 
@@ -437,7 +448,7 @@ impl Segment {
 
     /// Whether the byte at `position` is synced, so that the page cache may drop it.
     pub(super) fn is_synced_at(&self, position: u64) -> bool {
-        position < self.file.synced_len()
+        position < self.file.synced_len() && !self.has_postponed()
     }
 
     pub(super) fn synced_len(&self) -> u64 {
@@ -445,7 +456,7 @@ impl Segment {
     }
 
     pub(super) fn is_dirty(&self) -> bool {
-        !self.is_named() || self.file.is_unsynced()
+        !self.is_named() || self.file.is_unsynced() || self.has_postponed()
     }
 
     pub(super) fn start_writeback(&self) {
@@ -463,6 +474,12 @@ impl Segment {
 
     /// Makes its bytes and its name durable. Returns whether that took a sync of its directory.
     pub(super) fn sync(&self) -> io::Result<bool> {
+        self.check_complete()?;
+        self.sync_written()
+    }
+
+    /// As [`Segment::sync`], without the postponed writes.
+    pub(super) fn sync_written(&self) -> io::Result<bool> {
         self.file.sync()?;
 
         // Read before the sync, which may miss a later change.
@@ -537,7 +554,7 @@ impl Segment {
     /// Truncates the file at `position`, without updating the index.
     pub(super) fn truncate(&self, position: u64) -> io::Result<()> {
         self.index.lock().truncations += 1;
-        self.file.truncate(position)?;
+        self.truncate_bytes(position)?;
 
         self.empty_pairs.lock().truncate(position);
         self.holes.lock().retain(|hole| hole.bytes.start < position);
@@ -550,21 +567,17 @@ impl Segment {
     /// Removes an index file that may describe truncated batches. The next sync makes that durable.
     pub(super) fn remove_index(&self) -> io::Result<()> {
         self.neighbours_changed();
-        match self.disk().remove_file(&self.index_path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        removal::remove_metadata(self.disk(), &self.index_path)
     }
 
     /// Removes its files. Readers that have them open can continue.
-    pub(super) fn remove(&self) -> io::Result<()> {
-        for path in [self.path(), &self.index_path] {
-            match self.disk().remove_file(path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+    pub(super) fn remove(&self, evidence: Evidence) -> io::Result<()> {
+        if self.lacks_file() {
+            return Ok(());
         }
-        Ok(())
+
+        removal::remove_records(self.disk(), self.path(), evidence)?;
+        removal::remove_metadata(self.disk(), &self.index_path)
     }
 }
 

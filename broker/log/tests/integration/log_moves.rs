@@ -95,10 +95,13 @@ fn every_copy_that_a_crash_leaves_of_a_moving_log_is_whole() {
 
             let crash_at = disks[victim].steps() + step;
             disks[victim].set_faults(Faults { crash_at: Some(crash_at), ..Faults::default() });
-            let is_moved = future.complete().and_then(|_| source.delete(&[log])).is_ok();
+            let is_moved = future
+                .complete()
+                .and_then(|_| source.delete(&[log], loggos_log::Evidence::HeldLocally))
+                .is_ok();
 
             let dirs = disks.each_ref().map(|disk| open(&disk.after_crash(step, Faults::default())));
-            dirs[1].discard_futures().expect("removed");
+            dirs[1].discard_futures(|_, _| true).expect("removed");
             let copies: Vec<_> = dirs.iter().flat_map(LogDir::logs).collect();
             assert!(!copies.is_empty() && (!is_moved || dirs[0].is_empty()), "step {step}");
             for copy in copies {

@@ -148,9 +148,9 @@ impl Client {
                 let delete = || log.retention().delete_records_before(Offset::new(start));
                 self.change(process, Some(content.starting_at(start)), delete)?;
             }
-            Operation::DeleteTopic => {
-                self.change(process, None, || process.dir.delete(std::slice::from_ref(&log)))?
-            }
+            Operation::DeleteTopic => self.change(process, None, || {
+                process.dir.delete(std::slice::from_ref(&log), loggos_log::Evidence::TopicDeleted)
+            })?,
             Operation::AlterConfig => log.set_config(plan::topic_config(&mut self.rng)),
             Operation::Checkpoint => process.retry(|| process.dir.checkpoint())?,
             Operation::Idle => sleep(plan::delay(&mut self.rng)),

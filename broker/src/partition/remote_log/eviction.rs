@@ -95,7 +95,7 @@ impl RemoteLog {
         let upto = self.before_losses(self.evictable_end());
         let hole = self.log.integrity().holes().into_iter().rfind(|hole| hole.start < upto);
         let Some(hole) = hole else { return Ok(false) };
-        if self.log.compaction().is_compacted() {
+        if self.log.compaction().is_compacted() || !self.log.repairer().confirm_holes()? {
             return Ok(false);
         }
 

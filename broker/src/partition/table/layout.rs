@@ -14,6 +14,7 @@ use crate::log_dirs::placement::{Candidate, Placement};
 use crate::log_dirs::{Directory, LogDirs, PartitionKey};
 use crate::metadata::{PartitionView, View};
 use crate::partition::changes::{ChangedTopic, changed_topics};
+use crate::partition::creation::adoptable_strays;
 
 #[derive(Default)]
 pub(super) struct Layout {
@@ -80,13 +81,34 @@ impl Table {
             layout.leaving.retain(|key| !self.is_assigned(view, key.0, key.1));
 
             let candidates = self.candidates();
-            for (key, _) in self.mine(&changed) {
-                if !layout.withholds(key) {
-                    layout.placement.place(key, &view.names[&key.0], &candidates);
+            for (key, state) in self.mine(&changed) {
+                if layout.withholds(key) || layout.placement.home(key).is_some() {
+                    continue;
+                }
+                match self.directory_with_stray(key, state, &candidates) {
+                    Some(dir) => layout.placement.insert(key, dir),
+                    None => layout.placement.place(key, &view.names[&key.0], &candidates),
                 }
             }
         }
         (Arc::clone(view), self.configs())
+    }
+
+    /// The directory whose stray has the most of a replica, which it is then to adopt. A replica that is not
+    /// needed for a leader is rather copied anew than put on an unfit disk.
+    fn directory_with_stray(
+        &self,
+        key: PartitionKey,
+        state: &PartitionView,
+        candidates: &[Candidate],
+    ) -> Option<usize> {
+        let may_lead = self.is_electable(state) || state.awaited.contains_key(&self.me);
+        let is_fit =
+            |dir: &&Arc<Directory>| !candidates[dir.index].is_sick && !candidates[dir.index].is_cordoned;
+        let strays = self.dirs.open.iter().filter(|dir| may_lead || is_fit(dir)).flat_map(|dir| {
+            adoptable_strays(dir, key, may_lead).into_iter().map(|stray| (stray.extent(), dir.index))
+        });
+        strays.max().map(|(_, dir)| dir)
     }
 
     fn mine<'a>(

@@ -28,7 +28,7 @@ use super::producer_pauses::ProducerPauses;
 use super::replication::Role;
 use super::retention::expiry_time;
 use crate::config::BrokerConfig;
-use crate::log::Log;
+use crate::log::{Evidence, Log};
 use crate::log_dirs::{Directory, LogDirs, severity};
 use crate::metadata::View;
 use layout::Layout;
@@ -48,9 +48,7 @@ struct Shelf {
     /// Topics with a log that could not be created yet.
     uncreated: Mutex<BTreeSet<TopicId>>,
     /// The logs of deleted replicas, until the journal has had room for their deletion.
-    undeleted: Mutex<Vec<Arc<Log>>>,
-    /// Stray replicas that could not be set aside yet.
-    strays: Mutex<Vec<Arc<Log>>>,
+    undeleted: Mutex<Vec<(Arc<Log>, Evidence)>>,
 }
 
 /// What a directory has last applied completely.
@@ -338,9 +336,8 @@ impl Table {
     }
 
     /// Applies retention to partitions whose holds are known. Waits for the disk.
-    pub fn expire(&self, dir: &Directory, partitions: Vec<Arc<Partition>>) {
+    pub fn expire(&self, partitions: Vec<Arc<Partition>>) {
         let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
-        dir.expire_strays(expiry_time());
 
         let mut blocked = Vec::new();
         for partition in partitions.into_iter().filter(|partition| !partition.is_closed()) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicName};
 
 use super::Table;
-use crate::log::{Log, LogError};
+use crate::log::{Evidence, Log, LogError};
 use crate::log_dirs::{Directory, PartitionKey};
 use crate::partition::Partition;
 
@@ -132,7 +132,7 @@ impl Table {
     pub(crate) fn finish_switch(&self, closed: &Partition, copy: &Arc<Log>) -> Result<LeaderEpoch, LogError> {
         let key = closed.key();
         let source = self.dirs.of(closed.log());
-        if let Err(error) = source.delete(std::slice::from_ref(closed.log())) {
+        if let Err(error) = source.delete(std::slice::from_ref(closed.log()), Evidence::HeldLocally) {
             self.update_offline(&[key]);
             return Err(error);
         }

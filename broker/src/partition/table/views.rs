@@ -10,13 +10,20 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
 
 use super::{Applied, Table};
 use crate::config::{BrokerConfig, ThrottledReplicas, TopicConfig};
-use crate::log::{Log, LogError, LogId};
+use crate::log::{Evidence, Log, LogError, LogId};
 use crate::log_dirs::Directory;
 use crate::metadata::{PartitionView, TopicView, View};
 use crate::partition::Partition;
 use crate::partition::changes::{ChangedTopic, changed_topics};
-use crate::partition::creation::open_or_create;
+use crate::partition::creation::{MissingLog, open_or_create};
 use crate::partition::replication::Role;
+
+/// The closed log of a replica that is no longer this broker's.
+struct Unassigned {
+    log: Arc<Log>,
+    /// Whether the replica has led, or a leader has confirmed its records, since the log was opened.
+    has_leaders_history: bool,
+}
 
 impl Table {
     /// Applies `view` to one log directory after the other.
@@ -51,8 +58,8 @@ impl Table {
         self.update(dir, &changed);
 
         // Deletions precede creations, because a new topic of the same name uses the same directories.
-        self.delete(dir, unassigned, &last, view)?;
-        dir.set_aside(&mut shelf.strays.lock())?;
+        self.give_up(dir, unassigned, &last, view)?;
+        dir.settle_origin();
         self.create_missing(dir, changed)?;
         self.release_deleted(dir);
         self.update_offline(&[]);
@@ -76,28 +83,11 @@ impl Table {
             return;
         }
 
-        let freed = dir.set_aside(&mut shelf.strays.lock());
-        if let Err(error) = freed.and_then(|()| self.create_missing(dir, topics)) {
+        // A stray that could not be moved may have one of their paths.
+        dir.set_aside(&[]);
+        if let Err(error) = self.create_missing(dir, topics) {
             tracing::warn!(%error, "can't create partition logs; retrying");
             shelf.uncreated.lock().extend(uncreated);
-        }
-    }
-
-    /// Deletes the strays of topics that users have deleted, also those that a full disk has kept from being
-    /// set aside. Waits for the disk.
-    pub fn delete_strays_of(&self, dir: &Directory, deleted: &[TopicId]) {
-        let shelf = &self.shelves[dir.index];
-        let _applying = shelf.applying.lock();
-        dir.delete_strays_of(deleted);
-
-        let mut strays = shelf.strays.lock();
-        let is_deleted = |log: &Arc<Log>| deleted.contains(&log.id().topic_id);
-        let logs: Vec<_> = strays.iter().filter(|log| is_deleted(log)).cloned().collect();
-        match dir.delete(&logs) {
-            Ok(()) => strays.retain(|log| !is_deleted(log)),
-            Err(error) => {
-                tracing::warn!(%error, "can't delete the stray replicas of deleted topics; retrying")
-            }
         }
     }
 
@@ -115,7 +105,8 @@ impl Table {
         let mut unassigned = Vec::new();
         for of_topic in recovered.chunk_by(|a, b| a.0 == b.0) {
             let lost = of_topic.iter().filter(|(topic, id)| !self.is_assigned(&view, *topic, *id));
-            unassigned.extend(lost.filter_map(|(topic, id)| dir.log(*topic, *id)));
+            let logs = lost.filter_map(|(topic, id)| dir.log(*topic, *id));
+            unassigned.extend(logs.map(|log| Unassigned { log, has_leaders_history: false }));
             if let Some(topic) = view.topic_by_id(of_topic[0].0) {
                 let partitions = of_topic.iter().filter_map(|(_, id)| topic.partitions.get_key_value(id));
                 topics.push(ChangedTopic { topic, partitions: partitions.collect() });
@@ -124,8 +115,7 @@ impl Table {
 
         self.create_missing(dir, topics)?;
         self.update_offline(recovered);
-        self.delete(dir, unassigned, &view, &view)?;
-        dir.set_aside(&mut shelf.strays.lock())
+        self.give_up(dir, unassigned, &view, &view)
     }
 
     /// Serves a log that has moved to `dir`, and whose last replica had a role in the epoch `ended`.
@@ -143,9 +133,12 @@ impl Table {
             applied.configs = None;
         }
 
-        let Some(topic) = view.topic_by_id(*topic_id) else { return self.set_aside_moved(dir, log) };
-        let Some(state) = topic.partitions.get(id).filter(|state| self.is_mine(state)) else {
-            return self.set_aside_moved(dir, log);
+        let topic = view.topic_by_id(*topic_id);
+        let state = topic.and_then(|topic| topic.partitions.get(id)).filter(|state| self.is_mine(state));
+        let Some((topic, state)) = topic.zip(state) else {
+            // It was unassigned during its switch.
+            dir.set_aside(std::slice::from_ref(log));
+            return;
         };
 
         let config = topic_config(topic, &self.configs());
@@ -156,15 +149,12 @@ impl Table {
         self.update_offline(&[]);
     }
 
-    /// For a replica that was unassigned during its switch. The next view retries what fails.
-    fn set_aside_moved(&self, dir: &Directory, log: &Arc<Log>) {
-        let mut strays = self.shelves[dir.index].strays.lock();
-        strays.push(Arc::clone(log));
-        let _ = dir.set_aside(&mut strays);
-    }
-
     pub(super) fn is_mine(&self, partition: &PartitionView) -> bool {
         partition.replicas.contains(&self.me)
+    }
+
+    pub(super) fn is_electable(&self, partition: &PartitionView) -> bool {
+        partition.isr.contains(&self.me) || partition.elr.replicas.contains(&self.me)
     }
 
     pub(crate) fn is_assigned(&self, view: &View, topic: TopicId, partition: PartitionId) -> bool {
@@ -188,9 +178,8 @@ impl Table {
             return false;
         }
 
-        // The directory may know the awaited incarnation, and would then vouch for an empty log.
-        let is_awaited = self.dirs.is_shared && state.awaited.contains_key(&self.me);
-        !is_awaited || dir.holds(topic, id)
+        // The directory may know the awaited incarnation, and a new log would then pass for the awaited one.
+        !state.awaited.contains_key(&self.me) || dir.holds(topic, id)
     }
 
     /// Opens or creates the missing replicas of `topics`, and notes the topics for which that failed.
@@ -203,7 +192,12 @@ impl Table {
                     && self.get_by_id(topic.id, **id).is_none()
                     && self.may_open(dir, (topic.id, **id), one)
             });
-            missing.extend(partitions.iter().map(|(id, _)| (topic.id, topic.name.clone(), **id)));
+            missing.extend(partitions.iter().map(|(id, state)| MissingLog {
+                topic_id: topic.id,
+                topic: topic.name.clone(),
+                partition: **id,
+                may_lead: self.is_electable(state),
+            }));
             !partitions.is_empty()
         });
         if missing.is_empty() {
@@ -298,7 +292,7 @@ impl Table {
         dir: &Directory,
         replaced: Option<&[ChangedTopic<'_>]>,
         view: &View,
-    ) -> Vec<Arc<Log>> {
+    ) -> Vec<Unassigned> {
         let mut lost = if replaced.is_some() { Vec::new() } else { dir.deferred() };
         for ChangedTopic { topic, partitions } in replaced.unwrap_or_default() {
             lost.extend(
@@ -319,37 +313,66 @@ impl Table {
         // The copy of a replica that is switching to this directory is left to its mover.
         logs.retain(|log| self.is_home(dir, (log.id().topic_id, log.id().partition)));
 
-        let closed: Vec<_> = logs.iter().filter_map(|log| self.take(log.id())).collect();
-        closed.iter().for_each(|partition| partition.close());
+        let mut closed = Vec::new();
+        let mut unassigned = Vec::new();
+        for log in logs {
+            let partition = self.take(log.id());
+            let is_confirmed =
+                partition.as_ref().is_some_and(|one| one.replica.high_watermark() > log.log_start());
+            partition.iter().for_each(|partition| partition.close());
+            closed.extend(partition);
+            unassigned.push(Unassigned { has_leaders_history: is_confirmed || log.size() == 0, log });
+        }
         self.subscribers.publish(&closed);
-        logs
+        unassigned
     }
 
-    /// Deletes the logs of unassigned replicas, or queues them to be set aside as strays.
+    /// Deletes the logs of unassigned replicas for which there is evidence, and sets the others aside.
     ///
-    /// Records are deleted only where this broker has seen the replica go, between two views of one
-    /// connection. A replica that is merely absent from a view proves nothing, since the registry may have
-    /// lost data. Its log becomes a stray, unless it is empty.
-    fn delete(&self, dir: &Directory, logs: Vec<Arc<Log>>, last: &View, view: &View) -> Result<(), LogError> {
+    /// Between two views of one connection, only a deletion removes a topic. A reassignment removes a replica
+    /// only once the others are in sync with the leader, and so have all committed records of the leader's
+    /// history. A replica that is merely absent from a view proves nothing, since the registry may be an
+    /// older one.
+    fn give_up(
+        &self,
+        dir: &Directory,
+        unassigned: Vec<Unassigned>,
+        last: &View,
+        view: &View,
+    ) -> Result<(), LogError> {
         let shelf = &self.shelves[dir.index];
         debug_assert!(shelf.applying.is_locked(), "replicas are deleted while another view can be applied");
-        debug_assert!(
-            logs.iter().all(|log| !self.is_assigned(view, log.id().topic_id, log.id().partition)),
-            "an assigned replica is deleted"
-        );
 
         let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
-        let (deleted, strays): (Vec<_>, Vec<_>) = logs.into_iter().partition(|log| {
-            (is_watched && self.is_assigned(last, log.id().topic_id, log.id().partition)) || log.size() == 0
-        });
-        shelf.strays.lock().extend(strays);
-        for LogId { topic, topic_id, partition, .. } in deleted.iter().map(|log| log.id()) {
-            tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
+        let mut undeleted = shelf.undeleted.lock();
+        let mut strays = Vec::new();
+        for Unassigned { log, has_leaders_history } in unassigned {
+            let LogId { topic, topic_id, partition, .. } = log.id();
+            debug_assert!(!self.is_assigned(view, *topic_id, *partition), "an assigned replica is given up");
+
+            let evidence = match view.topic_by_id(*topic_id) {
+                _ if !is_watched || !self.is_assigned(last, *topic_id, *partition) => None,
+                None => Some(Evidence::TopicDeleted),
+                Some(_) => has_leaders_history.then_some(Evidence::HeldByReplicas),
+            };
+            match evidence {
+                Some(evidence) => {
+                    tracing::info!(%topic, %topic_id, %partition, ?evidence, "a replica is deleted");
+                    undeleted.push((log, evidence));
+                }
+                None => strays.push(log),
+            }
         }
 
-        let mut undeleted = shelf.undeleted.lock();
-        undeleted.extend(deleted);
-        dir.delete(&undeleted)?;
+        // Deletions go first, because the strays' checkpoint may need the space.
+        undeleted.sort_by_key(|(_, evidence)| *evidence == Evidence::TopicDeleted);
+        let deleted = undeleted.chunk_by(|a, b| a.1 == b.1).try_for_each(|alike| {
+            let logs: Vec<_> = alike.iter().map(|(log, _)| Arc::clone(log)).collect();
+            dir.delete(&logs, alike[0].1)
+        });
+        dir.set_aside(&strays);
+
+        deleted?;
         undeleted.clear();
         Ok(())
     }
@@ -557,7 +580,7 @@ mod tests {
         state.state_version = Some(1);
         std::thread::scope(|scope| {
             // The deletion needs this lock.
-            let (_blocked, applied) = (table.shelves[0].strays.lock(), table.applied());
+            let (_blocked, applied) = (table.shelves[0].undeleted.lock(), table.applied());
             scope.spawn(|| table.apply(&Arc::new(elected)).expect("applied"));
             let deadline = Instant::now() + std::time::Duration::from_secs(60);
             while !applied.has_changed().expect("the table exists") {

@@ -27,8 +27,9 @@ const DIAGNOSE_AFTER: Duration = Duration::from_secs(1);
 const RAISED_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// Pauses between attempts to replace an expired session.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The pause after a session in a foreign tree, and how often that is logged.
-const MISMATCH_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a session in a foreign tree, and how often that is logged. The pause is long because the
+/// ZooKeeper library logs five lines for each session that it opens and closes.
+const MISMATCH_PAUSE: Duration = Duration::from_secs(4);
 const MISMATCH_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a disconnected session may still reconnect once a new one could be opened. It covers the
 /// library's backoff.

@@ -45,6 +45,9 @@ impl Disk for FsDisk {
             .write(!mode.read_only)
             .create(mode.create)
             .truncate(mode.truncate && !mode.unshared);
+        if let Some(permissions) = mode.permissions {
+            options.create_new(true).mode(permissions);
+        }
         if mode.direct {
             options.custom_flags(platform::durable_direct_flags()?);
         }

@@ -2,9 +2,11 @@
 //! `tests/disk-sim` can crash at any write and show what would be left.
 
 mod fs;
+mod replace;
+mod retry;
 
 use std::fmt::Debug;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write};
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
@@ -12,6 +14,8 @@ use std::sync::Arc;
 
 pub use fs::{FsDisk, direct_write_fallbacks};
 pub use loggos_platform::file::is_unreadable;
+pub use replace::ReplaceOptions;
+pub use retry::{read_lossy, retry_read};
 use rustix::io::Errno;
 
 use crate::contention::Device;
@@ -27,6 +31,9 @@ pub struct OpenMode {
     pub direct: bool,
     /// Fail with `TooManyLinks`, and change nothing, if the file has a second name.
     pub unshared: bool,
+    /// Create the file with these permissions, less the umask. `AlreadyExists` if its name is taken, since
+    /// that file would keep its own.
+    pub permissions: Option<u32>,
 }
 
 /// The alignment of direct I/O in bytes, which every disk accepts. A page of memory may be larger.
@@ -54,12 +61,15 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// Fills `buffer` from `position`, with zeros for the pages that the disk can't read. Returns the ranges of
-/// those in `buffer`.
+/// Like [`read_lossy`], without a retry.
 ///
 /// # Errors
 /// Any other of the disk's.
-pub fn read_lossy(file: &dyn DiskFile, buffer: &mut [u8], position: u64) -> io::Result<Vec<Range<usize>>> {
+pub fn read_lossy_once(
+    file: &dyn DiskFile,
+    buffer: &mut [u8],
+    position: u64,
+) -> io::Result<Vec<Range<usize>>> {
     match file.read_exact_at(buffer, position) {
         Err(error) if is_unreadable(&error) => {}
         read => return read.map(|()| Vec::new()),
@@ -127,6 +137,21 @@ pub trait Disk: Debug + Send + Sync {
     }
     /// Renames a file or directory, replacing a file of that name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Creates or replaces a file, atomically and durably: after a crash or an error it is either as before,
+    /// or has all of `bytes`. Either may leave `<path>.new` behind, which the next call overwrites. Callers
+    /// don't replace one file from two threads at once.
+    fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.replace_with(path, ReplaceOptions::default(), &mut |file| file.write_all(bytes))
+    }
+    /// Like [`Disk::replace`], with the bytes that `write` writes. Its writer has no buffer.
+    fn replace_with(
+        &self,
+        path: &Path,
+        options: ReplaceOptions<'_>,
+        write: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        replace::replace(self, path, options, write)
+    }
     /// Gives the file at `from` a second name; `AlreadyExists` if that is taken.
     fn hard_link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
@@ -189,6 +214,10 @@ pub trait DiskFile: Debug + Send + Sync {
             }
         }
         Ok(())
+    }
+    /// [`DiskFile::read_exact_at`] under [`retry_read`], for callers that take unreadable bytes for lost.
+    fn read_exact_with_retries(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
+        retry_read(self, || self.read_exact_at(buffer, position))
     }
     /// Writes all of `parts`, one after the other, at `position`. On an error any part of it may have been
     /// written.

@@ -57,7 +57,11 @@ pub(super) fn rewrite(
 ) -> io::Result<()> {
     let file = disk.open(path, OpenMode::default())?;
     let mut bytes = vec![0; len];
-    read_lossy(file.as_ref(), &mut bytes, position)?;
+    if !read_lossy(file.as_ref(), &mut bytes, position)?.is_empty() {
+        // Zeros must not replace a group that may be intact. It has left the page cache, so no rewrite helps.
+        return file.sync_data();
+    }
+
     let full = match write_durably(file.as_ref(), &bytes, position, true, reserve) {
         Err(error) if is_full(&error) => error,
         rewritten => return rewritten,

@@ -6,12 +6,12 @@
 //! ```
 //! Versions up to 0.3.0 write and read only the id. Whatever is missing or corrupt is found from the files.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::Path;
 
 use super::content::{PLAIN_EXCESS, number_of, path, read};
 use super::{JournalError, JournalOptions, Space, block};
-use crate::disk::{DIRECT_ALIGNMENT, DirEntry, Disk, OpenMode, is_full, is_unreadable};
+use crate::disk::{DIRECT_ALIGNMENT, DirEntry, Disk, OpenMode, is_full, is_unreadable, retry_read};
 
 pub(super) const ID_FILE: &str = "journal.id";
 const PAGE: u64 = DIRECT_ALIGNMENT as u64;
@@ -100,12 +100,7 @@ impl Layout {
             bytes.extend_from_slice(&crc32fast::hash(field).to_be_bytes());
         }
 
-        let temporary = dir.join("journal.id.new");
-        let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        file.write_all_at(&[IoSlice::new(&bytes)], 0)?;
-        file.sync_data()?;
-        disk.rename(&temporary, &dir.join(ID_FILE))?;
-        disk.sync_dir(dir)
+        disk.replace(&dir.join(ID_FILE), &bytes)
     }
 }
 
@@ -184,7 +179,7 @@ fn read_stored(disk: &dyn Disk, path: &Path) -> io::Result<Stored> {
 
     let file = disk.open(path, OpenMode { read_only: true, ..OpenMode::default() })?;
     let mut buffer = [0; 20];
-    let len = match file.read_at(&mut buffer, 0) {
+    let len = match retry_read(file.as_ref(), || file.read_at(&mut buffer, 0)) {
         Err(error) if is_unreadable(&error) => 0,
         read => read?,
     };

@@ -2,60 +2,32 @@
 //!
 //! Every change is on disk before it is visible, so a server that restarts is never more open than it was.
 
-use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use super::credentials::Credentials;
 use super::error::TrustError;
 use super::exchange_key::ExchangeKey;
-use super::files::{AUTHORITY_FILE, SECRET_FILE, STATE_FILE, write_private, write_public};
+use super::files::{Found, SecurityFiles};
 use super::notice::Notice;
 use super::policy::{Mode, Policy};
 use super::secret::ClusterSecret;
+use super::state::{PeerTls, SecretOrigin, Stored};
 
 /// The most notices of failed logins that wait. Changes of the policy have as many again, so that none is
 /// crowded out.
 const NOTICES_MAX: usize = 1024;
 
-/// How far a server is in the change to mutual TLS on the peer ports. It only moves forward.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum PeerTls {
-    /// It connects without TLS: some server may lack the secret.
-    #[default]
-    Off,
-    /// It connects with TLS, and still accepts plain connections.
-    Outgoing,
-    /// It accepts only TLS.
-    Required,
-}
-
-/// How a server got its secret.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum SecretOrigin {
-    /// From the operator. The server never gives it to another.
-    #[default]
-    Supplied,
-    /// It made the secret itself.
-    Generated,
-    /// From another server.
-    Received,
-}
-
 /// The security options of a server.
 #[derive(Clone, Debug, Default)]
 pub struct TrustOptions {
-    /// The data directory; `None` stores nothing.
-    pub data_dir: Option<PathBuf>,
+    /// The files of the data directory; `None` stores nothing.
+    pub files: Option<SecurityFiles>,
     /// The secret for a data directory that has none.
     pub secret_file: Option<PathBuf>,
     /// The client properties for an external ZooKeeper.
@@ -71,20 +43,13 @@ pub struct TrustOptions {
     pub names: Vec<String>,
 }
 
-/// The content of the state file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Stored {
-    epoch: u64,
-    mode: Mode,
-    peer_tls: PeerTls,
-    origin: SecretOrigin,
-}
-
 #[derive(Clone, Debug, Default)]
 struct Current {
     stored: Stored,
     credentials: Option<Arc<Credentials>>,
     peer_credentials: Option<Arc<Credentials>>,
+    /// See [`Found::is_secret_moving`].
+    is_secret_moving: bool,
 }
 
 #[derive(Debug, Default)]
@@ -111,9 +76,9 @@ impl Trust {
     /// Reads the data directory, and stores a supplied secret there.
     pub fn open(options: TrustOptions) -> Result<Self, TrustError> {
         let supplied = options.secret_file.as_deref().map(ClusterSecret::read).transpose()?;
-        let (mut stored, own) = match options.data_dir.as_deref() {
-            Some(dir) => read_directory(dir)?,
-            None => (Stored::default(), None),
+        let Found { mut stored, secret: own, is_secret_moving } = match &options.files {
+            Some(files) => files.open()?,
+            None => Found::default(),
         };
         if stored.mode == Mode::Local
             && (options.is_exposed || options.secure || own.is_some() || supplied.is_some())
@@ -137,7 +102,7 @@ impl Trust {
         }
 
         let trust = Self(Arc::new(Shared { options, ..Shared::default() }));
-        let state = trust.state_of(stored, own)?;
+        let state = Current { is_secret_moving, ..trust.state_of(stored, own)? };
         trust.write_authority(&state);
         trust.publish(state);
 
@@ -289,7 +254,7 @@ impl Trust {
             stored.peer_tls = PeerTls::Required;
         }
 
-        let new_secret = secret.filter(|secret| Some(secret) != old_secret);
+        let new_secret = secret.as_ref().filter(|secret| Some(*secret) != old_secret);
         if stored == before.stored && new_secret.is_none() {
             return Ok(());
         }
@@ -298,17 +263,24 @@ impl Trust {
         let notice = match old_secret {
             Some(old) if is_policy_change => Some(Notice::PolicyChanged {
                 modes: [before.stored.mode, stored.mode],
-                secrets: [old, new_secret.as_ref().unwrap_or(old)].map(ClusterSecret::describe),
+                secrets: [old, new_secret.unwrap_or(old)].map(ClusterSecret::describe),
             }),
             _ => None,
         };
 
-        // The mode goes first: a crash between the two files must not leave the secret on an open server.
-        self.write(STATE_FILE, &serde_json::to_vec(&stored).expect("the state is valid JSON"))?;
-        let mut state = Current { stored, ..before };
+        let mut is_secret_moving = false;
+        if let Some(files) = &self.0.options.files {
+            match &secret {
+                Some(secret) if new_secret.is_some() || before.is_secret_moving => {
+                    is_secret_moving = files.write_state_and_secret(stored, secret)?;
+                }
+                _ => files.write_state(stored)?,
+            }
+        }
+
+        let mut state = Current { stored, is_secret_moving, ..before };
         if let Some(secret) = new_secret {
-            self.write(SECRET_FILE, secret.to_text().as_bytes())?;
-            state = self.state_of(stored, Some(secret))?;
+            state = Current { is_secret_moving, ..self.state_of(stored, Some(secret.clone()))? };
             self.write_authority(&state);
         }
 
@@ -329,7 +301,7 @@ impl Trust {
         let Some(secret) = secret else { return Ok(Current { stored, ..Current::default() }) };
         let peer_credentials = Some(Arc::new(Credentials::new(secret.for_witness(), &[])?));
         let credentials = Some(Arc::new(Credentials::new(secret, &self.0.options.names)?));
-        Ok(Current { stored, credentials, peer_credentials })
+        Ok(Current { stored, credentials, peer_credentials, is_secret_moving: false })
     }
 
     fn publish(&self, state: Current) {
@@ -339,44 +311,11 @@ impl Trust {
         self.0.changes.send_replace(());
     }
 
-    fn write(&self, name: &str, bytes: &[u8]) -> Result<(), TrustError> {
-        let Some(path) = self.0.options.data_dir.as_ref().map(|dir| dir.join(name)) else { return Ok(()) };
-        write_private(&path, bytes).map_err(|error| TrustError::file(&path, error))
-    }
-
-    /// The server doesn't need this file, so a full disk doesn't stop its start. An equivalent file is kept,
-    /// for tools that watch it.
     fn write_authority(&self, state: &Current) {
-        let Some(dir) = &self.0.options.data_dir else { return };
-        let Some(credentials) = &state.credentials else { return };
-        let path = dir.join(AUTHORITY_FILE);
-        if std::fs::read(&path).is_ok_and(|pem| credentials.authority().is_in(&pem)) {
-            return;
-        }
-
-        if let Err(error) = write_public(&path, credentials.authority().pem().as_bytes()) {
-            tracing::warn!(%error, "can't write {AUTHORITY_FILE} in the data directory; the next start tries again");
+        if let Some(files) = &self.0.options.files
+            && let Some(credentials) = &state.credentials
+        {
+            files.write_authority(credentials.authority());
         }
     }
-}
-
-fn read_directory(dir: &Path) -> Result<(Stored, Option<ClusterSecret>), TrustError> {
-    let state = dir.join(STATE_FILE);
-    let secret = dir.join(SECRET_FILE);
-    let stored = match std::fs::read(&state) {
-        Ok(bytes) => {
-            serde_json::from_slice(&bytes).map_err(|error| TrustError::State { path: state, error })?
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => Stored::default(),
-        Err(error) => return Err(TrustError::file(&state, error)),
-    };
-
-    match secret.metadata() {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok((stored, None)),
-        Ok(metadata) if metadata.permissions().mode() & 0o004 != 0 => {
-            tracing::warn!("every user can read the cluster secret; run: chmod 600 {}", secret.display());
-        }
-        _ => {}
-    }
-    Ok((stored, Some(ClusterSecret::read(&secret)?)))
 }

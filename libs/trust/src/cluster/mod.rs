@@ -10,7 +10,8 @@
 //! | `live` | [`Trust`], the handle on a server's current policy |
 //! | `registry_user` | the users of the coordinator's port |
 //! | `notice`, `backoff` | events for the audit log; the delay after a failed login |
-//! | `files`, `error` | atomic writes; errors |
+//! | `state`, `files` | what a server stores; its files in the data directory |
+//! | `error` | errors |
 
 mod authority;
 mod backoff;
@@ -18,12 +19,15 @@ mod credentials;
 mod error;
 mod exchange_key;
 mod files;
+#[cfg(test)]
+mod files_tests;
 mod live;
 mod notice;
 mod policy;
 mod registry_user;
 mod sealing;
 mod secret;
+mod state;
 mod subject;
 #[cfg(test)]
 mod tests;
@@ -33,10 +37,11 @@ pub use backoff::Backoff;
 pub use credentials::{Credentials, SERVER_ALPN, any_server};
 pub use error::{SecretError, TrustError};
 pub use exchange_key::{ExchangeKey, LegacyExchangeKey};
-pub use files::{AUTHORITY_FILE, SECRET_FILE, write_private};
-pub use live::{PeerTls, SecretOrigin, Trust, TrustOptions};
+pub use files::{AUTHORITY_FILE, ReplaceFile, SECRET_FILE, SecurityFiles};
+pub use live::{Trust, TrustOptions};
 pub use notice::Notice;
 pub use policy::{Mode, Policy, Recipient};
 pub use registry_user::RegistryUser;
 pub use secret::ClusterSecret;
+pub use state::{PeerTls, SecretOrigin};
 pub use subject::{Fingerprint, Subject};

@@ -55,25 +55,6 @@ fn a_policy_opens_only_for_the_secrets_that_it_trusts() {
     assert_eq!(Policy::open(&by_old.seal(), &policy.secret), None);
 }
 
-#[test]
-fn a_restart_keeps_the_policy_and_a_failed_write_never_opens_a_server() {
-    let policy = Policy { epoch: 2, mode: Mode::Required, secret: ClusterSecret::generate() };
-    for blocked in ["security.json.new", "secret.new"] {
-        let dir = tempfile::tempdir().unwrap();
-        let start = || {
-            Trust::open(TrustOptions { data_dir: Some(dir.path().to_owned()), ..TrustOptions::default() })
-                .unwrap()
-        };
-        std::fs::create_dir(dir.path().join(blocked)).unwrap();
-        assert!(start().apply(&policy).is_err());
-        assert_eq!(start().policy(), None);
-        std::fs::remove_dir(dir.path().join(blocked)).unwrap();
-        start().apply(&policy).unwrap();
-        start().apply(&Policy { epoch: 1, mode: Mode::Open, ..policy.clone() }).unwrap();
-        assert_eq!(start().policy().as_ref(), Some(&policy));
-    }
-}
-
 fn identify(secret: &ClusterSecret, certificate: &IssuedCertificate) -> Option<Subject> {
     credentials(secret).authority().identify(&certificate.certified.cert)
 }
@@ -155,26 +136,6 @@ fn a_replaced_secret_keeps_its_clients_and_makes_no_new_ones() {
     assert_eq!(credentials(&new).authority().pem().matches("BEGIN").count(), 1);
     assert_eq!(identify(&new.without_previous(), &known), None);
     assert_eq!(*new.unwrap("/a", &old.wrap("/a", b"value")).unwrap(), b"value");
-}
-
-#[test]
-fn the_authority_file_changes_with_the_secret_only() {
-    let dir = tempfile::tempdir().unwrap();
-    let start = || {
-        Trust::open(TrustOptions { data_dir: Some(dir.path().to_owned()), ..TrustOptions::default() })
-            .unwrap()
-    };
-    let path = dir.path().join(AUTHORITY_FILE);
-    let read = || std::fs::read_to_string(&path).unwrap();
-    start().generate_secret().unwrap();
-    let first = read();
-    let policy = start().policy().unwrap();
-    assert_eq!(read(), first);
-    std::fs::write(&path, &first[..first.len() / 2]).unwrap();
-    start().apply(&policy).unwrap();
-    assert!(read().trim_end().ends_with("-----"), "a truncated file is written again");
-    start().apply(&Policy { secret: policy.secret.rotated(), ..policy }).unwrap();
-    assert_eq!(read().matches("BEGIN").count(), 2);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use axum::response::Response;
 use loggos_inspect::model::broker::{BrokerSummary, Replica};
 use loggos_inspect::model::forecast::Growth;
 use loggos_inspect::model::log_dir::{Disk, LogDir};
-use loggos_inspect::model::{health, humanize};
+use loggos_inspect::model::{health, humanize, strays};
 use loggos_inspect::{Finding, Severity};
 use loggos_planner::BrokerState;
 use loggos_protocol::ids::{BrokerId, Timestamp};
@@ -55,6 +55,10 @@ pub async fn list(request: &Request) -> Result<Response> {
     Ok(layout::live(request, "Brokers", &inspector.missing(), body))
 }
 
+fn findings(broker: &BrokerSummary, now: Timestamp) -> Vec<Finding> {
+    health::broker_finding(broker, now).into_iter().chain(strays::findings(broker, now)).collect()
+}
+
 fn row(broker: &BrokerSummary, now: Timestamp) -> Markup {
     html! {
         tr {
@@ -64,7 +68,7 @@ fn row(broker: &BrokerSummary, now: Timestamp) -> Markup {
                 @if let Some(state) = broker.state.filter(|state| *state != BrokerState::Active) {
                     (badge(Severity::Info, &state.to_string()))
                 }
-                @if let Some(finding) = health::broker_finding(broker, now) {
+                @for finding in findings(broker, now) {
                     (widgets::reason_badge(&finding))
                 }
             }
@@ -121,7 +125,7 @@ pub async fn show(request: &Request, id: BrokerId) -> Result<Response> {
     };
     let body = html! {
         (heading(request, id))
-        @if let Some(finding) = health::broker_finding(summary, inspector.now) {
+        @for finding in findings(summary, inspector.now) {
             (widgets::finding(request, &Finding { fixes: Vec::new(), ..finding }, html! {}))
         }
         .actions {

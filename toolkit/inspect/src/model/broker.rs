@@ -7,6 +7,7 @@ use loggos_planner::BrokerState;
 use loggos_protocol::facts::{BrokerFacts, Rates};
 use loggos_protocol::ids::{BrokerId, Timestamp, TopicPartition};
 use loggos_protocol::kafka::disk_health::DiskHealth;
+use loggos_protocol::kafka::strays::StraySummary;
 use serde::Serialize;
 
 use super::forecast::{Forecast, Growth};
@@ -35,6 +36,9 @@ pub struct BrokerSummary {
     pub filling_topics: Vec<Growth>,
     pub log_dir_offline: bool,
     pub disk_health: DiskHealth,
+    /// The records that it reports as set aside, by cause.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub strays: Vec<StraySummary>,
     pub rates: Option<Rates>,
     pub process: Option<BrokerFacts>,
 }

@@ -9,6 +9,7 @@
 //! | `suspects` | the records on which a group may hang |
 //! | `impact` | what a change deletes, skips or replays |
 //! | `health` | the problems of partitions and brokers |
+//! | `strays` | the findings about records that are set aside |
 //! | `forecast` | when a disk will be full |
 //! | `balance` | the balancer's status in words, and its problems |
 //! | `quorum` | the ensemble's voters, and their problems |
@@ -30,6 +31,7 @@ pub mod moves;
 pub mod progress;
 pub mod quorum;
 pub mod share;
+pub mod strays;
 pub mod stuck;
 mod suspects;
 pub mod tier;

@@ -14,13 +14,13 @@
 //! | `heads` | checks the objects, and turns tails into parts |
 //! | `writer` | writes the plan to the registry |
 
-mod error;
 mod heads;
 mod plan;
 mod shares;
 
+pub mod error;
 pub mod target;
-mod writer;
+pub mod writer;
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};

@@ -1,4 +1,4 @@
-//! `loggos broker`: list, describe, drain, maintenance, retire, log-level.
+//! `loggos broker`: list, describe, drain, maintenance, retire, drop-strays, log-level.
 //!
 //! | file | job |
 //! |---|---|
@@ -6,9 +6,11 @@
 //! | `survey` | the configs of several brokers, side by side |
 //! | `maintenance` | moves a broker's leaders away and back |
 //! | `retire` | empties a broker for good |
+//! | `drop_strays` | deletes the records that a broker has set aside |
 //! | `vote`, `handover` | takes its server out of the ensemble; who votes afterwards (pure) |
 
 pub mod config;
+mod drop_strays;
 mod handover;
 mod log_level;
 mod maintenance;
@@ -53,6 +55,8 @@ pub enum Command {
     Maintenance(maintenance::Options),
     /// Empty a broker, hand on its server's vote, and say when the machine may go
     Retire(retire::Options),
+    /// Show the records that a broker has set aside, and with --execute delete them for good
+    DropStrays(drop_strays::Options),
     /// Print the brokers' log levels, or change them until their next start
     #[command(after_help = log_level::EXAMPLES)]
     LogLevel(Shown<log_level::Options>),
@@ -91,6 +95,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Drain(options) => drain(options).await,
         Command::Maintenance(options) => maintenance::run(options).await,
         Command::Retire(options) => retire::run(options).await,
+        Command::DropStrays(options) => drop_strays::run(options).await,
         Command::LogLevel(options) => log_level::run(options).await,
     }
 }

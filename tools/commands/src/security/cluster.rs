@@ -1,5 +1,6 @@
 //! A cluster as the holder of its secret sees it: its policy, and the servers that follow it.
 
+use std::cmp::Ordering;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -125,13 +126,13 @@ impl SecuredCluster {
 
     /// All coordination servers and live brokers, compared with `policy`.
     pub async fn servers(&self, policy: &Policy) -> Result<Vec<Server>, Failure> {
-        let server = |name, epoch: Result<u64, &dyn Display>, recipient| Server {
+        let server = |name, order: Result<Ordering, &dyn Display>, recipient| Server {
             name,
-            follows: epoch.is_ok(),
-            is_ahead: epoch.as_ref().is_ok_and(|epoch| *epoch > policy.epoch),
-            problem: epoch.map_or_else(
+            follows: order.is_ok(),
+            is_ahead: order.is_ok_and(Ordering::is_gt),
+            problem: order.map_or_else(
                 |why| Some(why.to_string()),
-                |epoch| (epoch < policy.epoch).then(|| "has not applied the last change yet".to_owned()),
+                |order| order.is_lt().then(|| "has not applied the last change yet".to_owned()),
             ),
             recipient,
             shares_secret: false,
@@ -144,26 +145,26 @@ impl SecuredCluster {
             let ensemble = ensemble
                 .map_err(|error| Failure::failed(format!("can't reach the ensemble at {peer}: {error}")))?;
             for one in ensemble {
-                let by_epoch = server(
+                let order = one.epoch.as_ref().map(|epoch| one.secret_order.then(epoch.cmp(&policy.epoch)));
+                let compared = server(
                     format!("server {} at {}", one.server, one.address),
-                    one.epoch.as_ref().copied().map_err(|error| error as &dyn Display),
+                    order.map_err(|error| error as &dyn Display),
                     one.recipient,
                 );
                 servers.push(Server {
-                    is_ahead: by_epoch.is_ahead || one.has_newer_secret,
                     shares_secret: one.epoch.is_ok() && !one.is_supplied,
                     unauthenticated: one.unauthenticated,
-                    ..by_epoch
+                    ..compared
                 });
             }
         }
 
         for (id, epoch) in self.registry.policy_epochs().await.map_err(Failure::failed)? {
             let key = self.registry.exchange_key(id).await.map_err(Failure::failed)?;
-            let epoch = epoch.ok_or(&NO_SECRET as &dyn Display);
+            let order = epoch.map(|epoch| epoch.cmp(&policy.epoch)).ok_or(&NO_SECRET as &dyn Display);
             servers.push(server(
                 format!("broker {id}"),
-                epoch,
+                order,
                 key.map(|key| Recipient { key, is_witness: false }),
             ));
         }

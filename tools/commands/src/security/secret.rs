@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::private_file::write_private;
 use loggos_runtime::terminal;
-use loggos_trust::{ClusterSecret, Mode, Policy, write_private};
+use loggos_trust::{ClusterSecret, Mode, Policy};
 
 use super::cluster::Target;
 use super::preview::section;

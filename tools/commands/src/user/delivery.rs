@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use loggos_client::ClientError;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::private_file::write_private;
 use loggos_runtime::terminal;
 
 use super::profile::{File, Format, Profile};
@@ -71,7 +72,7 @@ impl Delivery {
     pub fn stage(files: Vec<File>, to_stdout: bool) -> Result<Self, Failure> {
         let delivery = Self { files, to_stdout };
         for file in delivery.on_disk() {
-            loggos_trust::write_private(&staged(file), file.text.expose().as_bytes())
+            write_private(&staged(file), file.text.expose().as_bytes())
                 .map_err(|error| unwritten(file, &error))?;
         }
         Ok(delivery)

@@ -310,7 +310,7 @@ fn change(kind: usize, kafka: &Kafka, (dir, log): &(LogDir, Arc<Log>)) -> Result
             log.repairer().survey()?;
             log.repairer().repair(dir, NOW, &mut |missing| log.repairer().placeholders(missing, NOW))?;
         }
-        _ => dir.delete(&dir.logs())?,
+        _ => dir.delete(&dir.logs(), crate::Evidence::TopicDeleted)?,
     }
     append().and_then(|_| append()).and_then(|_| dir.checkpoint())
 }

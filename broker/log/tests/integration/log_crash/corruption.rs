@@ -30,7 +30,7 @@ fn log_of(dir: &LogDir) -> Arc<Log> {
     let mut strays = dir.logs();
     strays.retain(|log| log.id().topic_id != topic_id(0));
     assert!(strays.is_empty() || dir.is_suspect(), "a changed topic id is trusted");
-    dir.set_aside(&mut strays).expect("set aside");
+    assert!(dir.set_aside(&strays));
 
     let create = || dir.create(&[(topic_id(0), TopicName::new("t"), PartitionId::new(0))], &config());
     let log = find(dir, 0).unwrap_or_else(|| create().expect("created").remove(0));

@@ -120,11 +120,10 @@ fn an_operators_backup_of_the_journal_is_not_taken_for_part_of_a_move() {
 }
 
 #[test]
-fn a_move_to_an_unfit_place_is_refused() {
+fn a_move_to_a_full_volume_is_refused() {
     let disk = crashed(None);
-    assert!(open_at(&disk, DIR, Some("/data/journal")).is_err());
     disk.set_faults(Faults { capacity: Some(disk.used_bytes() + 4096), ..Faults::default() });
-    assert!(matches!(open_at(&disk, DIR, A), Err(LogError::Full { .. })));
+    assert!(open_at(&disk, DIR, A).is_err_and(|error| error.to_string().contains("no space left; free")));
 
     disk.set_faults(Faults::default());
     assert_complete(open_at(&disk, DIR, None));

@@ -11,9 +11,11 @@ mod bypass;
 mod compaction;
 mod copies;
 mod corruption;
+mod full_start;
 mod journal_dir;
 mod many_logs;
 mod positions;
+mod read_errors;
 mod replay;
 mod room;
 
@@ -289,7 +291,7 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
         20 => break_an_index(disk, &log, rng),
         0 => {
             expected.optional = true;
-            if dir.delete(std::slice::from_ref(&log)).is_ok() {
+            if dir.delete(std::slice::from_ref(&log), loggos_log::Evidence::TopicDeleted).is_ok() {
                 model.logs.remove(at);
             }
         }
@@ -704,7 +706,8 @@ fn a_full_disk_allows_a_start_and_deletions() {
         let rejected = log.append_as_leader(batch(1..300, 10), LeaderEpoch::new(0), NOW);
         assert!(matches!(rejected, Err(LogError::Full { .. })), "{rejected:?}");
         if run == 2 {
-            dir.delete(std::slice::from_ref(&log)).expect("that takes no space");
+            dir.delete(std::slice::from_ref(&log), loggos_log::Evidence::TopicDeleted)
+                .expect("that takes no space");
         }
     }
     let disk = disk.after_crash(3, Faults::default());

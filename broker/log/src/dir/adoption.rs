@@ -1,0 +1,193 @@
+//! Brings back what was set aside: a stray replica becomes a log again, and a truncation returns to its log.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use loggos_protocol::ids::{LeaderEpoch, Offset};
+
+use super::{Inner, LogDir};
+use crate::checkpoint::LogRecord;
+use crate::file_names::STRAY_FILE;
+use crate::removal::{self, Evidence};
+use crate::replica_dir;
+use crate::restore::{Recovering, segments_among};
+use crate::segment::Scanner;
+use crate::stray::{Note, Stray};
+use crate::{Log, LogError, LogId, recovery, replay_fence};
+
+impl LogDir {
+    /// Makes logs of these strays, and returns them. One that fails is logged, and stays a stray. Waits for
+    /// the disk.
+    ///
+    /// A log is suspect unless its stray `is_current`, and has a note that says what it must hold.
+    pub fn adopt(&self, strays: &[Stray], is_current: impl Fn(&Stray) -> bool) -> Vec<Arc<Log>> {
+        let inner = &self.inner;
+        let _changing = inner.strays.changing.lock();
+
+        let closed = inner.closed_paths();
+        let mut adopted = Vec::new();
+        let mut shelves = BTreeSet::new();
+        for stray in strays.iter().filter(|stray| stray.is_adoptable() && inner.strays.contains(stray)) {
+            let Some(id) = stray.id.as_ref().filter(|id| !self.holds(id.topic_id, id.partition)) else {
+                continue;
+            };
+            shelves.extend(stray.path.parent().filter(|parent| *parent != inner.path));
+            match inner.open_stray(stray, id, is_current(stray), &closed) {
+                Ok(log) => adopted.push(log),
+                Err(error) => tracing::error!(log = %id, %error, "can't adopt a stray replica"),
+            }
+        }
+        if adopted.is_empty() {
+            return adopted;
+        }
+
+        // A replay skips the entries of a log that no checkpoint describes, so none may be served before one.
+        if let Err(error) = inner.checkpoint().and_then(|()| inner.leave_shelves(&shelves)) {
+            tracing::error!(logs = adopted.len(), %error, "can't adopt stray replicas");
+            for log in &adopted {
+                log.core.close();
+                inner.forget_log(log);
+                inner.note_in_place(&log.core.dir);
+            }
+            return Vec::new();
+        }
+
+        for log in &adopted {
+            let _ = removal::remove_metadata(inner.disk.as_ref(), &log.core.dir.join(STRAY_FILE));
+            // A request from before the log could be found may have been dropped.
+            log.integrity.request_repair();
+            tracing::warn!(log = %log.id(), end = %log.log_end(), "a stray replica is adopted");
+        }
+        adopted
+    }
+
+    /// The one of a partition's strays that reaches furthest. Waits for the disk if there are several.
+    pub fn longest(&self, mut strays: Vec<Stray>) -> Option<Stray> {
+        if strays.len() > 1 {
+            strays.sort_by_cached_key(|stray| self.inner.last_batch(stray));
+        }
+        strays.pop()
+    }
+
+    /// Appends a truncation to its log again, and returns whether it did. That needs a log to which nothing
+    /// else was written since. Waits for the disk.
+    ///
+    /// The caller has yet to serve the log. If the leader lacks the records, they are truncated once more.
+    ///
+    /// # Errors
+    /// The disk's. The log may have got a part of the records, and the stray stays.
+    pub fn put_back(&self, truncation: &Stray) -> Result<bool, LogError> {
+        let Some(id) = &truncation.id else { return Ok(false) };
+        let Some(log) = self.log(id.topic_id, id.partition) else { return Ok(false) };
+        if !log.append_aside(&truncation.path, (self.inner.clock)())? {
+            return Ok(false);
+        }
+
+        // The copy goes only once the log's own is durable.
+        log.flush();
+        self.checkpoint()?;
+        tracing::warn!(log = %id, end = %log.log_end(), "truncated records are put back");
+        self.drop_stray(truncation, Evidence::HeldLocally)?;
+        Ok(true)
+    }
+}
+
+impl Inner {
+    /// Moves a stray to its replica's path, and opens it as a start would. After a crash or an error it lies
+    /// there as a stray.
+    fn open_stray(
+        &self,
+        stray: &Stray,
+        id: &LogId,
+        is_current: bool,
+        closed: &BTreeSet<PathBuf>,
+    ) -> Result<Arc<Log>, LogError> {
+        let mut newest = self.structure.lock();
+        *newest = (*newest).max(id.incarnation);
+        let mut id = id.clone();
+        let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
+        // Of a replica that this version has set aside, the journal has no deletion. Of any other it may.
+        let is_renumbered = stray.end.is_none() || stray.path == path;
+        if is_renumbered {
+            *newest = (*newest).max((self.clock)().raw().unsigned_abs()).saturating_add(1);
+            id.incarnation = *newest;
+        }
+
+        let reserve = &self.commit.reserve;
+        if stray.path != path {
+            self.clear(&id, closed)?;
+            let renamed = reserve.spend_on(|| self.disk.rename(&stray.path, &path));
+            renamed.map_err(|error| LogError::io("rename", &stray.path, error))?;
+        }
+        self.strays.forget(&stray.path);
+
+        let recovered = reserve.spend_on(|| self.recover_stray(&id, &path, is_renumbered, is_current));
+        let recovered = recovered.inspect_err(|_| self.note_in_place(&path))?;
+        let log = recovered.into_log(&self.files, &self.commit);
+        self.logs.write().insert(id.replica(), Arc::clone(&log));
+        Ok(log)
+    }
+
+    fn recover_stray(
+        &self,
+        id: &LogId,
+        path: &Path,
+        is_renumbered: bool,
+        is_current: bool,
+    ) -> Result<Box<Recovering>, LogError> {
+        let disk = self.disk.as_ref();
+        let failed = |error| LogError::io("adopt", path, error);
+        // Its fence may name a position of another log directory's journal.
+        replay_fence::remove(disk, path).map_err(failed)?;
+        if is_renumbered {
+            replica_dir::rewrite_identity(disk, path, id).map_err(failed)?;
+        }
+
+        let now = (self.clock)();
+        let since = self.commit.journal().durable_end();
+        let is_own = |record: &LogRecord| {
+            record.id().is_some_and(|own| own == LogId { incarnation: own.incarnation, ..id.clone() })
+        };
+        let Some(record) = Note::read(disk, path).and_then(|note| note.record).filter(is_own) else {
+            return recovery::scan(&self.files, path, id.clone(), now);
+        };
+
+        let mut record = LogRecord { incarnation: id.incarnation, since, ..record };
+        if !is_current {
+            record.integrity.suspect_from(record.end);
+        }
+        recovery::recover(&self.files, &self.path, record, now).map(|(log, _)| log)
+    }
+
+    /// Syncs the shelves that strays have left, so that no power cut brings one back beside its log.
+    fn leave_shelves(&self, shelves: &BTreeSet<&Path>) -> Result<(), LogError> {
+        for shelf in shelves {
+            self.disk.sync_dir(shelf).map_err(|error| LogError::io("sync", shelf, error))?;
+            self.disk.remove_dir_if_empty(shelf);
+        }
+        Ok(())
+    }
+
+    /// The epoch and the last offset of a stray's last batch. Reads the headers of its last segment.
+    fn last_batch(&self, stray: &Stray) -> Option<(LeaderEpoch, Offset)> {
+        let entries = self.disk.list(&stray.path).ok()?;
+        let segments = segments_among(&self.files, &stray.path, &entries);
+        let segment = segments.iter().rfind(|segment| segment.len() > 0)?;
+
+        let mut scanner = Scanner::new(segment, segment.len());
+        let mut position = 0;
+        let mut last = None;
+        while let Some(header) = scanner.header_at(position).ok()? {
+            position += header.total_len() as u64;
+            last = Some((header.leader_epoch, header.last_offset()));
+        }
+        last
+    }
+
+    fn note_in_place(&self, path: &Path) {
+        for stray in self.find_unowned_strays(vec![(path.to_owned(), (self.clock)())]) {
+            self.strays.insert(stray);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Tells whether a log directory and its journal on another volume are from the same moment. Either can be
+//! restored without the other.
+//!
+//! Each has an empty file that is named after its *age*, which rises at every start and clean stop:
+//! `<age>.open`, or `<age>.closed` in a log directory whose last checkpoint has everything. The journal's
+//! file is renamed first, so after a crash it may be one ahead. Directories of earlier versions have no age.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use loggos_storage::disk::{Disk, OpenMode};
+
+const OPEN: &str = ".open";
+const CLOSED: &str = ".closed";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Age {
+    number: u64,
+    is_closed: bool,
+}
+
+/// What a journal is to its log directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relation {
+    /// They belong together, or one has no age.
+    Same,
+    /// The journal is from a later moment, and the directory needs none.
+    Needless,
+    /// The journal may lack entries that the directory needs.
+    Older,
+    /// The journal has entries for a later state of the directory.
+    Younger,
+}
+
+/// A journal that is older than its log directory, or younger than one that needs it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OddJournal {
+    pub path: PathBuf,
+    pub is_younger: bool,
+}
+
+impl Age {
+    pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
+        let entries = disk.list_measuring(dir, |_| false)?;
+        let ages = entries.iter().filter(|entry| !entry.is_dir).filter_map(|entry| Self::parse(&entry.name));
+        // A copy over an earlier one leaves two files, and may lack what the later one stands for.
+        Ok(ages.min_by_key(|age| (age.number, age.is_closed)))
+    }
+
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let closed = name.strip_suffix(CLOSED);
+        let number = closed.or_else(|| name.strip_suffix(OPEN))?.parse().ok()?;
+        Some(Self { number, is_closed: closed.is_some() }).filter(|age| age.name() == name)
+    }
+
+    fn name(self) -> String {
+        format!("{}{}", self.number, if self.is_closed { CLOSED } else { OPEN })
+    }
+
+    /// Renames each file of an age in `dir`, so that one remains.
+    fn write(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let path = dir.join(self.name());
+        let mut earlier = disk.list_measuring(dir, |_| false)?;
+        earlier.retain(|entry| !entry.is_dir && Self::parse(&entry.name).is_some());
+
+        if earlier.is_empty() {
+            disk.open(&path, OpenMode { create: true, ..OpenMode::default() })?;
+        }
+        for entry in earlier.iter().filter(|entry| entry.name != self.name()) {
+            disk.rename(&dir.join(&entry.name), &path)?;
+        }
+        disk.sync_dir(dir)
+    }
+}
+
+/// `is_fence_ahead` says that the journal has seen a later checkpoint than the directory's.
+pub(super) const fn relation(dir: Option<Age>, journal: Option<Age>, is_fence_ahead: bool) -> Relation {
+    let (Some(dir), Some(journal)) = (dir, journal) else { return Relation::Same };
+    if dir.is_closed && dir.number < journal.number {
+        Relation::Needless
+    } else if journal.number < dir.number {
+        Relation::Older
+    } else if journal.number - dir.number > 1 || is_fence_ahead {
+        Relation::Younger
+    } else {
+        Relation::Same
+    }
+}
+
+/// Gives both the next age. A start does so before it writes anything else.
+pub(super) fn advance(disk: &dyn Disk, log_dir: &Path, journal: &Path, is_closed: bool) -> io::Result<()> {
+    let own = Age::read(disk, log_dir)?;
+    let ages = [own, Age::read(disk, journal)?];
+    let highest = ages.into_iter().flatten().map(|age| age.number).max().unwrap_or(0);
+
+    // No crash may leave a closed directory, or one that is two behind, beside the journal's next age.
+    let caught_up = Age { number: highest, is_closed: false };
+    if own.is_some_and(|own| own != caught_up) {
+        caught_up.write(disk, log_dir)?;
+    }
+
+    let number = highest.saturating_add(1);
+    Age { number, is_closed: false }.write(disk, journal)?;
+    Age { number, is_closed }.write(disk, log_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_disk_sim::{Faults, SimDisk};
+
+    use super::*;
+
+    const DIR: &str = "/logs";
+    const JOURNAL: &str = "/journal";
+
+    fn ages(disk: &SimDisk) -> [Option<Age>; 2] {
+        [DIR, JOURNAL].map(|dir| Age::read(disk, Path::new(dir)).expect("a directory"))
+    }
+
+    fn step(disk: &SimDisk, is_closed: bool) -> io::Result<()> {
+        advance(disk, Path::new(DIR), Path::new(JOURNAL), is_closed)
+    }
+
+    fn new_disk() -> SimDisk {
+        let disk = SimDisk::new(0, Faults::default());
+        for dir in [DIR, JOURNAL] {
+            disk.create_dir_durably(Path::new(dir)).expect("a directory");
+        }
+        disk
+    }
+
+    #[test]
+    fn no_series_of_crashes_makes_the_ages_differ() {
+        for crash_after in 1..12 {
+            let mut disk = new_disk();
+            for round in 0..8 {
+                if round % 3 != 0 {
+                    disk.set_faults(Faults {
+                        crash_at: Some(disk.steps() + crash_after),
+                        ..Faults::default()
+                    });
+                }
+                let _ = step(&disk, false).and_then(|()| step(&disk, true));
+
+                disk = disk.after_crash(round, Faults::default());
+                let [dir, journal] = ages(&disk);
+                assert_eq!(relation(dir, journal, false), Relation::Same, "{dir:?} and {journal:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn parts_from_different_moments_are_told_apart() {
+        let disk = new_disk();
+        let mut moments = Vec::new();
+        for is_closed in [false, true, false, true] {
+            step(&disk, is_closed).expect("a healthy disk");
+            moments.push(ages(&disk));
+        }
+
+        let of = |dir: usize, journal: usize| relation(moments[dir][0], moments[journal][1], false);
+        assert_eq!([of(1, 2), of(1, 3)], [Relation::Needless; 2]);
+        assert_eq!([of(1, 0), of(2, 0), of(2, 1), of(3, 1)], [Relation::Older; 4]);
+        assert_eq!([of(0, 2), of(0, 3)], [Relation::Younger; 2]);
+        assert_eq!(relation(moments[0][0], moments[0][1], true), Relation::Younger);
+        assert_eq!(relation(None, moments[3][1], true), Relation::Same);
+    }
+}

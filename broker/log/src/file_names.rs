@@ -1,0 +1,52 @@
+//! The names of the files in a replica's directory. No file with another name is ours. Pure.
+
+pub(crate) const LOG_SUFFIX: &str = ".log";
+pub(crate) const INDEX_SUFFIX: &str = ".index";
+pub(crate) const SNAPSHOT_SUFFIX: &str = ".producers";
+pub(crate) const ABORTED_SUFFIX: &str = ".aborted";
+pub(crate) const CLEANED_SUFFIX: &str = ".cleaned";
+pub(crate) const SWAP_SUFFIX: &str = ".swap";
+pub(crate) const FENCE_SUFFIX: &str = ".fence";
+/// The unfinished copy of a segment that shares its file with Kafka.
+pub(crate) const COPY_EXTENSION: &str = "copy";
+
+pub(crate) const REPLICA_FILE: &str = "replica.json";
+/// The name of `replica.json` once the replica's deletion is in the journal.
+pub(crate) const DELETED_FILE: &str = "deleted.json";
+/// What is known of a stray.
+pub(crate) const STRAY_FILE: &str = "stray.json";
+
+const OFFSET_DIGITS: usize = 20;
+const POSITION_DIGITS: usize = 32;
+
+/// Whether Loggos makes files of this name in a replica's directory.
+pub(crate) fn is_replica_file(name: &str) -> bool {
+    let numbered = [INDEX_SUFFIX, SNAPSHOT_SUFFIX, ABORTED_SUFFIX, CLEANED_SUFFIX];
+    let stem = numbered.iter().find_map(|suffix| name.strip_suffix(suffix));
+    let stem = stem.or_else(|| name.strip_suffix(COPY_EXTENSION)?.strip_suffix('.'));
+    let is_position =
+        |text: &str| text.len() == POSITION_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+
+    is_description(name)
+        || has_records(name)
+        || stem.is_some_and(is_offset)
+        || name.strip_suffix(FENCE_SUFFIX).is_some_and(is_position)
+}
+
+/// Whether this is a segment, or a swap that is about to become one.
+pub(crate) fn has_records(name: &str) -> bool {
+    let swapped = name.strip_suffix(SWAP_SUFFIX).and_then(|offsets| offsets.split_once('-'));
+    name.strip_suffix(LOG_SUFFIX).is_some_and(is_offset)
+        || swapped.is_some_and(|(base, end)| is_offset(base) && is_offset(end))
+}
+
+/// Whether this file says what its directory is.
+pub(crate) fn is_description(name: &str) -> bool {
+    // A crash can leave the temporary file of a replacement.
+    let name = name.strip_suffix(".new").unwrap_or(name);
+    [REPLICA_FILE, STRAY_FILE, DELETED_FILE].contains(&name)
+}
+
+fn is_offset(text: &str) -> bool {
+    text.len() == OFFSET_DIGITS && text.bytes().all(|byte| byte.is_ascii_digit())
+}

@@ -1,0 +1,145 @@
+//! The one door through which a broker deletes files. Records go only with [`Evidence`]; `tidy` keeps other
+//! removals out of the broker.
+//!
+//! These are no evidence: absence from the registry or from a checkpoint, a directory's name, and a later
+//! leader epoch. Records about which no more is known are [set aside](crate::Stray).
+
+use std::io;
+use std::path::Path;
+
+use loggos_storage::disk::{DirEntry, Disk};
+
+use crate::file_names::{self, LOG_SUFFIX, is_description};
+
+/// Why records may be deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evidence {
+    /// A user has deleted their topic.
+    TopicDeleted,
+    /// They lie before a durable log start, which only retention, DeleteRecords and the tier's eviction move.
+    BeforeLogStart,
+    /// A cleaned segment, which is durable, takes their place.
+    Compacted,
+    /// The replicas in sync hold these very batches.
+    HeldByReplicas,
+    /// Another durable file of this broker holds these very batches.
+    HeldLocally,
+    /// They are a cached copy of what the tier holds.
+    HeldByTier,
+    /// They are an unfinished copy, whose source is intact.
+    UnfinishedCopy,
+    /// They are truncated, and a copy is in `aside/` as far as decision 0015 asks for one.
+    Truncated,
+    /// They follow the flushed end after a crash, and don't continue the log.
+    NeverFlushed,
+    /// The files have no record.
+    Empty,
+    /// The deletion was begun with other evidence, as a journal entry or a mark in the directory shows.
+    Decided,
+    /// An operator has named them, and has asked for their deletion.
+    Operator,
+}
+
+/// Removes a file that may have records. One that is absent is no error.
+pub(crate) fn remove_records(disk: &dyn Disk, path: &Path, evidence: Evidence) -> io::Result<()> {
+    tracing::debug!(path = %path.display(), ?evidence, "removing a file of records");
+    unless_absent(disk.remove_file(path))
+}
+
+/// Removes a file without records, such as an index or a mark. One that is absent is no error.
+pub fn remove_metadata(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    assert!(!name.ends_with(LOG_SUFFIX), "{} is removed without evidence", path.display());
+    unless_absent(disk.remove_file(path))
+}
+
+/// Removes the directory of a replica, or of a copy of one. Files that aren't ours stay, and it with them.
+pub(crate) fn remove_replica(disk: &dyn Disk, dir: &Path, evidence: Evidence) -> io::Result<()> {
+    tracing::debug!(dir = %dir.display(), ?evidence, "removing a directory of records");
+    let entries = match disk.list_measuring(dir, |_| false) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        listed => listed?,
+    };
+    let (mut ours, foreign): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_replica_file);
+
+    // The files that say what the directory is go last, so that a crash leaves no nameless records.
+    ours.sort_by_key(|entry| is_description(&entry.name));
+    for entry in ours {
+        unless_absent(disk.remove_file(&dir.join(entry.name)))?;
+    }
+
+    if foreign.is_empty() {
+        return unless_absent(disk.remove_dir_all(dir));
+    }
+    tracing::warn!(dir = %dir.display(), "a deleted replica's directory stays, because it has files of others");
+    Ok(())
+}
+
+/// Removes the files whose names `is_ours`, and their directory unless it has others.
+pub(crate) fn remove_own_directory(
+    disk: &dyn Disk,
+    dir: &Path,
+    is_ours: fn(&str) -> bool,
+    evidence: Evidence,
+) -> io::Result<()> {
+    let entries = match disk.list_measuring(dir, |_| false) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        listed => listed?,
+    };
+    let is_own_file = |entry: &DirEntry| !entry.is_dir && is_ours(&entry.name);
+    if entries.iter().all(is_own_file) {
+        tracing::debug!(dir = %dir.display(), ?evidence, "removing a directory of records");
+        return unless_absent(disk.remove_dir_all(dir));
+    }
+
+    let mut own_files = entries.iter().filter(|entry| is_own_file(entry));
+    own_files.try_for_each(|entry| remove_records(disk, &dir.join(&entry.name), evidence))
+}
+
+/// Removes an import's staging directory. It has only copies of Kafka's files, and links to them.
+pub(crate) fn remove_unfinished_import(disk: &dyn Disk, staging: &Path) -> io::Result<()> {
+    tracing::debug!(dir = %staging.display(), evidence = ?Evidence::UnfinishedCopy, "removing an import");
+    disk.remove_dir_all(staging)
+}
+
+/// Whether Loggos makes such files in a replica's directory.
+pub(crate) fn is_replica_file(entry: &DirEntry) -> bool {
+    !entry.is_dir && file_names::is_replica_file(&entry.name)
+}
+
+fn unless_absent(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_storage::disk::FsDisk;
+
+    use super::*;
+    use crate::file_names::REPLICA_FILE;
+
+    #[test]
+    fn files_of_others_outlive_a_replica() {
+        let root = tempfile::tempdir().expect("a directory");
+        let dir = root.path().join("t-0");
+        let ours = ["00000000000000000000.log", "00000000000000000000.index", REPLICA_FILE];
+        let theirs = ["00000000000000000000.log.bak", "backup/00000000000000000000.log", "server.log"];
+        std::fs::create_dir_all(dir.join("backup")).expect("a directory");
+        for name in ours.iter().chain(&theirs) {
+            std::fs::write(dir.join(name), "bytes").expect("a file");
+        }
+
+        remove_replica(&FsDisk, &dir, Evidence::TopicDeleted).expect("removed");
+        assert!(ours.iter().all(|name| !dir.join(name).exists()));
+        assert!(theirs.iter().all(|name| dir.join(name).exists()));
+    }
+
+    #[test]
+    #[should_panic(expected = "without evidence")]
+    fn a_segment_is_no_metadata() {
+        let _ = remove_metadata(&FsDisk, Path::new("/nowhere/00000000000000000000.log"));
+    }
+}

@@ -1,0 +1,128 @@
+//! Reads holes again from their own disk, because a read error may pass (decision 0028): with a back-off, and
+//! right before their bytes are discarded.
+//!
+//! A reread covers only the hole. If it finds an intact batch there, it reports the segment, and the next
+//! survey updates the holes and the index.
+
+use std::io;
+
+use loggos_protocol::ids::Timestamp;
+
+use super::Repairer;
+use crate::LogError;
+use crate::segment::{Hole, Scanner, Segment};
+
+/// What a reread has found. Of several holes, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reread {
+    /// The disk returns the bytes, and they have no intact batch.
+    Corrupt,
+    /// The disk fails to read some of the bytes.
+    Unreadable,
+    /// A batch is intact after all, and the segment is reported.
+    Intact,
+}
+
+impl Repairer<'_> {
+    /// Reads the holes again whose pause is over, as [`Repairer::repair`] does too. Waits for the disk.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn reread_holes(&self, now: Timestamp) -> Result<(), LogError> {
+        for segment in self.log.integrity.segments_with_holes() {
+            self.reread_if_due(&segment, now)?;
+        }
+        Ok(())
+    }
+
+    /// Reads all holes again, and returns whether their bytes may be discarded now: none has an intact batch,
+    /// or a read error that may still pass. Waits for the disk.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn confirm_holes(&self) -> Result<bool, LogError> {
+        let segments = self.log.integrity.segments_with_holes();
+        // Callers ask in every round, so nothing is read while the answer is known.
+        if segments.iter().any(|segment| self.awaits_disk(segment)) {
+            return Ok(false);
+        }
+
+        for segment in &segments {
+            for hole in segment.holes() {
+                if !self.confirm_hole(segment, &hole)? {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// As [`Repairer::confirm_holes`], for one hole.
+    pub(super) fn confirm_hole(&self, segment: &Segment, hole: &Hole) -> Result<bool, LogError> {
+        Ok(match self.reread(segment, hole)? {
+            Reread::Corrupt => true,
+            Reread::Unreadable => !self.log.integrity.with_schedule(segment, |schedule| schedule.is_recent()),
+            Reread::Intact => false,
+        })
+    }
+
+    /// Whether the last reread of a segment's holes met a read error that may still pass.
+    pub(super) fn awaits_disk(&self, segment: &Segment) -> bool {
+        self.log.integrity.with_schedule(segment, |schedule| schedule.awaits_disk())
+    }
+
+    /// Reads a segment's holes again; `None` during the pause after the last time.
+    pub(super) fn reread_if_due(
+        &self,
+        segment: &Segment,
+        now: Timestamp,
+    ) -> Result<Option<Reread>, LogError> {
+        let integrity = &self.log.integrity;
+        if !integrity.with_schedule(segment, |schedule| schedule.begin_if_due(now)) {
+            return Ok(None);
+        }
+
+        let mut found = Reread::Corrupt;
+        for hole in segment.holes() {
+            found = found.max(self.reread(segment, &hole)?);
+        }
+        integrity.with_schedule(segment, |schedule| schedule.end(found == Reread::Unreadable));
+        Ok(Some(found))
+    }
+
+    fn reread(&self, segment: &Segment, hole: &Hole) -> Result<Reread, LogError> {
+        if hole.bytes.is_empty() {
+            return Ok(Reread::Corrupt);
+        }
+
+        let found =
+            self.scan_hole(segment, hole).map_err(|error| LogError::io("read", segment.path(), error));
+        let found = found.inspect_err(|error| self.log.integrity.report(error))?;
+        if found == Reread::Intact {
+            self.log.integrity.lock().reported.insert(segment.base);
+            self.log.integrity.request_repair();
+        }
+        Ok(found)
+    }
+
+    /// Searches with the bounds of a survey, so that it finds a batch exactly if a survey would.
+    fn scan_hole(&self, segment: &Segment, hole: &Hole) -> io::Result<Reread> {
+        let epochs = self.log.epochs();
+        let end = self.log.segments.base_after(segment).unwrap_or_else(|| self.log.log_end());
+        let mut scanner = Scanner::without_retries(segment, segment.len());
+
+        let mut position = hole.bytes.start;
+        let mut expected = hole.offsets.start;
+        while expected < end
+            && let Some((at, batch)) = scanner.next_intact(position, expected..end)?
+            && at < hole.bytes.end
+        {
+            if epochs.admits(&batch.header) {
+                return Ok(Reread::Intact);
+            }
+            position = at + batch.len() as u64;
+            expected = batch.header.next_offset();
+        }
+        Ok(if scanner.has_failed_read() { Reread::Unreadable } else { Reread::Corrupt })
+    }
+}

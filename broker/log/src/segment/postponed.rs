@@ -1,0 +1,322 @@
+//! The writes of a replay for which a full disk has no space. They stay in memory and read like written
+//! bytes, until a checkpoint writes them.
+//!
+//! Their bytes come from the journal, which keeps them durable meanwhile, and whose size bounds them. A
+//! segment with postponed writes fails every sync, so no checkpoint releases the journal before they are in
+//! the file.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, IoSlice};
+use std::os::fd::BorrowedFd;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use loggos_protocol::ids::Offset;
+use loggos_storage::disk::{DiskFile, is_full};
+use loggos_sync::Mutex;
+
+use super::{Segment, Unchecked};
+use crate::open_files::OpenFiles;
+
+/// A segment's postponed writes. Only its recovery adds to them, and only a checkpoint writes them.
+#[derive(Default)]
+pub(super) struct Postponed {
+    /// Whether there are `writes`. It spares ordinary reads the lock.
+    is_set: AtomicBool,
+    writes: Mutex<Option<Arc<Writes>>>,
+}
+
+#[derive(Clone, Default)]
+struct Writes {
+    /// Whether the file's creation is postponed too. Whatever lies at its path is then not the segment's.
+    lacks_file: bool,
+    /// From where the file had unsynced bytes when it refused a write. Some file systems report an earlier
+    /// write's failure at a later write, and only once.
+    doubtful_from: Option<u64>,
+    /// The bytes by their position. No two overlap.
+    pieces: BTreeMap<u64, Bytes>,
+}
+
+impl Writes {
+    fn insert(&mut self, position: u64, bytes: Bytes) {
+        if bytes.is_empty() {
+            return;
+        }
+
+        let end = position + bytes.len() as u64;
+        self.split_at(position);
+        self.split_at(end);
+        while let Some(covered) = self.pieces.range(position..end).next().map(|(start, _)| *start) {
+            self.pieces.remove(&covered);
+        }
+        self.pieces.insert(position, bytes);
+    }
+
+    fn truncate(&mut self, len: u64) {
+        self.split_at(len);
+        self.pieces.retain(|start, _| *start < len);
+        self.doubtful_from = self.doubtful_from.filter(|from| *from < len);
+    }
+
+    /// Splits the piece that spans `position`, if there is one.
+    fn split_at(&mut self, position: u64) {
+        let Some((start, piece)) = self.pieces.range_mut(..position).next_back() else { return };
+        let before = position - *start;
+        if before < piece.len() as u64 {
+            let rest = piece.split_off(before as usize);
+            self.pieces.insert(position, rest);
+        }
+    }
+
+    /// The rest of the piece that has the byte at `position`.
+    fn bytes_at(&self, position: u64) -> Option<&[u8]> {
+        let (start, piece) = self.pieces.range(..=position).next_back()?;
+        piece.get((position - *start) as usize..).filter(|rest| !rest.is_empty())
+    }
+
+    fn end(&self) -> u64 {
+        self.pieces.last_key_value().map_or(0, |(start, piece)| *start + piece.len() as u64)
+    }
+}
+
+impl Postponed {
+    fn get(&self) -> Option<Arc<Writes>> {
+        if self.is_set.load(Ordering::Acquire) { self.writes.lock().clone() } else { None }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Writes)) {
+        let mut writes = self.writes.lock();
+        change(Arc::make_mut(writes.get_or_insert_default()));
+        self.is_set.store(true, Ordering::Release);
+    }
+
+    fn clear(&self) {
+        self.is_set.store(false, Ordering::Release);
+        *self.writes.lock() = None;
+    }
+}
+
+impl Segment {
+    /// An empty segment whose file can't be created yet.
+    pub(crate) fn without_file(files: &Arc<OpenFiles>, dir: &Path, base: Offset) -> Self {
+        let mut segment = Self::bare(files, dir, base, 0);
+        segment.lacked_index_file = true;
+        segment.postponed.change(|writes| writes.lacks_file = true);
+        segment
+    }
+
+    #[inline]
+    pub(crate) fn has_postponed(&self) -> bool {
+        self.postponed.is_set.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn lacks_file(&self) -> bool {
+        self.postponed.get().is_some_and(|writes| writes.lacks_file)
+    }
+
+    /// Fails while the file lacks some of the segment's bytes.
+    pub(super) fn check_complete(&self) -> io::Result<()> {
+        if self.has_postponed() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    /// Writes bytes of the journal, or postpones that. After one write all are postponed, which keeps their
+    /// order.
+    pub(crate) fn restore_or_postpone(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
+        if !self.has_postponed() {
+            match self.restore(position, bytes) {
+                Err(error) if is_full(&error) => {}
+                restored => return restored,
+            }
+
+            let from = self.file.synced_len();
+            if self.file.is_unsynced() && from < position {
+                self.postponed.change(|writes| writes.doubtful_from = Some(from));
+                self.unchecked.lock().invalidate(from, position);
+            }
+        }
+
+        self.postponed.change(|writes| writes.insert(position, Bytes::copy_from_slice(bytes)));
+        self.file.written_again(position, position + bytes.len() as u64);
+        Ok(())
+    }
+
+    /// Rewrites a batch that a scan has found, in the blocks that it has. Its first fragments may be
+    /// postponed.
+    pub(crate) fn restore_scanned(&self, position: u64, batch: &[u8]) -> io::Result<()> {
+        let postponed_end = self.postponed.get().map_or(0, |writes| writes.end());
+        let journalled = postponed_end.saturating_sub(position);
+        if journalled >= batch.len() as u64 {
+            return Ok(());
+        }
+        self.restore(position + journalled, &batch[journalled as usize..])
+    }
+
+    /// Truncates the file and the postponed writes.
+    pub(super) fn truncate_bytes(&self, len: u64) -> io::Result<()> {
+        if self.has_postponed() {
+            self.postponed.change(|writes| writes.truncate(len));
+        }
+        if self.lacks_file() {
+            self.file.set_synced(len);
+            return Ok(());
+        }
+        self.file.truncate(len)
+    }
+
+    /// The file, as it will be with the postponed writes.
+    pub(crate) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
+        let Some(writes) = self.postponed.get() else { return Ok(self.file.open_to_read()?) };
+
+        let mut overlay = Overlay { file: None, writes, len: self.len() };
+        if !overlay.writes.lacks_file {
+            overlay.file = Some(self.file.open_to_read()?);
+        }
+        Ok(Arc::new(overlay))
+    }
+
+    /// Writes what is postponed, for a later sync. It can be repeated after an error.
+    pub(crate) fn write_postponed(&self) -> io::Result<()> {
+        if self.lacks_file() {
+            self.file.create()?;
+            self.remove_index()?;
+            self.postponed.change(|writes| writes.lacks_file = false);
+        }
+
+        let Some(writes) = self.postponed.get() else { return Ok(()) };
+        for (position, bytes) in &writes.pieces {
+            self.restore(*position, bytes)?;
+        }
+        if let Some(from) = writes.doubtful_from {
+            self.rewrite_doubtful(from)?;
+        }
+        self.postponed.clear();
+        Ok(())
+    }
+
+    /// Rewrites the batches from `from` on. If one is dropped, they count as lost, and the journal restores
+    /// them.
+    fn rewrite_doubtful(&self, from: u64) -> io::Result<()> {
+        let full = io::Error::from(io::ErrorKind::StorageFull);
+        self.file.written_again(from, from);
+        self.file.invalidate(&full);
+
+        let nothing_restored = Unchecked { end: u64::MAX, ..Unchecked::default() };
+        if self.refill(&nothing_restored)?.is_some() {
+            self.file.invalidate(&full);
+        }
+        Ok(())
+    }
+}
+
+/// A read-only view of postponed writes over their file.
+struct Overlay {
+    file: Option<Arc<dyn DiskFile>>,
+    writes: Arc<Writes>,
+    len: u64,
+}
+
+impl Overlay {
+    /// Fills the start of `buffer` from one piece or from the file, and returns how many bytes that were.
+    fn read_part(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        if let Some(bytes) = self.writes.bytes_at(position) {
+            let len = bytes.len().min(buffer.len());
+            buffer[..len].copy_from_slice(&bytes[..len]);
+            return Ok(len);
+        }
+
+        let next_piece = self.writes.pieces.range(position..).next().map_or(u64::MAX, |(start, _)| *start);
+        let len = (next_piece - position).min(buffer.len() as u64) as usize;
+        let read = match &self.file {
+            Some(file) => file.read_at(&mut buffer[..len], position)?,
+            None => 0,
+        };
+        if read > 0 {
+            return Ok(read);
+        }
+
+        // A write beyond the end of a file leaves zeros before it.
+        buffer[..len].fill(0);
+        Ok(len)
+    }
+}
+
+impl fmt::Debug for Overlay {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Overlay({} pieces)", self.writes.pieces.len())
+    }
+}
+
+impl DiskFile for Overlay {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.len)
+    }
+
+    fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        let len = self.len.saturating_sub(position).min(buffer.len() as u64) as usize;
+        let mut read = 0;
+        while read < len {
+            read += self.read_part(&mut buffer[read..len], position + read as u64)?;
+        }
+        Ok(len)
+    }
+
+    fn write_all_at(&self, _: &[IoSlice<'_>], _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::StorageFull.into())
+    }
+
+    fn set_len(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::StorageFull.into())
+    }
+
+    fn reserve(&self, _: u64, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::StorageFull.into())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Err(io::ErrorKind::StorageFull.into())
+    }
+
+    fn is_cached(&self, _: u64, _: u64) -> Option<bool> {
+        None
+    }
+
+    /// `sendfile` would miss the postponed bytes.
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn postponed_writes_read_like_a_file(
+            steps in prop::collection::vec((0..60usize, 0..20usize), 1..12),
+        ) {
+            let mut writes = Writes::default();
+            let mut model: Vec<u8> = Vec::new();
+            for (value, (position, len)) in (1u8..).zip(steps) {
+                if len == 0 {
+                    writes.truncate(position as u64);
+                    model.resize(position, 0);
+                } else {
+                    writes.insert(position as u64, Bytes::from(vec![value; len]));
+                    model.resize(model.len().max(position + len), 0);
+                    model[position..position + len].fill(value);
+                }
+            }
+
+            let overlay = Overlay { file: None, writes: Arc::new(writes), len: model.len() as u64 };
+            let mut found = vec![u8::MAX; model.len()];
+            overlay.read_exact_at(&mut found, 0).expect("read");
+            prop_assert_eq!(found, model);
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! The tagged field by which DescribeLogDirs lists this broker's strays, and AlterReplicaLogDirs drops them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use loggos_protocol::kafka::strays::{DropRequest, DropResponse, StrayFacts, StrayPage};
+use loggos_protocol::tiering::Tagged;
+
+use super::guard::Denial;
+use crate::facts::strays::{KeptStray, in_folder, needing_attention};
+use crate::log::{Evidence, LogError};
+use crate::partition::Table;
+use crate::tasks;
+
+/// The strays of one page, which must fit into a tagged field.
+const PAGE_MAX: usize = 1000;
+
+#[derive(Debug, thiserror::Error)]
+enum DropError {
+    #[error("it has changed since it was listed, or is no longer set aside")]
+    Changed,
+    #[error("its disk hangs")]
+    Hung,
+    #[error("its deletion was interrupted")]
+    Interrupted,
+    #[error(transparent)]
+    Log(#[from] LogError),
+}
+
+/// The page of the strays whose folders follow `after`.
+pub(super) fn page(table: &Table, after: &[u8]) -> Bytes {
+    let mut strays: Vec<StrayFacts> = needing_attention(table).into_iter().map(|kept| kept.facts).collect();
+    strays.retain(|stray| stray.folder.as_bytes() > after);
+    strays.sort_unstable_by(|a, b| a.folder.cmp(&b.folder));
+    strays.truncate(PAGE_MAX);
+    StrayPage(strays).to_bytes()
+}
+
+/// A request's lines in the audit log.
+pub(super) fn actions(request: &Bytes) -> Vec<String> {
+    let Some(DropRequest(strays)) = DropRequest::from_bytes(request) else { return Vec::new() };
+    strays.iter().map(|stray| format!("drop the stray {} of {} bytes", stray.folder, stray.bytes)).collect()
+}
+
+/// A response's errors in the audit log.
+pub(super) fn errors(response: &Bytes) -> Vec<String> {
+    DropResponse::from_bytes(response).unwrap_or_default().errors
+}
+
+/// The response to a client that may not drop strays. AlterReplicaLogDirs has no error code of its own.
+pub(super) fn denied(denial: &Denial) -> Bytes {
+    refusal(denial.message.as_deref().unwrap_or("the request is not authorized"))
+}
+
+fn refusal(reason: &str) -> Bytes {
+    let mut response = DropResponse::default();
+    response.errors.push(reason.to_owned());
+    response.to_bytes()
+}
+
+/// Drops the strays that a request names. One that fails doesn't keep the others.
+pub(super) async fn drop_requested(table: &Table, request: &Bytes) -> Bytes {
+    let Some(DropRequest(requested)) = DropRequest::from_bytes(request) else {
+        return refusal("this broker can't read the request");
+    };
+
+    let mut response = DropResponse::default();
+    for listed in requested {
+        // The request only selects among this broker's own strays, so no path of a client reaches the disk.
+        let result = match in_folder(table, &listed.folder) {
+            Some(kept) if kept.facts == listed => drop_stray(kept).await,
+            _ => Err(DropError::Changed),
+        };
+        match result {
+            Ok(()) => response.dropped += 1,
+            Err(error) => response.errors.push(format!("{}: {error}", listed.folder)),
+        }
+    }
+    response.to_bytes()
+}
+
+/// This may delete the last copy of acknowledged records. An operator who may alter the cluster has asked for
+/// that, and has named the stray with its present size and cause.
+async fn drop_stray(kept: KeptStray) -> Result<(), DropError> {
+    let KeptStray { dir, stray, .. } = kept;
+    let owner = Arc::clone(&dir);
+    let delete = move || owner.drop_stray(&stray, Evidence::Operator).map_err(DropError::Log);
+
+    let outcome = dir.unless_hung(tasks::blocking(DropError::Interrupted, delete)).await;
+    outcome.unwrap_or(Err(DropError::Hung))
+}

@@ -1,0 +1,67 @@
+//! The strays that need an operator's attention, and why each is kept.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use loggos_protocol::ids::TopicPartition;
+use loggos_protocol::kafka::strays::{StrayCause, StrayFacts};
+
+use crate::log::Stray;
+use crate::log_dirs::Directory;
+use crate::metadata::View;
+use crate::partition::Table;
+
+/// A stray, with its log directory and what tools are told about it.
+pub(crate) struct KeptStray {
+    pub dir: Arc<Directory>,
+    pub stray: Stray,
+    pub facts: StrayFacts,
+}
+
+/// The strays of all open log directories that need attention. It doesn't wait for a disk.
+pub(crate) fn needing_attention(table: &Table) -> Vec<KeptStray> {
+    let view = table.view();
+    let mut kept = Vec::new();
+    for dir in &table.dirs().open {
+        for stray in dir.strays().into_iter().filter(Stray::needs_attention) {
+            let facts = describe(dir, &stray, &view);
+            kept.push(KeptStray { dir: Arc::clone(dir), stray, facts });
+        }
+    }
+    kept
+}
+
+/// The stray that needs attention in `folder`. It doesn't wait for a disk.
+pub(crate) fn in_folder(table: &Table, folder: &str) -> Option<KeptStray> {
+    table.dirs().open.iter().find_map(|dir| {
+        let path = dir.path().join(Path::new(folder).strip_prefix(&dir.name).ok()?);
+        let stray = dir.stray_at(&path).filter(Stray::needs_attention)?;
+        Some(KeptStray { dir: Arc::clone(dir), facts: describe(dir, &stray, &table.view()), stray })
+    })
+}
+
+fn describe(dir: &Directory, stray: &Stray, view: &View) -> StrayFacts {
+    // The directory's path may be relative, and its name is absolute.
+    let relative = stray.path.strip_prefix(dir.path()).unwrap_or(stray.path.as_path());
+
+    let mut facts = StrayFacts::default();
+    facts.folder = Path::new(&dir.name).join(relative).display().to_string();
+    facts.partition = stray.id.as_ref().map(|id| TopicPartition::new(id.topic.clone(), id.partition));
+    facts.cause = cause(stray, view);
+    facts.bytes = stray.bytes;
+    facts.since = stray.since;
+    facts
+}
+
+fn cause(stray: &Stray, view: &View) -> StrayCause {
+    let Some(id) = &stray.id else { return StrayCause::Unidentified };
+    if stray.origin.is_registry_behind {
+        return StrayCause::RegistryBehind;
+    }
+
+    let topic = view.names.get(&id.topic_id).and_then(|name| view.topics.get(name));
+    match topic.and_then(|topic| topic.partitions.get(&id.partition)) {
+        Some(_) => StrayCause::Unverified,
+        None => StrayCause::UnknownPartition,
+    }
+}

@@ -1,0 +1,71 @@
+//! The *age* of a log directory, and what the registry knows of it. Two events date a part: the start of an
+//! incarnation, which `broker.json` and the registry's lives name, and its clean stop, which is noted here.
+//!
+//! ```text
+//! <log directory>/age.json   {"incarnation":"…","registrations":3,"stop":"none","coordinator":{"inode":7,"born":…}}
+//! /cluster/stops/<broker>    the name of the last incarnation that has stopped cleanly
+//! ```
+//!
+//! A stop writes `announced` to each directory, then the node, and then `recorded`. So no crash leaves the
+//! node beside `none`, or `recorded` without the node: either shows parts from different moments.
+
+use std::io;
+use std::path::Path;
+
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::registry::path;
+use loggos_registry::{Registry, RegistryError};
+use loggos_storage::disk::{Disk, FsDisk};
+use serde::{Deserialize, Serialize};
+
+use super::identity::FileId;
+use crate::log::AGE_FILE;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Age {
+    pub incarnation: String,
+    /// How often the broker has registered, at least.
+    pub registrations: i32,
+    pub stop: Stop,
+    /// The directory of the coordinator in this process, which a copy does not preserve.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coordinator: Option<FileId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Stop {
+    None,
+    /// The broker serves no longer, and the registry may know that.
+    Announced,
+    /// A registry that doesn't know of this stop is older than the directory.
+    Recorded,
+}
+
+impl Age {
+    /// `None` without an intact file, as in the directories of earlier versions. Waits for the disk.
+    pub fn read(dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&std::fs::read(dir.join(AGE_FILE)).ok()?).ok()
+    }
+
+    /// Waits for the disk.
+    pub fn write(&self, dir: &Path) -> io::Result<()> {
+        FsDisk.replace(&dir.join(AGE_FILE), &serde_json::to_vec(self)?)
+    }
+}
+
+pub(super) async fn record_stop(
+    registry: &Registry,
+    broker: BrokerId,
+    incarnation: &str,
+) -> Result<(), RegistryError> {
+    let session = registry.session();
+    let node = path::stop(broker);
+    match session.set(&node, incarnation.as_bytes(), None).await {
+        Err(RegistryError::Absent) => {
+            session.create_if_absent(path::BROKER_STOPS, b"").await?;
+            session.create_if_absent(&node, incarnation.as_bytes()).await
+        }
+        written => written.map(drop),
+    }
+}

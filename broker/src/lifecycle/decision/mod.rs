@@ -1,0 +1,503 @@
+//! The second step of a start: [`decide`] refuses it, or says which log directories open and what each still
+//! holds. [`Custody::verdict`] turns that into each replica's verdict. docs/internals/starts.md has both
+//! tables. Pure.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use loggos_protocol::ids::BrokerId;
+
+use super::age::{Age, Stop};
+use super::custody::{Custody, Holding, most_common};
+use super::identity::{FileId, Found, Identity, IdentityFiles};
+use super::incarnations::{self, Incarnations};
+pub(crate) use crate::error::Fault;
+use crate::error::{AgeDifference, BrokerError, DirectoryError, IdentityError};
+use crate::log::{LogError, OddJournal};
+use crate::log_dirs::OfflineDirectory;
+
+/// What a start has found.
+#[derive(Clone, Debug)]
+pub(crate) struct Survey {
+    /// `--broker-id`.
+    pub broker_id: Option<BrokerId>,
+    /// `--cluster-id`.
+    pub cluster_id: Option<String>,
+    pub runs_coordinator: bool,
+    /// Whether `dirs` are those of `--log-dirs`, and not the default one.
+    pub are_listed: bool,
+    pub default_dir: DefaultDirectory,
+    /// `--journal-dir`, without links.
+    pub journal_dir: Option<PathBuf>,
+    /// The directory `coordinator`, beside the default log directory.
+    pub coordinator: Option<FileId>,
+    pub dirs: Vec<SurveyedDirectory>,
+    /// `None` until the coordinator responds. What the disks alone refuse is refused without waiting for it.
+    pub registry: Option<SurveyedRegistry>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DefaultDirectory {
+    pub path: PathBuf,
+    /// Its absolute path.
+    pub name: String,
+    pub has_identity: bool,
+    /// The directories of the last start with `--log-dirs`.
+    pub last_listed: Vec<String>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct SurveyedDirectory {
+    pub path: PathBuf,
+    /// The path without links.
+    pub real_path: PathBuf,
+    pub contents: Contents,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Contents {
+    /// Ours, or nothing yet.
+    Logs(Box<Parts>),
+    /// Its journal is missing at this path.
+    WithoutJournal(PathBuf),
+    Kafkas,
+    DataDirectory,
+    Unusable(Fault),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Parts {
+    pub found: Found,
+    /// Whether it has neither a journal nor a checkpoint.
+    pub is_blank: bool,
+    pub may_have_replicas: bool,
+    pub age: Option<Age>,
+    pub odd_journal: Option<OddJournal>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct SurveyedRegistry {
+    pub cluster_id: Option<String>,
+    /// Whether it runs in this process, and has never had another broker.
+    pub is_lone: bool,
+    pub brokers: BTreeMap<BrokerId, Remembered>,
+}
+
+/// What the registry remembers of a broker.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Remembered {
+    /// Its last incarnation.
+    pub incarnation: String,
+    /// How often it has registered.
+    pub registrations: i32,
+    /// Whether the last incarnation has stopped cleanly.
+    pub has_stopped: bool,
+    /// The incarnations that partitions wait for. Read only if a directory lacks the last one.
+    pub awaited: BTreeSet<String>,
+}
+
+/// How a start goes on.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    pub open: Vec<PlannedDirectory>,
+    pub offline: Vec<(PathBuf, Fault)>,
+    /// `None` if the registry has to give one.
+    pub broker_id: Option<BrokerId>,
+    /// The id for a cluster that this start may have to found.
+    pub cluster_id: Option<String>,
+    /// What the registry remembers of the broker. The plan holds only while that does.
+    pub remembered: Remembered,
+    pub is_lone: bool,
+    pub coordinator: Option<FileId>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct PlannedDirectory {
+    pub path: PathBuf,
+    /// Its identities, with only those incarnations whose records it holds.
+    pub found: Found,
+    pub is_blank: bool,
+    /// The incarnation that the registry counts on, if the directory has gone on since without that registry.
+    pub registry_behind_at: Option<String>,
+}
+
+impl Survey {
+    fn parts(&self) -> impl Iterator<Item = (&SurveyedDirectory, &Parts)> {
+        self.dirs.iter().filter_map(|dir| match &dir.contents {
+            Contents::Logs(parts) => Some((dir, &**parts)),
+            _ => None,
+        })
+    }
+
+    pub fn named_brokers(&self) -> BTreeSet<BrokerId> {
+        let identities =
+            self.parts().flat_map(|(_, parts)| parts.found.known.iter().chain(&parts.found.next));
+        identities.map(|identity| identity.broker_id).collect()
+    }
+
+    pub fn has_replaced_coordinator(&self) -> bool {
+        let mut last = self.parts().filter_map(|(_, parts)| parts.age.as_ref()?.coordinator);
+        self.coordinator.is_some_and(|now| last.any(|last| !last.is_same(now)))
+    }
+
+    pub fn has_directory_without(&self, incarnation: &str) -> bool {
+        let mut identities = self.parts().filter_map(|(_, parts)| parts.found.known.as_ref());
+        identities.any(|known| !known.incarnations.contains(incarnation))
+    }
+}
+
+impl Plan {
+    pub fn is_registry_behind(&self) -> bool {
+        self.open.iter().any(|dir| dir.registry_behind_at.is_some())
+    }
+
+    pub fn offline_directories(&self) -> Vec<OfflineDirectory> {
+        let offline = |(path, fault): &(PathBuf, Fault)| OfflineDirectory {
+            path: path.clone(),
+            cause: fault.cause.clone(),
+        };
+        self.offline.iter().map(offline).collect()
+    }
+
+    /// The refusal of a start without a directory that opens.
+    pub fn none_left(&self) -> BrokerError {
+        let causes = self.offline.iter().map(|(_, fault)| fault.cause.clone()).collect();
+        let may_pass = self.offline.iter().any(|(_, fault)| fault.may_pass);
+        DirectoryError::NoneLeft { causes, may_pass }.into()
+    }
+}
+
+/// Plans a start.
+///
+/// # Errors
+/// The refusal, which names the odd part and the remedy.
+pub(crate) fn decide(survey: &Survey) -> Result<Plan, BrokerError> {
+    check_paths(survey)?;
+
+    let mut plan = Plan { coordinator: survey.coordinator, ..Plan::default() };
+    let mut usable = choose_directories(survey, &mut plan)?;
+    if usable.is_empty() {
+        return Err(plan.none_left());
+    }
+    let Some(registry) = &survey.registry else { return Ok(plan) };
+
+    for (_, parts) in &mut usable {
+        accept_unrecorded_registration(&mut parts.found, registry);
+    }
+    plan.cluster_id = check_cluster(survey, registry, &usable, plan.offline.is_empty())?;
+    plan.broker_id = check_broker_id(survey.broker_id, &usable)?;
+
+    let remembered = plan.broker_id.and_then(|id| registry.brokers.get(&id)).cloned().unwrap_or_default();
+    let comparison = Comparison {
+        remembered: &remembered,
+        is_lone: registry.is_lone,
+        coordinator: survey.coordinator,
+        usable: &usable,
+        offline: plan.offline.len(),
+    };
+    for (path, parts) in &usable {
+        let difference = comparison.difference(parts);
+        if let Some(difference) = &difference
+            && registry.is_lone
+            && comparison.age_of(parts).is_some()
+        {
+            return Err(BrokerError::Ages { dir: path.clone(), difference: difference.clone() });
+        }
+
+        let registry_behind_at = match difference {
+            Some(AgeDifference::OlderRegistry) => Some(remembered.incarnation.clone()),
+            _ => comparison.missed_registry_change(parts),
+        };
+        let found = comparison.trusted(parts, difference.as_ref());
+        plan.open.push(PlannedDirectory {
+            path: path.clone(),
+            found,
+            is_blank: parts.is_blank,
+            registry_behind_at,
+        });
+    }
+
+    check_clones(&plan.open)?;
+    plan.remembered = remembered;
+    plan.is_lone = registry.is_lone;
+    Ok(plan)
+}
+
+fn check_paths(survey: &Survey) -> Result<(), BrokerError> {
+    // A log directory renames and removes its subdirectories, so none may hold a journal or another one.
+    if let Some(journal_dir) = &survey.journal_dir
+        && let Some(dir) = survey
+            .dirs
+            .iter()
+            .find(|dir| journal_dir.starts_with(&dir.real_path) && *journal_dir != dir.real_path)
+    {
+        return Err(DirectoryError::JournalInside {
+            journal_dir: journal_dir.clone(),
+            log_dir: dir.path.clone(),
+        }
+        .into());
+    }
+    check_apart(survey.dirs.iter().map(|dir| &dir.path))?;
+    check_apart(survey.dirs.iter().map(|dir| &dir.real_path))?;
+
+    for SurveyedDirectory { path, contents, .. } in &survey.dirs {
+        match contents {
+            // Recovery would not find the segments of either.
+            Contents::Kafkas => return Err(BrokerError::KafkasLogDir(path.clone())),
+            Contents::DataDirectory => return Err(BrokerError::DataDirAsLogDir(path.clone())),
+            Contents::WithoutJournal(journal) => {
+                return Err(LogError::JournalMissing { log_dir: path.clone(), path: journal.clone() }.into());
+            }
+            Contents::Logs(_) | Contents::Unusable(_) => {}
+        }
+    }
+
+    let DefaultDirectory { path, name, has_identity, last_listed } = &survey.default_dir;
+    let is_new = |dir: &SurveyedDirectory| matches!(&dir.contents, Contents::Logs(parts) if parts.found.known.is_none());
+    if survey.are_listed && *has_identity && survey.dirs.iter().all(is_new) {
+        return Err(DirectoryError::DefaultUnlisted(path.clone()).into());
+    }
+    // A whole broker would be refilled in the default directory, which is often on the system's disk.
+    if !survey.are_listed && !has_identity && !last_listed.is_empty() && !last_listed.contains(name) {
+        return Err(DirectoryError::Forgotten { last: last_listed.clone(), default: name.clone() }.into());
+    }
+    Ok(())
+}
+
+fn check_apart<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Result<(), DirectoryError> {
+    let mut paths: Vec<_> = paths.collect();
+    paths.sort();
+    match paths.windows(2).find(|pair| pair[1].starts_with(pair[0])) {
+        Some(pair) => Err(DirectoryError::Overlap { outer: pair[0].clone(), inner: pair[1].clone() }),
+        None => Ok(()),
+    }
+}
+
+type Usable = (PathBuf, Parts);
+
+/// Returns the directories that open, and notes the others as offline.
+///
+/// The owner is the one that most directories name, preferably among those with `--broker-id`. The
+/// directories of any other owner stay offline, so a wrongly mounted disk keeps its logs.
+fn choose_directories(survey: &Survey, plan: &mut Plan) -> Result<Vec<Usable>, BrokerError> {
+    let owner_of =
+        |parts: &Parts| parts.found.known.as_ref().map(|known| (known.cluster_id.clone(), known.broker_id));
+    let mut owners: Vec<_> = survey.parts().filter_map(|(_, parts)| owner_of(parts)).collect();
+    if owners.iter().any(|(_, id)| Some(*id) == survey.broker_id) {
+        owners.retain(|(_, id)| Some(*id) == survey.broker_id);
+    }
+    let ours = most_common(owners.iter());
+    if ours.is_none() && !owners.is_empty() {
+        return Err(DirectoryError::MixedOwners.into());
+    }
+
+    let mut usable = Vec::new();
+    for SurveyedDirectory { path, contents, .. } in &survey.dirs {
+        match contents {
+            Contents::Logs(parts) => match owner_of(parts).filter(|owner| Some(owner) != ours) {
+                None => usable.push((path.clone(), Parts::clone(parts))),
+                Some((cluster, broker)) => {
+                    let cause = DirectoryError::Foreign { path: path.clone(), cluster, broker }.to_string();
+                    plan.offline.push((path.clone(), Fault { cause, may_pass: false }));
+                }
+            },
+            Contents::Unusable(fault) => plan.offline.push((path.clone(), fault.clone())),
+            Contents::WithoutJournal(_) | Contents::Kafkas | Contents::DataDirectory => {}
+        }
+    }
+    Ok(usable)
+}
+
+/// Accepts a first registration that succeeded although its process ended before it could record that.
+fn accept_unrecorded_registration(found: &mut Found, registry: &SurveyedRegistry) {
+    if let (None, Some(next)) = (&found.known, &found.next)
+        && !next.incarnations.last().is_empty()
+        && registry
+            .brokers
+            .get(&next.broker_id)
+            .is_some_and(|known| known.incarnation == next.incarnations.last())
+    {
+        found.known = found.next.clone();
+    }
+}
+
+/// Refuses a registry that a directory doesn't belong to. Returns the id for a new cluster, if one is given.
+fn check_cluster(
+    survey: &Survey,
+    registry: &SurveyedRegistry,
+    usable: &[Usable],
+    are_all_usable: bool,
+) -> Result<Option<String>, BrokerError> {
+    // A registry that has lost its data must get another id, or it would pass for the one that had the
+    // topics.
+    let may_choose =
+        survey.runs_coordinator && are_all_usable && usable.iter().all(|(_, parts)| !parts.may_have_replicas);
+    let chosen = if may_choose { survey.cluster_id.clone() } else { None };
+
+    for (path, parts) in usable {
+        let Some(known) = &parts.found.known else { continue };
+        let path = path.clone();
+        let theirs = known.cluster_id.clone();
+        match registry.cluster_id.as_ref().or(chosen.as_ref()) {
+            Some(id) if *id == theirs => {}
+            Some(id) => return Err(BrokerError::OtherCluster { path, theirs, ours: id.clone() }),
+            None => return Err(BrokerError::NoCluster { path, theirs }),
+        }
+    }
+    Ok(chosen)
+}
+
+/// The `requested` id or that of the directories.
+fn check_broker_id(requested: Option<BrokerId>, usable: &[Usable]) -> Result<Option<BrokerId>, BrokerError> {
+    let mut id = requested;
+    for (path, parts) in usable {
+        let Some(known) = &parts.found.known else { continue };
+        if let Some(requested) = id.filter(|id| *id != known.broker_id) {
+            let source = IdentityError::OtherId { stored: known.broker_id, requested };
+            return Err(BrokerError::Identity { path: IdentityFiles::new(path).file(), source });
+        }
+        id = Some(known.broker_id);
+    }
+    Ok(id)
+}
+
+/// Refuses two copies of one directory, of which either would pass for the one that was in sync.
+fn check_clones(open: &[PlannedDirectory]) -> Result<(), DirectoryError> {
+    let holding = |dir: &PlannedDirectory| {
+        Holding::of(
+            dir.found.known.as_ref().map_or_else(Incarnations::none, |known| known.incarnations.clone()),
+        )
+    };
+    let custody = Custody { holdings: open.iter().map(holding).collect(), ..Custody::default() };
+
+    let twins = open.iter().enumerate().find_map(|(later, dir)| {
+        let id = dir.found.directory_id()?;
+        Some([
+            open[..later].iter().position(|other| other.found.directory_id().as_ref() == Some(&id))?,
+            later,
+        ])
+    });
+    match twins.or_else(|| custody.clones()) {
+        Some(pair) => Err(DirectoryError::Clones(pair.map(|dir| open[dir].path.display().to_string()))),
+        None => Ok(()),
+    }
+}
+
+/// Compares the age of each directory with those of the other parts.
+struct Comparison<'a> {
+    remembered: &'a Remembered,
+    is_lone: bool,
+    coordinator: Option<FileId>,
+    usable: &'a [Usable],
+    offline: usize,
+}
+
+impl Comparison<'_> {
+    /// The identity that the directory was last registered with. One without logs holds nothing of it.
+    fn identity_of<'p>(&self, parts: &'p Parts) -> Option<&'p Identity> {
+        if parts.is_blank {
+            return None;
+        }
+
+        // The process may have ended between a registration and its record.
+        let known = parts.found.known.as_ref()?;
+        let last = &self.remembered.incarnation;
+        let next = parts.found.next.as_ref().filter(|next| next.incarnations.contains(last));
+        Some(if known.incarnations.contains(last) { known } else { next.unwrap_or(known) })
+    }
+
+    /// A directory has no age if its file is missing, or from an earlier incarnation.
+    fn age_of<'p>(&self, parts: &'p Parts) -> Option<&'p Age> {
+        let identity = self.identity_of(parts)?;
+        parts.age.as_ref().filter(|age| age.incarnation == identity.incarnations.last())
+    }
+
+    fn difference(&self, parts: &Parts) -> Option<AgeDifference> {
+        let identity = self.identity_of(parts)?;
+        let names = &identity.incarnations;
+        let Remembered { incarnation: last, has_stopped, .. } = self.remembered;
+        let age = self.age_of(parts);
+
+        if !names.contains(last) {
+            // The name may be among the oldest, which the directory has dropped.
+            if names.is_full() && age.is_some_and(|age| age.registrations > self.remembered.registrations) {
+                return Some(AgeDifference::OlderRegistry);
+            }
+            let is_outdated = parts.may_have_replicas && self.stands_in_for_another(names);
+            return is_outdated.then_some(AgeDifference::OlderDirectory);
+        }
+        if names.last() != last {
+            return Some(AgeDifference::OlderRegistry);
+        }
+
+        match (age.map(|age| age.stop), has_stopped) {
+            (Some(Stop::Recorded), false) => return Some(AgeDifference::OlderRegistry),
+            (Some(Stop::None), true) => return Some(AgeDifference::CopiedWhileRunning),
+            _ => {}
+        }
+        if let Some(OddJournal { path, is_younger }) = &parts.odd_journal {
+            return Some(AgeDifference::Journal { path: path.clone(), is_younger: *is_younger });
+        }
+
+        // Nothing dates the moments of a run, so its parts fit only if they were all copied, or none.
+        let was_coordinator_copied = age.and_then(|age| Some(!age.coordinator?.is_same(self.coordinator?)));
+        let mut others = self.usable.iter().filter_map(|(_, other)| self.identity_of(other));
+        let is_copied_alone = was_coordinator_copied.is_some_and(|was_copied| was_copied != identity.is_copy)
+            || others.any(|other| other.incarnations.contains(last) && other.is_copy != identity.is_copy);
+        (names.is_begun() && is_copied_alone).then_some(AgeDifference::CopiedApart)
+    }
+
+    /// Whether a directory with these `names`, which lack the last incarnation, takes the place of one that
+    /// had it. Otherwise it was only away then, or is the one that partitions wait for.
+    fn stands_in_for_another(&self, names: &Incarnations) -> bool {
+        let last = &self.remembered.incarnation;
+        let identities = self.usable.iter().filter_map(|(_, other)| self.identity_of(other));
+        let present = identities.filter(|other| other.incarnations.contains(last)).count();
+
+        let is_one_missing = present + self.offline < incarnations::directories_of(last);
+        let is_awaited = self.remembered.awaited.iter().any(|name| names.contains(incarnations::plain(name)));
+        !last.is_empty() && is_one_missing && !is_awaited
+    }
+
+    /// The incarnation that partitions await from a directory which was away when the registry proved older.
+    fn missed_registry_change(&self, parts: &Parts) -> Option<String> {
+        let names = &self.identity_of(parts)?.incarnations;
+        if names.contains(&self.remembered.incarnation) {
+            return None;
+        }
+
+        let is_awaited =
+            |name: &&String| self.remembered.awaited.contains(&incarnations::without_replica(name));
+        names.names().iter().find(is_awaited).cloned()
+    }
+
+    /// A directory's identities, with only those incarnations whose records it holds.
+    fn trusted(&self, parts: &Parts, difference: Option<&AgeDifference>) -> Found {
+        let is_outdated = difference == Some(&AgeDifference::CopiedWhileRunning);
+        let trusted = |identity: &Identity| {
+            let mut identity = identity.clone();
+            if difference == Some(&AgeDifference::OlderRegistry) {
+                identity.incarnations.recall(&self.remembered.incarnation);
+            }
+            // A lone server's parts fit by now, or its operator has said that they do.
+            if is_outdated || (identity.is_copy && !self.is_lone) {
+                identity.incarnations = identity.incarnations.in_copy();
+            }
+            identity
+        };
+
+        let mut found = parts.found.clone();
+        found.known = found.known.as_ref().map(trusted);
+        found.next = found.next.as_ref().map(trusted);
+        if parts.is_blank
+            && let Some(known) = &mut found.known
+        {
+            known.incarnations = Incarnations::none();
+            found.next = None;
+        }
+        found
+    }
+}

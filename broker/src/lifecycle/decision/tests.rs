@@ -1,0 +1,279 @@
+//! The first table of docs/internals/starts.md, over all combinations of its inputs.
+
+use super::*;
+
+const ME: BrokerId = BrokerId::new(1);
+const CLUSTER: &str = "ours";
+const FIRST: &str = "first+2";
+const LAST: &str = "last+2";
+
+/// A moment in the life of a server that has run twice, with two log directories.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Moment {
+    FirstStop,
+    Running,
+    LastStop,
+}
+
+const MOMENTS: [Moment; 3] = [Moment::FirstStop, Moment::Running, Moment::LastStop];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Disk {
+    Ours { moment: Moment, is_copy: bool, has_age: bool, has_odd_journal: bool },
+    Empty,
+    Foreign,
+    Unmounted,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tree {
+    Ours { moment: Moment, is_copy: bool },
+    Empty,
+    Foreign,
+}
+
+fn identity(cluster: &str, moment: Moment, is_copy: bool) -> Identity {
+    let mut incarnations = Incarnations::none();
+    incarnations.begin(FIRST.to_owned());
+    incarnations.complete();
+    if moment > Moment::FirstStop {
+        incarnations.begin(LAST.to_owned());
+    }
+    if moment == Moment::LastStop {
+        incarnations.complete();
+    }
+
+    let mut identity = Identity::new(ME, cluster.to_owned(), incarnations);
+    identity.is_copy = is_copy;
+    identity
+}
+
+fn directory(path: &str, disk: Disk) -> SurveyedDirectory {
+    let mut parts = Parts {
+        found: Found::default(),
+        is_blank: false,
+        may_have_replicas: true,
+        age: None,
+        odd_journal: None,
+    };
+    match disk {
+        Disk::Ours { moment, is_copy, has_age, has_odd_journal } => {
+            let known = identity(CLUSTER, moment, is_copy);
+            let stop = if moment == Moment::Running { Stop::None } else { Stop::Recorded };
+            let incarnation = known.incarnations.last().to_owned();
+            parts.age = has_age.then_some(Age {
+                incarnation,
+                registrations: 2,
+                stop,
+                coordinator: Some(FileId::numbered(1)),
+            });
+            parts.odd_journal =
+                has_odd_journal.then(|| OddJournal { path: "/journal".into(), is_younger: true });
+            parts.found.known = Some(known);
+        }
+        Disk::Foreign => parts.found.known = Some(identity("theirs", Moment::LastStop, false)),
+        Disk::Empty | Disk::Unmounted => parts.is_blank = true,
+    }
+
+    let contents = match disk {
+        Disk::Unmounted => Contents::Unusable(Fault { cause: "unmounted".to_owned(), may_pass: true }),
+        _ => Contents::Logs(Box::new(parts)),
+    };
+    SurveyedDirectory { path: path.into(), real_path: path.into(), contents }
+}
+
+fn survey(disks: [Disk; 2], tree: Tree, is_lone: bool) -> Survey {
+    let mut registry = SurveyedRegistry { cluster_id: None, is_lone, brokers: BTreeMap::new() };
+    let mut coordinator = FileId::numbered(2);
+    match tree {
+        Tree::Ours { moment, is_copy } => {
+            let incarnation = if moment == Moment::FirstStop { FIRST } else { LAST }.to_owned();
+            let has_stopped = moment != Moment::Running;
+            registry.cluster_id = Some(CLUSTER.to_owned());
+            registry.brokers.insert(ME, Remembered { incarnation, has_stopped, ..Remembered::default() });
+            if !is_copy {
+                coordinator = FileId::numbered(1);
+            }
+        }
+        Tree::Foreign => registry.cluster_id = Some("third".to_owned()),
+        Tree::Empty => {}
+    }
+
+    Survey {
+        broker_id: None,
+        cluster_id: None,
+        runs_coordinator: true,
+        are_listed: true,
+        default_dir: DefaultDirectory::default(),
+        journal_dir: None,
+        coordinator: Some(coordinator),
+        dirs: vec![directory("/a", disks[0]), directory("/b", disks[1])],
+        registry: Some(registry),
+    }
+}
+
+fn all_disks() -> Vec<Disk> {
+    let mut disks = vec![Disk::Empty, Disk::Foreign, Disk::Unmounted];
+    for moment in MOMENTS {
+        for [is_copy, has_age, has_odd_journal] in (0..8).map(|bits| [1, 2, 4].map(|bit| bits & bit != 0)) {
+            disks.push(Disk::Ours { moment, is_copy, has_age, has_odd_journal });
+        }
+    }
+    disks
+}
+
+fn all_starts() -> impl Iterator<Item = ([Disk; 2], Tree, bool)> {
+    let ours =
+        MOMENTS.into_iter().flat_map(|moment| [false, true].map(|is_copy| Tree::Ours { moment, is_copy }));
+    let trees: Vec<_> = ours.chain([Tree::Empty, Tree::Foreign]).collect();
+    let pairs = all_disks().into_iter().flat_map(|a| all_disks().into_iter().map(move |b| [a, b]));
+    pairs.flat_map(move |disks| {
+        trees.clone().into_iter().flat_map(move |tree| [(disks, tree, false), (disks, tree, true)])
+    })
+}
+
+fn moments(disks: [Disk; 2]) -> impl Iterator<Item = (Moment, bool)> {
+    disks.into_iter().filter_map(|disk| match disk {
+        Disk::Ours { moment, has_age, .. } => Some((moment, has_age)),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_start_is_refused_only_for_the_causes_of_the_table() {
+    for (disks, tree, is_lone) in all_starts() {
+        let case = format!("{disks:?} on {tree:?}, lone: {is_lone}");
+        let has_ours = moments(disks).next().is_some();
+        let has_foreign = disks.contains(&Disk::Foreign);
+
+        match decide(&survey(disks, tree, is_lone)) {
+            Err(BrokerError::Directory(DirectoryError::MixedOwners)) => {
+                assert!(has_ours && has_foreign, "{case}")
+            }
+            Err(error @ BrokerError::Directory(DirectoryError::NoneLeft { .. })) => {
+                assert!(disks == [Disk::Unmounted; 2] && error.is_passing_disk_fault(), "{case}");
+            }
+            Err(error @ BrokerError::NoCluster { .. }) => {
+                assert!(tree == Tree::Empty && error.is_passing_disk_fault(), "{case}");
+            }
+            Err(BrokerError::OtherCluster { .. }) => assert!(tree == Tree::Foreign || has_foreign, "{case}"),
+            Err(BrokerError::Ages { .. }) => {
+                assert!(is_lone && moments(disks).any(|(_, aged)| aged), "{case}")
+            }
+            Err(error) => panic!("{case}: {error}"),
+            Ok(_) => assert!(!has_foreign && (!has_ours || matches!(tree, Tree::Ours { .. })), "{case}"),
+        }
+    }
+}
+
+#[test]
+fn parts_from_one_moment_open_and_hold_it_unless_they_were_copied_from_a_running_server_of_several() {
+    for (disks, tree, is_lone) in all_starts() {
+        let Tree::Ours { moment, is_copy } = tree else { continue };
+        let fits = |disk: &Disk| match *disk {
+            Disk::Ours { moment: own, is_copy: is_own_copy, has_odd_journal, .. } => {
+                own == moment && !has_odd_journal && (is_own_copy == is_copy || moment != Moment::Running)
+            }
+            _ => false,
+        };
+        if !disks.iter().all(fits) {
+            continue;
+        }
+
+        let plan = decide(&survey(disks, tree, is_lone)).expect("the parts fit");
+        let last = if moment == Moment::FirstStop { FIRST } else { LAST };
+        let is_trusted = is_lone || !is_copy || moment != Moment::Running;
+        assert_eq!((plan.open.len(), plan.is_registry_behind()), (2, false));
+        for dir in plan.open {
+            assert_eq!(dir.found.known.expect("an identity").incarnations.contains(last), is_trusted);
+        }
+    }
+}
+
+#[test]
+fn no_part_from_another_moment_goes_unnoticed() {
+    for (disks, tree, is_lone) in all_starts() {
+        let Tree::Ours { moment: remembered, .. } = tree else { continue };
+        let Ok(plan) = decide(&survey(disks, tree, is_lone)) else { continue };
+        let case = format!("{disks:?} on {tree:?}, lone: {is_lone}");
+
+        // A directory without an age shows only its starts.
+        let is_ahead =
+            |(moment, has_age)| moment > remembered && (has_age || remembered == Moment::FirstStop);
+        assert_eq!(plan.is_registry_behind(), moments(disks).any(is_ahead), "{case}");
+        assert!(
+            !is_lone || !moments(disks).any(|(moment, has_age)| has_age && moment > remembered),
+            "{case}"
+        );
+
+        for (path, disk) in ["/a", "/b"].into_iter().zip(disks) {
+            let Disk::Ours { moment, has_age, .. } = disk else { continue };
+            if moment < remembered && (has_age || moment == Moment::FirstStop) {
+                let dir = plan.open.iter().find(|dir| dir.path.as_os_str() == path).expect("it opens");
+                assert!(
+                    !dir.found.known.as_ref().expect("an identity").incarnations.contains(LAST),
+                    "{case}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_lone_server_takes_back_the_directory_that_its_partitions_wait_for() {
+    let right =
+        Disk::Ours { moment: Moment::FirstStop, is_copy: false, has_age: true, has_odd_journal: false };
+    let mut survey = survey([right; 2], Tree::Ours { moment: Moment::LastStop, is_copy: false }, true);
+    let refusal = decide(&survey).expect_err("it is an old copy").to_string();
+    assert!(refusal.contains("differ in age") && refusal.contains("/a/age.json"), "{refusal}");
+
+    let remembered = survey.registry.as_mut().and_then(|registry| registry.brokers.get_mut(&ME));
+    remembered.expect("it is there").awaited.insert(FIRST.to_owned());
+    assert!(decide(&survey).is_ok());
+}
+
+#[test]
+fn overlapping_paths_are_refused_before_the_coordinator_responds() {
+    let apart = Survey { registry: None, ..survey([Disk::Empty; 2], Tree::Empty, true) };
+    assert!(decide(&Survey { journal_dir: Some("/b".into()), ..apart.clone() }).is_ok());
+
+    let inside = Survey { journal_dir: Some("/b/journal".into()), ..apart.clone() };
+    assert!(matches!(decide(&inside), Err(BrokerError::Directory(DirectoryError::JournalInside { .. }))));
+
+    let mut linked = apart;
+    linked.dirs[1].real_path = "/a/linked".into();
+    assert!(matches!(decide(&linked), Err(BrokerError::Directory(DirectoryError::Overlap { .. }))));
+}
+
+#[test]
+fn a_registry_from_before_the_oldest_name_is_behind() {
+    let current =
+        Disk::Ours { moment: Moment::Running, is_copy: false, has_age: true, has_odd_journal: false };
+    let mut survey = survey([current; 2], Tree::Ours { moment: Moment::FirstStop, is_copy: false }, false);
+    for dir in &mut survey.dirs {
+        let Contents::Logs(parts) = &mut dir.contents else { continue };
+        let names = &mut parts.found.known.as_mut().expect("an identity").incarnations;
+        (0..40).for_each(|start| names.begin(format!("{start}+2")));
+        parts.age.as_mut().expect("an age").incarnation = "39+2".to_owned();
+    }
+
+    for dir in decide(&survey).expect("it starts").open {
+        assert_eq!(dir.registry_behind_at.as_deref(), Some(FIRST));
+        assert!(dir.found.known.expect("an identity").incarnations.contains(FIRST));
+    }
+}
+
+#[test]
+fn a_disk_that_was_away_when_the_registry_changed_brings_its_replicas_back() {
+    let at = |moment| Disk::Ours { moment, is_copy: false, has_age: true, has_odd_journal: false };
+    let disks = [at(Moment::LastStop), at(Moment::FirstStop)];
+    let mut survey = survey(disks, Tree::Ours { moment: Moment::LastStop, is_copy: false }, false);
+    let remembered = survey.registry.as_mut().and_then(|registry| registry.brokers.get_mut(&ME));
+    remembered.expect("it is there").awaited.insert(incarnations::without_replica(FIRST));
+
+    let plan = decide(&survey).expect("it starts");
+    assert_eq!(
+        Vec::from_iter(plan.open.iter().map(|dir| dir.registry_behind_at.as_deref())),
+        [None, Some(FIRST)]
+    );
+}

@@ -1,0 +1,245 @@
+//! The first step of a start: reads the paths, identities and ages of all parts. It changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::future::join_all;
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::{LifeRecord, Record};
+use loggos_registry::{Registry, RegistryError};
+use loggos_storage::disk::FsDisk;
+
+use super::age::Age;
+use super::decision::{
+    Contents, DefaultDirectory, Fault, Parts, Remembered, Survey, SurveyedDirectory, SurveyedRegistry, decide,
+};
+use super::hung_disks::within;
+use super::identity::{FileId, IdentityFiles};
+use super::mounts::Mounts;
+use crate::error::{BrokerError, DirectoryError};
+use crate::log::{LogDir, LogError};
+use crate::log_dirs::{OfflineDirectory, name_of};
+use crate::options::BrokerOptions;
+use crate::tasks;
+
+/// Nodes that Kafka makes, and Loggos doesn't.
+const KAFKAS_NODES: [&str; 3] = ["/feature", "/log_dir_event_notification", "/migration"];
+
+/// How long a log directory may keep the coordinator from starting.
+const COORDINATOR_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// Surveys the disks. A listed directory that hangs, or has `failed` earlier in this start, has a fault.
+pub(crate) async fn disks(
+    options: &BrokerOptions,
+    hang_timeout: Duration,
+    failed: &[OfflineDirectory],
+) -> Result<Survey, BrokerError> {
+    let own = options.clone();
+    let (mut survey, mounts) =
+        tasks::blocking(BrokerError::Interrupted, move || Ok(data_directory(&own))).await?;
+
+    if !survey.are_listed {
+        let own = options.clone();
+        let only = move || directory(&own, own.data_dir.clone(), None);
+        survey.dirs.push(tasks::blocking(BrokerError::Interrupted, only).await?);
+        return Ok(survey);
+    }
+
+    let surveying = options.log_dirs.iter().map(|path| {
+        let path = PathBuf::from(name_of(path));
+        let own = options.clone();
+        let mounts = mounts.clone();
+        async move {
+            let faulty = |fault| SurveyedDirectory {
+                path: path.clone(),
+                real_path: path.clone(),
+                contents: Contents::Unusable(fault),
+            };
+            if let Some(earlier) = failed.iter().find(|dir| dir.path == path) {
+                return Ok(faulty(Fault { cause: earlier.cause.clone(), may_pass: false }));
+            }
+
+            let own_path = path.clone();
+            let surveyed =
+                within(&path, hang_timeout, move || directory(&own, own_path, Some(&mounts))).await;
+            surveyed.flatten().or_else(|error| error.into_fault().map(faulty))
+        }
+    });
+    survey.dirs = join_all(surveying).await.into_iter().collect::<Result<_, _>>()?;
+    Ok(survey)
+}
+
+/// The survey without its log directories. Waits for the disks.
+fn data_directory(options: &BrokerOptions) -> (Survey, Mounts) {
+    let mounts = options.data_dir.parent().map(Mounts::read).unwrap_or_default();
+    let default_dir = DefaultDirectory {
+        path: options.data_dir.clone(),
+        name: name_of(&options.data_dir),
+        has_identity: IdentityFiles::new(&options.data_dir).file().exists(),
+        last_listed: mounts.names(),
+    };
+
+    let survey = Survey {
+        broker_id: options.broker_id,
+        cluster_id: options.cluster_id.clone(),
+        runs_coordinator: options.local_coordinator.is_some(),
+        are_listed: !options.log_dirs.is_empty(),
+        default_dir,
+        journal_dir: options.journal_dir.as_deref().map(real_path),
+        coordinator: coordinator_id(options),
+        dirs: Vec::new(),
+        registry: None,
+    };
+    (survey, mounts)
+}
+
+fn coordinator_id(options: &BrokerOptions) -> Option<FileId> {
+    let metadata = fs::metadata(options.data_dir.with_file_name("coordinator")).ok()?;
+    Some(FileId::of(&metadata))
+}
+
+/// Surveys one log directory; one of `--log-dirs` has `mounts`. Waits for the disk.
+pub(super) fn directory(
+    options: &BrokerOptions,
+    path: PathBuf,
+    mounts: Option<&Mounts>,
+) -> Result<SurveyedDirectory, BrokerError> {
+    let contents = contents(options, &path, mounts)?;
+    Ok(SurveyedDirectory { real_path: real_path(&path), path, contents })
+}
+
+fn contents(options: &BrokerOptions, path: &Path, mounts: Option<&Mounts>) -> Result<Contents, BrokerError> {
+    let files = IdentityFiles::new(path);
+    let is_blank = LogDir::is_blank(&FsDisk, path);
+    if let Some(mounts) = mounts {
+        if is_blank && mounts.is_unmounted(path) {
+            return Err(DirectoryError::Unmounted(path.to_owned()).into());
+        }
+        if !files.file().exists() && path.join("meta.properties").exists() {
+            return Ok(Contents::Kafkas);
+        }
+        if ["broker/broker.json", "coordinator"].iter().any(|name| path.join(name).exists()) {
+            return Ok(Contents::DataDirectory);
+        }
+    }
+
+    // Opening it gives the clearer error for a path that is no directory.
+    let exists = path.is_dir();
+    let found = if exists { files.load()? } else { Default::default() };
+    let odd_journal = match LogDir::odd_journal(&FsDisk, path, options.journal_dir.as_deref()) {
+        Err(LogError::JournalMissing { path, .. }) => return Ok(Contents::WithoutJournal(path)),
+        Err(_) if !exists => None,
+        odd => odd?,
+    };
+
+    let may_have_replicas = has_replicas(path);
+    Ok(Contents::Logs(Box::new(Parts {
+        found,
+        is_blank,
+        may_have_replicas,
+        age: Age::read(path),
+        odd_journal,
+    })))
+}
+
+fn has_replicas(dir: &Path) -> bool {
+    match fs::read_dir(dir) {
+        Ok(entries) => entries.flatten().any(|entry| entry.path().join("replica.json").exists()),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    }
+}
+
+/// The path without links, as far as it exists.
+fn real_path(path: &Path) -> PathBuf {
+    let path = PathBuf::from(name_of(path));
+    let resolve =
+        |existing: &Path| Some(fs::canonicalize(existing).ok()?.join(path.strip_prefix(existing).ok()?));
+    path.ancestors().find_map(resolve).map_or_else(|| path.clone(), |real| real.components().collect())
+}
+
+/// Refuses another cluster's coordinator directory before it runs, as which it would vote in that cluster.
+/// `read_cluster_id` reads all of the directory, so it is called only for one that has replaced the last.
+///
+/// # Errors
+/// `OtherCluster`. All else is left to the broker's start.
+pub async fn check_coordinator_directory(
+    options: &BrokerOptions,
+    read_cluster_id: impl FnOnce() -> Option<String> + Send + 'static,
+) -> Result<(), BrokerError> {
+    let Ok(mut survey) = disks(options, COORDINATOR_DELAY_MAX, &[]).await else { return Ok(()) };
+    if !survey.has_replaced_coordinator() {
+        return Ok(());
+    }
+
+    let Ok(cluster_id @ Some(_)) = tasks::spawn_blocking(read_cluster_id).await else { return Ok(()) };
+    survey.registry = Some(SurveyedRegistry { cluster_id, is_lone: false, brokers: BTreeMap::new() });
+    match decide(&survey) {
+        Err(foreign @ BrokerError::OtherCluster { .. }) => Err(foreign),
+        _ => Ok(()),
+    }
+}
+
+/// Surveys what the registry remembers of the brokers that the directories name.
+pub(crate) async fn registry(
+    options: &BrokerOptions,
+    registry: &Registry,
+    survey: &Survey,
+) -> Result<SurveyedRegistry, BrokerError> {
+    let session = registry.session();
+    // A server that lags would look like an older registry.
+    session.sync().await?;
+    reject_kafkas_tree(registry).await?;
+
+    let cluster_id = registry.cluster_id().await?;
+    let is_own = options.local_coordinator.as_ref().is_some_and(|local| local.address == options.coordinator);
+    let is_lone = is_own && session.children(path::BROKER_LIVES).await?.len() <= 1;
+
+    let mut brokers = BTreeMap::new();
+    for id in survey.named_brokers() {
+        let mut nodes = session.get_many(&[path::lives(id), path::stop(id)]).await?.into_iter();
+        let life = nodes.next().flatten();
+        let registrations = life.as_ref().map_or(0, |node| node.version);
+        let life = life.filter(|node| !node.data.is_empty());
+        let life =
+            life.map(|node| LifeRecord::from_bytes(&node.data)).transpose().map_err(RegistryError::from)?;
+        let incarnation = life.map(|record| record.life).unwrap_or_default();
+
+        let stop = nodes.next().flatten();
+        let has_stopped = stop.is_some_and(|node| node.data[..] == *incarnation.as_bytes());
+        let mut awaited = BTreeSet::new();
+        if survey.has_directory_without(&incarnation) {
+            awaited = awaited_incarnations(registry, id).await?;
+        }
+        brokers.insert(id, Remembered { incarnation, registrations, has_stopped, awaited });
+    }
+    Ok(SurveyedRegistry { cluster_id, is_lone, brokers })
+}
+
+async fn awaited_incarnations(registry: &Registry, id: BrokerId) -> Result<BTreeSet<String>, RegistryError> {
+    let mut awaited = BTreeSet::new();
+    for name in registry.topic_names().await? {
+        let partitions =
+            registry.topic(&name).await?.into_iter().flat_map(|topic| topic.partitions.into_values());
+        awaited.extend(partitions.filter_map(|partition| partition.state?.state.awaited.remove(&id)));
+    }
+    Ok(awaited)
+}
+
+/// Refuses a tree that Apache Kafka has used and no Loggos broker has. A broker that registered there would
+/// become Kafka's controller, and stop its producers.
+pub(crate) async fn reject_kafkas_tree(registry: &Registry) -> Result<(), BrokerError> {
+    let session = registry.session();
+    if session.get_many(&KAFKAS_NODES.map(str::to_owned)).await?.iter().all(Option::is_none) {
+        return Ok(());
+    }
+
+    let ids = session.children(path::BROKER_LIVES).await?;
+    let paths: Vec<_> = ids.iter().map(|id| format!("{}/{id}", path::BROKER_LIVES)).collect();
+    // The node is made before the first attempt, and its version counts the registrations.
+    let has_registered = session.get_many(&paths).await?.iter().flatten().any(|lives| lives.version > 0);
+    if has_registered { Ok(()) } else { Err(BrokerError::KafkasTree) }
+}

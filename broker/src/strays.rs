@@ -1,0 +1,266 @@
+//! Drops a log directory's strays as soon as there is evidence: their topic's deletion, or a leader that
+//! holds their batches. The others stay until they are adopted, or an operator drops them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use loggos_client::connection::Connection;
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::FetchRequest;
+use loggos_registry::Registry;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::config::TopicConfig;
+use crate::dialer::Dialer;
+use crate::log::{Comparison, Evidence, LeaderRead, LogId, Stray, StrayKind};
+use crate::log_dirs::Directory;
+use crate::metadata::{Metadata, PartitionView, View, deleted_among};
+use crate::partition::Table;
+use crate::repair::{FETCH_TIMEOUT, FETCH_VERSION, request_for};
+use crate::tasks::spawn_blocking;
+use crate::tier_tasks::is_tiered;
+
+/// The pauses between rounds double from the first to the last, and begin anew with each new stray.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// From this pause on, each round lists the directory anew.
+const LISTING_PAUSE_MIN: Duration = Duration::from_secs(8);
+/// A comparison can read all of a stray, so those with one leader are repeated ever more rarely.
+const COMPARISON_PAUSE_MIN: Duration = Duration::from_secs(1);
+const COMPARISON_PAUSE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+pub(crate) struct StraySweeper {
+    pub registry: Registry,
+    pub metadata: Metadata,
+    pub table: Arc<Table>,
+    pub dir: Arc<Directory>,
+    pub dialer: Dialer,
+}
+
+/// When a stray is compared next with the leader of an epoch.
+struct Attempts {
+    epoch: LeaderEpoch,
+    pause: Duration,
+    due: Instant,
+}
+
+/// The connections of one round; `None` for a broker that has failed in it.
+type Connections = BTreeMap<BrokerId, Option<Connection>>;
+
+impl StraySweeper {
+    pub async fn run(self) {
+        let new_strays = Arc::new(Notify::new());
+        let listener = Arc::clone(&new_strays);
+        self.dir.listen_for_strays(move || listener.notify_one());
+
+        // The first view adopts the strays that are assigned here.
+        let _ = self.table.applied().wait_for(|version| *version > 0).await;
+        let mut attempts = BTreeMap::new();
+        let mut pause = PAUSE_MIN;
+        let mut lists_all = true;
+        loop {
+            let view = self.metadata.view();
+            let left = self.sweep(&view, lists_all, &mut attempts).await;
+            if left.is_empty() {
+                new_strays.notified().await;
+                pause = PAUSE_MIN;
+                lists_all = false;
+                continue;
+            }
+
+            // Routine truncations wait only for their topic's deletion.
+            let is_routine = |stray: &Stray| {
+                !stray.needs_attention()
+                    && stray.kind == StrayKind::Truncation
+                    && stray.id.as_ref().is_some_and(|id| partition_of(&view, id).is_some())
+            };
+            let has_work = !left.iter().all(is_routine);
+            let mut views = self.metadata.changes();
+            tokio::time::sleep(PAUSE_MIN).await;
+            (pause, lists_all) = tokio::select! {
+                // An operator may have removed some by hand.
+                () = tokio::time::sleep(pause), if has_work => ((pause * 2).min(PAUSE_MAX), pause >= LISTING_PAUSE_MIN),
+                () = new_strays.notified() => (PAUSE_MIN, false),
+                true = async { views.wait_for(|now| has_news(&left, &view, now)).await.is_ok() } => (PAUSE_MIN, false),
+            };
+        }
+    }
+
+    /// One round; returns the strays that are left.
+    async fn sweep(
+        &self,
+        view: &View,
+        lists_all: bool,
+        attempts: &mut BTreeMap<PathBuf, Attempts>,
+    ) -> Vec<Stray> {
+        let dir = Arc::clone(&self.dir);
+        let listing = spawn_blocking(move || {
+            dir.set_aside(&[]);
+            let known = dir.refresh_strays();
+            if lists_all { dir.list_strays() } else { known }
+        });
+        let strays = listing.await.unwrap_or_default();
+
+        let ids = strays.iter().filter_map(|stray| Some(stray.id.as_ref()?.topic_id));
+        let unknown: BTreeSet<_> = ids.filter(|id| view.topic_by_id(*id).is_none()).collect();
+        let deleted = deleted_among(&self.registry, &unknown).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "can't read the deleted topics; retrying");
+            BTreeSet::new()
+        });
+
+        let mut connections = Connections::new();
+        for stray in strays {
+            let Some(id) = &stray.id else { continue };
+            if deleted.contains(&id.topic_id) {
+                self.drop_stray(stray, Evidence::TopicDeleted).await;
+                continue;
+            }
+
+            let Some(partition) = partition_of(view, id) else { continue };
+            if stray.kind != StrayKind::Replica || self.awaits_adoption(id, partition) {
+                continue;
+            }
+            if stray.bytes > 0 {
+                if is_due(attempts, &stray, partition) {
+                    self.compare(stray, view, &mut connections).await;
+                }
+            } else if !stray.origin.is_registry_behind {
+                // Under another registry even an empty log is missed, because it shows that nothing is lost.
+                self.drop_stray(stray, Evidence::Empty).await;
+            }
+        }
+
+        let left = self.dir.strays();
+        let paths: BTreeSet<_> = left.iter().map(|stray| &stray.path).collect();
+        attempts.retain(|path, _| paths.contains(path));
+        left
+    }
+
+    fn awaits_adoption(&self, id: &LogId, partition: &PartitionView) -> bool {
+        partition.replicas.contains(&self.table.me())
+            && self.table.get_by_id(id.topic_id, id.partition).is_none()
+    }
+
+    async fn drop_stray(&self, stray: Stray, evidence: Evidence) {
+        let dir = Arc::clone(&self.dir);
+        if let Ok(Err(error)) = spawn_blocking(move || dir.drop_stray(&stray, evidence)).await {
+            tracing::warn!(%error, "a stray replica can't be removed; retrying");
+        }
+    }
+
+    /// Runs a comparison on another thread, and sends its fetches.
+    async fn compare(&self, stray: Stray, view: &View, connections: &mut Connections) {
+        let Some(id) = stray.id.clone() else { return };
+        let Some((topic, partition)) = view.topic_by_id(id.topic_id).zip(partition_of(view, &id)) else {
+            return;
+        };
+        let is_leader_alone = partition.isr.len() <= 1;
+        let is_compacted = TopicConfig::new(&topic.configs, &self.table.configs()).cleanup_policy.compact;
+
+        let (requests, mut requested) = mpsc::channel(1);
+        let dir = Arc::clone(&self.dir);
+        let compared = spawn_blocking(move || {
+            let read = &mut |offset| {
+                let (respond, response) = oneshot::channel();
+                requests.blocking_send((offset, respond)).ok()?;
+                response.blocking_recv().ok()?
+            };
+            dir.drop_if_held(&stray, Comparison { is_leader_alone, is_compacted, read })
+        });
+
+        while let Some((offset, respond)) = requested.recv().await {
+            let local = request_for(id.topic_id, id.partition, offset);
+            let mut read = self.read(connections, partition.leader, &local).await;
+            if is_tiered(topic) && read.as_ref().is_some_and(|read| offset < read.log_start) {
+                read = self.read(connections, partition.leader, &from_tier(local)).await;
+                // Out of range here means that retention has taken the offset from the tier too.
+                if let Some(read) = &mut read {
+                    read.log_start =
+                        if read.records.is_empty() { read.log_start.max(offset.next()) } else { offset };
+                }
+            }
+            let _ = respond.send(read);
+        }
+        if let Ok(Err(error)) = compared.await {
+            tracing::warn!(log = %id, %error, "can't compare a stray replica with its leader; retrying");
+        }
+    }
+
+    async fn read(
+        &self,
+        connections: &mut Connections,
+        leader: BrokerId,
+        request: &FetchRequest,
+    ) -> Option<LeaderRead> {
+        if !connections.contains_key(&leader) {
+            let connection = self.dialer.connect(leader, Instant::now() + FETCH_TIMEOUT).await.ok();
+            connections.insert(leader, connection);
+        }
+
+        let connection = connections.get_mut(&leader)?;
+        let Ok(mut response) = connection.as_mut()?.call_at(request, FETCH_VERSION, FETCH_TIMEOUT).await
+        else {
+            *connection = None;
+            return None;
+        };
+
+        let data = response.responses.pop()?.partitions.pop()?;
+        let records = match ErrorCode::new(data.error_code) {
+            // The tier has not delivered in time.
+            ErrorCode::NONE if request.min_bytes > 0 => data.records.filter(|records| !records.is_empty())?,
+            ErrorCode::NONE => data.records.unwrap_or_default(),
+            ErrorCode::OFFSET_OUT_OF_RANGE => Bytes::new(),
+            _ => return None,
+        };
+        let log_start = Offset::new(data.log_start_offset);
+        Some(LeaderRead { log_start, high_watermark: Offset::new(data.high_watermark), records })
+    }
+}
+
+/// The request as a consumer's, which the leader also serves from the tier.
+fn from_tier(mut request: FetchRequest) -> FetchRequest {
+    request.unknown_tagged_fields.clear();
+    request.with_min_bytes(1).with_max_wait_ms(FETCH_TIMEOUT.as_millis() as i32 / 2)
+}
+
+fn partition_of<'a>(view: &'a View, id: &LogId) -> Option<&'a PartitionView> {
+    view.topic_by_id(id.topic_id)?.partitions.get(&id.partition)
+}
+
+/// Whether a stray is to be compared now, which is noted as an attempt.
+fn is_due(attempts: &mut BTreeMap<PathBuf, Attempts>, stray: &Stray, partition: &PartitionView) -> bool {
+    if partition.leader == BrokerId::NONE {
+        return false;
+    }
+
+    let now = Instant::now();
+    let epoch = partition.leader_epoch;
+    let pause = match attempts.get(&stray.path).filter(|last| last.epoch == epoch) {
+        Some(last) if now < last.due => return false,
+        Some(last) => (last.pause * 2).min(COMPARISON_PAUSE_MAX),
+        None => COMPARISON_PAUSE_MIN,
+    };
+    attempts.insert(stray.path.clone(), Attempts { epoch, pause, due: now + pause });
+    true
+}
+
+/// Whether a stray's topic has gone since `before`, or a stray replica's partition has another leader.
+fn has_news(strays: &[Stray], before: &View, now: &View) -> bool {
+    if now.topic_changes(before).next().is_none() {
+        return false;
+    }
+
+    strays.iter().any(|stray| {
+        let Some(id) = &stray.id else { return false };
+        let epoch_in = |view| partition_of(view, id).map(|partition| partition.leader_epoch);
+        match stray.kind {
+            StrayKind::Replica => epoch_in(before) != epoch_in(now),
+            StrayKind::Truncation => epoch_in(before).is_some() && epoch_in(now).is_none(),
+        }
+    })
+}

@@ -1,0 +1,57 @@
+//! Records that a broker has set aside: `doctor`, the console and the metrics show them until the printed
+//! command drops them.
+
+use std::fs;
+
+use loggos_harness::brokers::{Brokers, batch_of};
+use loggos_harness::{Server, eventually, http_get};
+
+use crate::support::directories::copy;
+use crate::support::doctor::failed_checks;
+use crate::support::scratch::Scratch;
+
+fn stray_bytes(server: &Server) -> Option<f64> {
+    let metrics = http_get(server.addresses().http, "/metrics").1;
+    metrics.lines().find_map(|line| line.strip_prefix("loggos_broker_stray_bytes ")?.parse().ok())
+}
+
+#[test]
+fn a_stray_is_reported_until_the_printed_command_drops_it() {
+    let mut other = Server::start(&[]);
+    for topic in ["orders", "payments"] {
+        Brokers::new(&other.bootstrap()).create(topic, 1, 1, &[]);
+        Brokers::new(&other.bootstrap()).produce(topic, 0, &batch_of(["record"]));
+    }
+    other.stop();
+
+    let mut server = Server::start(&["--broker-id", "1"]);
+    server.stop();
+    let strays = server.data_dir().join("broker/stray/1000");
+    fs::create_dir_all(&strays).expect("a directory");
+    for folder in ["orders-0", "payments-0"] {
+        copy(&other.data_dir().join("broker").join(folder), &strays.join(folder));
+    }
+    server.restart();
+
+    let is_reported = || failed_checks(&server, "finding").1.iter().any(|text| text.contains("set aside"));
+    eventually("doctor reports them", is_reported);
+    eventually("the gauge counts them", || stray_bytes(&server).is_some_and(|bytes| bytes > 0.0));
+
+    let (code, remedies) = failed_checks(&server, "remedy");
+    assert_eq!(code, Some(2));
+    let mut quotes = remedies.iter().flat_map(|remedy| remedy.split('`'));
+    let printed = quotes.find(|quote| quote.contains("drop-strays")).expect("a command");
+    assert!(http_get(server.addresses().http, "/ui/brokers/1").1.contains(printed));
+
+    let scratch = Scratch::new();
+    let command = format!("{} --bootstrap {}", printed.trim_start_matches("loggos "), server.bootstrap());
+    scratch.run(&command, 0, &["orders-0", "payments-0", "nothing was changed"]);
+    assert!(strays.join("orders-0").exists());
+
+    scratch.ok(&format!("{command} --topic orders --execute"));
+    assert!(!strays.join("orders-0").exists() && strays.join("payments-0").exists());
+
+    scratch.ok(&format!("{command} --execute"));
+    assert!(!strays.join("payments-0").exists() && !is_reported());
+    eventually("the gauge returns to zero", || stray_bytes(&server) == Some(0.0));
+}
