@@ -8,6 +8,7 @@ pub const DATA_DIR: &str = "/data";
 pub const DEFAULT_LOG_DIR: &str = "/data/broker";
 pub const COORDINATOR_DIR: &str = "/data/coordinator";
 const LOG_MOUNTS: [&str; 3] = ["/disk-0", "/disk-1", "/disk-2"];
+const BELOW_MOUNTS: [&str; 3] = ["/disk-0/logs", "/disk-1/logs", "/disk-2/logs"];
 const JOURNAL_MOUNT: &str = "/journal";
 
 #[derive(Debug)]
@@ -27,14 +28,30 @@ impl Layout {
             return Self { log_dirs: vec![DEFAULT_LOG_DIR], first_listed: 1, journal_dir };
         }
 
-        let below_mounts = ["/disk-0/logs", "/disk-1/logs", "/disk-2/logs"];
-        let mut log_dirs = if rng.random() { LOG_MOUNTS } else { below_mounts };
+        let mut log_dirs = if rng.random() { LOG_MOUNTS } else { BELOW_MOUNTS };
         if rng.random_ratio(1, 3) {
             log_dirs[0] = DEFAULT_LOG_DIR;
         }
 
         let first_listed = *[1, 2, 2, 2, 3, 3].choose(rng).unwrap();
         Self { log_dirs: log_dirs.to_vec(), first_listed, journal_dir }
+    }
+
+    /// One or two log directories, all of them listed.
+    pub fn draw_small(rng: &mut SmallRng) -> Self {
+        let log_dirs = match rng.random_range(0..6) {
+            0..3 => vec![DEFAULT_LOG_DIR],
+            3 => vec![BELOW_MOUNTS[0]],
+            4 => vec![DEFAULT_LOG_DIR, BELOW_MOUNTS[1]],
+            _ => LOG_MOUNTS[..2].to_vec(),
+        };
+        let journal_dir = rng.random_ratio(2, 5).then_some(JOURNAL_MOUNT);
+        Self { first_listed: log_dirs.len(), log_dirs, journal_dir }
+    }
+
+    /// Two log directories with their journals, and nothing else on their disks.
+    pub fn of_two_disks() -> Self {
+        Self { log_dirs: BELOW_MOUNTS[..2].to_vec(), first_listed: 2, journal_dir: None }
     }
 
     pub const fn has_several_log_dirs(&self) -> bool {

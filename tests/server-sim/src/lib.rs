@@ -6,6 +6,7 @@
 //! | `kernel` | serves the servers' system calls: threads, time, disks and networks |
 //! | `world` | runs the kernel and the workload's tasks in turn |
 //! | `plan`, `layout` | what a seed draws before the start |
+//! | `mishap` | the plan of a seed with wrong parts, or with an accident of a disk |
 //! | `scenario` | the course of a run |
 //! | `cluster` | which machines are servers, and on which version |
 //! | `servers` | starts and stops the servers |
@@ -21,6 +22,7 @@ mod cluster;
 mod faults;
 mod kernel;
 mod layout;
+mod mishap;
 mod oracle;
 mod plan;
 #[cfg(debug_assertions)]
@@ -33,6 +35,8 @@ mod world;
 mod system_tests {
     use loggos_seeds::Seeds;
 
+    use crate::mishap::{Flaw, Swap};
+    use crate::plan::Plan;
     use crate::scenario;
     use crate::world::World;
 
@@ -48,6 +52,17 @@ mod system_tests {
         (0..).find(fits).unwrap()
     }
 
+    /// The first seed with wrong parts that `fits`. It is small otherwise.
+    fn small_seed_with_wrong_parts(fits: impl Fn(&Plan, &Swap) -> bool) -> u64 {
+        let is_chosen = |seed: &u64| {
+            let plan = World::with_mishap(*seed, false).plan;
+            let Some(swap) = plan.mishap.as_ref().and_then(|mishap| mishap.kind.swap()) else { return false };
+            let is_small = !plan.layout.has_several_log_dirs() && !plan.moves_replicas && !swap.restarts;
+            is_small && !swap.writes && fits(&plan, swap)
+        };
+        (0..).find(is_chosen).unwrap()
+    }
+
     #[test]
     fn real_servers_keep_their_promises() {
         let seeds = Seeds::first(0);
@@ -57,6 +72,23 @@ mod system_tests {
         }
 
         seeds.run(chosen, |seed| scenario::run(&World::new(seed, seeds.is_replay())));
+    }
+
+    #[test]
+    fn real_servers_lose_no_record_in_a_mishap() {
+        let seeds = Seeds::first(0);
+        let mut chosen = Vec::from_iter(seeds.all());
+        if chosen.is_empty() {
+            let restore = small_seed_with_wrong_parts(|plan, swap| {
+                swap.is_restore && plan.layout.journal_dir.is_some()
+            });
+            let older_registry = small_seed_with_wrong_parts(|_, swap| {
+                swap.is_only_registry() && swap.has_flaw(Flaw::Older) && swap.creates_topic
+            });
+            chosen = vec![restore, older_registry];
+        }
+
+        seeds.run(chosen, |seed| scenario::run(&World::with_mishap(seed, seeds.is_replay())));
     }
 
     #[test]

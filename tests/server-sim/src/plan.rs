@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 
 use crate::kernel::agenda::Host;
 use crate::layout::Layout;
+use crate::mishap::Mishap;
 
 pub const SERVERS_MAX: usize = 5;
 /// From so many servers on, a cluster survives the loss of one, and its topics have as many replicas.
@@ -292,6 +293,8 @@ pub struct Plan {
     pub moves_between_log_dirs: bool,
     pub commits_offsets: bool,
     pub planted_bug: Option<&'static str>,
+    /// A seed with a mishap has no life, no faults and no clients but those of the mishap.
+    pub mishap: Option<Mishap>,
 }
 
 impl Plan {
@@ -330,6 +333,7 @@ impl Plan {
             moves_replicas: is_storm && founders >= REDUNDANT && rng.random(),
             commits_offsets: rng.random_ratio(1, 3),
             planted_bug: None,
+            mishap: None,
             layout: Layout::draw(rng),
             moves_between_log_dirs: rng.random_ratio(2, 3),
         };

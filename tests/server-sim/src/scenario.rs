@@ -18,6 +18,10 @@ type Tasks<'a> = FuturesUnordered<LocalBoxFuture<'a, ()>>;
 /// Returns a hash of all that has happened.
 pub fn run(world: &World) -> u64 {
     world.note(format_args!("{:?}", world.plan));
+    if let Some(mishap) = &world.plan.mishap {
+        let faults = Faults::new(world);
+        return world.run(faults.live_through_mishap(mishap));
+    }
 
     let supervisors =
         (0..world.plan.operator_host()).map(|host| servers::supervise(world, host).boxed_local());

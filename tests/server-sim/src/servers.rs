@@ -48,11 +48,13 @@ const CONFIGS: [(&str, &[&str]); 21] = [
 ];
 
 /// Each log directory has a journal, so only a single one gets the large sizes, which are slow to simulate.
+/// A seed with a mishap never does.
 const JOURNAL_MEBIBYTES: [usize; 5] = [8, 8, 12, 32, 256];
 
 fn storage_arguments(world: &World, host: Host, journal_dir: Option<&str>) -> String {
     let log_dirs = world.log_dirs(host);
-    let sizes = if log_dirs.len() == 1 { &JOURNAL_MEBIBYTES[..] } else { &JOURNAL_MEBIBYTES[..3] };
+    let may_be_large = log_dirs.len() == 1 && world.plan.mishap.is_none();
+    let sizes = if may_be_large { &JOURNAL_MEBIBYTES[..] } else { &JOURNAL_MEBIBYTES[..3] };
     let mut arguments = format!(" --set loggos.journal.bytes={}", world.pick(sizes) << 20);
 
     if log_dirs != [DEFAULT_LOG_DIR] {

@@ -12,6 +12,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use futures::future::{Either, poll_fn, select};
+use loggos_seeds::FRESH_SEEDS;
 use rand::distr::uniform::SampleUniform;
 use rand::prelude::*;
 use rand::rngs::SmallRng;
@@ -20,6 +21,7 @@ use crate::cluster::Cluster;
 use crate::kernel::agenda::{Event, Host};
 use crate::kernel::disk::Disk;
 use crate::kernel::{self, Exit, Kernel};
+use crate::mishap;
 use crate::oracle::Oracle;
 use crate::plan::Plan;
 
@@ -32,6 +34,8 @@ pub struct World {
     oracle: RefCell<Oracle>,
     cluster: RefCell<Cluster>,
     reached: RefCell<BTreeMap<String, u64>>,
+    /// What each machine's programs have printed.
+    output: RefCell<BTreeMap<Host, String>>,
     prints_trace: bool,
 }
 
@@ -44,9 +48,22 @@ impl Wake for Woken {
 }
 
 impl World {
+    /// Every fourth of the fresh seeds has a mishap.
     pub fn new(seed: u64, prints_trace: bool) -> Self {
+        if FRESH_SEEDS.contains(&seed) && seed % 4 == 3 {
+            Self::with_mishap(seed, prints_trace)
+        } else {
+            Self::draw_with(seed, prints_trace, Plan::draw)
+        }
+    }
+
+    pub fn with_mishap(seed: u64, prints_trace: bool) -> Self {
+        Self::draw_with(seed, prints_trace, mishap::draw_plan)
+    }
+
+    fn draw_with(seed: u64, prints_trace: bool, draw_plan: fn(&mut SmallRng) -> Plan) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let plan = Plan::draw(&mut rng);
+        let plan = draw_plan(&mut rng);
         let mut kernel = Kernel::new(rng, plan.client_host(), &plan.layout.mount_points());
         kernel.prints_calls = std::env::var_os("LOGGOS_SIM_CALLS").is_some();
 
@@ -56,6 +73,7 @@ impl World {
             kernel: kernel.into(),
             oracle: RefCell::default(),
             reached: RefCell::default(),
+            output: RefCell::default(),
             prints_trace,
         }
     }
@@ -94,6 +112,7 @@ impl World {
         let printed = std::mem::take(&mut self.kernel().printed);
         for line in &printed {
             self.note(format_args!("server-{host}: {line}"));
+            self.output.borrow_mut().entry(host).or_default().extend([line.as_str(), "\n"]);
         }
         for line in &printed {
             self.oracle().check_output(host, line);
@@ -104,6 +123,11 @@ impl World {
         for page in machine.hardware.mounts.all().iter_mut().flat_map(|disk| disk.flushed.drain(..)) {
             self.oracle().note_flushed(host, &*page);
         }
+    }
+
+    /// What a machine's programs have printed since the last call.
+    pub fn take_output(&self, host: Host) -> String {
+        self.output.borrow_mut().remove(&host).unwrap_or_default()
     }
 
     pub fn kernel(&self) -> RefMut<'_, Kernel> {

@@ -7,9 +7,11 @@
 //! | `mounting` | a server starts with its disks missing, swapped or added |
 //! | `data_loss` | one server loses flushed records or votes |
 //! | `life` | servers join, die for good, are replaced, retire and upgrade |
+//! | `mishaps` | the seeds in which an operator starts servers on wrong parts, or a disk has an accident |
 
 mod data_loss;
 mod life;
+mod mishaps;
 mod mounting;
 mod sick_disks;
 

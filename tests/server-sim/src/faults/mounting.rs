@@ -110,7 +110,7 @@ impl Faults<'_> {
         self.take_snapshots();
     }
 
-    fn set_mounted(&self, host: Host, directory: &str, is_mounted: bool) {
+    pub(super) fn set_mounted(&self, host: Host, directory: &str, is_mounted: bool) {
         self.world.note(format_args!("the disk of {directory} is mounted: {is_mounted}"));
         self.world.disk(host, directory).is_mounted = is_mounted;
     }

@@ -31,6 +31,14 @@ pub struct DiskFaults {
     pub delay: Duration,
 }
 
+/// A file or a directory apart from its disk.
+pub struct File {
+    /// Its path below the directory from which it was taken, with a leading slash.
+    pub path: String,
+    pub id: InodeId,
+    pub inode: Inode,
+}
+
 #[derive(Clone, Default)]
 pub struct Disk {
     pub faults: DiskFaults,
@@ -91,6 +99,11 @@ impl Disk {
 
     pub fn inode(&mut self, id: InodeId) -> &mut Inode {
         self.inodes.get_mut(&id).unwrap()
+    }
+
+    pub fn read(&self, id: InodeId, position: usize, len: usize) -> Result<Vec<u8>> {
+        let inode = &self.inodes[&id];
+        if inode.is_unreadable { Err(Errno::IO) } else { Ok(inode.read(position, len)) }
     }
 
     /// All paths below a directory, at any depth.
@@ -161,6 +174,10 @@ impl Disk {
         self.inodes.insert(id, inode);
         self.change(&[(path, Some(id))]);
         Ok(())
+    }
+
+    pub fn make_directory(&mut self, path: &str, id: InodeId) -> Result<()> {
+        self.create(path, id, Inode::new(true, Duration::ZERO))
     }
 
     pub fn link(&mut self, from: &str, to: &str) -> Result<()> {
@@ -246,22 +263,38 @@ impl Disk {
         }
     }
 
-    /// Replaces a directory's content by that on another disk. `renumber` gives each file its inode: the same
-    /// as before for a snapshot of the device, and a new one for a copy of the files.
-    pub fn restore(&mut self, directory: &str, from: &Self, mut renumber: impl FnMut(InodeId) -> InodeId) {
+    /// Copies all that is below a directory, as programs see it.
+    pub fn files(&self, directory: &str) -> Vec<File> {
+        let copy = |(path, id): (String, InodeId)| {
+            let mut inode = self.inodes[&id].clone();
+            inode.links = 0;
+            inode.opens = 0;
+            File { path: path[directory.len()..].to_owned(), id, inode }
+        };
+        self.below(directory).into_iter().map(copy).collect()
+    }
+
+    /// Replaces a directory's content, and makes all names on the disk durable.
+    pub fn replace_files(&mut self, directory: &str, files: Vec<File>) {
         for (path, _) in self.below(directory) {
             self.set_name(&path, None);
         }
 
-        for (path, id) in from.below(directory) {
-            let mut inode = from.inodes[&id].clone();
-            inode.links = 0;
-
-            let id = renumber(id);
+        for File { path, id, inode } in files {
             self.inodes.insert(id, inode);
-            self.set_name(&path, Some(id));
+            self.set_name(&format!("{directory}{path}"), Some(id));
         }
         self.commit_all_names();
+    }
+
+    /// Replaces a directory's content by that on another disk. `renumber` gives each file its inode: the same
+    /// as before for a snapshot of the device, and a new one for a copy of the files.
+    pub fn restore(&mut self, directory: &str, from: &Self, mut renumber: impl FnMut(InodeId) -> InodeId) {
+        let mut files = from.files(directory);
+        for file in &mut files {
+            file.id = renumber(file.id);
+        }
+        self.replace_files(directory, files);
     }
 }
 

@@ -50,6 +50,8 @@ pub struct Inode {
     /// Names and open files. Without any, the inode takes no space.
     pub links: usize,
     pub opens: usize,
+    /// Every read fails, although the bytes are intact.
+    pub is_unreadable: bool,
     cached: Content,
     durable: Content,
     /// The pages that the next sync writes.
@@ -83,6 +85,11 @@ impl Inode {
             bytes.extend_from_slice(&self.cached.page(index)[part]);
         }
         bytes
+    }
+
+    /// The pages that programs see, except for those that have only ever had zeros.
+    pub fn pages(&self) -> impl Iterator<Item = &[u8]> {
+        self.cached.pages.values().map(|page| page.as_slice())
     }
 
     pub fn write(&mut self, position: usize, mut bytes: &[u8]) {

@@ -1,12 +1,9 @@
 //! A machine's disks, and which of them a path or an inode belongs to.
 
-use std::time::Duration;
-
 use rand::rngs::SmallRng;
 
 use super::agenda::Agenda;
 use super::disk::{Disk, InodeId};
-use super::inode::Inode;
 
 #[derive(Clone)]
 pub struct Mounts {
@@ -19,7 +16,7 @@ impl Mounts {
     pub fn formatted(mount_points: &[&str], agenda: &mut Agenda) -> Self {
         let mut disks = vec![Disk::formatted("", agenda.new_id())];
         for mount_point in mount_points {
-            disks[0].create(mount_point, agenda.new_id(), Inode::new(true, Duration::ZERO)).unwrap();
+            disks[0].make_directory(mount_point, agenda.new_id()).unwrap();
             disks.push(Disk::formatted(mount_point, agenda.new_id()));
         }
 
@@ -76,6 +73,7 @@ mod system_tests {
     use rustix::io::Errno;
 
     use super::*;
+    use crate::kernel::inode::Inode;
 
     #[test]
     fn files_follow_their_disk_and_leave_an_empty_mount_point() {

@@ -89,6 +89,10 @@ impl History {
         self.by_offset.range(offset + 1..)
     }
 
+    pub(super) fn record_ids(&self) -> impl Iterator<Item = RecordId> {
+        self.by_offset.values().map(|record| record.id)
+    }
+
     pub(super) fn has_record(&self, id: RecordId) -> bool {
         self.by_offset.values().any(|record| record.id == id)
     }

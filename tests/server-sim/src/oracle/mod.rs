@@ -15,11 +15,12 @@ use crate::plan::{Flush, TopicPlan};
 pub use compaction::Table;
 pub use group::{Commit, GroupPartition, MemberNumber, NO_OFFSET};
 pub use history::History;
-pub use record::{RecordId, Sent};
+pub use record::{RecordId, Sent, ids_in};
 
 /// A topic's id, and a partition's number.
 pub type PartitionId = (Uuid, i32);
 pub type TransactionId = usize;
+pub type Records = BTreeSet<RecordId>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transaction {
@@ -30,6 +31,13 @@ pub enum Transaction {
     },
     Committed,
     Aborted,
+}
+
+/// What a cluster has promised, while servers run that may know nothing of it.
+#[derive(Default)]
+pub struct Promises {
+    histories: BTreeMap<PartitionId, History>,
+    broker_ids: BTreeMap<Host, i32>,
 }
 
 #[derive(Default)]
@@ -67,7 +75,7 @@ impl Oracle {
     }
 
     pub fn note_flushed(&mut self, host: Host, page: &[u8]) {
-        for id in record::ids_in(page) {
+        for id in ids_in(page) {
             self.flushed_on.entry(id).or_default().insert(host);
         }
     }
@@ -84,6 +92,30 @@ impl Oracle {
         for history in self.histories.values_mut() {
             history.forget_start_on(host);
         }
+    }
+
+    /// Takes all promises away, so that each partition can begin another history.
+    pub fn suspend(&mut self) -> Promises {
+        let mut empty = BTreeMap::new();
+        for (id, history) in &self.histories {
+            empty.insert(*id, History::new(history.topic.clone(), id.1));
+        }
+
+        Promises {
+            histories: std::mem::replace(&mut self.histories, empty),
+            broker_ids: std::mem::take(&mut self.broker_ids),
+        }
+    }
+
+    /// Replaces the current promises.
+    pub fn resume(&mut self, promises: Promises) {
+        self.histories = promises.histories;
+        self.broker_ids = promises.broker_ids;
+    }
+
+    /// The committed records of all topics that exist.
+    pub fn committed_records(&self) -> Records {
+        self.histories.values().flat_map(History::record_ids).collect()
     }
 
     /// Metadata has named a broker. Its id belongs to the server's name for good, also after a replacement.

@@ -123,7 +123,7 @@ async fn delete_records(world: &World, topic: &TopicPlan, partition: PartitionId
     Some(())
 }
 
-async fn reassign(world: &World, topic: &TopicPlan, (_, number): PartitionId) -> Option<()> {
+pub async fn reassign(world: &World, topic: &TopicPlan, (_, number): PartitionId) -> Option<()> {
     let mut hosts = world.cluster().admitted();
     hosts.shuffle(&mut world.kernel().rng);
     hosts.truncate(world.pick(&[topic.min_in_sync, REDUNDANT]));

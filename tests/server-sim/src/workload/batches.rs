@@ -64,6 +64,8 @@ impl Batch {
 
 impl<'a> Batches<'a> {
     pub fn new(world: &'a World, topic: &'a TopicPlan, partition: PartitionId) -> Self {
+        // After a mishap each record is looked for on the disks, by its text.
+        let is_compressed = world.plan.mishap.is_none() && world.one_in(4);
         Self {
             topic,
             partition,
@@ -72,7 +74,7 @@ impl<'a> Batches<'a> {
             transaction: None,
             is_mirror: topic.is_copy,
             next_offset: None,
-            compression: if world.one_in(4) { world.pick(&CODECS) } else { Compression::None },
+            compression: if is_compressed { world.pick(&CODECS) } else { Compression::None },
             is_bulk: false,
             world,
             sequence: 0,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use loggos_protocol::batch;
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
@@ -10,7 +11,7 @@ use super::connection::Connection;
 use super::cursor::{CONSUMER, Cursor, EARLIEST, LATEST};
 use super::{producer, routing};
 use crate::kernel::agenda::Host;
-use crate::oracle::{PartitionId, Table};
+use crate::oracle::{PartitionId, Records, Sent, Table};
 use crate::plan::{Cleanup, TopicPlan};
 use crate::world::World;
 
@@ -114,6 +115,39 @@ pub async fn await_new_record(world: &World, topic: &TopicPlan, partition: Parti
     world
         .require("a waiting fetch to notice a record", Duration::from_secs(3), consumer.receive_records())
         .await
+}
+
+/// The records that the leaders serve now, of whatever history. The oracle sees none of the responses.
+pub async fn served_records(world: &World) -> Records {
+    let mut served = Records::new();
+    let Some(metadata) = routing::any_metadata(world).await else { return served };
+
+    for partition in &metadata.partitions {
+        if let Some(leader) = partition.leader {
+            collect_records(Connection::open(world, leader), partition.id, &mut served).await;
+        }
+    }
+    served
+}
+
+/// Reads a partition from offset 0 to its high watermark, or to the first fetch without records.
+async fn collect_records(mut leader: Connection<'_>, partition: PartitionId, served: &mut Records) {
+    let mut offset = 0;
+    loop {
+        let position = FetchPartition::default().with_fetch_offset(offset);
+        let Some(fetched) = fetch_once(&mut leader, partition, position).await else { return };
+
+        let before = offset;
+        for batch in batch::split(fetched.records.unwrap_or_default()) {
+            let batch = batch.expect("a valid batch");
+            served.extend(batch::records(&batch).unwrap().map(|record| Sent::id_of(&record.unwrap())));
+            offset = batch.header.next_offset().raw();
+        }
+
+        if offset <= before || offset >= fetched.high_watermark {
+            return;
+        }
+    }
 }
 
 /// Fetches without a session, and without showing the response to the oracle.

@@ -23,7 +23,7 @@ pub async fn run(world: &World, topic: &TopicPlan) {
     }
 }
 
-async fn move_replica(world: &World, topic: &TopicPlan) -> Option<()> {
+pub async fn move_replica(world: &World, topic: &TopicPlan) -> Option<()> {
     let mut connection = Connection::to_any(world);
     let broker = connection.broker;
     let number = world.draw(0..topic.partitions);

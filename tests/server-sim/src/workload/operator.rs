@@ -16,8 +16,8 @@ use crate::world::{LIVENESS_TIMEOUT, World};
 /// A retirement may first wait for a fault to end, and then copies every replica.
 const RETIREMENT_TIMEOUT: Duration = LIVENESS_TIMEOUT.saturating_mul(2);
 
-/// Runs a command of `loggos`, and has a result if it exits with 0.
-async fn run(world: &World, arguments: &str) -> Option<()> {
+/// Runs a command of `loggos`, and returns how it has ended.
+async fn execute(world: &World, arguments: &str) -> Option<Exit> {
     let host = world.plan.operator_host();
     world.note(format_args!("the operator runs: loggos {arguments}"));
     world.kernel().start(host, servers::command(Version::Current, arguments));
@@ -25,8 +25,29 @@ async fn run(world: &World, arguments: &str) -> Option<()> {
 
     let exit = world.kernel().machines[host].exit.take();
     world.note(format_args!("the operator's command has ended with {exit:?}"));
+    exit
+}
+
+/// Runs a command of `loggos`, and has a result if it exits with 0.
+async fn run(world: &World, arguments: &str) -> Option<()> {
+    let exit = execute(world, arguments).await;
     assert_ne!(exit, Some(Exit::Code(2)), "`loggos {arguments}` is refused as wrong usage");
     (exit == Some(Exit::Code(0))).then_some(())
+}
+
+/// The flags that lead a command to a server.
+fn addresses_of(host: Host) -> String {
+    format!("--bootstrap {}:{PORT} --http {}:{HTTP_PORT}", name_of(host), address_of(host))
+}
+
+/// Whether `loggos doctor` has a warning or an error with these words.
+pub async fn doctor_reports(world: &World, words: &str) -> bool {
+    let addresses = addresses_of(world.pick(&world.members()));
+    execute(world, &format!("doctor {addresses}")).await;
+
+    let output = world.take_output(world.plan.operator_host());
+    let is_finding = |line: &&str| line.starts_with("warning") || line.starts_with("error");
+    output.lines().filter(is_finding).any(|line| line.contains(words))
 }
 
 /// Repeats `loggos broker retire` until it says that the machine may go.
@@ -34,9 +55,7 @@ pub async fn retire(world: &World, host: Host) {
     let broker = world.oracle().broker_of(host);
     let retired = world.retry(async || {
         let admitted = world.cluster().admitted();
-        let other = world.pick(&admitted);
-        let addresses =
-            format!("--bootstrap {}:{PORT} --http {}:{HTTP_PORT}", name_of(other), address_of(other));
+        let addresses = addresses_of(world.pick(&admitted));
 
         let retired = run(world, &format!("broker retire {broker} {addresses}")).await;
         // The controller forgets a broker that is empty and long gone, so there may be nothing left to do.
@@ -64,6 +83,11 @@ async fn is_empty(world: &World, host: Host) -> bool {
 /// must follow at once. No fault may be under way.
 pub async fn check_retirement(world: &World, host: Host) {
     assert!(is_empty(world, host).await, "server-{host} has retired, but still has replicas");
+}
+
+/// Whether `loggos health` would pass on this server.
+pub async fn is_ready(world: &World, host: Host) -> bool {
+    get(world, host, "/readyz").await.is_some()
 }
 
 /// Has a result if `loggos health --can-stop` would pass on this server.

@@ -111,7 +111,7 @@ impl Caller<'_> {
 
         let position = self.process.memory.u64(position_at);
         let inode = self.inode_of(from)?;
-        let bytes = self.disk_of(inode).inode(inode).read(position as usize, len);
+        let bytes = self.disk_of(inode).read(inode, position as usize, len)?;
 
         let sent = self.write_bytes(&*self.process.description(to)?, &bytes, None)?;
         self.process.memory.write_words(position_at, &[position + sent as u64]);

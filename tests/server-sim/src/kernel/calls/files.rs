@@ -54,7 +54,7 @@ impl Caller<'_> {
         let start = position.map_or(file.position.get(), |position| position as usize);
         check_alignment(file, start, len)?;
 
-        let bytes = self.disk_of(file.inode).inode(file.inode).read(start, len);
+        let bytes = self.disk_of(file.inode).read(file.inode, start, len)?;
         if position.is_none() {
             file.position.set(start + bytes.len());
         }
