@@ -30,7 +30,10 @@ fn it_reads_around_the_page_cache_and_gets_no_corrupt_batch() {
     for (flags, batch_bytes) in [(&[][..], 16_384), (&["--secure"], 300_000)] {
         // The system's temporary directory may be in memory.
         let dir = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        let mut site = Site::of(Server::start_in(&dir.path().join("data"), &[&STEADY, flags].concat()));
+        // On a slow machine the scrubber would find the corruption first, and fill the page cache.
+        let no_scrubbing = ["--set", "loggos.scrub.bytes.per.second=0"];
+        let all_flags = [&STEADY[..], &no_scrubbing, flags].concat();
+        let mut site = Site::of(Server::start_in(&dir.path().join("data"), &all_flags));
         let segments = ["intact", "corrupt"].map(|topic| {
             assert!(
                 site.tool(&format!("produce {topic} --batch-bytes {batch_bytes}"), &lines).status.success()

@@ -295,7 +295,12 @@ def access(zk):
 def words(zk):
     assert zk.server_version()[:2] >= (3, 5), zk.server_version()
     assert zk.command(b"ruok") == "imok"
-    assert "Mode: " in zk.command(b"srvr")
+
+    # A server has no mode while the leader changes.
+    deadline = time.monotonic() + 60
+    while "Mode: " not in zk.command(b"srvr"):
+        assert time.monotonic() < deadline, "the server reports no mode"
+        time.sleep(0.1)
 
 
 zk, other = client(), client()
