@@ -1,6 +1,7 @@
 //! Drops a log directory's strays as soon as there is evidence: their topic's deletion, or a leader that
 //! holds their batches. The others stay until they are adopted, or an operator drops them.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -197,12 +198,13 @@ impl StraySweeper {
         leader: BrokerId,
         request: &FetchRequest,
     ) -> Option<LeaderRead> {
-        if !connections.contains_key(&leader) {
-            let connection = self.dialer.connect(leader, Instant::now() + FETCH_TIMEOUT).await.ok();
-            connections.insert(leader, connection);
-        }
+        let connection = match connections.entry(leader) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => {
+                unknown.insert(self.dialer.connect(leader, Instant::now() + FETCH_TIMEOUT).await.ok())
+            }
+        };
 
-        let connection = connections.get_mut(&leader)?;
         let Ok(mut response) = connection.as_mut()?.call_at(request, FETCH_VERSION, FETCH_TIMEOUT).await
         else {
             *connection = None;
