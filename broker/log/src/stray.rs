@@ -89,8 +89,8 @@ impl Stray {
     }
 }
 
-/// `stray.json`: a line of JSON, and a line with its checksum. It is not synced, because a stray without it
-/// is only trusted less.
+/// `stray.json`: a line of JSON, and a line with its checksum. Only by its origin does a start know that a
+/// returning registry counts on the stray.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Note {
     pub origin: Origin,
@@ -100,12 +100,15 @@ pub(crate) struct Note {
 }
 
 impl Note {
+    /// Writes the note durably. The caller syncs `dir`.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let json = serde_json::to_string(self)?;
         let text = format!("{json}\n{:08x}\n", crc32fast::hash(json.as_bytes()));
 
         let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
-        disk.open(&dir.join(STRAY_FILE), mode)?.write_all_at(&[IoSlice::new(text.as_bytes())], 0)
+        let file = disk.open(&dir.join(STRAY_FILE), mode)?;
+        file.write_all_at(&[IoSlice::new(text.as_bytes())], 0)?;
+        file.sync_data()
     }
 
     /// `None` unless the note is there and intact.

@@ -71,6 +71,19 @@ fn an_adopted_stray_is_the_log_that_was_set_aside() {
 }
 
 #[test]
+fn a_power_cut_keeps_the_origin_and_the_log_start_of_a_stray() {
+    let (disk, dir, log) = filled();
+    assert!(dir.set_aside(&[log]));
+
+    for seed in 0..20 {
+        let dir = open(&disk.after_crash(seed, Faults::default()));
+        let stray = only_stray(&dir, StrayKind::Replica);
+        assert_eq!(stray.origin.incarnation, "run", "seed {seed}");
+        assert_eq!(dir.adopt(&[stray], |_| true)[0].log_start(), Offset::new(10), "seed {seed}");
+    }
+}
+
+#[test]
 fn no_crash_while_a_replica_is_set_aside_and_adopted_loses_a_record() {
     let round_trip = |dir: &LogDir, log| {
         dir.set_aside(&[log]);

@@ -307,6 +307,9 @@ impl Inner {
         let note = Note { origin: stray.origin.clone(), record };
         let target = shelf.join(stray.path.file_name().unwrap_or_default());
         self.commit.reserve.spend_on(|| note.write(disk, &stray.path))?;
+        // No power cut may leave the move without the note.
+        disk.sync_dir(&stray.path)?;
+
         self.commit.reserve.spend_on(|| disk.rename(&stray.path, &target))?;
         Ok(Some(target))
     }
