@@ -4,6 +4,7 @@
 mod broker_states;
 mod deleted_topics;
 mod offline;
+mod partition;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -25,7 +26,8 @@ pub use broker_states::BrokerStates;
 pub(crate) use deleted_topics::complete_deletion;
 pub use deleted_topics::deleted_among;
 pub use offline::OfflineReplicas;
-pub use view::{BrokerView, PartitionView, Partitions, ReplicaCounts, TopicChange, TopicView, View};
+pub use partition::PartitionView;
+pub use view::{BrokerView, Partitions, ReplicaCounts, TopicChange, TopicView, View};
 use view::{min_in_sync_of, topic_view};
 
 /// The capacity of the queue of changes; a watcher waits when it is full.

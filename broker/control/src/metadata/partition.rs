@@ -1,0 +1,90 @@
+//! A topic partition in a view: its replicas, and its state in the registry.
+
+use std::collections::BTreeMap;
+
+use loggos_config::planted::Bug;
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Zxid};
+use loggos_protocol::registry::record::Elr;
+use loggos_registry::StoredState;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionView {
+    /// The partition's replicas, the preferred leader first.
+    pub replicas: Vec<BrokerId>,
+    /// The replicas that a reassignment in progress adds.
+    pub adding: Vec<BrokerId>,
+    /// The replicas that a reassignment in progress removes when it completes.
+    pub removing: Vec<BrokerId>,
+    /// The leader, or `NONE`.
+    pub leader: BrokerId,
+    pub leader_epoch: LeaderEpoch,
+    pub isr: Vec<BrokerId>,
+    pub elr: Elr,
+    /// Brokers that had all records in the named incarnation, whose data directory is missing.
+    pub awaited: BTreeMap<BrokerId, String>,
+    /// The version of its state's node; `None` before it has one.
+    pub state_version: Option<i32>,
+    /// The transaction that wrote its state.
+    pub state_written: Zxid,
+    /// The controller that elected its leader.
+    pub controller_epoch: i32,
+}
+
+impl Default for PartitionView {
+    /// A partition that no controller has seen.
+    fn default() -> Self {
+        Self {
+            replicas: Vec::new(),
+            adding: Vec::new(),
+            removing: Vec::new(),
+            leader: BrokerId::NONE,
+            leader_epoch: LeaderEpoch::NONE,
+            isr: Vec::new(),
+            elr: Elr::NONE,
+            awaited: BTreeMap::new(),
+            state_version: None,
+            state_written: Zxid::new(0),
+            controller_epoch: 0,
+        }
+    }
+}
+
+impl PartitionView {
+    pub fn set_state(&mut self, stored: StoredState) {
+        self.leader = stored.state.leader;
+        self.leader_epoch = stored.state.leader_epoch;
+        self.isr = stored.state.isr;
+        self.elr = stored.state.elr;
+        self.awaited = stored.state.awaited;
+        self.controller_epoch = stored.state.controller_epoch;
+        self.state_version = Some(stored.version);
+        self.state_written = stored.written;
+    }
+
+    pub fn is_reassigning(&self) -> bool {
+        !self.adding.is_empty() || !self.removing.is_empty()
+    }
+
+    /// Whether a later state may belong to other replicas, which are in a separate node. Removing a replica
+    /// always raises the leader epoch, and an added one matters once it is in the ISR.
+    pub(super) fn may_be_reassigned_in(&self, later: &StoredState) -> bool {
+        later.state.leader_epoch != self.leader_epoch
+            || later.state.isr.iter().any(|broker| !self.replicas.contains(broker))
+    }
+
+    /// How many replicas it has without those that a reassignment is adding.
+    pub fn replication_factor(&self) -> usize {
+        self.replicas.len().saturating_sub(self.adding.len())
+    }
+
+    /// The replicas after the reassignment.
+    pub fn target(&self) -> Vec<BrokerId> {
+        self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
+    }
+
+    /// Whether a broker registered with `epoch` after this state was written. It may have lost records that
+    /// it served in this leader epoch, and must not lead in it (decision 0005).
+    pub fn is_older_than(&self, epoch: BrokerEpoch) -> bool {
+        self.state_written.raw() < epoch.raw() && !Bug::KeepsEpochAfterRestart.is_planted()
+    }
+}
