@@ -48,7 +48,7 @@ pub enum WireError {
         /// The key.
         key: i16,
     },
-    /// A version outside the key's range. Only ApiVersions, and Produce below version 3, get a response.
+    /// A version outside the key's range. Only ApiVersions gets a response.
     #[error("version {version} of API key {key} is not supported")]
     UnsupportedVersion {
         /// The key.

@@ -117,6 +117,9 @@ pub struct ExtraFacts {
     /// The offsets of this broker's groups, and its share of `loggos.group.offsets.max`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_offsets: Option<(usize, usize)>,
+    /// The clients whose requests it has lately refused for their versions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refused_clients: Vec<RefusedClient>,
     /// The groups, transactional ids and share partitions that it doesn't serve after repeated panics, each
     /// in words such as `group billing`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -410,6 +413,19 @@ pub struct Fetcher {
     pub idle_ms: i64,
     /// Whether it reads only committed transactions.
     pub read_committed: bool,
+}
+
+/// A client that has sent a request in a version that isn't served.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RefusedClient {
+    /// Client id and host.
+    pub name: ClientName,
+    /// What it last requested, and the remedy.
+    pub reason: String,
+    /// When it was last refused.
+    pub at: Timestamp,
 }
 
 /// The connections that share a client id, host, user and software.

@@ -1,26 +1,32 @@
-//! Reads message formats 0 and 1, which Kafka before 4.0 serves as they were stored.
+//! Message formats 0 and 1, which older clients speak, and Kafka before 4.0 serves as they were stored.
 //!
 //! A message is an offset, a length, a CRC-32, the magic, attributes, in format 1 a timestamp, a key and a
 //! value. The value of a compressed one holds further messages, whose offsets are relative in format 1
 //! (KIP-31).
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 
+use super::codec::Decoder;
 use super::header::MAGIC_AT;
 use super::{
     Attributes, Batch, BatchBuilder, BatchError, BatchOptions, Compression, DEFAULT_RECORDS_LIMIT,
-    LENGTH_PREFIX, RecordView, TimestampType, decompress,
+    LENGTH_PREFIX, RecordView, TimestampType,
 };
 use crate::ids::{Offset, Timestamp};
 
-/// The position of the header checksum in an LZ4 frame without a content size.
-const LZ4_CHECKSUM_AT: usize = 6;
+/// The bytes of a message of format 0 without a key and a value.
+const EMPTY_MESSAGE_LEN: usize = 26;
+/// Where an LZ4 frame's descriptor begins, with its flags.
+const LZ4_DESCRIPTOR_AT: usize = 4;
+/// The flag of a descriptor that has the content's size.
+const LZ4_HAS_SIZE: u8 = 1 << 3;
 const MALFORMED: BatchError = BatchError::Record { index: 0 };
 
 /// As [`split`](super::split), and each message of format 0 or 1 becomes a batch in its codec.
 ///
 /// # Errors
-/// As [`Batch::from_bytes`]; for an old message also `Crc`, `Record` and the errors of [`decompress`].
+/// As [`Batch::from_bytes`]; for an old message also `Crc`, `Record` and the errors of
+/// [`decompress`](super::decompress).
 pub fn split_any_format(mut bytes: Bytes) -> Result<Vec<Batch>, BatchError> {
     let mut batches = Vec::new();
     loop {
@@ -29,7 +35,12 @@ pub fn split_any_format(mut bytes: Bytes) -> Result<Vec<Batch>, BatchError> {
                 bytes.advance(batch.len());
                 Ok(batch)
             }
-            Err(BatchError::Magic { magic: 0 | 1 }) => Message::take(&mut bytes).and_then(Message::upgrade),
+            Err(BatchError::Magic { magic: 0 | 1 }) => {
+                let mut rest = &bytes[..];
+                let batch = Message::take(&mut rest).and_then(Message::upgrade);
+                bytes.advance(bytes.len() - rest.len());
+                batch
+            }
             Err(error) => Err(error),
         };
         match batch {
@@ -40,69 +51,120 @@ pub fn split_any_format(mut bytes: Bytes) -> Result<Vec<Batch>, BatchError> {
     }
 }
 
-struct Message {
-    offset: i64,
-    magic: u8,
-    attributes: Attributes,
-    timestamp: Timestamp,
-    key: Option<Bytes>,
-    value: Option<Bytes>,
+#[derive(Clone, Copy)]
+pub(crate) struct Message<'a> {
+    pub offset: i64,
+    pub magic: u8,
+    pub attributes: Attributes,
+    pub timestamp: Timestamp,
+    pub key: Option<&'a [u8]>,
+    pub value: Option<&'a [u8]>,
 }
 
-impl Message {
-    fn take(bytes: &mut Bytes) -> Result<Self, BatchError> {
+impl<'a> Message<'a> {
+    /// Takes the message that `bytes` begin with, and checks its CRC.
+    pub fn take(bytes: &mut &'a [u8]) -> Result<Self, BatchError> {
         let available = bytes.len();
         let mut prefix = bytes.get(..=MAGIC_AT).ok_or(BatchError::Cut { needed: MAGIC_AT + 1, available })?;
         let offset = prefix.get_i64();
         let length = prefix.get_i32();
         let expected = prefix.get_u32();
-        let needed = usize::try_from(length).map_or(0, |length| LENGTH_PREFIX + length);
-        if needed <= MAGIC_AT {
-            return Err(BatchError::Length { length });
-        }
-        if needed > available {
-            return Err(BatchError::Cut { needed, available });
+        let magic = prefix.get_i8();
+        if !matches!(magic, 0 | 1) {
+            return Err(BatchError::Magic { magic });
         }
 
-        let body = bytes.split_to(needed).slice(MAGIC_AT..);
-        let found = crc_fast::crc32_iso_hdlc(&body);
+        let needed = usize::try_from(length).map_or(0, |length| LENGTH_PREFIX + length);
+        if needed < EMPTY_MESSAGE_LEN {
+            return Err(BatchError::Length { length });
+        }
+
+        let body = &bytes.split_off(..needed).ok_or(BatchError::Cut { needed, available })?[MAGIC_AT..];
+        let found = crc_fast::crc32_iso_hdlc(body);
         if found != expected {
             return Err(BatchError::Crc { expected, found });
         }
         Self::decode(offset, body).ok_or(MALFORMED)
     }
 
-    fn decode(offset: i64, mut body: Bytes) -> Option<Self> {
-        let magic = body.try_get_u8().ok().filter(|magic| *magic <= 1)?;
+    fn decode(offset: i64, mut body: &'a [u8]) -> Option<Self> {
+        let magic = body.try_get_u8().ok()?;
         let attributes = Attributes::new(body.try_get_u8().ok()?.into());
         let timestamp = if magic == 0 { Timestamp::NONE } else { Timestamp::new(body.try_get_i64().ok()?) };
 
         let mut field = || match usize::try_from(body.try_get_i32().ok()?) {
-            Ok(length) if length > body.len() => None,
-            Ok(length) => Some(Some(body.split_to(length))),
+            Ok(length) => body.split_off(..length).map(Some),
             // A negative length is null.
             Err(_) => Some(None),
         };
         Some(Self { offset, magic, attributes, timestamp, key: field()?, value: field()? })
     }
 
-    fn upgrade(self) -> Result<Batch, BatchError> {
+    /// The bytes that [`put`](Self::put) writes.
+    pub fn encoded_len(&self) -> usize {
+        let timestamp_len = if self.magic == 0 { 0 } else { size_of::<i64>() };
+        EMPTY_MESSAGE_LEN
+            + timestamp_len
+            + self.key.map_or(0, <[u8]>::len)
+            + self.value.map_or(0, <[u8]>::len)
+    }
+
+    pub fn put(&self, out: &mut Vec<u8>) {
+        let body_at = out.len() + MAGIC_AT;
+        out.put_i64(self.offset);
+        out.put_i32((self.encoded_len() - LENGTH_PREFIX) as i32);
+        // The CRC's place.
+        out.put_u32(0);
+
+        out.put_u8(self.magic);
+        out.put_u8(self.attributes.raw() as u8);
+        if self.magic > 0 {
+            out.put_i64(self.timestamp.raw());
+        }
+        for field in [self.key, self.value] {
+            out.put_i32(field.map_or(-1, |bytes| bytes.len() as i32));
+            out.put_slice(field.unwrap_or_default());
+        }
+
+        let crc = crc_fast::crc32_iso_hdlc(&out[body_at..]);
+        out[body_at - size_of::<u32>()..body_at].copy_from_slice(&crc.to_be_bytes());
+    }
+
+    pub fn compression(&self) -> Result<Compression, BatchError> {
         let codec = self.attributes.codec();
-        let compression = Compression::from_code(codec).ok_or(BatchError::Codec { codec })?;
+        Compression::from_code(codec).ok_or(BatchError::Codec { codec })
+    }
+
+    /// Decompresses the value into `plain`, which after an error has what came out until then.
+    pub fn decompress(&self, limit: usize, plain: &mut Vec<u8>) -> Result<(), BatchError> {
+        let codec = self.compression()?;
+        let mut packed = self.value.ok_or(MALFORMED)?;
+        let mended;
+        if codec == Compression::Lz4 && self.magic == 0 {
+            mended = with_lz4_checksum(packed).ok_or(BatchError::Decompress)?;
+            packed = &mended;
+        }
+
+        let mut decoder = Decoder::new(codec, packed, limit)?;
+        while decoder.append(plain, usize::MAX)? {}
+        Ok(())
+    }
+
+    fn upgrade(self) -> Result<Batch, BatchError> {
+        let compression = self.compression()?;
         let append_time =
             (self.attributes.timestamp_type() == TimestampType::LogAppendTime).then_some(self.timestamp);
-        let messages = if compression == Compression::None { vec![self] } else { self.inner(compression)? };
+        let mut plain = Vec::new();
+        let messages = if compression == Compression::None { vec![self] } else { self.inner(&mut plain)? };
         let base = messages.first().ok_or(MALFORMED)?.offset;
 
         let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
         let mut next = 0;
-        for Self { offset, timestamp, key, value, .. } in &messages {
+        for Message { offset, timestamp, key, value, .. } in messages {
             let delta = offset.checked_sub(base).and_then(|delta| i32::try_from(delta).ok());
             let delta = delta.filter(|delta| (next..i32::MAX).contains(delta)).ok_or(MALFORMED)?;
             builder.skip(delta - next);
-            let key = key.as_deref();
-            let value = value.as_deref();
-            builder.push(&RecordView { timestamp: *timestamp, key, value, headers: &[] });
+            builder.push(&RecordView { timestamp, key, value, headers: &[] });
             next = delta + 1;
         }
 
@@ -115,12 +177,13 @@ impl Message {
     }
 
     /// The messages inside a compressed one, with their absolute offsets.
-    fn inner(&self, codec: Compression) -> Result<Vec<Self>, BatchError> {
-        let mut plain = self.decompressed(codec)?;
+    fn inner<'p>(&self, plain: &'p mut Vec<u8>) -> Result<Vec<Message<'p>>, BatchError> {
+        self.decompress(DEFAULT_RECORDS_LIMIT, plain)?;
+        let mut rest = plain.as_slice();
         let mut messages = Vec::new();
-        while !plain.is_empty() {
+        while !rest.is_empty() {
             // A truncated inner message must not pass for the end of a fetch.
-            messages.push(Self::take(&mut plain).map_err(|_| MALFORMED)?);
+            messages.push(Message::take(&mut rest).map_err(|_| MALFORMED)?);
         }
 
         if self.magic == 1 {
@@ -131,23 +194,36 @@ impl Message {
         }
         Ok(messages)
     }
+}
 
-    fn decompressed(&self, codec: Compression) -> Result<Bytes, BatchError> {
-        let packed = self.value.as_ref().ok_or(MALFORMED)?;
-        let plain = decompress(codec, packed, DEFAULT_RECORDS_LIMIT);
-        if !matches!((&plain, codec, self.magic), (Err(BatchError::Decompress), Compression::Lz4, 0)) {
-            return plain;
-        }
+/// An LZ4 frame with the right checksum of its descriptor. Format 0 has a wrong one (KIP-57).
+fn with_lz4_checksum(frame: &[u8]) -> Option<Vec<u8>> {
+    let has_size = frame.get(LZ4_DESCRIPTOR_AT)? & LZ4_HAS_SIZE != 0;
+    let checksum_at = LZ4_DESCRIPTOR_AT + if has_size { 10 } else { 2 };
+    let hash = short_xxh32(frame.get(LZ4_DESCRIPTOR_AT..checksum_at)?);
 
-        // Format 0 has a wrong checksum in the frame's header (KIP-57). It is one byte, so the right one is
-        // found by trying.
-        let with_checksum = |checksum| {
-            let mut frame = packed.to_vec();
-            *frame.get_mut(LZ4_CHECKSUM_AT)? = checksum;
-            decompress(codec, &frame.into(), DEFAULT_RECORDS_LIMIT).ok()
-        };
-        (0..=u8::MAX).find_map(with_checksum).ok_or(BatchError::Decompress)
+    let mut mended = frame.to_vec();
+    *mended.get_mut(checksum_at)? = (hash >> 8) as u8;
+    Some(mended)
+}
+
+/// XXH32 with the seed 0, of fewer than 16 bytes.
+fn short_xxh32(bytes: &[u8]) -> u32 {
+    const PRIMES: [u32; 5] = [0x9E37_79B1, 0x85EB_CA77, 0xC2B2_AE3D, 0x27D4_EB2F, 0x1656_67B1];
+    let (words, tail) = bytes.as_chunks::<4>();
+    let mut hash = PRIMES[4].wrapping_add(bytes.len() as u32);
+    for word in words {
+        hash = hash.wrapping_add(u32::from_le_bytes(*word).wrapping_mul(PRIMES[2]));
+        hash = hash.rotate_left(17).wrapping_mul(PRIMES[3]);
     }
+    for byte in tail {
+        hash = hash.wrapping_add(u32::from(*byte).wrapping_mul(PRIMES[4]));
+        hash = hash.rotate_left(11).wrapping_mul(PRIMES[0]);
+    }
+
+    hash = (hash ^ (hash >> 15)).wrapping_mul(PRIMES[1]);
+    hash = (hash ^ (hash >> 13)).wrapping_mul(PRIMES[2]);
+    hash ^ (hash >> 16)
 }
 
 #[cfg(test)]
@@ -176,7 +252,7 @@ mod tests {
             for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4] {
                 let plain = |offset, value: &[u8]| message(offset, magic, Compression::None, value);
                 let mut packed = compress(codec, None, [plain(first, b"b"), plain(first + 2, b"c")].concat());
-                packed[LZ4_CHECKSUM_AT] ^= u8::from(magic == 0 && codec == Compression::Lz4);
+                packed[LZ4_DESCRIPTOR_AT + 2] ^= u8::from(magic == 0 && codec == Compression::Lz4);
                 let truncated = plain(14, b"d")[..20].to_vec();
                 let fetched = [plain(10, b"a"), message(13, magic, codec, &packed), truncated].concat();
                 let batches = split_any_format(fetched.into()).unwrap();

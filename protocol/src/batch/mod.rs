@@ -10,7 +10,7 @@
 //! | `stream` | one batch into records while it is decompressed, in bounded memory |
 //! | `marker` | the control batch that ends a transaction |
 //! | `rewrite` | a stored batch with fewer records |
-//! | `legacy` | message formats 0 and 1, for reading |
+//! | `legacy` | message formats 0 and 1 |
 //! | `codec` | the four compressions |
 //! | `error` | why a batch is corrupt or invalid |
 //!
@@ -21,7 +21,7 @@ mod builder;
 mod codec;
 mod error;
 mod header;
-mod legacy;
+pub(crate) mod legacy;
 mod marker;
 mod records;
 mod rewrite;

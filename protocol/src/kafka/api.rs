@@ -45,7 +45,8 @@ pub struct Api {
     pub name: &'static str,
     /// The versions that can be decoded and encoded.
     pub versions: VersionRange,
-    /// The first advertised version, which may be below the first that can be decoded.
+    /// The first version that a broker serves. It translates those below `versions`, and no client of ours
+    /// sends them.
     pub advertised_min: i16,
     /// The first version with compact lengths and tagged fields (KIP-482); above the range if none has.
     pub flexible_from: i16,
@@ -79,8 +80,15 @@ impl Api {
 const NEVER: i16 = i16::MAX;
 
 const fn api(key: ApiKey, name: &'static str, min: i16, max: i16, flexible_from: i16) -> Api {
-    // Old librdkafka takes a Produce that starts above 0 for a broker without message format 2 (KAFKA-18659).
-    let advertised_min = if matches!(key, ApiKey::Produce) { 0 } else { min };
+    // Kafka 3.9 serves every key from version 0 on, except that its share groups were a preview.
+    let is_share_key = matches!(
+        key,
+        ApiKey::ShareGroupHeartbeat
+            | ApiKey::ShareGroupDescribe
+            | ApiKey::ShareFetch
+            | ApiKey::ShareAcknowledge
+    );
+    let advertised_min = if is_share_key { min } else { 0 };
     Api { key, name, versions: VersionRange { min, max }, advertised_min, flexible_from }
 }
 
@@ -207,14 +215,6 @@ mod tests {
                 assert_eq!(headers, expected, "{} v{version}", api.name);
             }
             assert_eq!(format!("{:?}", api.key), api.name);
-        }
-    }
-
-    #[test]
-    fn only_produce_is_advertised_below_what_is_decoded() {
-        for api in APIS {
-            let expected = if api.key == ApiKey::Produce { 0 } else { api.versions.min };
-            assert_eq!(api.advertised_min, expected, "{}", api.name);
         }
     }
 }

@@ -69,7 +69,16 @@ impl Request {
 /// # Errors
 /// `UnknownKey`, `UnsupportedVersion` and `Malformed`. Some get a response: see [`refuse`](super::refuse);
 /// all others close the connection.
-pub fn decode_request(mut frame: Bytes) -> Result<Request, WireError> {
+pub fn decode_request(frame: Bytes) -> Result<Request, WireError> {
+    decode_request_from(frame, |api| api.versions.min)
+}
+
+/// As [`decode_request`], with another first version of each key.
+#[inline]
+pub(super) fn decode_request_from(
+    mut frame: Bytes,
+    first_version: impl FnOnce(&Api) -> i16,
+) -> Result<Request, WireError> {
     const WHAT: &str = "a request header";
     let truncated = || WireError::Malformed { what: WHAT, reason: "shorter than eight bytes".to_owned() };
     let fixed = frame.first_chunk::<8>().ok_or_else(truncated)?;
@@ -78,7 +87,7 @@ pub fn decode_request(mut frame: Bytes) -> Result<Request, WireError> {
     let correlation_id = i32::from_be_bytes([fixed[4], fixed[5], fixed[6], fixed[7]]);
 
     let api = api::find(key).ok_or(WireError::UnknownKey { key })?;
-    if !api.versions.contains(version) {
+    if version < first_version(api) || version > api.versions.max {
         return Err(WireError::UnsupportedVersion { key, version, correlation_id });
     }
 

@@ -32,6 +32,11 @@ impl<'a> Cursor<'a> {
         Self { rest, is_flexible, elements_left: ELEMENTS_LIMIT }
     }
 
+    /// A cursor over a message of our own, which may have any number of elements.
+    pub const fn unlimited(rest: &'a [u8], is_flexible: bool) -> Self {
+        Self { rest, is_flexible, elements_left: usize::MAX }
+    }
+
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let (array, rest) = self.rest.split_first_chunk().ok_or(Malformed::Truncated)?;
@@ -39,8 +44,20 @@ impl<'a> Cursor<'a> {
         Ok(*array)
     }
 
+    pub fn i16(&mut self) -> Result<i16, Malformed> {
+        self.array().map(i16::from_be_bytes)
+    }
+
+    pub fn i32(&mut self) -> Result<i32, Malformed> {
+        self.array().map(i32::from_be_bytes)
+    }
+
+    pub fn i64(&mut self) -> Result<i64, Malformed> {
+        self.array().map(i64::from_be_bytes)
+    }
+
     #[inline]
-    fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
+    pub fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
         self.rest.split_off(..len).ok_or(Malformed::Truncated)
     }
 
@@ -93,6 +110,14 @@ impl<'a> Cursor<'a> {
         let count = self.length()?.ok_or(Malformed::Null)?;
         self.elements_left = self.elements_left.checked_sub(count).ok_or(Malformed::TooManyElements)?;
         Ok(count)
+    }
+
+    /// As [`count`](Self::count); `None` for null.
+    pub fn nullable_count(&mut self) -> Result<Option<usize>, Malformed> {
+        match self.count() {
+            Err(Malformed::Null) => Ok(None),
+            count => count.map(Some),
+        }
     }
 
     /// Reads a struct's tagged fields, and returns the last one with this tag.

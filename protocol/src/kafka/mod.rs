@@ -14,7 +14,8 @@
 //! | [`produce`] | a Produce request from batches |
 //! | `produce_in_place`, `commit_in_place`, `cursor` | the broker's side of Produce and OffsetCommit, without message structs |
 //! | [`redrive`] | reopening a share group's records inside ShareAcknowledge |
-//! | `unsupported_version` | responses to requests in unsupported versions |
+//! | `older` | translates the versions that Kafka 4 has dropped |
+//! | `unsupported_version` | the response to ApiVersions in an unsupported version |
 //! | `guard` | rejects false lengths before memory is reserved for them |
 //! | [`fetch_response`] | a fetch response around file slices |
 //! | [`messages`], `schema` | the message structs; those that we declare ourselves |
@@ -38,6 +39,8 @@ pub mod fetch_response;
 pub mod given_offsets;
 mod guard;
 pub mod messages;
+#[doc(hidden)]
+pub mod older;
 mod private_tag;
 pub mod produce;
 #[doc(hidden)]
