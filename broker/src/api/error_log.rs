@@ -45,7 +45,7 @@ const fn remedy(code: ErrorCode) -> Option<&'static str> {
             "the batch is not valid; check the client's version and what lies between it and the broker"
         }
         ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT => {
-            "use a client that writes message format 2 (Kafka 0.11 or newer)"
+            "Produce takes message formats 0 and 1 only up to version 2; check the client's version setting"
         }
         ErrorCode::KAFKA_STORAGE_ERROR => {
             "free space on the broker's disk, and check that the partition's directory is writable"

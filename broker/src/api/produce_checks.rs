@@ -40,6 +40,21 @@ impl Default for Validation {
     }
 }
 
+impl Validation {
+    /// Runs `work` on the pool. `None` if its thread was lost.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let permit = Arc::clone(&self.threads).acquire_owned().await.ok()?;
+        let work = move || {
+            let _permit = permit;
+            work()
+        };
+        tokio::task::spawn_blocking(work).await.ok()
+    }
+}
+
 /// One partition of a request.
 pub(super) struct Requested {
     pub target: Target,
@@ -179,16 +194,7 @@ impl Checks {
                 let next = throttling::timed(&throttle, || self.check_from(next, &validation));
                 (next, self)
             };
-            (next, self) = if is_slow {
-                let permit = Arc::clone(&context.validation.threads).acquire_owned().await.ok()?;
-                let work = move || {
-                    let _permit = permit;
-                    work()
-                };
-                tokio::task::spawn_blocking(work).await.ok()?
-            } else {
-                work()
-            };
+            (next, self) = if is_slow { context.validation.run(work).await? } else { work() };
         }
         Some(self)
     }

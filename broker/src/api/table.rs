@@ -144,7 +144,7 @@ mod tests {
         let (introduction, _) = page.split_once(TABLE_HEAD).expect("the page ends with the table");
         let mut expected = format!("{introduction}{TABLE_HEAD}");
         for api in crate::api::served() {
-            let min = api.versions.min;
+            let min = api.advertised_min;
             let max = api.versions.max;
             let versions = if min == max { min.to_string() } else { format!("{min} to {max}") };
             expected += &format!(

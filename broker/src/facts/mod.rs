@@ -6,6 +6,7 @@
 //! | `strays` | the records that are set aside, and why they are kept |
 //! | `query` | serves a client's query with what that client may see |
 //! | `clients` | connections, their software and their fetch positions |
+//! | `refused` | the clients that were refused for their versions |
 //! | `meter` | traffic totals and rates |
 //! | `next_record` | the record that a consumer gets next |
 //! | `history` | samples on disk |
@@ -18,6 +19,7 @@ mod history;
 mod meter;
 mod next_record;
 pub(crate) mod query;
+mod refused;
 mod shares;
 pub(crate) mod strays;
 
@@ -37,6 +39,7 @@ use self::clients::Clients;
 use self::history::Sample;
 use self::meter::Meter;
 use self::next_record::NextRecords;
+use self::refused::RefusedClients;
 use crate::client_metrics::ClientMetrics;
 use crate::group::ownership::table::Groups;
 use crate::metadata::Metadata;
@@ -62,6 +65,7 @@ pub struct Lag {
 
 pub struct Collector {
     pub(crate) clients: Clients,
+    pub(crate) refused: RefusedClients,
     /// The metrics that clients push.
     pub pushed: ClientMetrics,
     registry: Registry,
@@ -90,6 +94,7 @@ impl Collector {
     ) -> Self {
         Self {
             clients: Clients::default(),
+            refused: RefusedClients::default(),
             pushed: ClientMetrics::new(registry.clone()),
             registry,
             metadata,

@@ -47,6 +47,10 @@ impl Collector {
             extra.strays = StraySummary::by_cause(kept.iter().map(|one| &one.facts));
         }
 
+        if may(Resource::CLUSTER) && self.shows_clients() {
+            extra.refused_clients = self.refused.recent(Instant::now());
+        }
+
         let mut quarantined = self.groups.quarantine.subjects(Instant::now());
         quarantined.retain(|subject| subject.is_visible(may));
         extra.quarantined = quarantined.iter().map(ToString::to_string).collect();

@@ -59,11 +59,11 @@ pub(super) fn request(frame: &[u8], error: &WireError) -> Reason {
         }
         WireError::UnsupportedVersion { key, version, .. } => {
             let Some(api) = api::find(*key) else { return malformed(error) };
-            let min = api.versions.min;
+            let min = api.advertised_min;
             let max = api.versions.max;
             let what = format!("it requests {} in version {version}, served are {min} to {max}", api.name);
             let remedy = if *version < min {
-                "the client is older than Kafka 2.1, or configured as such: update it"
+                "update the client"
             } else {
                 "let it negotiate versions (api.version.request), or configure an older one"
             };
@@ -111,7 +111,7 @@ pub(super) fn failed_login(code: ErrorCode, mechanism: Option<Mechanism>) -> &'s
 }
 
 /// Whether a frame is ZooKeeper's connect request: version 0, zxid, timeout, session, 16-byte password.
-fn is_zookeeper(frame: &[u8]) -> bool {
+pub(super) fn is_zookeeper(frame: &[u8]) -> bool {
     (44..=45).contains(&frame.len()) && frame[..4] == [0; 4] && frame[24..28] == [0, 0, 0, 16]
 }
 
@@ -146,9 +146,9 @@ mod tests {
 
     #[test]
     fn a_request_is_named_with_what_is_served_instead() {
-        let old = diagnose(&[0, 19, 0, 0, 0, 0, 0, 1, 0, 2, b'g', b'o']);
-        assert_eq!(old.kind, Kind::Version);
-        assert!(old.text.contains("CreateTopics in version 0"), "{}", old.text);
+        let new = diagnose(&[0, 19, 0, 99, 0, 0, 0, 1, 0, 2, b'g', b'o']);
+        assert_eq!(new.kind, Kind::Version);
+        assert!(new.text.contains("CreateTopics in version 99, served are 0 to"), "{}", new.text);
         let unserved = |key| request(&[], &WireError::UnknownKey { key });
 
         assert!(unserved(76).text.contains("ShareGroupHeartbeat"));

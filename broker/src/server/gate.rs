@@ -117,6 +117,10 @@ impl<'a> Gate<'a> {
         }
     }
 
+    pub const fn address(&self) -> SocketAddr {
+        self.client.address
+    }
+
     pub fn grants(&self) -> watch::Receiver<Option<Grant>> {
         self.grant.subscribe()
     }

@@ -12,11 +12,10 @@ use futures::FutureExt;
 use loggos_budget::{Budget, FrameReader, Lane, Permit, SMALL_BYTES};
 use loggos_protocol::error::WireError;
 use loggos_protocol::frame::{FrameDecoder, PREFIX_LEN};
-use loggos_protocol::kafka::{ApiKey, Request, StrBytes, decode_request, refuse};
+use loggos_protocol::kafka::{ApiKey, Request, StrBytes, decode_request, older, refuse};
 use loggos_trust::stream::Stream;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::gate::{Gate, Verdict};
@@ -24,16 +23,15 @@ use super::output::{JOINED_BYTES, Output};
 use super::send::Sender;
 use super::window::{Slot, Window};
 use super::{diagnosis, request_metrics};
-use crate::api::{self, Connection, Context, Outcome, Progress};
+use crate::api::{self, Connection, Context, Lease, Outcome, Progress};
 use crate::rejection_log::{Kind, Reason};
 
 /// How long a rejected client has to close first. kafka-python drops a response that comes with the close.
 const LINGER: Duration = Duration::from_millis(500);
 /// How long a client has to read its last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request of at least this size keeps its permit until its response, for at most `HOLD_TIMEOUT`.
+/// A request of at least this size keeps its permit until its response, as a [`Lease`].
 const HELD_BYTES: usize = 16 << 10;
-const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct InFlight {
     progress: Progress,
@@ -193,7 +191,8 @@ impl Reader<'_, '_> {
         if self.gate.client_id.is_none() {
             self.gate.client_id = diagnosis::client_id(&frame).map(|id| StrBytes::from_string(id.to_owned()));
         }
-        let mut request = match decode_request(frame.clone()).and_then(served) {
+        let decoded = decode_request(frame.clone()).or_else(|error| decode_older(&frame, error));
+        let mut request = match decoded.and_then(served) {
             Ok(request) => request,
             Err(error) => return self.reject(&frame, &error, slot),
         };
@@ -218,7 +217,11 @@ impl Reader<'_, '_> {
         }
 
         let stats = Some((key, bytes, Instant::now()));
-        let mut progress = api::begin(self.context, self.connection, request, &mut permit).await;
+        let mut progress = if older::is_older(&request.header) {
+            Box::pin(api::begin_older(self.context, self.connection, request, &mut permit)).await
+        } else {
+            api::begin(self.context, self.connection, request, &mut permit).await
+        };
         if bytes < HELD_BYTES {
             drop(permit);
         } else if let Some(permit) = permit {
@@ -235,14 +238,22 @@ impl Reader<'_, '_> {
 
     /// Responds to a request that can't be decoded, if the protocol has a response for it.
     fn reject(&self, frame: &Bytes, error: &WireError, slot: Slot) -> Result<bool, End> {
-        let reason = diagnosis::request(frame, error);
-        let Some(response) = refuse(frame, error) else { return Err(End::Rejected(reason)) };
-
-        // Newer clients learn from this error which ApiVersions version to use, so it is routine.
-        if !frame.starts_with(&(ApiKey::ApiVersions as i16).to_be_bytes()) {
-            self.gate.log(&reason);
+        // Newer clients learn from this response which ApiVersions version to use, so it is routine.
+        if let Some(response) = refuse(frame, error) {
+            return Ok(self.follow(Verdict::Reply(response), slot));
         }
-        Ok(self.follow(Verdict::Reply(response), slot))
+
+        let reason = diagnosis::request(frame, error);
+        if reason.kind == Kind::Version {
+            let client_id = diagnosis::client_id(frame).unwrap_or_default();
+            self.context.facts.refused.note(
+                client_id,
+                self.gate.address().ip(),
+                &reason.text,
+                Instant::now(),
+            );
+        }
+        Err(End::Rejected(reason))
     }
 
     fn follow(&self, verdict: Verdict, slot: Slot) -> bool {
@@ -272,10 +283,8 @@ fn holding(key: ApiKey, progress: Progress, permit: Permit) -> Progress {
         (ApiKey::Produce | ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::JoinGroup, progress)
         | (_, progress @ Progress::Complete(_)) => progress,
         (_, Progress::Pending(pending)) => {
-            let (end, ended) = oneshot::channel::<()>();
-            // In a task, because the request isn't polled while its client leaves a response unread.
-            tokio::spawn(tokio::time::timeout(HOLD_TIMEOUT, ended).map(|_| drop(permit)));
-            Progress::Pending(Box::pin(pending.inspect(|_| drop(end))))
+            let lease = Lease::of(permit);
+            Progress::Pending(Box::pin(pending.inspect(|_| drop(lease))))
         }
     }
 }
@@ -286,6 +295,13 @@ async fn report_hang_up(stream: &Stream, connection: &Connection) -> Infallible 
         connection.hang_up();
     }
     std::future::pending().await
+}
+
+/// Decodes the header of a request that isn't a current one, and has failed with `error`.
+#[cold]
+fn decode_older(frame: &Bytes, error: WireError) -> Result<Request, WireError> {
+    // ZooKeeper's first request would pass for an empty Produce 0.
+    if diagnosis::is_zookeeper(frame) { Err(error) } else { older::decode_request(frame.clone()) }
 }
 
 fn served(request: Request) -> Result<Request, WireError> {

@@ -38,16 +38,19 @@ pub enum Lane {
     ShortCoordinator,
     /// The reader moves the requests of a slow link here, so that they wait only for each other.
     SlowProduce,
+    /// The records that are converted for older consumers. They take at most half of the budget.
+    Conversion,
 }
 
 impl Lane {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Produce,
         Self::Broker,
         Self::Coordinator,
         Self::ShortProduce,
         Self::ShortCoordinator,
         Self::SlowProduce,
+        Self::Conversion,
     ];
 
     pub(crate) const fn for_length(self, len: usize) -> Self {
@@ -93,6 +96,9 @@ impl Accounts {
     }
 
     fn admits(&self, lane: Lane) -> bool {
+        if lane == Lane::Conversion && self.held(lane) > self.limit / 2 {
+            return false;
+        }
         self.total() < self.limit || self.held(lane) <= self.limit / GUARANTEED_PART
     }
 
@@ -156,7 +162,7 @@ impl Budget {
     }
 
     /// Waits for the earlier requests of the lane, and for room. It is safe to cancel.
-    pub(crate) async fn acquire(&'static self, lane: Lane, bytes: usize) -> Permit {
+    pub async fn acquire(&'static self, lane: Lane, bytes: usize) -> Permit {
         let granted = {
             let mut state = self.state.lock();
             // A lane with room has no queue, because every change serves the queues.
@@ -296,7 +302,10 @@ mod tests {
                 let used: usize = Lane::ALL.map(Some).map(of).iter().sum();
                 prop_assert_eq!(budget.state.lock().total(), used + of(None));
                 prop_assert!(of(None) <= 400 && used <= 800 + (Lane::ALL.len() - 1) * 100 + Lane::ALL.len() * 300);
-                prop_assert!(blocked.iter().all(|lane| of(Some(*lane)) > 100 && used + of(None) >= 800));
+                let converted = of(Some(Lane::Conversion));
+                let is_full = |lane| used + of(None) >= 800 || (lane == Lane::Conversion && converted > 400);
+                prop_assert!(blocked.iter().all(|lane| of(Some(*lane)) > 100 && is_full(*lane)));
+                prop_assert!(converted <= 400 + 300);
             }
         }
     }

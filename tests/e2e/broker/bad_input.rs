@@ -56,11 +56,11 @@ fn torn_oversized_and_foreign_frames_close_only_their_own_connection() {
 fn a_closed_connection_is_logged_with_its_reason_at_a_limited_rate() {
     let server = Server::start(&[]);
     let tls_hello = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
-    let old = frame(19, 0, &[0; 8]);
+    let new = frame(19, 99, &[0; 8]);
     for (what, sent, remedy) in [
         ("TLS", &tls_hello[..], "security.protocol=PLAINTEXT"),
         ("HTTP", b"GET /metrics HTTP/1.1\r\n\r\n", "--http-listen"),
-        ("CreateTopics in version 0", &old, "update"),
+        ("CreateTopics in version 99", &new, "negotiate"),
         ("SASL", &frame(36, 0, &[0; 4]), "security.protocol=PLAINTEXT"),
         ("announces 2147483647 bytes", &i32::MAX.to_be_bytes(), "socket.request.max.bytes"),
         ("malformed", &frame(3, 9, &[0xff; 40]), "follows the protocol"),

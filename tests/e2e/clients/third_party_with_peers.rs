@@ -74,6 +74,11 @@ fn kafka_python_makes_its_round() {
 }
 
 #[test]
+fn kafka_python_pinned_to_older_versions_exchanges_records() {
+    python_round("kafka_python_pinned.py", Server::bootstrap);
+}
+
+#[test]
 fn aiokafka_makes_its_round() {
     python_round("aiokafka_round.py", Server::bootstrap);
 }

@@ -14,7 +14,7 @@ use crate::model::finding::{Finding, Fix, Severity};
 use crate::model::group::GroupSummary;
 use crate::model::health::{self, Overview};
 use crate::model::humanize::some_of;
-use crate::model::{balance, quorum, strays, stuck};
+use crate::model::{balance, quorum, refused, strays, stuck};
 
 /// The most lagging groups that the overview lists.
 const LAGGING_MAX: usize = 8;
@@ -48,6 +48,8 @@ impl Inspector {
         findings.extend(health::replication_findings(&self.metadata, &min_isr, &moving));
         findings.extend(voters.as_deref().and_then(quorum::voter_finding));
         findings.extend(tiering.findings(self.now));
+        findings
+            .extend(refused::findings(self.extra.values().flat_map(|one| &one.refused_clients), self.now));
         findings.extend(self.balance().await.into_iter().flat_map(balance::findings));
 
         let mut groups: Vec<_> = groups.into_iter().map(|group| group.summary).collect();

@@ -17,6 +17,10 @@ use crate::model::{Phase, SCHEMAS, Survey};
 use crate::output::{self, count, joined};
 use crate::{checks, groups};
 
+/// No request can list a cluster's clients, so the plan can only say where to look.
+const OLDER_CLIENTS: &str = "older clients keep working, but converting their records costs CPU; Kafka's metric \
+                             DeprecatedRequestsPerSec names them";
+
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const VALIDATION_TIMEOUT_MS: i32 = 10_000;
 
@@ -68,6 +72,7 @@ pub async fn plan(migration: &Migration<'_>) -> Result<(), MigrateError> {
 
     output::section("comes along", comes);
     left_behind(migration, &survey).await?.print();
+    output::line(OLDER_CLIENTS);
     output::section("must end before promote", checks::in_use(&source, false));
     require_none("the move is blocked", blockers)?;
     output::line("nothing blocks the move; next: loggos migrate start");

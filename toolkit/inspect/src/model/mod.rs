@@ -10,6 +10,7 @@
 //! | `impact` | what a change deletes, skips or replays |
 //! | `health` | the problems of partitions and brokers |
 //! | `strays` | the findings about records that are set aside |
+//! | `refused` | the findings about clients that are refused for their versions |
 //! | `forecast` | when a disk will be full |
 //! | `balance` | the balancer's status in words, and its problems |
 //! | `quorum` | the ensemble's voters, and their problems |
@@ -30,6 +31,7 @@ pub mod log_dir;
 pub mod moves;
 pub mod progress;
 pub mod quorum;
+pub mod refused;
 pub mod share;
 pub mod strays;
 pub mod stuck;
