@@ -6,6 +6,7 @@
 //! | `model`, `subject`, `error` | schemas, versions and configs; contexts; Confluent's error codes |
 //! | `record`, `state` | the topic's records, and what they add up to |
 //! | `register`, `change` | lookups and compatibility; the records that a request appends |
+//! | `contract` | the version that a schema's metadata names |
 //! | `inheritance` | where an adopted level may differ from Confluent's |
 //! | `rights` | which ACLs a subject has |
 //! | `topic`, `store`, `cache` | reading and appending; the loaded state and its parsed schemas |
@@ -16,6 +17,7 @@ mod api;
 mod cache;
 mod change;
 mod choice;
+mod contract;
 mod error;
 mod inheritance;
 mod line;

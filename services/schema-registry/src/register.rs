@@ -13,6 +13,7 @@ use loggos_schema::{Format, Identity, ParseError, Referenced, Schema, SchemaId, 
 use serde_json::Value;
 
 use crate::change::{Decision, entry_of, writable_mode};
+use crate::contract;
 use crate::error::Error;
 use crate::model::{Mode, NewSchema, Stored, Version, pruned};
 use crate::rights::{Permission, Rights};
@@ -32,6 +33,13 @@ pub fn parse(state: &Catalog, schema: &Stored, strictness: Strictness) -> Result
     let referenced: Vec<_> =
         dependencies.iter().map(|&(name, one)| Referenced { name, text: &one.text }).collect();
     Ok(Schema::parse(schema.format, &schema.text, &referenced, strictness)?)
+}
+
+fn require_text(schema: &Stored) -> Result<(), Error> {
+    if schema.text.trim().is_empty() {
+        return Err(ParseError::Invalid("the request has no \"schema\"".to_owned()).into());
+    }
+    Ok(())
 }
 
 /// A state with its parsed schemas.
@@ -81,10 +89,13 @@ enum Sameness {
 }
 
 /// A request about a schema in a subject.
+#[derive(Clone)]
 pub struct Request {
     subject: String,
     schema: Stored,
     version: Option<i32>,
+    /// Whether a registration must leave the schema as the subject's latest, as `"version": -1` asks.
+    must_be_latest: bool,
     normalize: bool,
     rights: Arc<dyn Rights>,
 }
@@ -108,9 +119,10 @@ impl Request {
         Permission::describe(subject).require(&*rights)?;
 
         let version = json.version.filter(|version| *version > 0);
+        let must_be_latest = json.version == Some(-1);
         let mut schema = Stored::new(subject::context(subject), NewSchema { guid: None, ..json })?;
-        if schema.text.trim().is_empty() {
-            return Err(ParseError::Invalid("the request has no \"schema\"".to_owned()).into());
+        if schema.metadata.is_none() && schema.rule_set.is_none() {
+            require_text(&schema)?;
         }
         if !schema.metadata.iter().chain(&schema.rule_set).all(Value::is_object) {
             return Err(Error::BadRequest("metadata and ruleSet must be objects".to_owned()));
@@ -132,7 +144,23 @@ impl Request {
         }
 
         let normalize = normalize || state.config(subject).normalize == Some(true);
-        Ok(Self { subject: subject.to_owned(), schema, version, normalize, rights })
+        Ok(Self { subject: subject.to_owned(), schema, version, must_be_latest, normalize, rights })
+    }
+
+    /// A request that has only metadata or rules, with all else from the subject's latest version.
+    fn completed(&self, state: &Catalog) -> Result<Self, Error> {
+        let mut request = self.clone();
+        if state.mode(&self.subject) != Mode::Import
+            && let Ok(latest) = state.select(&self.subject, Selector::Latest, false)
+        {
+            let Stored { id, metadata, rule_set, .. } = request.schema;
+            let latest = Stored::clone(&latest.schema);
+            let metadata = metadata.or_else(|| contract::without_version(latest.metadata.as_ref()));
+            request.schema = Stored { id, metadata, rule_set: rule_set.or(latest.rule_set), ..latest };
+        }
+
+        require_text(&request.schema)?;
+        Ok(request)
     }
 
     /// Whether it is Protobuf's descriptor in base64, which has lost the comments and the order of its file.
@@ -168,36 +196,37 @@ impl Request {
     /// matches any, and an Avro schema without references may have them inlined.
     fn alike<'a>(&self, state: &'a Catalog, with_deleted: bool) -> Vec<&'a Version> {
         let own = &self.schema;
-        let agrees = |own: &Option<Value>, other: &Option<Value>| {
-            own.is_none() || pruned(own.as_ref()) == pruned(other.as_ref())
-        };
         let references = |schema: &Stored| -> BTreeSet<_> {
             schema.references.iter().map(|one| one.name.clone()).zip(schema.targets()).collect()
         };
         let own_references = references(own);
         let may_be_inlined = own.format == Format::Avro && own_references.is_empty();
-        let is_alike = |other: &Stored| {
+        let is_alike = |Version { version, schema: other, .. }: &Version| {
             own.format == other.format
                 && (may_be_inlined || own_references == references(other))
-                && agrees(&own.metadata, &other.metadata)
-                && agrees(&own.rule_set, &other.rule_set)
+                && own
+                    .metadata
+                    .as_ref()
+                    .is_none_or(|own| contract::finds(own, other.metadata.as_ref(), *version))
+                && (own.rule_set.is_none()
+                    || pruned(own.rule_set.as_ref()) == pruned(other.rule_set.as_ref()))
         };
 
         state
             .versions(&self.subject)
             .rev()
-            .filter(|one| (with_deleted || !one.is_deleted) && is_alike(&one.schema))
+            .filter(|one| (with_deleted || !one.is_deleted) && is_alike(one))
             .collect()
     }
 
-    /// The version that is this schema. An equal text wins, since two spellings may have an id each already.
+    /// The version that is this schema, of those that `alike` has listed. An equal text wins, since two
+    /// spellings may have an id each already.
     fn find<'a>(
         &self,
         view: &View<'a>,
-        with_deleted: bool,
+        mut alike: Vec<&'a Version>,
         sameness: Sameness,
     ) -> Result<Option<&'a Version>, Error> {
-        let mut alike = self.alike(view.state, with_deleted);
         alike.retain(|one| self.version.is_none_or(|version| version == one.version));
         let (alike, with_references): (Vec<_>, Vec<_>) = alike
             .into_iter()
@@ -261,12 +290,17 @@ impl Request {
     }
 
     pub fn look_up(&self, view: &View<'_>, with_deleted: bool) -> Result<Version, Error> {
+        require_text(&self.schema)?;
         view.state.select(&self.subject, Selector::Latest, with_deleted)?;
-        self.find(view, with_deleted, Sameness::Compiled)?.cloned().ok_or(Error::SchemaNotFound)
+
+        let alike = self.alike(view.state, with_deleted);
+        self.find(view, alike, Sameness::Compiled)?.cloned().ok_or(Error::SchemaNotFound)
     }
 
     /// Why the schema doesn't suit one version, or without one those that a registration is checked against.
     pub fn check(&self, view: &View<'_>, selector: Option<Selector>) -> Result<Vec<String>, Error> {
+        require_text(&self.schema)?;
+
         let mut only = None;
         if let Some(selector) = selector {
             only = view.state.select(&self.subject, selector, false).ok();
@@ -329,10 +363,19 @@ impl Request {
         if !subject::is_valid(subject) {
             return Err(Error::InvalidSubject);
         }
+        if self.schema.text.trim().is_empty() {
+            return self.completed(state)?.register(view);
+        }
+
+        let mut alike = self.alike(state, false);
+        if self.must_be_latest {
+            let latest = state.select(subject, Selector::Latest, false).ok().map(|latest| latest.version);
+            alike.retain(|one| Some(one.version) == latest);
+        }
 
         let sameness =
             if self.normalize || self.is_descriptor() { Sameness::Normal } else { Sameness::Canonical };
-        let existing = match self.find(view, false, sameness) {
+        let existing = match self.find(view, alike, sameness) {
             // Only an import may give an id, and it also takes texts that can't be parsed here.
             Err(Error::InvalidSchema(_)) if given_id >= 0 => None,
             found => found?,
@@ -359,7 +402,7 @@ impl Request {
                 return Err(Error::NotNextVersion(version, next.ok_or_else(exhausted)?));
             }
             _ => {
-                let new = self.checked(view)?;
+                let new = self.checked(view, version)?;
                 let next_id = state
                     .greatest_ids
                     .get(&new.stored.context)
@@ -388,8 +431,8 @@ impl Request {
         Ok(Decision { entries: vec![entry_of(&outcome)], outcome, needs: Some(needs) })
     }
 
-    /// The schema to store, if it is valid and compatible.
-    fn checked(&self, view: &View<'_>) -> Result<Candidate, Error> {
+    /// The schema to store as `version`, if it is valid and compatible.
+    fn checked(&self, view: &View<'_>, version: i32) -> Result<Candidate, Error> {
         let Candidate { mut stored, parsed } = self.validated(view.state)?;
         let is_deleted = |(subject, number): &(String, i32)| {
             view.state.get(subject, *number).is_none_or(|one| one.is_deleted)
@@ -407,6 +450,10 @@ impl Request {
         if let Ok(latest) = view.state.select(&self.subject, Selector::Latest, false) {
             stored.metadata = stored.metadata.or_else(|| latest.schema.metadata.clone());
             stored.rule_set = stored.rule_set.or_else(|| latest.schema.rule_set.clone());
+        }
+        // The number gives a schema that returns an id of its own, so an id still has one version.
+        if self.must_be_latest || contract::has_version(stored.metadata.as_ref()) {
+            stored.metadata = Some(contract::with_version(stored.metadata, version));
         }
         Ok(Candidate { stored: Stored { guid: stored.fingerprint(), ..stored }, parsed })
     }

@@ -5,6 +5,7 @@ mod clients_with_peers;
 pub mod cluster;
 mod commands;
 mod consume_and_produce;
+mod contracts;
 mod load;
 mod moving;
 mod racing;

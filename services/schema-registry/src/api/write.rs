@@ -38,7 +38,9 @@ pub async fn respond(
             let stored = &version.schema;
             // Clients cache a returned text in place of their own, which may be a descriptor.
             if stored.metadata.is_some() || stored.rule_set.is_some() {
-                json!(NewSchema { schema: call.json::<NewSchema>()?.schema, ..version.to_json() })
+                let own = call.json::<NewSchema>()?.schema;
+                let schema = if own.trim().is_empty() { stored.text.clone() } else { own };
+                json!(NewSchema { schema, ..version.to_json() })
             } else {
                 json!({ "id": stored.id, "guid": stored.guid.to_string(), "version": version.version })
             }
