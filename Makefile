@@ -204,6 +204,13 @@ applications: $(if $(LOGGOS_BINARY),,build)
 	tests/setup --applications $(subst $(COMMA), ,$(ONLY))
 	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/interop/applications/run.py $(subst $(COMMA), ,$(ONLY))
 
+# The request versions that Kafka 4 has dropped, beside Kafka 3.9 and with Debian's kafka-python:
+# ONLY=differential,topics,secure,failover,backlog. ONLY=rates is a benchmark. With LOGGOS_BINARY, nothing is built.
+.PHONY: older-clients
+older-clients: $(if $(LOGGOS_BINARY),,build)
+	tests/setup --older-clients
+	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/interop/older/run.py $(subst $(COMMA), ,$(ONLY))
+
 # Apache Kafka's own integration tests. TESTS selects some by a regular expression.
 .PHONY: conformance
 conformance: build

@@ -4,8 +4,16 @@ use std::process::Command;
 
 use crate::sources::root;
 
-const TARGETS: [&str; 7] =
-    ["portable", "semver", "conformance", "upgrades", "planted", "soak-with-release", "chaos"];
+const TARGETS: [&str; 8] = [
+    "portable",
+    "semver",
+    "conformance",
+    "older-clients",
+    "upgrades",
+    "planted",
+    "soak-with-release",
+    "chaos",
+];
 
 /// Runs the script with a `make` that fails only for `failing`. Returns its success, and each step's result.
 fn run_with_failure(failing: &str) -> (bool, Vec<(String, String)>) {

@@ -1,7 +1,7 @@
 """Loggos servers on their defaults, and the failover that every application goes through."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from confluent_kafka import KafkaException
@@ -36,10 +36,12 @@ class Server:
 
 
 class Cluster:
-    def __init__(self, machine: Machine, name: str = "server", size: int = 3, is_secure: bool = False) -> None:
+    def __init__(
+        self, machine: Machine, name: str = "server", size: int = 3, is_secure: bool = False, flags: Sequence[str] = ()
+    ) -> None:
         self.machine = machine
         peer_addresses = [machine.free_address() for _ in range(size)]
-        flags = ["--servers", ",".join(peer_addresses)]
+        flags = ["--servers", ",".join(peer_addresses), *flags]
         if is_secure:
             flags.append("--secure")
 
