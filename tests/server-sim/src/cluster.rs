@@ -1,5 +1,6 @@
 //! What the operator knows of the machines: which are servers, and how each is started. Pure.
 
+use crate::differences::Oddity;
 use crate::kernel::agenda::Host;
 use crate::plan::Plan;
 
@@ -29,6 +30,7 @@ pub struct Server {
     /// Whether it starts without naming another server, and so founds a cluster on an empty disk.
     pub is_founder: bool,
     pub log_dirs: Vec<&'static str>,
+    pub oddity: Option<Oddity>,
 }
 
 pub struct Cluster {
@@ -45,6 +47,7 @@ impl Cluster {
             version: Version::Current,
             is_founder: false,
             log_dirs: plan.layout.log_dirs[..plan.layout.first_listed].to_vec(),
+            oddity: None,
         };
         Self { servers: vec![unused; plan.operator_host()], is_private: plan.founders == 1 }
     }
@@ -60,6 +63,14 @@ impl Cluster {
     /// The members that have joined, and stay.
     pub fn admitted(&self) -> Vec<Host> {
         self.hosts(&[Standing::Member])
+    }
+
+    pub fn member_with(&self, oddity: Oddity) -> Option<Host> {
+        self.members().into_iter().find(|host| self.servers[*host].oddity == Some(oddity))
+    }
+
+    pub fn is_unfit(&self, host: Host) -> bool {
+        self.servers[host].oddity.is_some_and(Oddity::is_unfit)
     }
 
     /// Whether no member starts on the last release any more. Only then does a promise count that the current

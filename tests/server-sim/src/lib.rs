@@ -6,6 +6,7 @@
 //! | `kernel` | serves the servers' system calls: threads, time, disks and networks |
 //! | `world` | runs the kernel and the workload's tasks in turn |
 //! | `plan`, `layout` | what a seed draws before the start |
+//! | `differences` | how the servers of a seed differ: zones, disks, defaults and listeners |
 //! | `mishap` | the plan of a seed with wrong parts, or with an accident of a disk |
 //! | `scenario` | the course of a run |
 //! | `cluster` | which machines are servers, and on which version |
@@ -19,6 +20,7 @@
 #![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
 
 mod cluster;
+mod differences;
 mod faults;
 mod kernel;
 mod layout;
@@ -35,21 +37,38 @@ mod world;
 mod system_tests {
     use loggos_seeds::Seeds;
 
+    use crate::differences::{Differences, Oddity};
     use crate::mishap::{Flaw, Swap};
-    use crate::plan::Plan;
+    use crate::plan::{Change, Plan};
     use crate::scenario;
     use crate::world::World;
 
-    /// The first seed with so many founders and changes. It is small otherwise, because the gate's servers
-    /// are not optimised.
-    fn small_seed(founders: usize, changes: usize) -> u64 {
-        let fits = |seed: &u64| {
+    /// The first seed that `fits`. It is small otherwise, because the gate's servers are not optimised.
+    fn first_small_seed(fits: impl Fn(&Plan) -> bool) -> u64 {
+        let is_chosen = |seed: &u64| {
             let plan = World::new(*seed, false).plan;
             let is_small =
                 plan.topics.len() == 1 && plan.load.is_none() && !plan.layout.has_several_log_dirs();
-            is_small && plan.founders == founders && plan.life.len() == changes && !plan.is_storm
+            is_small && !plan.is_storm && fits(&plan)
         };
-        (0..).find(fits).unwrap()
+        (0..).find(is_chosen).unwrap()
+    }
+
+    /// The first small seed with so many equal founders, and so many changes.
+    fn small_seed(founders: usize, changes: usize) -> u64 {
+        first_small_seed(|plan| {
+            let is_equal = plan.differences == Differences::default();
+            is_equal && plan.founders == founders && plan.life.len() == changes
+        })
+    }
+
+    /// Three servers in zones get a fourth with a shorter retention, and then one of them retires.
+    fn small_seed_with_differences() -> u64 {
+        first_small_seed(|plan| {
+            let differs = plan.differences.has(Oddity::ShortRetention) && !plan.differences.zones.is_empty();
+            let is_light = plan.topics[0].value_bytes <= 3_000;
+            differs && is_light && plan.founders == 3 && plan.life == [Change::Join, Change::Retirement]
+        })
     }
 
     /// The first seed with wrong parts that `fits`. It is small otherwise.
@@ -68,10 +87,19 @@ mod system_tests {
         let seeds = Seeds::first(0);
         let mut chosen = Vec::from_iter(seeds.all());
         if chosen.is_empty() {
-            chosen = vec![small_seed(1, 0), small_seed(3, 1)];
+            chosen = vec![small_seed(1, 0), small_seed(3, 1), small_seed_with_differences()];
         }
 
         seeds.run(chosen, |seed| scenario::run(&World::new(seed, seeds.is_replay())));
+    }
+
+    /// For choosing seeds. It starts no server.
+    #[test]
+    #[ignore = "prints the plans of LOGGOS_SEEDS"]
+    fn print_plans() {
+        for seed in Seeds::first(0).all() {
+            eprintln!("{seed} {:?}", World::new(seed, false).plan);
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 
+use crate::differences::Differences;
 use crate::kernel::agenda::Host;
 use crate::layout::{DEFAULT_LOG_DIR, Layout};
 use crate::plan::{Cleanup, Flush, Plan, REDUNDANT, TopicPlan};
@@ -126,6 +127,7 @@ pub fn draw_plan(rng: &mut SmallRng) -> Plan {
         commits_offsets: false,
         planted_bug: None,
         layout,
+        differences: Differences::default(),
         mishap: Some(Mishap { kind, victim, stop, laggard }),
     }
 }

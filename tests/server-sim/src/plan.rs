@@ -6,6 +6,7 @@ use std::time::Duration;
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 
+use crate::differences::Differences;
 use crate::kernel::agenda::Host;
 use crate::layout::Layout;
 use crate::mishap::Mishap;
@@ -13,6 +14,8 @@ use crate::mishap::Mishap;
 pub const SERVERS_MAX: usize = 5;
 /// From so many servers on, a cluster survives the loss of one, and its topics have as many replicas.
 pub const REDUNDANT: usize = 3;
+/// The topic that is too large for a small disk.
+pub const BALLAST: &str = "ballast";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -73,6 +76,12 @@ impl Fault {
         Self::UnusableCoordinator,
     ];
 
+    /// Whether it can hold a replica back while its broker stays registered.
+    pub const fn stalls_replicas(self) -> bool {
+        use Fault::*;
+        matches!(self, FullDisk | FailedDisk | SlowDisk | HungDisk | MissingDirectory | CutLink | StoreOutage)
+    }
+
     /// How many servers it takes, and so whether a cluster that grows or shrinks can suffer it now.
     pub fn servers_min(self) -> usize {
         match self {
@@ -96,9 +105,22 @@ pub enum Change {
     Loss,
     /// Each server restarts in turn, on the current binary.
     RollingRestart,
+    /// An operator puts a server into maintenance, and ends that.
+    Maintenance,
+    /// A server stops cleanly, and returns after the balancer's timeout.
+    Outage,
 }
 
 impl Change {
+    pub fn servers_after(self, servers: usize) -> usize {
+        match self {
+            Self::Join => servers + 1,
+            Self::Retirement => servers - 1,
+            Self::Loss => REDUNDANT.max(servers - 1),
+            Self::Replacement | Self::RollingRestart | Self::Maintenance | Self::Outage => servers,
+        }
+    }
+
     /// Draws a life, and returns it with the number of servers at its largest.
     fn draw_life(rng: &mut SmallRng, founders: usize) -> (Vec<Self>, usize) {
         use Change::*;
@@ -116,12 +138,7 @@ impl Change {
             };
             let change = *possible.choose(rng).unwrap();
 
-            match change {
-                Join => servers += 1,
-                Retirement => servers -= 1,
-                Loss => servers = REDUNDANT.max(servers - 1),
-                Replacement | RollingRestart => {}
-            }
+            servers = change.servers_after(servers);
             largest = largest.max(servers);
             life.push(change);
         }
@@ -241,6 +258,10 @@ impl TopicPlan {
         }
     }
 
+    pub fn of_ballast(&self) -> Self {
+        Self { name: BALLAST.to_owned(), partitions: 1, ..self.of_load() }
+    }
+
     pub fn configs(&self) -> Vec<(&'static str, String)> {
         let flush: &[_] = match self.flush {
             Flush::EachAppend => &[],
@@ -284,6 +305,7 @@ pub struct Plan {
     pub life: Vec<Change>,
     pub load: Option<Load>,
     pub layout: Layout,
+    pub differences: Differences,
     pub topics: Vec<TopicPlan>,
     pub faults: Vec<Fault>,
     /// Whether two faults may overlap. Otherwise the cluster recovers from each before the next.
@@ -334,6 +356,7 @@ impl Plan {
             commits_offsets: rng.random_ratio(1, 3),
             planted_bug: None,
             mishap: None,
+            differences: Differences::default(),
             layout: Layout::draw(rng),
             moves_between_log_dirs: rng.random_ratio(2, 3),
         };

@@ -4,6 +4,7 @@ use futures::FutureExt;
 use futures::future::{LocalBoxFuture, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 
+use crate::differences::Oddity;
 use crate::faults::Faults;
 use crate::plan::Cleanup;
 use crate::servers;
@@ -77,6 +78,12 @@ async fn create_topics(world: &World) {
     if world.plan.load.is_some() {
         let topic = world.plan.topics[0].of_load();
         world.require("a new topic", LIVENESS_TIMEOUT, admin::create_topic(world, &topic)).await;
+    }
+
+    if world.plan.differences.has(Oddity::SmallDisk) {
+        let topic = world.plan.topics[0].of_ballast();
+        world.require("a new topic", LIVENESS_TIMEOUT, admin::create_topic(world, &topic)).await;
+        world.require("the ballast", LIVENESS_TIMEOUT, load::write_ballast(world, &topic)).await;
     }
 }
 

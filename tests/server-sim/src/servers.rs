@@ -5,12 +5,14 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::cluster::Version;
+use crate::differences::{Oddity, SMALL_DISK};
 use crate::kernel::agenda::Host;
-use crate::kernel::disk::SHARED_MOUNT;
+use crate::kernel::disk::{SHARED_MOUNT, Size};
 use crate::kernel::mounts::Mounts;
 use crate::kernel::network::name_of;
 use crate::kernel::{Exit, Kernel};
 use crate::layout::{DATA_DIR, DEFAULT_LOG_DIR};
+use crate::oracle::Conditions;
 use crate::plan::Load;
 use crate::world::{LIVENESS_TIMEOUT, World};
 
@@ -54,7 +56,11 @@ const JOURNAL_MEBIBYTES: [usize; 5] = [8, 8, 12, 32, 256];
 fn storage_arguments(world: &World, host: Host, journal_dir: Option<&str>) -> String {
     let log_dirs = world.log_dirs(host);
     let may_be_large = log_dirs.len() == 1 && world.plan.mishap.is_none();
-    let sizes = if may_be_large { &JOURNAL_MEBIBYTES[..] } else { &JOURNAL_MEBIBYTES[..3] };
+    let sizes = match world.cluster().servers[host].oddity {
+        Some(Oddity::SmallDisk) => &JOURNAL_MEBIBYTES[..1],
+        _ if may_be_large => &JOURNAL_MEBIBYTES[..],
+        _ => &JOURNAL_MEBIBYTES[..3],
+    };
     let mut arguments = format!(" --set loggos.journal.bytes={}", world.pick(sizes) << 20);
 
     if log_dirs != [DEFAULT_LOG_DIR] {
@@ -64,6 +70,38 @@ fn storage_arguments(world: &World, host: Host, journal_dir: Option<&str>) -> St
         arguments += &format!(" --journal-dir {journal_dir}");
     }
     arguments
+}
+
+/// The flags in which the servers differ for good.
+fn differing_arguments(world: &World, host: Host) -> String {
+    let differences = &world.plan.differences;
+    let oddity = world.cluster().servers[host].oddity;
+    let mut arguments = String::new();
+
+    if let Some(zone) = differences.zones.get(host) {
+        arguments += &format!(" --rack {zone}");
+    }
+    if oddity == Some(Oddity::ShortRetention) {
+        arguments += " --set log.retention.ms=500";
+    }
+    if differences.has(Oddity::MissingListener) && oddity != Some(Oddity::MissingListener) {
+        let name = name_of(host);
+        arguments += " --set listeners=PLAINTEXT://0.0.0.0:9092,APPS://0.0.0.0:9093";
+        arguments += &format!(" --set advertised.listeners=PLAINTEXT://{name}:9092,APPS://{name}:9093");
+        arguments += " --set listener.security.protocol.map=PLAINTEXT:PLAINTEXT,APPS:PLAINTEXT";
+    }
+    arguments
+}
+
+/// Gives a machine's disks their size, also those that a fault has replaced.
+fn size_disks(world: &World, host: Host) {
+    let Some(gibibytes) = world.plan.differences.disk_gibibytes.get(host) else { return };
+    let is_small = world.cluster().servers[host].oddity == Some(Oddity::SmallDisk);
+    let size = if is_small { SMALL_DISK } else { Size { total: gibibytes << 30, foreign: 0 } };
+
+    for disk in world.kernel().machines[host].hardware.mounts.all() {
+        disk.size = size;
+    }
 }
 
 /// The flags by which a server finds the others.
@@ -141,6 +179,7 @@ pub fn start_with_journal(world: &World, host: Host, journal_dir: Option<&str>) 
         arguments += &format!(" --tier {SHARED_MOUNT}/tier");
     }
     arguments += &storage_arguments(world, host, journal_dir);
+    arguments += &differing_arguments(world, host);
     for (name, values) in CONFIGS {
         arguments += &format!(" --set {name}={}", world.pick(values));
     }
@@ -155,11 +194,13 @@ pub fn start_with_journal(world: &World, host: Host, journal_dir: Option<&str>) 
         world.note(format_args!("server-{host} has fast disks, and bypasses from {bypass_bytes} bytes"));
         command.env("LOGGOS_BYPASS_BYTES", bypass_bytes.to_string());
     }
+    size_disks(world, host);
     world.kernel().start(host, command);
 }
 
 /// Stops a server cleanly.
 pub async fn stop(world: &World, host: Host) {
+    world.oracle().steps.worsen(Conditions::OneAway);
     world.kernel().terminate(host);
     let stopped = world.until(|| !world.is_running(host));
     world.require("a clean stop", LIVENESS_TIMEOUT, stopped).await;
@@ -171,6 +212,7 @@ pub async fn stop(world: &World, host: Host) {
 /// Cuts a machine's power for good. Whatever starts under its name later has empty disks.
 pub fn destroy(world: &World, host: Host) {
     world.note(format_args!("server-{host} is destroyed"));
+    world.oracle().note_fault();
     world.oracle().note_lost_cache();
     world.oracle().note_lost_disk(host);
     world.kernel().cut_power(host);

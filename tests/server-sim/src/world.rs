@@ -18,6 +18,7 @@ use rand::prelude::*;
 use rand::rngs::SmallRng;
 
 use crate::cluster::Cluster;
+use crate::differences;
 use crate::kernel::agenda::{Event, Host};
 use crate::kernel::disk::Disk;
 use crate::kernel::{self, Exit, Kernel};
@@ -51,17 +52,21 @@ impl World {
     /// Every fourth of the fresh seeds has a mishap.
     pub fn new(seed: u64, prints_trace: bool) -> Self {
         if FRESH_SEEDS.contains(&seed) && seed % 4 == 3 {
-            Self::with_mishap(seed, prints_trace)
-        } else {
-            Self::draw_with(seed, prints_trace, Plan::draw)
+            return Self::with_mishap(seed, prints_trace);
         }
+
+        Self::draw_with(seed, prints_trace, |rng| {
+            let mut plan = Plan::draw(rng);
+            differences::add_to(&mut plan, &mut SmallRng::seed_from_u64(!seed));
+            plan
+        })
     }
 
     pub fn with_mishap(seed: u64, prints_trace: bool) -> Self {
         Self::draw_with(seed, prints_trace, mishap::draw_plan)
     }
 
-    fn draw_with(seed: u64, prints_trace: bool, draw_plan: fn(&mut SmallRng) -> Plan) -> Self {
+    fn draw_with(seed: u64, prints_trace: bool, draw_plan: impl FnOnce(&mut SmallRng) -> Plan) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let plan = draw_plan(&mut rng);
         let mut kernel = Kernel::new(rng, plan.client_host(), &plan.layout.mount_points());

@@ -3,13 +3,21 @@
 //! Each change ends when the cluster is whole again, so at most one machine's disks are missing at a time. In
 //! a storm, other faults fall into the change.
 
+use std::time::Duration;
+
+use futures::future::join;
+
 use super::Faults;
 use crate::cluster::Standing;
 use crate::kernel::agenda::Host;
+use crate::oracle::Conditions;
 use crate::plan::{Change, REDUNDANT};
 use crate::servers;
-use crate::workload::{checks, operator};
+use crate::workload::{checks, operator, placement, producer};
 use crate::world::LIVENESS_TIMEOUT;
+
+/// Longer than any `loggos.balance.broker.timeout.ms`, and the repair that follows it.
+const OUTAGE: Duration = Duration::from_secs(9);
 
 impl Faults<'_> {
     /// Starts the first servers, and waits until they are one cluster.
@@ -32,6 +40,7 @@ impl Faults<'_> {
 
     pub(super) async fn live_through(&self, change: Change) {
         let world = self.world;
+        self.calm_down().await;
         world.pause(0..1_200).await;
         world.reach(format_args!("life: {change:?}"));
 
@@ -41,9 +50,12 @@ impl Faults<'_> {
             Change::Replacement => self.replace().await,
             Change::Loss => self.lose().await,
             Change::RollingRestart => self.restart_in_turn().await,
+            Change::Maintenance => self.maintain().await,
+            Change::Outage => self.stay_away().await,
         }
 
         self.await_ensemble().await;
+        self.calm_down().await;
         checks::await_balance(world).await;
         world.note(format_args!("life: {change:?} is over"));
     }
@@ -70,12 +82,21 @@ impl Faults<'_> {
             world.cluster().is_private = false;
             self.take_down(0).await;
             self.restart(0).await;
+            self.calm_down().await;
         }
 
         let host = world.cluster().hosts(&[Standing::Unused])[0];
         // A cluster whose last old server has upgraded takes no other. In a storm that may happen any time.
         if !world.plan.is_storm && !world.cluster().is_upgraded() {
             servers::draw_version(world, host);
+        }
+
+        // The last release does harm with such a server.
+        if let Some(oddity) = world.plan.differences.oddity_of(host)
+            && world.oracle().is_upgraded
+        {
+            world.reach(format_args!("life: a newcomer with {oddity:?}"));
+            world.cluster().servers[host].oddity = Some(oddity);
         }
 
         world.oracle().is_lone = false;
@@ -104,6 +125,7 @@ impl Faults<'_> {
         // Of two servers, the first has the only vote, and can't hand it on.
         let host = if members.len() == 2 { members[1] } else { world.pick(&members) };
         world.cluster().servers[host].standing = Standing::Retiring;
+        world.oracle().steps.worsen(Conditions::Troubled);
 
         operator::retire(world, host).await;
         if !world.plan.is_storm {
@@ -155,6 +177,36 @@ impl Faults<'_> {
         operator::retire(world, host).await;
     }
 
+    async fn maintain(&self) {
+        let world = self.world;
+        let host = world.pick(&world.members());
+
+        join(operator::maintenance(world, host, ""), producer::stream(world, host)).await;
+        world.pause(0..1_000).await;
+        join(operator::maintenance(world, host, " --end"), producer::stream(world, host)).await;
+    }
+
+    /// The others have two copies of each partition meanwhile, so an unfit server must not get a third.
+    async fn stay_away(&self) {
+        let world = self.world;
+        let mut fit = world.members();
+        fit.retain(|host| !world.cluster().is_unfit(*host));
+        let host = world.pick(&fit);
+
+        self.stop_under_writes(host).await;
+        placement::watch(world, OUTAGE).await;
+        self.restart(host).await;
+    }
+
+    async fn stop_under_writes(&self, host: Host) {
+        let world = self.world;
+        let stop = async {
+            world.pause(20..60).await;
+            servers::stop(world, host).await;
+        };
+        join(stop, producer::stream(world, host)).await;
+    }
+
     /// Restarts each server as soon as it says that it can stop, and upgrades it.
     pub(super) async fn restart_in_turn(&self) {
         let world = self.world;
@@ -168,7 +220,7 @@ impl Faults<'_> {
             }
 
             let _held = self.victims[host].lock().await;
-            servers::stop(world, host).await;
+            self.stop_under_writes(host).await;
             if is_redundant && !world.plan.is_storm {
                 self.require_writes().await;
             }

@@ -6,9 +6,11 @@
 //! | `sick_disks` | a disk fails, hangs, is slow or is full |
 //! | `mounting` | a server starts with its disks missing, swapped or added |
 //! | `data_loss` | one server loses flushed records or votes |
-//! | `life` | servers join, die for good, are replaced, retire and upgrade |
+//! | `life` | servers join, die for good, are replaced, retire, go into maintenance and upgrade |
+//! | `calm` | none: tells the oracle when the promises count that a fault suspends |
 //! | `mishaps` | the seeds in which an operator starts servers on wrong parts, or a disk has an accident |
 
+mod calm;
 mod data_loss;
 mod life;
 mod mishaps;
@@ -55,6 +57,7 @@ impl<'a> Faults<'a> {
     pub async fn run(&self) {
         let world = self.world;
         self.take_snapshots();
+        self.note_start();
 
         for change in &world.plan.life {
             if world.plan.is_storm {
@@ -63,7 +66,7 @@ impl<'a> Faults<'a> {
                 self.suffer(0..2).await;
                 self.live_through(*change).await;
             }
-            checks::await_recovery(world).await;
+            self.recover().await;
             // Earlier snapshots are of machines that were no members yet, or that are gone.
             self.take_snapshots();
         }
@@ -72,6 +75,7 @@ impl<'a> Faults<'a> {
         if !world.cluster().is_upgraded() {
             checks::await_recovery(world).await;
             self.restart_in_turn().await;
+            self.recover().await;
             self.suffer(1..3).await;
         }
     }
@@ -116,11 +120,14 @@ impl<'a> Faults<'a> {
 
             world.note(format_args!("server-{host} is the next victim"));
             world.reach(format_args!("fault: {fault:?}"));
+            if fault != Fault::Stop || world.plan.is_storm {
+                world.oracle().note_fault();
+            }
             self.inject(fault, host, victims).await;
             world.note(format_args!("fault: {fault:?} is over"));
 
             if !world.plan.is_storm {
-                checks::await_recovery(world).await;
+                self.recover().await;
             }
             if world.one_in(3) {
                 self.take_snapshots();
@@ -255,6 +262,11 @@ impl<'a> Faults<'a> {
 
     fn crash(&self, host: Host, loses_power: bool) {
         self.world.note(format_args!("server-{host} crashes; loses power: {loses_power}"));
+        // A lone server has nobody to hand a partition to. It may crash on its way to a second one.
+        if !self.world.oracle().is_lone {
+            self.world.oracle().note_fault();
+        }
+
         if loses_power {
             self.world.oracle().note_lost_cache();
             self.world.kernel().cut_power(host);

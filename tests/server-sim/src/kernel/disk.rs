@@ -10,7 +10,6 @@ use rustix::io::{Errno, Result};
 use super::entries::{Change, Entries, Entry};
 use super::inode::{Inode, PAGE, Page};
 
-pub const SIZE: usize = 64 << 30;
 /// Where all machines see one further disk.
 pub const SHARED_MOUNT: &str = "/shared";
 
@@ -18,6 +17,19 @@ pub const SHARED_MOUNT: &str = "/shared";
 pub type InodeId = u64;
 /// Absolute paths. The root is the empty one.
 type Names = BTreeMap<String, InodeId>;
+
+#[derive(Clone, Copy)]
+pub struct Size {
+    pub total: usize,
+    /// The bytes that files of other programs take for good.
+    pub foreign: usize,
+}
+
+impl Default for Size {
+    fn default() -> Self {
+        Self { total: 64 << 30, foreign: 0 }
+    }
+}
 
 #[derive(Clone, Copy, Default)]
 pub struct DiskFaults {
@@ -41,6 +53,7 @@ pub struct File {
 
 #[derive(Clone, Default)]
 pub struct Disk {
+    pub size: Size,
     pub faults: DiskFaults,
     pub is_mounted: bool,
     /// The pages that have become durable, until the oracle takes them.
@@ -118,7 +131,7 @@ impl Disk {
     }
 
     pub fn free(&self) -> usize {
-        self.faults.capacity.unwrap_or(SIZE).saturating_sub(self.used())
+        self.faults.capacity.unwrap_or(self.size.total - self.size.foreign).saturating_sub(self.used())
     }
 
     /// Fails unless the device works, and has so many free bytes.
@@ -126,7 +139,10 @@ impl Disk {
         if self.faults.is_failed {
             return Err(Errno::IO);
         }
-        if growth > 0 && self.faults.capacity.is_some() && growth.next_multiple_of(PAGE) > self.free() {
+
+        // No run fills a disk that it has to itself, and adding up the files is slow.
+        let can_fill = self.faults.capacity.is_some() || self.size.foreign > 0;
+        if growth > 0 && can_fill && growth.next_multiple_of(PAGE) > self.free() {
             return Err(Errno::NOSPC);
         }
         Ok(())

@@ -38,6 +38,8 @@ pub struct History {
     after_epochs: Vec<(Range<i64>, i32)>,
     number: i32,
     by_offset: BTreeMap<i64, Sent>,
+    /// The records that were acknowledged with `acks=1` since the last fault, by their offsets.
+    leaders_records: BTreeMap<i64, RecordId>,
     /// The offsets of each idempotent producer's records.
     by_producer: BTreeMap<(i64, i16), BTreeMap<RecordId, i64>>,
 }
@@ -65,6 +67,7 @@ impl History {
             after_epochs: Vec::new(),
             number,
             by_offset: BTreeMap::new(),
+            leaders_records: BTreeMap::new(),
             by_producer: BTreeMap::new(),
         }
     }
@@ -143,8 +146,31 @@ impl History {
         self.may_be_deleted(0) || self.topic.cleanup == Cleanup::ByTime
     }
 
+    /// A record is not committed yet, but no other may get its offset until the next fault.
+    pub(super) fn insert_leaders_record(&mut self, offset: i64, id: RecordId) {
+        self.check_leaders_record(offset, id);
+        self.leaders_records.insert(offset, id);
+
+        if let Some(committed) = self.record_at(offset) {
+            self.check_leaders_record(offset, committed.id);
+        }
+    }
+
+    pub(super) fn forget_leaders_records(&mut self) {
+        self.leaders_records.clear();
+    }
+
+    fn check_leaders_record(&self, offset: i64, id: RecordId) {
+        let Some(acknowledged) = self.leaders_records.get(&offset) else { return };
+        assert!(
+            *acknowledged == id,
+            "{self}: acks=1 has lost a record without a fault: {acknowledged} and {id} are at {offset}"
+        );
+    }
+
     pub fn insert(&mut self, offset: i64, record: Sent) {
         let id = record.id;
+        self.check_leaders_record(offset, id);
         if self.topic.is_copy {
             assert_eq!(record.given_offset, Some(offset), "{self}: record {id} is not at a given offset");
         }

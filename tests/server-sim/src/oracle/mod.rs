@@ -5,8 +5,10 @@ mod compaction;
 mod group;
 mod history;
 mod record;
+mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -16,6 +18,7 @@ pub use compaction::Table;
 pub use group::{Commit, GroupPartition, MemberNumber, NO_OFFSET};
 pub use history::History;
 pub use record::{RecordId, Sent, ids_in};
+pub use steps::{Conditions, Hosts, Machines, Steps};
 
 /// A topic's id, and a partition's number.
 pub type PartitionId = (Uuid, i32);
@@ -53,6 +56,11 @@ pub struct Oracle {
     pub offset_groups: BTreeMap<TransactionId, String>,
     /// Whether no second server has ever started.
     pub is_lone: bool,
+    /// Whether the cluster knows that all its servers have the current version, and so keeps its promises.
+    pub is_upgraded: bool,
+    pub steps: Steps,
+    /// When the last fault had no effect any more; `None` until the cluster has recovered.
+    faultless_since: Option<Duration>,
     groups: BTreeMap<(String, i32), GroupPartition>,
     broker_ids: BTreeMap<Host, i32>,
     flushed_on: BTreeMap<RecordId, BTreeSet<Host>>,
@@ -77,6 +85,22 @@ impl Oracle {
     pub fn note_flushed(&mut self, host: Host, page: &[u8]) {
         for id in ids_in(page) {
             self.flushed_on.entry(id).or_default().insert(host);
+        }
+    }
+
+    /// A fault begins, which may take a leader away with the records that only it has. A clean stop is none.
+    pub fn note_fault(&mut self) {
+        self.steps.worsen(Conditions::Troubled);
+        self.faultless_since = None;
+        for history in self.histories.values_mut() {
+            history.forget_leaders_records();
+        }
+    }
+
+    /// No fault is under way, and none has an effect from this time on.
+    pub fn note_recovery(&mut self, since: Duration) {
+        if self.is_upgraded {
+            self.faultless_since.get_or_insert(since);
         }
     }
 
@@ -179,15 +203,23 @@ impl Oracle {
         self.histories.get_mut(&partition).filter(|history| !history.is_void)
     }
 
-    /// A record was acknowledged with `acks=1`. It may yet be lost with its leader.
+    /// A record was acknowledged with `acks=1`. Only a fault may yet lose it.
     pub fn acknowledged_by_leader(&mut self, id: RecordId, offset: i64, leader: Host) {
         let sent = self.records[id];
         let is_lone = self.is_lone;
+        // The client may read a response long after it was sent, so the record's own age counts.
+        let is_faultless = self.faultless_since.is_some_and(|since| sent.made_at >= since);
         let Some(history) = self.binding(sent.partition) else { return };
 
         if is_lone {
             self.committed(id, offset);
-        } else if history.topic.flush != Flush::Lazy && !sent.is_compressed {
+            return;
+        }
+
+        if is_faultless {
+            history.insert_leaders_record(offset, id);
+        }
+        if history.topic.flush != Flush::Lazy && !sent.is_compressed {
             let is_flushed = self.flushed_on.get(&id).is_some_and(|hosts| hosts.contains(&leader));
             assert!(is_flushed, "server-{leader} has acknowledged record {id} before its flush");
         }

@@ -18,7 +18,7 @@ use rand::prelude::*;
 use uuid::Uuid;
 
 use super::connection::Connection;
-use super::{routing, text};
+use super::{placement, routing, text};
 use crate::kernel::agenda::Host;
 use crate::oracle::PartitionId;
 use crate::plan::{Cleanup, REDUNDANT, TopicPlan};
@@ -138,20 +138,33 @@ pub async fn reassign(world: &World, topic: &TopicPlan, (_, number): PartitionId
     Some(())
 }
 
+/// How many replicas each partition has in the end, if that is known.
+pub fn expected_factor(world: &World, servers: usize) -> Option<usize> {
+    // The last release lets a topic grow only at three brokers.
+    let is_known = servers >= REDUNDANT || world.oracle().is_upgraded;
+    (is_known && !world.plan.moves_replicas).then_some(servers.min(REDUNDANT))
+}
+
 /// The replicas of each partition, if every member says that all members are up and all replicas in sync.
 pub async fn healthy_replicas(world: &World) -> Option<Vec<(PartitionId, Host)>> {
     let members = world.members();
-    let mut replicas = Vec::new();
+    let mut views = Vec::new();
     for broker in &members {
-        let metadata = routing::metadata(world, *broker).await?;
+        views.push(routing::metadata(world, *broker).await?);
+    }
+    placement::note_replicas(world, &views);
+
+    let factor = expected_factor(world, members.len());
+    let mut replicas = Vec::new();
+    for (broker, metadata) in members.iter().zip(&views) {
         if metadata.brokers.values().collect::<BTreeSet<_>>() != members.iter().collect() {
             world.note(format_args!("server-{broker} knows the brokers {:?}", metadata.brokers));
             return None;
         }
 
         for partition in &metadata.partitions {
-            let has_wrong_factor = members.len() >= REDUNDANT && partition.replicas.len() != REDUNDANT;
-            if !partition.is_healthy() || (has_wrong_factor && !world.plan.moves_replicas) {
+            let has_wrong_factor = factor.is_some_and(|factor| partition.replicas.len() != factor);
+            if !partition.is_healthy() || has_wrong_factor {
                 world.note(format_args!("server-{broker} says: {partition:?}"));
                 return None;
             }

@@ -1,16 +1,22 @@
 //! Waits until the cluster does what a healthy one must do.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 
 use super::cursor::EARLIEST;
 use super::transactions::Protocol;
 use super::{
-    admin, consumer, dead_letters, divergence, groups, log_dirs, producer, queue, routing, transactions,
+    admin, consumer, dead_letters, divergence, groups, log_dirs, placement, producer, queue, routing,
+    transactions,
 };
 use crate::kernel::agenda::Host;
 use crate::oracle::PartitionId;
 use crate::plan::{Cleanup, REDUNDANT, TopicPlan};
 use crate::world::{LIVENESS_TIMEOUT, World};
+
+/// Longer than any `loggos.balance.delay.ms`, and the moves that follow it.
+const BALANCING_TIME: Duration = Duration::from_secs(4);
 
 pub fn partitions(world: &World) -> Vec<(TopicPlan, PartitionId)> {
     world.oracle().histories.iter().map(|(id, history)| (history.topic.clone(), *id)).collect()
@@ -54,9 +60,19 @@ async fn await_growth(world: &World, topic: &TopicPlan, partition: PartitionId) 
     }
 }
 
-/// Requires that the balancer gives each server its share. It leaves alone what is placed by hand.
+/// Requires that the balancer gives each server its share, where nothing keeps it from that.
 pub async fn await_balance(world: &World) {
-    if !world.plan.moves_replicas {
+    let plan = &world.plan;
+    let members = world.members();
+    let has_unfit_server = members.iter().any(|host| world.cluster().is_unfit(*host));
+    if has_unfit_server || !plan.differences.zones.is_empty() {
+        placement::watch(world, BALANCING_TIME).await;
+        return;
+    }
+
+    // Evening out brings no partition back to a broker that it has left, until a broker comes or goes.
+    let may_have_left = plan.is_storm && plan.faults.iter().any(|fault| fault.stalls_replicas());
+    if admin::expected_factor(world, members.len()).is_some() && !may_have_left {
         let even = world.retry(async || admin::even_replicas(world).await);
         world.require("each server to get its share of the replicas", LIVENESS_TIMEOUT, even).await;
     }

@@ -4,7 +4,8 @@ use loggos_protocol::batch::Compression;
 
 use super::batches::new_identity;
 use super::producer::{IN_FLIGHT_MAX, Producer};
-use crate::plan::Load;
+use crate::differences::BALLAST_BYTES;
+use crate::plan::{Load, TopicPlan};
 use crate::world::World;
 
 pub async fn run(world: &World, load: Load) {
@@ -16,16 +17,32 @@ pub async fn run(world: &World, load: Load) {
 
     while bytes_left > 0 {
         world.pause(0..1_500).await;
-        let partition = world.pick(&world.oracle().partitions_of(&topic));
-
-        let mut producer = Producer::new(world, &topic, partition);
-        producer.batches.is_bulk = true;
-        producer.batches.compression = Compression::None;
-        producer.batches.identity = new_identity(world).await;
+        let mut producer = bulk_producer(world, &topic).await;
 
         while producer.bytes < burst_bytes.min(bytes_left) && producer.produce(IN_FLIGHT_MAX).await.is_ok() {
             world.reach("load: five batches");
         }
         bytes_left = bytes_left.saturating_sub(producer.bytes);
     }
+}
+
+/// Gives a topic of one partition at least [`BALLAST_BYTES`].
+pub async fn write_ballast(world: &World, topic: &TopicPlan) {
+    let mut written = 0;
+    while written < BALLAST_BYTES {
+        let mut producer = bulk_producer(world, topic).await;
+        if producer.produce(1).await.is_ok() {
+            written += producer.bytes;
+        }
+    }
+}
+
+async fn bulk_producer<'a>(world: &'a World, topic: &'a TopicPlan) -> Producer<'a> {
+    let partition = world.pick(&world.oracle().partitions_of(topic));
+
+    let mut producer = Producer::new(world, topic, partition);
+    producer.batches.is_bulk = true;
+    producer.batches.compression = Compression::None;
+    producer.batches.identity = new_identity(world).await;
+    producer
 }

@@ -14,6 +14,7 @@ pub mod load;
 pub mod log_dirs;
 pub mod offsets;
 pub mod operator;
+pub mod placement;
 pub mod producer;
 pub mod queue;
 mod routing;

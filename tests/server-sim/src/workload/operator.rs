@@ -5,11 +5,13 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::connection::{Connection, PORT};
-use super::routing;
+use super::{placement, routing};
 use crate::cluster::Version;
 use crate::kernel::Exit;
 use crate::kernel::agenda::Host;
 use crate::kernel::network::{address_of, host_at, name_of};
+use crate::oracle::Hosts;
+use crate::plan::{REDUNDANT, SERVERS_MAX};
 use crate::servers::{self, HTTP_PORT};
 use crate::world::{LIVENESS_TIMEOUT, World};
 
@@ -67,6 +69,14 @@ pub async fn retire(world: &World, host: Host) {
     world.require("a retirement", RETIREMENT_TIMEOUT, retired).await;
 }
 
+/// Repeats `loggos broker maintenance` until it succeeds. `flags` is empty, or begins with a space.
+pub async fn maintenance(world: &World, host: Host, flags: &str) {
+    let broker = world.oracle().broker_of(host);
+    let arguments = format!("broker maintenance {broker} --bootstrap {}:{PORT}{flags}", name_of(host));
+    let done = world.retry(async || run(world, &arguments).await);
+    world.require("a change of a broker's maintenance", LIVENESS_TIMEOUT, done).await;
+}
+
 /// Whether any member knows that a broker has no replica. The others' metadata may lag.
 async fn is_empty(world: &World, host: Host) -> bool {
     let broker = world.oracle().broker_of(host);
@@ -95,27 +105,41 @@ pub async fn can_stop(world: &World, host: Host) -> Option<()> {
     get(world, host, "/readyz/can-stop").await.map(drop)
 }
 
-/// Has a result if all members are in sync, and each lists the same ensemble: them, with an odd number of
-/// voters that is as high as can be.
+/// Whether the number of voters is odd and as high as can be. Five need not vote if a zone has three of them.
+fn has_enough_voters(world: &World, members: &[Host], voters: usize) -> bool {
+    let most = if members.len().is_multiple_of(2) { members.len() - 1 } else { members.len() };
+    let has_majority =
+        |zone: &Vec<Host>| zone.iter().filter(|host| members.contains(host)).count() > most / 2;
+    let is_crowded = most == SERVERS_MAX && world.plan.differences.hosts_by_zone().iter().any(has_majority);
+
+    voters == most || (is_crowded && voters == REDUNDANT)
+}
+
+/// Has a result if all members are in sync, and each lists the same ensemble: them, with enough voters.
 pub async fn whole_ensemble(world: &World) -> Option<()> {
     if world.cluster().is_private {
         return Some(());
     }
 
     let members = world.members();
-    let voters = if members.len().is_multiple_of(2) { members.len() - 1 } else { members.len() };
+    let host_of = |member: &Value| host_at(member["peer"].as_str().unwrap());
+    let mut lists = Vec::new();
     for host in &members {
         get(world, *host, "/readyz/in-sync").await?;
         let status: Value = serde_json::from_str(&get(world, *host, "/commands/status").await?).unwrap();
         let listed = status["members"].as_array().unwrap();
 
-        let mut hosts: Vec<Host> = listed.iter().map(|one| host_at(one["peer"].as_str().unwrap())).collect();
+        let mut hosts: Vec<Host> = listed.iter().map(host_of).collect();
         hosts.sort_unstable();
-        if hosts != members || listed.iter().filter(|one| one["role"] == "voter").count() != voters {
+        let voters: Hosts = listed.iter().filter(|one| one["role"] == "voter").map(host_of).collect();
+        if hosts != members || !has_enough_voters(world, &members, voters.len()) {
             world.note(format_args!("server-{host} lists the ensemble {}", status["members"]));
             return None;
         }
+        lists.push(voters);
     }
+
+    placement::note_voters(world, &lists);
     Some(())
 }
 

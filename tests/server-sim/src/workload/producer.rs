@@ -9,13 +9,16 @@ use loggos_protocol::kafka::messages::ProduceRequest;
 use super::batches::{ALL, Batch, Batches, new_identity};
 use super::connection::Connection;
 use super::cursor::LATEST;
-use super::{consumer, routing, text};
+use super::{checks, consumer, routing, text};
+use crate::kernel::agenda::Host;
 use crate::oracle::PartitionId;
 use crate::plan::TopicPlan;
 use crate::world::World;
 
 pub const IN_FLIGHT_MAX: usize = 5;
 pub const VERSION: i16 = 13;
+/// The most requests of a stream. They outlast a handover.
+const STREAM_REQUESTS: usize = 150;
 
 /// Writes to one partition.
 pub struct Producer<'a> {
@@ -65,6 +68,31 @@ pub async fn write_one(world: &World, topic: &TopicPlan, partition: PartitionId)
             return;
         }
     }
+}
+
+/// Writes with `acks=1` and without a pause, to a partition that `host` leads or is the first replica of. A
+/// handover takes milliseconds, and the other producers seldom hit those.
+pub async fn stream(world: &World, host: Host) -> Option<()> {
+    let metadata = routing::metadata(world, host).await?;
+    let broker = world.oracle().broker_of(host);
+    let is_handed_over = |id: PartitionId| {
+        metadata
+            .partition(id)
+            .is_some_and(|one| one.leader == Some(host) || one.replicas.first() == Some(&broker))
+    };
+
+    // A queue would have to deliver all these records, and a copy takes none.
+    let mut partitions = checks::partitions(world).into_iter();
+    let (topic, id) =
+        partitions.find(|(topic, id)| !topic.is_queue && !topic.is_copy && is_handed_over(*id))?;
+    let topic = TopicPlan { value_bytes: 50, ..topic };
+
+    let mut producer = Producer::new(world, &topic, id);
+    producer.batches.acks = 1;
+    for _ in 0..STREAM_REQUESTS {
+        producer.produce(1).await.ok()?;
+    }
+    Some(())
 }
 
 impl<'a> Producer<'a> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustix::fs::{StatxFlags, major, minor};
 
 use super::{Caller, Outcome};
-use crate::kernel::disk::{InodeId, SIZE};
+use crate::kernel::disk::InodeId;
 use crate::kernel::inode::PAGE;
 
 const OWNER: u32 = 1000;
@@ -79,7 +79,7 @@ impl Caller<'_> {
             None => self.disk_at(""),
         };
         let block = PAGE as u64;
-        let total = SIZE as u64 / block;
+        let total = disk.size.total as u64 / block;
         let free = disk.free() as u64 / block;
         let magic = libc::EXT4_SUPER_MAGIC as u64;
 
