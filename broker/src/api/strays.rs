@@ -7,7 +7,7 @@ use loggos_protocol::kafka::strays::{DropRequest, DropResponse, StrayFacts, Stra
 use loggos_protocol::tiering::Tagged;
 
 use super::guard::Denial;
-use crate::facts::strays::{KeptStray, in_folder, needing_attention};
+use crate::facts::strays::{KeptStray, in_directory, needing_attention};
 use crate::log::{Evidence, LogError};
 use crate::partition::Table;
 use crate::tasks;
@@ -27,11 +27,11 @@ enum DropError {
     Log(#[from] LogError),
 }
 
-/// The page of the strays whose folders follow `after`.
+/// The page of the strays whose directories follow `after`.
 pub(super) fn page(table: &Table, after: &[u8]) -> Bytes {
     let mut strays: Vec<StrayFacts> = needing_attention(table).into_iter().map(|kept| kept.facts).collect();
-    strays.retain(|stray| stray.folder.as_bytes() > after);
-    strays.sort_unstable_by(|a, b| a.folder.cmp(&b.folder));
+    strays.retain(|stray| stray.directory.as_bytes() > after);
+    strays.sort_unstable_by(|a, b| a.directory.cmp(&b.directory));
     strays.truncate(PAGE_MAX);
     StrayPage(strays).to_bytes()
 }
@@ -39,7 +39,10 @@ pub(super) fn page(table: &Table, after: &[u8]) -> Bytes {
 /// A request's lines in the audit log.
 pub(super) fn actions(request: &Bytes) -> Vec<String> {
     let Some(DropRequest(strays)) = DropRequest::from_bytes(request) else { return Vec::new() };
-    strays.iter().map(|stray| format!("drop the stray {} of {} bytes", stray.folder, stray.bytes)).collect()
+    strays
+        .iter()
+        .map(|stray| format!("drop the stray {} of {} bytes", stray.directory, stray.bytes))
+        .collect()
 }
 
 /// A response's errors in the audit log.
@@ -67,13 +70,13 @@ pub(super) async fn drop_requested(table: &Table, request: &Bytes) -> Bytes {
     let mut response = DropResponse::default();
     for listed in requested {
         // The request only selects among this broker's own strays, so no path of a client reaches the disk.
-        let result = match in_folder(table, &listed.folder) {
+        let result = match in_directory(table, &listed.directory) {
             Some(kept) if kept.facts == listed => drop_stray(kept).await,
             _ => Err(DropError::Changed),
         };
         match result {
             Ok(()) => response.dropped += 1,
-            Err(error) => response.errors.push(format!("{}: {error}", listed.folder)),
+            Err(error) => response.errors.push(format!("{}: {error}", listed.directory)),
         }
     }
     response.to_bytes()

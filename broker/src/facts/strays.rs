@@ -31,10 +31,10 @@ pub(crate) fn needing_attention(table: &Table) -> Vec<KeptStray> {
     kept
 }
 
-/// The stray that needs attention in `folder`. It doesn't wait for a disk.
-pub(crate) fn in_folder(table: &Table, folder: &str) -> Option<KeptStray> {
+/// The stray that needs attention in `directory`. It doesn't wait for a disk.
+pub(crate) fn in_directory(table: &Table, directory: &str) -> Option<KeptStray> {
     table.dirs().open.iter().find_map(|dir| {
-        let path = dir.path().join(Path::new(folder).strip_prefix(&dir.name).ok()?);
+        let path = dir.path().join(Path::new(directory).strip_prefix(&dir.name).ok()?);
         let stray = dir.stray_at(&path).filter(Stray::needs_attention)?;
         Some(KeptStray { dir: Arc::clone(dir), facts: describe(dir, &stray, &table.view()), stray })
     })
@@ -45,7 +45,7 @@ fn describe(dir: &Directory, stray: &Stray, view: &View) -> StrayFacts {
     let relative = stray.path.strip_prefix(dir.path()).unwrap_or(stray.path.as_path());
 
     let mut facts = StrayFacts::default();
-    facts.folder = Path::new(&dir.name).join(relative).display().to_string();
+    facts.directory = Path::new(&dir.name).join(relative).display().to_string();
     facts.partition = stray.id.as_ref().map(|id| TopicPartition::new(id.topic.clone(), id.partition));
     facts.cause = cause(stray, view);
     facts.bytes = stray.bytes;

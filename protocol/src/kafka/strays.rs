@@ -3,7 +3,7 @@
 //!
 //! | message | the request's field | the response's field |
 //! |---|---|---|
-//! | DescribeLogDirs | the folder after which the page begins; empty for the first page | [`StrayPage`] |
+//! | DescribeLogDirs | the directory after which the page begins; empty for the first page | [`StrayPage`] |
 //! | AlterReplicaLogDirs | [`DropRequest`] | [`DropResponse`] |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,13 +40,13 @@ pub enum StrayCause {
     Other,
 }
 
-/// One folder of records that are set aside.
+/// One directory of records that are set aside.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct StrayFacts {
     /// The absolute path on the broker's machine.
-    pub folder: String,
+    pub directory: String,
     /// The topic partition, unless it can't be read.
     pub partition: Option<TopicPartition>,
     /// Why it is kept.
@@ -64,10 +64,10 @@ pub struct StrayFacts {
 pub struct StraySummary {
     /// Why they are kept.
     pub cause: StrayCause,
-    /// The number of their folders.
-    pub folder_count: usize,
-    /// The folder with the most bytes.
-    pub largest_folder: String,
+    /// The number of their directories.
+    pub directory_count: usize,
+    /// The directory with the most bytes.
+    pub largest_directory: String,
     /// The number of their topics.
     pub topic_count: usize,
     /// The first few of their topics.
@@ -95,8 +95,8 @@ impl StraySummary {
 
         Some(Self {
             cause: largest.cause,
-            folder_count: strays.len(),
-            largest_folder: largest.folder.clone(),
+            directory_count: strays.len(),
+            largest_directory: largest.directory.clone(),
             topic_count: topics.len(),
             topics: topics.into_iter().take(TOPICS_MAX).cloned().collect(),
             bytes: strays.iter().map(|stray| stray.bytes).fold(0, u64::saturating_add),
@@ -105,7 +105,7 @@ impl StraySummary {
     }
 }
 
-/// The next strays of a broker, in the order of their folders. An empty page ends the list.
+/// The next strays of a broker, in the order of their directories. An empty page ends the list.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StrayPage(pub Vec<StrayFacts>);
 

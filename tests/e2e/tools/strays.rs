@@ -28,8 +28,8 @@ fn a_stray_is_reported_until_the_printed_command_drops_it() {
     server.stop();
     let strays = server.data_dir().join("broker/stray/1000");
     fs::create_dir_all(&strays).expect("a directory");
-    for folder in ["orders-0", "payments-0"] {
-        copy(&other.data_dir().join("broker").join(folder), &strays.join(folder));
+    for directory in ["orders-0", "payments-0"] {
+        copy(&other.data_dir().join("broker").join(directory), &strays.join(directory));
     }
     server.restart();
 

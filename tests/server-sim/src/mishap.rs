@@ -24,10 +24,10 @@ pub struct Mishap {
 #[derive(Debug)]
 pub enum Kind {
     WrongParts(Swap),
-    /// A disk is unmounted at a start, and returns with a damaged journal or checkpoint.
+    /// A disk is unmounted at a start, and returns with a corrupt journal or checkpoint.
     LateDisk,
-    /// The operator moves a replica's folder to another log directory.
-    MovedFolder,
+    /// The operator moves a replica's directory to another log directory.
+    MovedReplica,
     FailingReads,
     /// A disk fills while its server is down.
     FullDisk,
@@ -76,7 +76,7 @@ pub enum Part {
     LogDir(&'static str),
     /// All below `--journal-dir`.
     Journal,
-    /// The folder of the first topic's first partition.
+    /// The directory of the first topic's first partition.
     Replica,
 }
 
@@ -86,7 +86,7 @@ pub enum Flaw {
     Empty,
     /// It is from another cluster, which has a topic of the same name.
     Foreign,
-    Damaged,
+    Corrupt,
 }
 
 pub fn draw_plan(rng: &mut SmallRng) -> Plan {
@@ -96,12 +96,12 @@ pub fn draw_plan(rng: &mut SmallRng) -> Plan {
 
     let kind = match rng.random_range(0..20) {
         0..3 => Kind::LateDisk,
-        3 => Kind::MovedFolder,
+        3 => Kind::MovedReplica,
         4 => Kind::FailingReads,
         5 => Kind::FullDisk,
         _ => Kind::WrongParts(Swap::draw(rng, founders, victim, &layout)),
     };
-    if matches!(kind, Kind::LateDisk | Kind::MovedFolder) {
+    if matches!(kind, Kind::LateDisk | Kind::MovedReplica) {
         layout = Layout::of_two_disks();
     }
 
@@ -174,10 +174,10 @@ impl Kind {
 
     fn draw_stop(&self, rng: &mut SmallRng, founders: usize) -> Stop {
         match self {
-            // After a crash, a replica's newest records may be in the journal, and not in its folder.
-            Self::MovedFolder => Stop::Clean,
+            // After a crash, a replica's newest records may be in the journal, and not in its directory.
+            Self::MovedReplica => Stop::Clean,
             Self::WrongParts(swap) if has_part(&swap.parts, Part::Replica) => Stop::Clean,
-            // The damaged journal of a lone server would have had their only copy.
+            // The corrupt journal of a lone server would have had their only copy.
             Self::LateDisk if founders == 1 => Stop::Clean,
             Self::LateDisk | Self::FullDisk if rng.random() => Stop::PowerCut,
             _ => Stop::draw(rng),
@@ -188,7 +188,7 @@ impl Kind {
         match self {
             Self::LateDisk => true,
             Self::WrongParts(swap) => swap.may_have_laggard(victim) && rng.random(),
-            Self::MovedFolder | Self::FailingReads | Self::FullDisk => false,
+            Self::MovedReplica | Self::FailingReads | Self::FullDisk => false,
         }
     }
 }
@@ -270,10 +270,11 @@ impl Swap {
         self.is_confined_to(victim) && !self.has_single_coordinator()
     }
 
-    /// Whether a log directory or a journal is damaged. No server can tell that from damage to the right one.
-    pub fn has_damaged_volume(&self) -> bool {
+    /// Whether a log directory or a journal is corrupt. No server can tell that from corruption of the right
+    /// one.
+    pub fn has_corrupt_volume(&self) -> bool {
         let is_volume = |wrong: &&WrongPart| matches!(wrong.part, Part::LogDir(_) | Part::Journal);
-        self.parts.iter().filter(is_volume).any(|wrong| wrong.flaw == Flaw::Damaged)
+        self.parts.iter().filter(is_volume).any(|wrong| wrong.flaw == Flaw::Corrupt)
     }
 
     /// Whether a server may refuse a part for another reason than its age.
@@ -282,7 +283,7 @@ impl Swap {
             Flaw::Older => false,
             Flaw::Empty => wrong.part.has_coordinator() || wrong.part == Part::Journal,
             Flaw::Foreign => wrong.part != Part::Replica,
-            Flaw::Damaged => is_lone && wrong.part.has_coordinator(),
+            Flaw::Corrupt => is_lone && wrong.part.has_coordinator(),
         })
     }
 }
@@ -315,7 +316,7 @@ impl WrongPart {
         let flaws: &[Flaw] = if part == Part::Registry {
             &[Older, Older, Older, Older, Older, Older, Empty, Foreign]
         } else {
-            &[Older, Older, Older, Empty, Foreign, Damaged]
+            &[Older, Older, Older, Empty, Foreign, Corrupt]
         };
         Self { host, part, flaw: *flaws.choose(rng).unwrap() }
     }

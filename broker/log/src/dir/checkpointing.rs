@@ -92,14 +92,14 @@ impl Inner {
     pub(super) fn write_checkpoint(&self, lsn: Lsn, changed: Vec<Changed>) -> Result<(), LogError> {
         debug_assert!(changed.is_sorted_by_key(|one| one.log.id().replica()), "the merge below skips no log");
         debug_assert!(changed.iter().all(|one| one.now.record.since >= lsn), "logs are captured after `lsn`");
-        let has_forgotten_logs = self.has_forgotten_logs.swap(false, Ordering::AcqRel);
-        if changed.is_empty() && !has_forgotten_logs && self.commit.is_checkpointed(lsn) {
+        let is_checkpoint_outdated = self.is_checkpoint_outdated.swap(false, Ordering::AcqRel);
+        if changed.is_empty() && !is_checkpoint_outdated && self.commit.is_checkpointed(lsn) {
             return Ok(());
         }
 
         let written = self.sync_and_record(lsn, changed);
-        if has_forgotten_logs && written.is_err() {
-            self.has_forgotten_logs.store(true, Ordering::Release);
+        if is_checkpoint_outdated && written.is_err() {
+            self.is_checkpoint_outdated.store(true, Ordering::Release);
         }
         written
     }

@@ -142,7 +142,7 @@ struct Inner {
     checkpointing: CheckpointLock<()>,
     /// Whether the last checkpoint has logs that were taken out without a journal entry, or an outdated
     /// version.
-    has_forgotten_logs: AtomicBool,
+    is_checkpoint_outdated: AtomicBool,
     strays: strays::Strays,
     remover: Arc<remover::Remover>,
     probing: probing::Probing,
@@ -257,7 +257,7 @@ impl LogDir {
             recorded: Mutex::new(deferred::recorded(deferred)),
             untouched,
             checkpointing: CheckpointLock::new(()),
-            has_forgotten_logs: AtomicBool::new(false),
+            is_checkpoint_outdated: AtomicBool::new(false),
             strays: strays::Strays::default(),
             probing: probing::Probing::default(),
             progress: writeback::Progress::default(),

@@ -320,7 +320,7 @@ impl Inner {
         let _structure = self.structure.lock();
         self.logs.write().remove(&log.id().replica());
         self.recorded.lock().remove(&log.id().replica());
-        self.has_forgotten_logs.store(true, Ordering::Release);
+        self.is_checkpoint_outdated.store(true, Ordering::Release);
     }
 
     fn remove_stray(&self, stray: &Stray, evidence: Evidence) -> io::Result<()> {

@@ -92,7 +92,7 @@ impl LogDir {
     /// Marks the directory as one of several, for good. Versions that would take it for all of its broker's
     /// data then refuse it; on a full disk, they do so from its next checkpoint on. Waits for the disk.
     pub fn mark_shared(&self) -> Result<(), LogError> {
-        let Inner { disk, path, commit, checkpointing, has_forgotten_logs, .. } = &*self.inner;
+        let Inner { disk, path, commit, checkpointing, is_checkpoint_outdated, .. } = &*self.inner;
         let failed = |error| LogError::io("write a checkpoint in", path, error);
         let _checkpointing = checkpointing.lock();
         commit.reserve.spend_on(|| Checkpoint::mark_shared(disk.as_ref(), path)).map_err(failed)?;
@@ -100,7 +100,7 @@ impl LogDir {
         match commit.reserve.spend_on(|| Checkpoint::rewrite(disk.as_ref(), path)) {
             Err(error) if is_full(&error) => {
                 commit.note(&commit.full_error());
-                has_forgotten_logs.store(true, Ordering::Release);
+                is_checkpoint_outdated.store(true, Ordering::Release);
                 commit.want_checkpoint();
                 Ok(())
             }

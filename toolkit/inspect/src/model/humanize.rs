@@ -17,7 +17,14 @@ pub fn number(value: i64) -> String {
 /// `1 record`, `1,200 records`.
 pub fn count(value: impl TryInto<i64>, noun: &str) -> String {
     let value = value.try_into().unwrap_or(i64::MAX);
-    format!("{} {noun}{}", number(value), if value == 1 { "" } else { "s" })
+    if value == 1 {
+        return format!("1 {noun}");
+    }
+
+    match noun.strip_suffix("ory") {
+        Some(stem) => format!("{} {stem}ories", number(value)),
+        None => format!("{} {noun}s", number(value)),
+    }
 }
 
 /// `12.4 MB`.

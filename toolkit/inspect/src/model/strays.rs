@@ -59,12 +59,12 @@ fn finding(broker: BrokerId, strays: &StraySummary) -> Finding {
     let remedy = format!(
         "{first_remedy} To read them on that machine: `loggos dump-log --records {}/*.log`. To give them up for \
          good: `loggos broker drop-strays {broker}`, which previews first.",
-        shell_word(&strays.largest_folder)
+        shell_word(&strays.largest_directory)
     );
     Finding::new(severity, reason, message, &remedy).with([Fix::ShowBroker { broker }])
 }
 
-/// `12.4 MB of records of orders, payments in /data/broker/stray/1000/orders-0 and 2 other folders`.
+/// `12.4 MB of records of orders, payments in /data/broker/stray/1000/orders-0 and 2 other directories`.
 fn extent(strays: &StraySummary) -> String {
     let mut text = format!("{} of records", humanize::bytes(strays.bytes as f64));
     if !strays.topics.is_empty() {
@@ -74,9 +74,9 @@ fn extent(strays: &StraySummary) -> String {
         text += &format!(" and {}", count(strays.topic_count - strays.topics.len(), "other topic"));
     }
 
-    text += &format!(" in {}", strays.largest_folder);
-    if strays.folder_count > 1 {
-        text += &format!(" and {}", count(strays.folder_count - 1, "other folder"));
+    text += &format!(" in {}", strays.largest_directory);
+    if strays.directory_count > 1 {
+        text += &format!(" and {}", count(strays.directory_count - 1, "other directory"));
     }
     text
 }
@@ -90,7 +90,7 @@ mod tests {
 
     fn stray(topic: &str, cause: StrayCause, bytes: u64) -> StrayFacts {
         let mut stray = StrayFacts::default();
-        stray.folder = format!("/my data/stray/0/{topic}-0");
+        stray.directory = format!("/my data/stray/0/{topic}-0");
         stray.partition = Some(TopicPartition::new(topic, PartitionId::new(0)));
         stray.cause = cause;
         stray.bytes = bytes;
@@ -134,7 +134,7 @@ mod tests {
 
         let message = findings_at(60_000, &strays).remove(0).message;
         let extent = "2.0 MB of records of t0001, t0002, t0003, t0004, t0005 and 1,995 other topics in \
-                      /my data/stray/0/t2000-0 and 1,999 other folders.";
+                      /my data/stray/0/t2000-0 and 1,999 other directories.";
         assert!(message.contains(extent), "{message}");
     }
 

@@ -52,10 +52,10 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         return Ok(writeln!(terminal::stdout(), "Broker {id} has no strays{of_topic} to drop.")?);
     }
 
-    table::show(["partition", "size", "since", "cause", "folder"], strays.iter().map(row))?;
+    table::show(["partition", "size", "since", "cause", "directory"], strays.iter().map(row))?;
 
     let bytes: f64 = strays.iter().map(|stray| stray.bytes as f64).sum();
-    let extent = format!("{} of records in {}", humanize::bytes(bytes), count(strays.len(), "folder"));
+    let extent = format!("{} of records in {}", humanize::bytes(bytes), count(strays.len(), "directory"));
     if !options.execution.execute {
         let effect = format!("This deletes {extent} for good. They may be the only copy.");
         return options.execution.report(&[effect]);
@@ -79,7 +79,7 @@ fn row(stray: &StrayFacts) -> [String; 5] {
         humanize::bytes(stray.bytes as f64),
         humanize::time(stray.since, "%Y-%m-%dT%H:%M:%SZ"),
         cause.to_owned(),
-        stray.folder.clone(),
+        stray.directory.clone(),
     ]
 }
 
@@ -87,7 +87,7 @@ fn row(stray: &StrayFacts) -> [String; 5] {
 async fn list(broker: BrokerAdmin<'_>) -> Result<Vec<StrayFacts>, ClientError> {
     let mut strays: Vec<StrayFacts> = Vec::new();
     loop {
-        let after = strays.last().map(|last| last.folder.clone()).unwrap_or_default();
+        let after = strays.last().map(|last| last.directory.clone()).unwrap_or_default();
         let request = DescribeLogDirsRequest::default()
             .with_topics(Some(Vec::new()))
             .with_unknown_tagged_field(TAG, Bytes::from(after));
@@ -130,7 +130,7 @@ async fn drop_all(broker: BrokerAdmin<'_>, strays: &[StrayFacts]) -> Result<(), 
     // Each response repeats a denial.
     errors.dedup();
     let message =
-        format!("broker {} has dropped {dropped} of {}", broker.id(), count(strays.len(), "folder"));
+        format!("broker {} has dropped {dropped} of {}", broker.id(), count(strays.len(), "directory"));
     Err(Failure::Listed(message, errors))
 }
 

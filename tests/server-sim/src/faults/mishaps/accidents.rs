@@ -2,29 +2,32 @@
 
 use std::time::Duration;
 
-use super::parts::{Damage, Held};
+use super::parts::{Corruption, Held};
 use crate::faults::Faults;
 use crate::kernel::agenda::Host;
 use crate::mishap::Mishap;
 use crate::workload::{checks, consumer};
 
 impl Faults<'_> {
-    /// The log directory of the first topic's first partition, if that has a folder yet.
+    /// The log directory of the first topic's first partition, if that has a directory yet.
     fn log_dir_with_records(&self, host: Host) -> &'static str {
         let home = self.home_of_replica(&mut self.mounts_of(host));
         home.unwrap_or(self.world.plan.layout.log_dirs[0])
     }
 
-    pub(super) async fn mount_late_and_damaged(&self, mishap: &Mishap) {
+    pub(super) async fn mount_late_and_corrupt(&self, mishap: &Mishap) {
         let world = self.world;
         let host = mishap.victim;
         let log_dir = self.log_dir_with_records(host);
         self.bring_down(mishap, &[host]).await;
 
-        world.reach("mishap: a late and damaged disk");
+        world.reach("mishap: a late and corrupt disk");
         world.oracle().expects_corruption = true;
         let mut files = world.disk(host, log_dir).files(log_dir);
-        self.damage(&mut files, &[Damage::LostJournal, Damage::LostJournal, Damage::CorruptCheckpoint]);
+        self.corrupt(
+            &mut files,
+            &[Corruption::LostJournal, Corruption::LostJournal, Corruption::CorruptCheckpoint],
+        );
         self.exchange(&mut Held { host, directory: log_dir.to_owned(), files });
         self.set_mounted(host, log_dir, false);
 
@@ -37,13 +40,13 @@ impl Faults<'_> {
         self.require_recovery(&[]).await;
     }
 
-    /// The operator moves one folder, or all of them in order to take their disk off the list.
-    pub(super) async fn move_folder(&self, mishap: &Mishap) {
+    /// The operator moves one directory, or all of them in order to take their disk off the list.
+    pub(super) async fn move_replica_by_hand(&self, mishap: &Mishap) {
         let world = self.world;
         let host = mishap.victim;
         self.bring_down(mishap, &[host]).await;
 
-        world.reach("mishap: a folder is moved by hand");
+        world.reach("mishap: a directory is moved by hand");
         world.oracle().expects_corruption = true;
         let source = self.log_dir_with_records(host);
         let target = world.log_dirs(host).into_iter().find(|log_dir| *log_dir != source).unwrap();
@@ -53,8 +56,8 @@ impl Faults<'_> {
         for partition in 0..partitions {
             self.move_between_disks(
                 host,
-                self.folder_in(source, partition),
-                self.folder_in(target, partition),
+                self.replica_path_in(source, partition),
+                self.replica_path_in(target, partition),
             );
         }
         if retires_source {
@@ -65,7 +68,7 @@ impl Faults<'_> {
         self.require_recovery(&[]).await;
     }
 
-    /// Does what `mv` does, if there is a folder at `from`.
+    /// Does what `mv` does, if there is a directory at `from`.
     fn move_between_disks(&self, host: Host, from: String, to: String) {
         let world = self.world;
         if world.disk(host, &from).find(&from).is_err() {

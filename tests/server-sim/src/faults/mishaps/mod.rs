@@ -5,8 +5,8 @@
 //! |---|---|
 //! | this one | the steps that all mishaps share |
 //! | `wrong_parts` | servers start on wrong parts, and then on the right ones |
-//! | `accidents` | a late disk, a moved folder, failing reads, a full disk |
-//! | `parts` | the operator's hands: copies, damages and exchanges files |
+//! | `accidents` | a late disk, a moved directory, failing reads, a full disk |
+//! | `parts` | the operator's hands: copies, corrupts and exchanges files |
 //! | `survival` | the oracles: each record is on some disk, and is served again |
 
 mod accidents;
@@ -44,8 +44,8 @@ impl Faults<'_> {
 
         match &mishap.kind {
             Kind::WrongParts(swap) => self.swap_parts(mishap, swap, foreign).await,
-            Kind::LateDisk => self.mount_late_and_damaged(mishap).await,
-            Kind::MovedFolder => self.move_folder(mishap).await,
+            Kind::LateDisk => self.mount_late_and_corrupt(mishap).await,
+            Kind::MovedReplica => self.move_replica_by_hand(mishap).await,
             Kind::FailingReads => self.fail_reads(mishap).await,
             Kind::FullDisk => self.fill_disk_of_stopped_server(mishap).await,
         }

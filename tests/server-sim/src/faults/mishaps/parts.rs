@@ -27,7 +27,7 @@ pub struct Backup {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Damage {
+pub enum Corruption {
     LostJournal,
     CorruptCheckpoint,
     CorruptSegments,
@@ -35,7 +35,7 @@ pub enum Damage {
     LostIdentity,
 }
 
-impl Damage {
+impl Corruption {
     fn hits(self, file: &File) -> bool {
         let has_bytes = file.inode.len() > 0;
         match self {
@@ -81,15 +81,15 @@ impl Faults<'_> {
         Backup { machines, records }
     }
 
-    /// The folder of one of the first topic's partitions.
-    pub(super) fn folder_in(&self, log_dir: &str, partition: i32) -> String {
+    /// The directory of one of the first topic's partitions.
+    pub(super) fn replica_path_in(&self, log_dir: &str, partition: i32) -> String {
         format!("{log_dir}/{}-{partition}", self.world.plan.topics[0].name)
     }
 
-    /// The log directory that has the folder of [`Part::Replica`].
+    /// The log directory that has the directory of [`Part::Replica`].
     pub(super) fn home_of_replica(&self, mounts: &mut Mounts) -> Option<&'static str> {
         let mut log_dirs = self.world.plan.layout.log_dirs.iter().copied();
-        log_dirs.find(|log_dir| mounts.disk_for(log_dir).find(&self.folder_in(log_dir, 0)).is_ok())
+        log_dirs.find(|log_dir| mounts.disk_for(log_dir).find(&self.replica_path_in(log_dir, 0)).is_ok())
     }
 
     /// `None` for a replica that is on other servers.
@@ -99,7 +99,7 @@ impl Faults<'_> {
             Part::Coordinator | Part::Registry => Some(COORDINATOR_DIR.to_owned()),
             Part::LogDir(directory) => Some(directory.to_owned()),
             Part::Journal => self.world.plan.layout.journal_dir.map(str::to_owned),
-            Part::Replica => self.home_of_replica(mounts).map(|log_dir| self.folder_in(log_dir, 0)),
+            Part::Replica => self.home_of_replica(mounts).map(|log_dir| self.replica_path_in(log_dir, 0)),
         }
     }
 
@@ -124,21 +124,22 @@ impl Faults<'_> {
             Flaw::Older => self.files_of(wrong.part, &mut older.machines[host].clone()),
             Flaw::Foreign => self.files_of(wrong.part, &mut foreign.unwrap().machines[host].clone()),
             Flaw::Empty => Vec::new(),
-            Flaw::Damaged => self.files_of(wrong.part, &mut mounts),
+            Flaw::Corrupt => self.files_of(wrong.part, &mut mounts),
         };
 
-        if wrong.flaw == Flaw::Damaged {
-            let choices: &[Damage] = if wrong.part.has_coordinator() {
-                &[Damage::LostVotes, Damage::LostIdentity]
+        if wrong.flaw == Flaw::Corrupt {
+            let choices: &[Corruption] = if wrong.part.has_coordinator() {
+                &[Corruption::LostVotes, Corruption::LostIdentity]
             } else {
-                &[Damage::LostJournal, Damage::CorruptCheckpoint, Damage::CorruptSegments]
+                &[Corruption::LostJournal, Corruption::CorruptCheckpoint, Corruption::CorruptSegments]
             };
-            self.damage(&mut files, choices);
+            self.corrupt(&mut files, choices);
         }
 
-        // A damaged volume keeps its inodes, so that only its damage tells it from the right one. A replica's
-        // folder can't: the server may move it to `stray/`, where it stays when the right one returns.
-        if wrong.flaw != Flaw::Damaged || wrong.part == Part::Replica {
+        // A corrupt volume keeps its inodes, so that only its corruption tells it from the right one. A
+        // replica's directory can't: the server may move it to `stray/`, where it stays when the right one
+        // returns.
+        if wrong.flaw != Flaw::Corrupt || wrong.part == Part::Replica {
             self.renumber(&mut files);
         }
         Some(Held { host, directory, files })
@@ -152,23 +153,23 @@ impl Faults<'_> {
     }
 
     /// Applies one of the `choices` for which there are files.
-    pub(super) fn damage(&self, files: &mut Vec<File>, choices: &[Damage]) {
+    pub(super) fn corrupt(&self, files: &mut Vec<File>, choices: &[Corruption]) {
         let world = self.world;
         let mut possible = choices.to_vec();
-        possible.retain(|damage| files.iter().any(|file| damage.hits(file)));
+        possible.retain(|corruption| files.iter().any(|file| corruption.hits(file)));
         if possible.is_empty() {
             return;
         }
 
-        let damage = world.pick(&possible);
-        world.reach(format_args!("mishap: {damage:?}"));
-        if matches!(damage, Damage::CorruptCheckpoint | Damage::CorruptSegments) {
-            for file in files.iter_mut().filter(|file| damage.hits(file)) {
+        let corruption = world.pick(&possible);
+        world.reach(format_args!("mishap: {corruption:?}"));
+        if matches!(corruption, Corruption::CorruptCheckpoint | Corruption::CorruptSegments) {
+            for file in files.iter_mut().filter(|file| corruption.hits(file)) {
                 let position = world.draw(0..file.inode.len());
                 file.inode.flip_bit(position);
             }
         } else {
-            files.retain(|file| !damage.hits(file));
+            files.retain(|file| !corruption.hits(file));
         }
     }
 
@@ -179,7 +180,7 @@ impl Faults<'_> {
         let id = world.kernel().agenda.new_id();
         let mut disk = world.disk(held.host, &held.directory);
 
-        // A server may have set a replica's folder aside.
+        // A server may have set a replica's directory aside.
         if disk.find(&held.directory).is_err() {
             disk.make_directory(&held.directory, id).unwrap();
         }
@@ -189,15 +190,15 @@ impl Faults<'_> {
         disk.sync_everything().unwrap();
     }
 
-    /// Moves each folder in `stray/` back into its log directory, if its name is free there.
+    /// Moves each directory in `stray/` back into its log directory, if its name is free there.
     pub(super) fn move_strays_back(&self, host: Host) {
         let world = self.world;
         for log_dir in world.log_dirs(host) {
             let strays = format!("{log_dir}/stray");
             let files = world.disk(host, log_dir).files(&strays);
 
-            for folder in files.iter().filter(|file| file.inode.is_directory) {
-                let Some((_time, name)) = folder.path[1..].split_once('/') else { continue };
+            for directory in files.iter().filter(|file| file.inode.is_directory) {
+                let Some((_time, name)) = directory.path[1..].split_once('/') else { continue };
                 let target = format!("{log_dir}/{name}");
                 if name.contains('/') || world.disk(host, log_dir).find(&target).is_ok() {
                     continue;
@@ -205,7 +206,7 @@ impl Faults<'_> {
 
                 world.reach("mishap: a stray is moved back by hand");
                 let mut disk = world.disk(host, log_dir);
-                disk.rename(&format!("{strays}{}", folder.path), &target).unwrap();
+                disk.rename(&format!("{strays}{}", directory.path), &target).unwrap();
                 disk.sync_everything().unwrap();
             }
         }

@@ -1,4 +1,4 @@
-//! The operator starts servers on older, empty, foreign or damaged parts, and then puts the right ones back.
+//! The operator starts servers on older, empty, foreign or corrupt parts, and then puts the right ones back.
 //!
 //! While the registry and one complete replica are right, there is one history, and all oracles keep their
 //! promises. A lone server, or a cluster on an older registry, can begin a second one.
@@ -57,11 +57,11 @@ impl Faults<'_> {
 
         self.put_right_parts_back(&mut held, &victims).await;
 
-        // A lone server that has recovered a damaged volume goes on from there, so the intact one is older.
-        let has_recovered_damage = self.is_lone() && has_run && swap.has_damaged_volume();
+        // A lone server that has recovered a corrupt volume goes on from there, so the intact one is older.
+        let has_recovered_corruption = self.is_lone() && has_run && swap.has_corrupt_volume();
         // A restore has left the right parts as they were, whatever was written to the backup.
         let has_diverged = can_diverge && has_written && !swap.is_restore;
-        if has_diverged || has_recovered_damage {
+        if has_diverged || has_recovered_corruption {
             self.check_both_histories(swap, &records, &held, has_written).await;
         } else {
             self.require_recovery(&held).await;
