@@ -244,7 +244,8 @@ impl Reader<'_, '_> {
         }
 
         let reason = diagnosis::request(frame, error);
-        if reason.kind == Kind::Version {
+        // Whoever can't log in must not raise findings, or evict those about real clients.
+        if reason.kind == Kind::Version && self.gate.is_accepted_client() {
             let client_id = diagnosis::client_id(frame).unwrap_or_default();
             self.context.facts.refused.note(
                 client_id,

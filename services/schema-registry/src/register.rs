@@ -124,6 +124,10 @@ impl Request {
         if schema.metadata.is_none() && schema.rule_set.is_none() {
             require_text(&schema)?;
         }
+        // The new version gets its own number, so a repeat with the given one would not find it.
+        if must_be_latest && schema.id < 0 {
+            schema.metadata = contract::without_version(schema.metadata.as_ref());
+        }
         if !schema.metadata.iter().chain(&schema.rule_set).all(Value::is_object) {
             return Err(Error::BadRequest("metadata and ruleSet must be objects".to_owned()));
         }
@@ -451,8 +455,12 @@ impl Request {
             stored.metadata = stored.metadata.or_else(|| latest.schema.metadata.clone());
             stored.rule_set = stored.rule_set.or_else(|| latest.schema.rule_set.clone());
         }
+
+        // A request's own number is kept, since its repeat must find this version.
+        let inherits_number =
+            self.schema.metadata.is_none() && contract::has_version(stored.metadata.as_ref());
         // The number gives a schema that returns an id of its own, so an id still has one version.
-        if self.must_be_latest || contract::has_version(stored.metadata.as_ref()) {
+        if self.must_be_latest || inherits_number {
             stored.metadata = Some(contract::with_version(stored.metadata, version));
         }
         Ok(Candidate { stored: Stored { guid: stored.fingerprint(), ..stored }, parsed })

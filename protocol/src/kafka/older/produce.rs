@@ -20,11 +20,13 @@ use crate::kafka::cursor::Malformed;
 const THROTTLE_TIME: i16 = 1;
 /// The first version with `log_append_time_ms`.
 const APPEND_TIME: i16 = 2;
+/// A compressed set counts as at least so many bytes, because starting a codec takes time too.
+const SET_COST_BYTES: usize = 4 << 10;
 
 /// How many bytes the compressed message sets of a Produce request may expand to.
 #[derive(Clone, Copy, Debug)]
 pub struct DecompressionLimits {
-    /// For one partition, which bounds the memory.
+    /// For one partition, which bounds the memory. An uncompressed set has this limit too.
     pub set_bytes: usize,
     /// For all partitions together, which bounds the time and the upgraded request.
     pub request_bytes: usize,
@@ -77,6 +79,10 @@ fn to_batch(mut set: &[u8], now: Timestamp, limits: &mut DecompressionLimits) ->
     let whole = set;
     let first = Message::take(&mut set)?;
     let compression = first.compression()?;
+    if whole.len() > limits.set_bytes {
+        return Err(BatchError::Bomb { limit: limits.set_bytes });
+    }
+
     if compression == Compression::None {
         return build(whole, first.magic, compression, now);
     }
@@ -87,7 +93,7 @@ fn to_batch(mut set: &[u8], now: Timestamp, limits: &mut DecompressionLimits) ->
 
     let mut plain = Vec::new();
     let decompressed = first.decompress(limits.set_bytes.min(limits.request_bytes), &mut plain);
-    limits.request_bytes = limits.request_bytes.saturating_sub(plain.len());
+    limits.request_bytes = limits.request_bytes.saturating_sub(plain.len().max(SET_COST_BYTES));
     decompressed?;
     build(&plain, first.magic, compression, now)
 }
