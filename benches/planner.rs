@@ -97,7 +97,7 @@ fn broker(id: i32) -> Broker {
 /// New topics of three replicas, whose partitions have between 1 MiB and 2 GiB.
 fn placed(brokers: i32, topics: i32, partitions: i32) -> Cluster {
     let brokers = (0..brokers).map(|id| (BrokerId::new(id), broker(id))).collect();
-    let mut cluster = Cluster { brokers, topics: Vec::new() };
+    let mut cluster = Cluster { brokers, ..Cluster::default() };
     let mut loads = BTreeMap::new();
     let mut random = StdRng::seed_from_u64(1);
 
@@ -113,7 +113,7 @@ fn placed(brokers: i32, topics: i32, partitions: i32) -> Cluster {
             ..Partition::default()
         });
         let name = TopicName::new(format!("topic-{number}"));
-        cluster.topics.push(Topic { name, grows_to: None, partitions: partitions.collect() });
+        cluster.topics.push(Topic { min_in_sync: 2, ..Topic::new(name, partitions.collect()) });
     }
     cluster
 }

@@ -265,8 +265,8 @@ pub struct EnsembleOptions {
     #[arg(long, env = "LOGGOS_JOIN", value_name = "HOST[:PORT]", default_value = "")]
     pub join: String,
 
-    /// The zone of this machine in the ensemble: a lost server is replaced by a spare in the same zone, if
-    /// there is one. Empty means the --rack of a combined server
+    /// The zone of this machine in the ensemble: votes are spread over zones, so that the loss of one leaves
+    /// a majority. Empty means the --rack of a combined server
     #[arg(long, env = "LOGGOS_ZONE", value_name = "NAME", default_value = "")]
     pub zone: String,
 

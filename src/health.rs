@@ -2,7 +2,7 @@
 
 use loggos_broker::{BrokerHandle, PartitionsAtRisk, ReplicaSync, StopCheck};
 use loggos_coordinator::{EnsembleStatus, Operator, QuorumRisk};
-use loggos_runtime::http::NotReady;
+use loggos_runtime::http::{NotReady, StopObstacle};
 
 /// Why the ensemble can't count on this server's vote while another server restarts.
 pub fn coordinator_behind(status: &EnsembleStatus) -> Option<NotReady> {
@@ -41,27 +41,31 @@ pub fn broker_behind(broker: &BrokerHandle) -> Option<NotReady> {
 }
 
 /// What would stop with a server that has these parts.
-pub async fn stop_obstacles(coordinator: Option<Operator>, broker: Option<StopCheck>) -> Vec<NotReady> {
-    let (quorum, partitions) = tokio::join!(quorum_obstacle(coordinator), partition_obstacle(broker));
+pub async fn stop_obstacles(coordinator: Option<Operator>, broker: Option<StopCheck>) -> Vec<StopObstacle> {
+    let (quorum, partitions) = tokio::join!(quorum_obstacle(coordinator), partition_obstacles(broker));
     quorum.into_iter().chain(partitions).collect()
 }
 
-async fn quorum_obstacle(coordinator: Option<Operator>) -> Option<NotReady> {
+async fn quorum_obstacle(coordinator: Option<Operator>) -> Option<StopObstacle> {
     let risk = coordinator?.check_stop().await.err()?;
     let details = match &risk {
         QuorumRisk::TooFewVoters { out_of_sync, .. } => {
             out_of_sync.iter().map(|server| format!("server {server} is silent or behind")).collect()
         }
-        QuorumRisk::Unknown | QuorumRisk::Reconfiguring => Vec::new(),
+        QuorumRisk::Unknown | QuorumRisk::Reconfiguring | QuorumRisk::NeedsEveryVoter { .. } => Vec::new(),
     };
-    Some(NotReady { reason: risk.to_string(), details: details.join(", ") })
+    Some(StopObstacle {
+        why: NotReady { reason: risk.to_string(), details: details.join(", ") },
+        is_lasting: matches!(risk, QuorumRisk::NeedsEveryVoter { .. }),
+    })
 }
 
-async fn partition_obstacle(broker: Option<StopCheck>) -> Option<NotReady> {
-    let PartitionsAtRisk { count, names } = broker?.partitions_at_risk().await?;
-    let partitions = if count == 1 { "partition" } else { "partitions" };
-    Some(NotReady {
-        reason: format!("{count} {partitions} would have too few in-sync replicas"),
-        details: names,
-    })
+async fn partition_obstacles(broker: Option<StopCheck>) -> Vec<StopObstacle> {
+    let Some(broker) = broker else { return Vec::new() };
+    let obstacle = |PartitionsAtRisk { count, names, is_lasting }| {
+        let partitions = if count == 1 { "partition" } else { "partitions" };
+        let reason = format!("{count} {partitions} would have too few in-sync replicas");
+        StopObstacle { why: NotReady { reason, details: names }, is_lasting }
+    };
+    broker.partitions_at_risk().await.into_iter().map(obstacle).collect()
 }

@@ -41,7 +41,7 @@ use crate::lifecycle::{controlled_shutdown, deferred_logs};
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDirOptions};
 use crate::log_dirs::{Directory, windows};
-use crate::metadata::{Metadata, View};
+use crate::metadata::{Metadata, TopicDefaults, View};
 use crate::mover::Mover;
 use crate::offsets_topic::OffsetsTopic;
 use crate::options::BrokerOptions;
@@ -127,8 +127,10 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let (Opened { dirs, unfinished_moves }, registry, joined) =
         join::join(&startup, cluster_policy::connect(&options, &trust)).await?;
     let Joined { registration, registered, epoch, session, metadata, balance_default } = joined;
-    let configs = balance_default.apply_to(configs);
     let me = registration.identity.broker_id;
+    // No task may see this broker's own topic defaults in place of the cluster's.
+    let configs = metadata.view().broker_config(me, &balance_default.apply_to(configs).sources().startup);
+    dirs.warn_of_unknown(&configs.cordoned_log_dirs);
 
     let (security, securing) = Security::start(me, registry.clone(), security, trust.clone()).await?;
     let admin = Admin::new(me, registry.clone(), metadata.clone(), configs.sources().startup.clone());
@@ -246,6 +248,7 @@ impl Wiring {
         let controller = Controller::new(me, registry.clone(), metadata.clone(), configs);
         let controlling = tasks.spawn("controller", controller.run());
 
+        tasks.spawn("topic-defaults", TopicDefaults::keep_recorded(registry.clone(), metadata.clone()));
         tasks.spawn("session-renewal", registry.session().renewal_failed());
         let renewing = LeaseRenewer::new(registration, registry, metadata.clone(), table).run(session);
         tasks
@@ -555,11 +558,10 @@ impl BrokerHandle {
             tier.snapshot_before(Purpose::Shutdown).await;
         }
 
-        // The next controller can take over at once.
-        self.controlling.abort();
         if is_current {
-            controlled_shutdown::run(*me, admin, metadata, table).await;
+            controlled_shutdown::run(*me, admin, metadata, table, || self.controlling.abort()).await;
         }
+        self.controlling.abort();
 
         self.tasks.begin_shutdown();
         shares.begin_shutdown();

@@ -21,6 +21,8 @@ pub struct PartitionsAtRisk {
     pub count: usize,
     /// The first few of them.
     pub names: String,
+    /// Whether waiting can't mend it: they have no replica to spare, and the others are in sync.
+    pub is_lasting: bool,
 }
 
 /// The check of one broker. Drop it before the shutdown: it keeps the view's watches running.
@@ -35,7 +37,7 @@ impl StopCheck {
     /// Connects to every other broker, because one that was just killed stays in the ISRs until its session
     /// expires.
     #[boxed]
-    pub async fn partitions_at_risk(&self) -> Option<PartitionsAtRisk> {
+    pub async fn partitions_at_risk(&self) -> Vec<PartitionsAtRisk> {
         let deadline = Instant::now() + PROBE_TIMEOUT;
         let others: Vec<BrokerId> =
             self.metadata.view().brokers.keys().copied().filter(|id| *id != self.me).collect();
@@ -44,44 +46,87 @@ impl StopCheck {
             .map(|id| async move { self.dialer.connect(id, deadline).await.is_ok().then_some(id) });
         let responding = join_all(probes).await.into_iter().flatten().collect();
 
-        let partitions = at_risk(&self.metadata.view(), self.me, &responding);
-        (!partitions.is_empty())
-            .then(|| PartitionsAtRisk { count: partitions.len(), names: list(partitions.iter()) })
+        at_risk(&self.metadata.view(), self.me, &responding)
     }
 }
 
-/// The partitions that have `me` in their ISR, and too few of the `others`.
-fn at_risk(view: &View, me: BrokerId, others: &BTreeSet<BrokerId>) -> Vec<TopicPartition> {
-    let mut partitions = Vec::new();
+/// The partitions that have `me` in their ISR, and too few of the `others`: first those that waiting can
+/// mend, then the rest.
+fn at_risk(view: &View, me: BrokerId, others: &BTreeSet<BrokerId>) -> Vec<PartitionsAtRisk> {
+    let mut passing = Vec::new();
+    let mut lasting = Vec::new();
     for topic in view.topics.values().filter(|topic| !view.deletions.contains(&topic.name)) {
-        let min_in_sync = view.min_in_sync(topic);
+        let min_in_sync = view.min_in_sync(topic).max(1);
         for (id, partition) in &topic.partitions {
             let needed = min_in_sync.min(partition.replication_factor()).max(1);
             let left = partition.isr.iter().filter(|broker| others.contains(broker)).count();
-            if partition.isr.contains(&me) && left < needed {
-                partitions.push(TopicPartition { topic: topic.name.clone(), partition: *id });
+            if !partition.isr.contains(&me) || left >= needed {
+                continue;
+            }
+
+            // A reassignment in progress may bring a replica to spare, or take this broker's away.
+            let target = partition.target();
+            let has_none_to_spare = target.contains(&me) && target.len() <= min_in_sync;
+            let are_others_in_sync = left + 1 >= target.len();
+
+            let name = TopicPartition { topic: topic.name.clone(), partition: *id };
+            if has_none_to_spare && are_others_in_sync {
+                lasting.push(name);
+            } else {
+                passing.push(name);
             }
         }
     }
-    partitions
+
+    let kinds = [(passing, false), (lasting, true)].into_iter().filter(|(names, _)| !names.is_empty());
+    kinds
+        .map(|(names, is_lasting)| PartitionsAtRisk {
+            count: names.len(),
+            names: list(names.iter()),
+            is_lasting,
+        })
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::health::tests::view;
+    use crate::metadata::TopicView;
+
+    fn require_two_in_sync(view: &mut View) {
+        let mut topic = TopicView::clone(view.topics.values().next().unwrap());
+        topic.configs.insert("min.insync.replicas".to_owned(), "2".to_owned());
+        let name = topic.name.clone();
+        view.set_topic(&name, Some(topic));
+    }
+
+    /// What broker 1 reports while the `others` respond.
+    fn risks(view: &View, others: &[i32]) -> Vec<String> {
+        let others = others.iter().copied().map(BrokerId::new).collect();
+        let text = |risk: PartitionsAtRisk| {
+            format!("{}: {}", if risk.is_lasting { "lasting" } else { "passing" }, risk.names)
+        };
+        at_risk(view, BrokerId::new(1), &others).into_iter().map(text).collect()
+    }
 
     #[test]
     fn a_partition_needs_enough_other_replicas_that_are_in_sync_and_respond() {
         let all = &[1, 2, 3];
         let mut view = view(all, &[(1, all, all), (2, all, &[1, 2]), (2, all, &[2]), (1, &[1], &[1])]);
-        view.static_min_in_sync = Some(2);
-        let names = |others: &[i32]| {
-            let others = others.iter().copied().map(BrokerId::new).collect();
-            list(at_risk(&view, BrokerId::new(1), &others).iter())
-        };
+        require_two_in_sync(&mut view);
 
-        assert_eq!(names(&[2, 3]), "pay-1, pay-3");
-        assert_eq!(names(&[2]), "pay-0, pay-1, pay-3");
+        assert_eq!(risks(&view, &[2, 3]), ["passing: pay-1", "lasting: pay-3"]);
+        assert_eq!(risks(&view, &[2]), ["passing: pay-0, pay-1", "lasting: pay-3"]);
+    }
+
+    #[test]
+    fn a_partition_without_a_replica_to_spare_still_waits_for_its_others() {
+        let both = &[1, 2];
+        let mut view = view(both, &[(1, both, both), (1, both, &[1])]);
+        require_two_in_sync(&mut view);
+
+        assert_eq!(risks(&view, &[2]), ["passing: pay-1", "lasting: pay-0"]);
+        assert_eq!(risks(&view, &[]), ["passing: pay-0, pay-1"]);
     }
 }

@@ -59,6 +59,9 @@ pub enum QuorumRisk {
         /// The other voters that are silent or behind.
         out_of_sync: Vec<u16>,
     },
+    /// All other voters are in sync, so waiting can't mend it.
+    #[error("the ensemble would lose its quorum: it needs every voter, having only {voters}")]
+    NeedsEveryVoter { voters: usize },
 }
 
 impl EnsembleHealth {
@@ -81,6 +84,10 @@ impl EnsembleHealth {
             return Ok(());
         }
 
+        if out_of_sync.is_empty() {
+            return Err(QuorumRisk::NeedsEveryVoter { voters: left.len() + 1 });
+        }
+
         let out_of_sync = out_of_sync.iter().map(|voter| voter.server).collect();
         Err(QuorumRisk::TooFewVoters { needed, left: left.len(), out_of_sync })
     }
@@ -91,6 +98,26 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_voter_of_one_or_two_is_needed_for_good_once_the_other_is_in_sync() {
+        let check = |in_sync: &[bool]| {
+            let members = in_sync.iter().zip(1..).map(|(&in_sync, server)| MemberHealth {
+                server,
+                votes: true,
+                in_sync,
+                silent_ms: 0,
+                behind_ms: 0,
+                lag_slots: None,
+            });
+            EnsembleHealth { members: members.collect(), reconfiguring: false }.check_stop(1, Duration::MAX)
+        };
+
+        assert_eq!(check(&[true]), Err(QuorumRisk::NeedsEveryVoter { voters: 1 }));
+        assert_eq!(check(&[true, true]), Err(QuorumRisk::NeedsEveryVoter { voters: 2 }));
+        assert!(matches!(check(&[true, false]), Err(QuorumRisk::TooFewVoters { .. })));
+        assert!(matches!(check(&[true, true, false]), Err(QuorumRisk::TooFewVoters { .. })));
+    }
 
     proptest! {
         #[test]

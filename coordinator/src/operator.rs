@@ -59,7 +59,8 @@ impl Operator {
                 None => Err(QuorumRisk::Unknown),
             };
 
-            if verdict.is_ok() || waited >= STOP_CHECK_DEADLINE {
+            let is_final = matches!(verdict, Ok(()) | Err(QuorumRisk::NeedsEveryVoter { .. }));
+            if is_final || waited >= STOP_CHECK_DEADLINE {
                 return verdict;
             }
             tokio::time::sleep(STOP_CHECK_INTERVAL).await;

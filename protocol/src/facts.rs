@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
+use crate::ids::{BrokerId, GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
 use crate::kafka::PrivateTag;
 use crate::kafka::strays::StraySummary;
 
@@ -127,6 +127,12 @@ pub struct ExtraFacts {
     /// The records that it has set aside and that need an operator's attention, by cause.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub strays: Vec<StraySummary>,
+    /// The topic defaults on which the brokers don't agree.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub differing_defaults: Vec<DifferingDefault>,
+    /// The entries of its `cordoned.log.dirs` that match none of its log directories.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unknown_cordoned_dirs: Vec<String>,
 }
 
 impl ExtraFacts {
@@ -139,6 +145,21 @@ impl ExtraFacts {
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
     }
+}
+
+/// A topic default for which brokers have different values.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DifferingDefault {
+    /// The name of the topic config.
+    pub name: String,
+    /// The value on which all brokers last agreed; `None` if they never have.
+    pub in_effect: Option<String>,
+    /// The brokers that have each value, among those that are live or hold replicas.
+    pub brokers: BTreeMap<String, Vec<BrokerId>>,
+    /// The dynamic configs of single brokers that set it, each with its broker.
+    pub overrides: Vec<(BrokerId, String)>,
 }
 
 /// The delivery of a partition to a share group, as its leader sees it.

@@ -51,6 +51,8 @@ features! {
     /// Eligible leader replicas: holding the high watermark for them, and leaving them with a replaced data
     /// directory.
     ELR = ("loggos.elr", 1);
+    /// Handing a partition over to the successor that its state announces.
+    HANDOVER = ("loggos.handover", 1);
     /// Members of groups that are stored in several nodes.
     LARGE_MEMBERS = ("loggos.large.members", 1)
         gates LargeMembers("group members of over 1 MiB");

@@ -47,7 +47,7 @@ impl BrokerConfig {
             Self::default().overridden(&|key| Some(sources.first_set(std::slice::from_ref(key))?.value));
 
         config.topic_defaults =
-            config.topic_defaults.overridden(&|key| Some(sources.first_set(key.synonyms)?.converted()));
+            config.topic_defaults.overridden(&|key| Some(sources.defaults(key).first()?.converted()));
         config.topic_defaults.producer_id_expiration_ms = config.producer_id_expiration_ms;
 
         let of_groups = |key: &'static Key| Some(sources.first_set(key.synonyms)?.value);
@@ -99,8 +99,7 @@ impl TopicConfig {
     /// Applies a topic's overrides to the broker's defaults.
     pub fn new(overrides: &Configs, broker: &BrokerConfig) -> Self {
         let overridden = |key: &Key| key.read_stored(overrides.get(key.name)?);
-        let is_set =
-            |key: &Key| overridden(key).is_some() || broker.sources.first_set(key.synonyms).is_some();
+        let is_set = |key: &Key| overridden(key).is_some() || broker.sources.sets_default(key);
         let mut config = broker.topic_defaults.clone().overridden(&overridden);
 
         // `payload` alone would check nothing, so it means the values.

@@ -1,5 +1,6 @@
 //! The sources of a config's value, and their precedence.
 
+use crate::agreement::{self, UNSET};
 use crate::{Configs, Key, layers};
 
 /// Where a value comes from. The numbers are Kafka's `ConfigSource`.
@@ -11,7 +12,8 @@ pub enum Source {
     Broker = 2,
     /// The dynamic configs of all brokers.
     ClusterDefault = 3,
-    /// The static configs of this process, or a topic's implied configs.
+    /// The static configs of this process, a topic's implied configs, or an agreed default that this broker
+    /// doesn't have itself.
     Startup = 4,
     /// The built-in default.
     Default = 5,
@@ -61,13 +63,36 @@ pub struct ConfigSources {
     pub broker: Configs,
     /// From the registry, for all brokers.
     pub cluster_default: Configs,
+    /// The topic defaults on which all brokers last agreed, by topic config. They replace this broker's own.
+    pub agreed: Configs,
 }
 
 impl ConfigSources {
-    /// The values of a broker config, the effective one first.
+    /// The values of a broker config, the effective one first. A dynamic value comes before an agreed topic
+    /// default, because tools must see what they have stored in order to keep or delete it.
     pub fn broker_synonyms(&self, key: &'static Key) -> Vec<Synonym> {
         // Requested by its own name, a config keeps its own unit.
-        self.synonyms(std::slice::from_ref(key)).map(|synonym| Synonym { unit: 1, ..synonym }).collect()
+        let own = self.synonyms(std::slice::from_ref(key)).map(|synonym| Synonym { unit: 1, ..synonym });
+        let mut all: Vec<_> = own.collect();
+
+        let is_dynamic = |first: &Synonym| matches!(first.source, Source::Broker | Source::ClusterDefault);
+        if !all.first().is_some_and(is_dynamic)
+            && let Some(value) = self.agreed_in_place_of(key)
+        {
+            all.retain(|synonym| synonym.source == Source::Default);
+            if value != UNSET {
+                all.insert(0, Synonym { source: Source::Startup, name: Some(key.name), value, unit: 1 });
+            }
+        }
+        all
+    }
+
+    /// The agreed value of the topic default that a broker config gives, if this broker has another.
+    fn agreed_in_place_of(&self, broker_key: &Key) -> Option<String> {
+        let key = agreement::keys().find(|key| key.synonyms[0].name == broker_key.name)?;
+        let agreed = agreement::agreed_value(&self.agreed, key)?;
+        let own = self.synonyms(key.synonyms).next().map(|first| agreement::comparable(key, &first));
+        (own.as_deref().unwrap_or(UNSET) != agreed).then_some(agreed)
     }
 
     /// The values of a topic config, the effective one first.
@@ -84,7 +109,7 @@ impl ConfigSources {
 
     fn with_override(&self, source: Source, overrides: &Configs, key: &'static Key) -> Vec<Synonym> {
         let mut all: Vec<_> = stored(source, overrides, key).into_iter().collect();
-        all.extend(self.synonyms(key.synonyms));
+        all.extend(self.defaults(key));
 
         if key.synonyms.iter().all(|synonym| synonym.default.is_none())
             && let Some(value) = key.default.map(str::to_owned)
@@ -92,6 +117,27 @@ impl ConfigSources {
             all.push(Synonym { source: Source::Default, name: None, value, unit: 1 });
         }
         all
+    }
+
+    /// The values that broker configs give a topic or group config, the effective one first. All defaults of
+    /// topics come from here.
+    pub(crate) fn defaults(&self, key: &Key) -> Vec<Synonym> {
+        let own = self.synonyms(key.synonyms);
+        let Some(agreed) = agreement::agreed_value(&self.agreed, key) else { return own.collect() };
+
+        let from_agreed: Vec<_> = own.skip_while(|one| agreement::comparable(key, one) != agreed).collect();
+        if !from_agreed.is_empty() || agreed == UNSET {
+            return from_agreed;
+        }
+
+        let name = key.synonyms.first().map(|synonym| synonym.name);
+        vec![Synonym { source: Source::Startup, name, value: agreed, unit: 1 }]
+    }
+
+    /// Whether a broker config sets the default of a topic config. It is the same on all brokers for
+    /// `min.insync.replicas`, `flush.ms` and `flush.messages`, once they have agreed.
+    pub fn sets_default(&self, key: &Key) -> bool {
+        self.defaults(key).first().is_some_and(|first| first.source != Source::Default)
     }
 
     /// Whether anything but the built-in default gives a broker config its value.

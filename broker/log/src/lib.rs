@@ -318,6 +318,15 @@ impl Log {
         self.segments.size()
     }
 
+    /// The most disk space that the log, or a copy of it, reserves beyond its size.
+    pub fn reserved_bytes_max(&self) -> u64 {
+        let active_len = self.segments.read().last().map(|active| active.len());
+        match active_len {
+            None | Some(0) => 0,
+            Some(len) => segment::reserve_step(len, self.config().segment_bytes),
+        }
+    }
+
     /// Why the log can't be written, if so.
     pub fn failure(&self) -> Option<LogError> {
         self.core.failure()

@@ -10,9 +10,9 @@ use loggos_protocol::ids::{BrokerId, Offset};
 use loggos_protocol::kafka::RequestHeader;
 use loggos_registry::Registry;
 
-use super::{Connection, ConsumerSessions, DepartedBrokers, FarFollowers};
+use super::{Connection, ConsumerSessions, DepartedBrokers, FarFollowers, invalid_request};
 use crate::balancer::Balancer;
-use crate::config::{Configs, keys, layers};
+use crate::config::{ConfigValue, Configs, keys, layers};
 use crate::controller::{Admin, AdminError, Entity};
 use crate::dialer::Dialer;
 use crate::facts::Collector;
@@ -112,6 +112,11 @@ impl Context {
 
         // This has no effects, so it can also predict the new configs for the snapshot that precedes them.
         let change = |mut before: Configs| match entity {
+            Entity::Broker(Some(id)) if *id == self.me => {
+                let after = change(before.clone())?;
+                self.check_cordoned_dirs(&before, &after)?;
+                Ok(after)
+            }
             Entity::Broker(_) => change(before),
             Entity::Group(_) => {
                 let after = change(before.clone())?;
@@ -151,6 +156,27 @@ impl Context {
             self.wait_for_view(CONFIGS_DEADLINE, |view| entity.configs(view) == Some(&after)).await;
         }
         Ok(())
+    }
+
+    /// Rejects a new entry of this broker's `cordoned.log.dirs` that is none of its log directories
+    /// (KIP-1066). An entry that is stored already blocks no other change.
+    fn check_cordoned_dirs(&self, before: &Configs, after: &Configs) -> Result<(), AdminError> {
+        let dirs = self.table.dirs();
+        let unknown_in = |configs: &Configs| {
+            let list = configs.get(keys::broker::cordoned_log_dirs.name);
+            let entries = list.and_then(|list| <Vec<String> as ConfigValue>::parse(list));
+            dirs.unknown_among(&entries.unwrap_or_default())
+        };
+
+        let stored = unknown_in(before);
+        match unknown_in(after).into_iter().find(|entry| !stored.contains(entry)) {
+            Some(entry) => Err(invalid_request(format!(
+                "cordoned.log.dirs has {entry}, which is no log directory of broker {}; it has {}.",
+                self.me,
+                dirs.names().join(", ")
+            ))),
+            None => Ok(()),
+        }
     }
 }
 

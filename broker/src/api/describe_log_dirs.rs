@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use loggos_control::balancer::DiskCondition;
+use loggos_control::balancer::{DiskCondition, reserved_field};
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::compaction::STATUS_TAG;
@@ -69,6 +69,7 @@ fn describe(context: &Context, request: &DescribeLogDirsRequest, dir: &Directory
     // The status takes locks that a thread may hold while it waits for a hung disk.
     let with_compaction =
         request.unknown_tagged_fields.contains_key(&STATUS_TAG) && !dir.isolation().is_hung();
+    let with_reserved = request.unknown_tagged_fields.contains_key(&HEALTH_TAG);
 
     let mut topics: BTreeMap<TopicName, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
     let selects_none = request.topics.as_ref().is_some_and(Vec::is_empty);
@@ -79,13 +80,16 @@ fn describe(context: &Context, request: &DescribeLogDirsRequest, dir: &Directory
 
         let size = signed(partition.log().size());
         let status = if with_compaction { partition.cleaner.status() } else { None };
-        let tagged = status.map(|status| (STATUS_TAG, status.to_bytes().into()));
+        let status = status.map(|status| (STATUS_TAG, status.to_bytes().into()));
+        let reserved = if with_reserved { partition.log().reserved_bytes_max() } else { 0 };
+        let reserved = (reserved > 0).then(|| (HEALTH_TAG, reserved_field(reserved)));
+
         topics.entry(partition.topic().clone()).or_default().push(
             DescribeLogDirsPartition::default()
                 .with_partition_index(partition.id().raw())
                 .with_partition_size(size)
                 .with_offset_lag(0)
-                .with_unknown_tagged_fields(tagged.into_iter().collect()),
+                .with_unknown_tagged_fields(status.into_iter().chain(reserved).collect()),
         );
     }
 

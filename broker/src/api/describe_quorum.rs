@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::internal::METADATA_TOPIC;
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
 };
 use loggos_protocol::kafka::messages::{BrokerId, DescribeQuorumRequest, DescribeQuorumResponse};
+use loggos_protocol::kafka::{ErrorCode, PrivateTag};
 use loggos_registry::clock;
 use loggos_registry::{Ensemble, EnsembleServer};
 
@@ -66,12 +67,17 @@ fn quorum(ensemble: &Ensemble) -> PartitionData {
         None => -1,
     };
     let state = |server: &EnsembleServer| {
-        ReplicaState::default()
+        let mut state = ReplicaState::default()
             .with_replica_id(BrokerId(server.id))
             // A follower that was queried after the leader can seem ahead of it.
             .with_log_end_offset(server.zxid.min(leader.zxid).map_or(-1, Zxid::raw))
             .with_last_fetch_timestamp(timestamp(server.silent_for, server.zxid.is_some()))
-            .with_last_caught_up_timestamp(timestamp(server.behind_for, server.zxid >= leader.zxid))
+            .with_last_caught_up_timestamp(timestamp(server.behind_for, server.zxid >= leader.zxid));
+
+        if let Some(zone) = &server.zone {
+            state.unknown_tagged_fields.insert(PrivateTag::Zone as i32, Bytes::from(zone.clone()));
+        }
+        state
     };
 
     let states = |votes| ensemble.servers.iter().filter(|server| server.votes == votes).map(state).collect();

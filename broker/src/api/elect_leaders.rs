@@ -8,11 +8,12 @@ use loggos_protocol::ids::PartitionId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use loggos_protocol::kafka::messages::{ElectLeadersRequest, ElectLeadersResponse};
+use tokio::time::Instant;
 
 use super::audit::{Audited, failure, topic_failures};
 use super::guard::{Check, Verdict};
 use super::results::{WithError, WithPartitions};
-use super::{RequestContext, names};
+use super::{RequestContext, admin_timeout, names};
 use crate::controller::TopicPartition;
 
 /// Kafka's election types.
@@ -63,7 +64,8 @@ pub(super) async fn handle(context: &RequestContext, request: ElectLeadersReques
         });
         topic_partition.collect()
     });
-    let outcomes = context.admin.elect_leaders(requested.as_deref(), kind == UNCLEAN).await;
+    let deadline = Instant::now() + admin_timeout(request.timeout_ms);
+    let outcomes = context.admin.elect_leaders(requested.as_deref(), kind == UNCLEAN, deadline).await;
 
     let mut topics: BTreeMap<_, Vec<PartitionResult>> = BTreeMap::new();
     for ((name, partition), result) in outcomes {

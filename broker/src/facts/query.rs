@@ -42,6 +42,9 @@ impl Collector {
         extra.group_offsets = may(Resource::CLUSTER).then(|| self.groups.offset_usage());
         if may(Resource::CLUSTER) {
             extra.cluster_mismatch = self.registry.session().cluster_mismatch();
+            extra.differing_defaults = self.metadata.view().topic_defaults.differences();
+            extra.unknown_cordoned_dirs =
+                self.table.dirs().unknown_among(&self.table.configs().cordoned_log_dirs);
 
             let kept = strays::needing_attention(&self.table);
             extra.strays = StraySummary::by_cause(kept.iter().map(|one| &one.facts));

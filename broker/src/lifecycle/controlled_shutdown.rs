@@ -1,20 +1,26 @@
-//! Controlled shutdown. The broker transfers leadership, keeps following until it has left all ISRs, and
-//! keeps serving until clients know the new leaders, so that no client or leader waits for a stopped broker.
+//! Controlled shutdown. The broker lets its followers catch up, and transfers leadership. It keeps following
+//! until it has left all ISRs, and keeps serving until clients know the new leaders, so that no client or
+//! leader waits for a stopped broker.
 
 use std::time::Duration;
 
-use loggos_protocol::ids::BrokerId;
-use tokio::time::{sleep, timeout};
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::controller::{Admin, AdminError};
 use crate::metadata::{Metadata, PartitionView, View};
 use crate::partition::Table;
 
-/// The deadline of the whole shutdown.
+/// How long the followers get to fetch the records that were acknowledged without them.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+/// The deadline of the rest of the shutdown.
 const DEADLINE: Duration = Duration::from_secs(3);
+/// The part of `DEADLINE` for the followers of partitions that this broker has gained during its shutdown.
+const LATE_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The part of `DEADLINE` for leaving the ISRs.
 const LEAVE_ISR_DEADLINE: Duration = Duration::from_secs(1);
-/// Both deadlines are longer by this for each partition, up to the maximum.
+/// `DEADLINE` and `LEAVE_ISR_DEADLINE` are longer by this for each partition, up to the maximum.
 const EXTRA_PER_PARTITION: Duration = Duration::from_micros(150);
 const EXTRA_MAX: Duration = Duration::from_secs(15);
 /// Producers wait for the new leaders, but not for the ISR changes that deregistering causes. So those come
@@ -23,15 +29,30 @@ const TAKEOVER_PAUSE: Duration = Duration::from_millis(100);
 /// How long the broker then keeps redirecting clients to the new leaders.
 const REDIRECT_TIME: Duration = Duration::from_millis(200);
 
-/// Returns when the broker may close its connections.
-pub async fn run(me: BrokerId, admin: &Admin, metadata: &Metadata, table: &Table) {
+/// Returns when the broker may close its connections. As the controller, it goes on electing while it waits
+/// for its followers, and then calls `stop_controlling`.
+pub async fn run(
+    me: BrokerId,
+    admin: &Admin,
+    metadata: &Metadata,
+    table: &Table,
+    stop_controlling: impl FnOnce(),
+) {
     if metadata.view().brokers.keys().all(|broker| *broker == me) {
         return;
     }
 
+    table.retire();
+    let catch_up_deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    let behind = await_successors(table, catch_up_deadline).await;
+    if behind > 0 {
+        tracing::warn!(partitions = behind, "no follower has caught up in time; acks=1 records may be lost");
+    }
+    stop_controlling();
+
     let extra = EXTRA_PER_PARTITION.mul_f64(table.all().len() as f64).min(EXTRA_MAX);
     let handover = async {
-        retire(admin, table).await?;
+        retire(admin, table, catch_up_deadline).await?;
         tokio::join!(sleep(REDIRECT_TIME), leave_isr(me, metadata, LEAVE_ISR_DEADLINE + extra));
         Ok::<(), AdminError>(())
     };
@@ -47,15 +68,33 @@ pub async fn run(me: BrokerId, admin: &Admin, metadata: &Metadata, table: &Table
     }
 }
 
+/// Waits until each partition that can be handed over has a follower with all acknowledged records. Returns
+/// how many have none at `deadline`.
+async fn await_successors(table: &Table, deadline: Instant) -> usize {
+    let mut awaited = table.all();
+    loop {
+        awaited.retain(|partition| partition.leader.is_ahead_of_all_successors());
+        if awaited.is_empty() || Instant::now() >= deadline {
+            return awaited.len();
+        }
+        sleep(CATCH_UP_CHECK_INTERVAL).await;
+    }
+}
+
 /// Transfers leadership, and then deregisters, together with any leadership gained meanwhile.
-async fn retire(admin: &Admin, table: &Table) -> Result<(), AdminError> {
-    table.retire();
-    let transferred = admin.transfer_leaderships(|states| table.learn(states)).await?;
+async fn retire(admin: &Admin, table: &Table, catch_up_deadline: Instant) -> Result<(), AdminError> {
+    let is_caught_up = |topic: TopicId, id: PartitionId, follower: BrokerId| {
+        table.get_by_id(topic, id).is_some_and(|partition| partition.leader.is_caught_up(follower))
+    };
+
+    let transferred = admin.transfer_leaderships(is_caught_up, |states| table.learn(states)).await?;
     if transferred > 0 {
         sleep(TAKEOVER_PAUSE).await;
     }
 
-    let rest = admin.retire().await?;
+    // A leadership that was gained meanwhile may have come with records that no follower has yet.
+    await_successors(table, catch_up_deadline.min(Instant::now() + LATE_CATCH_UP_TIMEOUT)).await;
+    let rest = admin.retire(is_caught_up).await?;
     table.learn(&rest);
     tracing::info!(partitions = transferred + rest.len(), "handed over partition leadership");
     Ok(())

@@ -37,7 +37,7 @@ pub enum Condition {
     #[default]
     Sound,
     /// It is the replica that was in use, and lacks some records, or may.
-    Damaged,
+    Corrupt,
     /// Nothing reliable describes it. It may have lost its end, or be an outdated copy.
     Suspect,
 }
@@ -99,7 +99,7 @@ impl Holding {
         if log.integrity().is_suspect() {
             self.doubt(&id.topic, key, Condition::Suspect);
         } else if self.is_suspect || log.integrity().is_corrupt() {
-            self.doubt(&id.topic, key, Condition::Damaged);
+            self.doubt(&id.topic, key, Condition::Corrupt);
         }
     }
 
@@ -136,7 +136,7 @@ impl Custody {
         match condition {
             Condition::Sound => Verdict::Complete,
             Condition::Suspect if self.may_return(incarnation) => Verdict::Absent,
-            Condition::Suspect | Condition::Damaged => Verdict::Doubtful,
+            Condition::Suspect | Condition::Corrupt => Verdict::Doubtful,
         }
     }
 
@@ -447,13 +447,13 @@ mod tests {
     /// The second table of docs/internals/starts.md.
     #[test]
     fn each_combination_has_the_verdict_of_the_table() {
-        use Condition::{Damaged, Sound, Suspect};
+        use Condition::{Corrupt, Sound, Suspect};
         let siblings =
             [Sibling::Here, Sibling::Suspect, Sibling::Offline, Sibling::Replaced, Sibling::Unlisted];
 
         for (sibling, copy) in siblings
             .iter()
-            .flat_map(|one| [None, Some(Sound), Some(Damaged), Some(Suspect)].map(|copy| (*one, copy)))
+            .flat_map(|one| [None, Some(Sound), Some(Corrupt), Some(Suspect)].map(|copy| (*one, copy)))
         {
             for [knows, is_registry_behind, is_given_up] in
                 (0..8).map(|bits| [1, 2, 4].map(|bit| bits & bit != 0))
@@ -472,7 +472,7 @@ mod tests {
                     _ if !knows => Verdict::Absent,
                     (Some(Sound), _) => Verdict::Complete,
                     (Some(Suspect), Sibling::Offline | Sibling::Replaced) => Verdict::Absent,
-                    (Some(Damaged | Suspect), _) => Verdict::Doubtful,
+                    (Some(Corrupt | Suspect), _) => Verdict::Doubtful,
                     (None, _) if is_registry_behind || is_given_up => Verdict::Absent,
                     (None, Sibling::Here) => Verdict::Complete,
                     (None, Sibling::Suspect) => Verdict::Doubtful,
@@ -486,7 +486,7 @@ mod tests {
 
     #[test]
     fn a_doubtful_copy_never_beats_a_complete_one() {
-        for doubt in [Condition::Damaged, Condition::Suspect] {
+        for doubt in [Condition::Corrupt, Condition::Suspect] {
             let holdings = vec![holding(true, Some(Condition::Sound)), holding(true, Some(doubt))];
             let mut custody = Custody { holdings, is_shared: true, ..Custody::default() };
             assert_eq!(custody.keep_one(KEY, vec![(0, 1), (1, 2)], NAME), [1]);

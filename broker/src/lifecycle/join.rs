@@ -28,11 +28,12 @@ use super::server_names::ServerNames;
 use super::succession::{self, Succession};
 use super::{deferred_logs, duplicate_id, replaced_directory, survey};
 use crate::balancer::DefaultMode;
+use crate::config::agreement;
 use crate::error::{BrokerError, DirectoryError};
 use crate::listeners::ListenerSpec;
 use crate::log::{LogDirOptions, Origin};
 use crate::log_dirs::{Directory, LogDirs, OfflineDirectory};
-use crate::metadata::{BrokerStates, Metadata, View};
+use crate::metadata::{BrokerStates, Metadata, TopicDefaults, View};
 use crate::options::BrokerOptions;
 use crate::tasks;
 
@@ -226,13 +227,14 @@ async fn try_register(
     let files: Vec<_> = dirs.open.iter().map(|dir| IdentityFiles::new(dir.path())).collect();
     let mut registration = registration(start, succession.identities[0].clone());
     registration.end_previous(registry).await?;
+    TopicDefaults::prepare_registration(registry, &cluster_id, &registration.topic_defaults).await?;
     // The directories learn the incarnation's name before the registry does. Otherwise a crash in between
     // would make them look replaced.
     succession.prepare(dirs)?;
     registration.ignores_case = files.iter().any(IdentityFiles::ignores_case);
 
     // Only the metadata shows which deferred logs must be recovered before the registration.
-    let read_metadata = || Metadata::start(registry.clone(), cluster_id.clone(), &options.configs);
+    let read_metadata = || Metadata::start(registry.clone(), cluster_id.clone());
     let mut early_metadata = None;
     if dirs.deferred_count() > 0 {
         early_metadata = Some(read_metadata().await?);
@@ -266,6 +268,8 @@ async fn try_register(
         }
         _ => read_metadata().await?,
     };
+    // This start may have completed an agreement, which the next broker to register must find.
+    metadata.view().topic_defaults.record(registry).await?;
 
     // A partition may wait for a replica of an earlier incarnation. If that replica's directory is back, it
     // has the awaited records and can be elected, even while other directories are still missing.
@@ -339,7 +343,7 @@ async fn custody(
     let view = metadata.view();
     for (dir, holding) in dirs.open.iter().zip(&mut custody.holdings) {
         for key in deferred_logs::contested(dir, &view, id) {
-            holding.doubt(&view.names[&key.0], key, Condition::Damaged);
+            holding.doubt(&view.names[&key.0], key, Condition::Corrupt);
         }
     }
     Ok(custody)
@@ -400,6 +404,7 @@ fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
     let session_file = PreviousSession::open(options.state_dir()).map(|file| Arc::new(Mutex::new(file)));
     let local_coordinator = options.local_coordinator.as_ref().map(|local| local.server);
     Registration {
+        topic_defaults: agreement::published(&options.startup_configs()),
         has_tier_store: options.tier.is_some(),
         ignores_case: false,
         identity,

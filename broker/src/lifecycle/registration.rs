@@ -18,6 +18,7 @@ use super::duplicate_id;
 use super::identity::Identity;
 use super::previous_session::PreviousSession;
 use super::replaced_directory::{self, Withdrawal};
+use crate::config::Configs;
 use crate::error::BrokerError;
 use crate::metadata::Metadata;
 use crate::partition::Table;
@@ -41,6 +42,8 @@ pub struct Registration {
     /// Where other brokers connect, if that is another address.
     pub replication: Option<(String, u16)>,
     pub rack: Option<String>,
+    /// The topic defaults that the broker was started with.
+    pub topic_defaults: Configs,
     /// Whether the broker was started with `--tier`.
     pub has_tier_store: bool,
     /// Whether the file system of its log directory ignores case.
@@ -139,6 +142,7 @@ impl Registration {
             .with_features(crate::features::SUPPORTED)
             .with_features(self.has_tier_store.then_some((crate::features::TIER_STORE, 1)).as_slice())
             .with_features(self.ignores_case.then_some((crate::features::IGNORES_CASE, 1)).as_slice())
+            .with_topic_defaults(self.topic_defaults.clone())
             .with_lives(&self.custody.whole_incarnations());
         match &self.replication {
             Some((host, port)) => record.with_replication(host, *port),

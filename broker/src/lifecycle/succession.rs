@@ -69,7 +69,7 @@ impl Succession {
             for log in
                 self.incomplete.iter().filter_map(|(topic_id, partition)| dir.log(*topic_id, *partition))
             {
-                holding.doubt(&log.id().topic, (log.id().topic_id, log.id().partition), Condition::Damaged);
+                holding.doubt(&log.id().topic, (log.id().topic_id, log.id().partition), Condition::Corrupt);
             }
             holdings.push(holding);
         }

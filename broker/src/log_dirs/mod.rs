@@ -199,6 +199,22 @@ impl LogDirs {
         self.open.iter().map(|dir| dir.name.clone()).chain(offline).collect()
     }
 
+    /// The entries of `cordoned.log.dirs` that match no listed directory.
+    pub(crate) fn unknown_among(&self, cordoned: &[String]) -> Vec<String> {
+        let names = self.names();
+        let is_known = |entry: &str| entry == "*" || names.iter().any(|name| is_named(name.as_ref(), entry));
+        cordoned.iter().filter(|entry| !is_known(entry)).cloned().collect()
+    }
+
+    /// Logs the entries of `cordoned.log.dirs` that cordon nothing. They are no error, because a value for
+    /// all brokers may name another's directory.
+    pub(crate) fn warn_of_unknown(&self, cordoned: &[String]) {
+        for entry in self.unknown_among(cordoned) {
+            let log_dirs = self.names().join(",");
+            tracing::warn!(%entry, %log_dirs, "an entry of cordoned.log.dirs matches no log directory");
+        }
+    }
+
     pub fn deferred_count(&self) -> usize {
         self.open.iter().map(|dir| dir.deferred_count()).sum()
     }

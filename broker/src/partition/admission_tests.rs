@@ -63,6 +63,7 @@ impl Leader {
             leader_epoch,
             elr: Default::default(),
             isr: [ME].into(),
+            successor: None,
             replicas: vec![ME],
             replication_factor: 1,
             version: epoch,

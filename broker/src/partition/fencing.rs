@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
@@ -27,6 +27,7 @@ pub struct Fencing {
     fetches: Mutex<BTreeMap<BrokerId, [Moment; 2]>>,
     /// When a client was first redirected since the lease ended.
     redirected: Mutex<Option<Moment>>,
+    is_stopping: AtomicBool,
 }
 
 impl Fencing {
@@ -47,6 +48,15 @@ impl Fencing {
     pub(super) fn covers(&self, applied_in: BrokerEpoch, now: Moment) -> bool {
         // In this order, because a new epoch is required before its lease begins.
         self.lease.holds(now) && applied_in.raw() >= self.required_epoch.load(Ordering::Acquire)
+    }
+
+    pub(super) fn begin_stop(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    /// Whether the broker is shutting down, and so hands all of its partitions over.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
     }
 
     /// Notes the arrival of a follower's fetch request.

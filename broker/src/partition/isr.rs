@@ -1,5 +1,6 @@
 //! Shrinks and expands the ISR of the partitions that this broker leads, by compare-and-set in the registry
-//! (KIP-497). A write whose response is lost is retried, because it may or may not have happened.
+//! (KIP-497). A write whose response is lost is retried, because it may or may not have happened. A
+//! leader hands a partition over by the same write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -239,7 +240,11 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64) -> Option<Due> {
     let state = |change: &IsrChange| {
         let isr = role.replicas.iter().copied().filter(|replica| change.isr.contains(replica)).collect();
         let epoch = if change.leader == role.leader { role.leader_epoch } else { role.leader_epoch.next() };
-        let state = PartitionState::new(change.leader, epoch, known.controller_epoch, isr);
+        // A handover ends with the election, or when its successor leaves the ISR.
+        let is_awaited =
+            |successor: &BrokerId| change.leader == role.leader && change.isr.contains(successor);
+        let state = PartitionState::new(change.leader, epoch, known.controller_epoch, isr)
+            .with_successor(role.successor.filter(is_awaited));
         NewState {
             topic: partition.topic().clone(),
             topic_id: partition.topic_id(),
@@ -281,7 +286,8 @@ async fn write(registry: &Registry, table: &Table, due: &[Due]) {
         let topic = &one.state.topic;
         let partition = one.state.partition;
         let leader = one.state.state.leader;
-        if leader != one.unchanged.state.leader {
+        let is_planned = one.unchanged.state.successor == Some(leader);
+        if leader != one.unchanged.state.leader && !is_planned {
             tracing::warn!(%topic, %partition, %leader, "handed a partition over: its followers can't reach this broker, or one has a longer log");
         }
 

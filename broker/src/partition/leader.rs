@@ -142,12 +142,29 @@ impl Leader {
         requested.or_else(|| replication.isr_change(clock::moment(), lag_ms, broker_epoch_of))
     }
 
-    /// Whether this broker leads, and a live replica is outside the ISR or has yet to report its offset.
+    /// Whether this broker leads, and a live replica is outside the ISR, has yet to report its offset, or is
+    /// to take over.
     pub(super) fn awaits_follower(&self, is_alive: impl Fn(&BrokerId) -> bool) -> bool {
         let replication = self.replica.replication();
-        let Role { replicas, isr, .. } = replication.role();
+        let Role { replicas, isr, successor, .. } = replication.role();
         let is_missing = |replica| !isr.contains(replica) && is_alive(replica);
-        replication.leads() && (replicas.iter().any(is_missing) || !replication.knows_high_watermark())
+        replication.leads()
+            && (replicas.iter().any(is_missing) || successor.is_some() || !replication.knows_high_watermark())
+    }
+
+    /// Whether this broker leads, and `follower` is in sync and has every record that was acknowledged with
+    /// any `acks`.
+    pub(crate) fn is_caught_up(&self, follower: BrokerId) -> bool {
+        let replication = self.replica.replication();
+        replication.leads() && replication.is_caught_up(follower)
+    }
+
+    /// Whether this broker leads, and each of its followers in sync lacks an acknowledged record.
+    pub(crate) fn is_ahead_of_all_successors(&self) -> bool {
+        let replication = self.replica.replication();
+        replication.leads()
+            && replication.in_sync_followers().next().is_some()
+            && !replication.in_sync_followers().any(|follower| replication.is_caught_up(follower))
     }
 
     /// Whether this broker leads, and knows that `follower` has flushed everything.

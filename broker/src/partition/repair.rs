@@ -196,6 +196,7 @@ mod tests {
             leader_epoch: epoch,
             isr: [me].into(),
             elr: Default::default(),
+            successor: None,
             replicas: vec![me],
             replication_factor: 1,
             version: 1,

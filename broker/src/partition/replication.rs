@@ -24,6 +24,8 @@ pub struct Role {
     pub leader_epoch: LeaderEpoch,
     pub isr: BTreeSet<BrokerId>,
     pub elr: Elr,
+    /// The other replica in sync to which the leader is to hand the partition over.
+    pub successor: Option<BrokerId>,
     pub replicas: Vec<BrokerId>,
     /// How many replicas there are without those that a reassignment is adding.
     pub replication_factor: usize,
@@ -88,7 +90,8 @@ struct Follower {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
-    /// The leader: another broker if no follower can reach this one, or if that one has a longer log.
+    /// The leader: another broker if that is the announced successor or has a longer log, or if no follower
+    /// can reach this one.
     pub leader: BrokerId,
     pub isr: BTreeSet<BrokerId>,
     pub elr: Elr,
@@ -149,6 +152,7 @@ impl Replication {
             leader_epoch: LeaderEpoch::NONE,
             isr: BTreeSet::new(),
             elr: Elr::NONE,
+            successor: None,
             replicas: Vec::new(),
             replication_factor: 0,
             version: -1,
@@ -339,12 +343,25 @@ impl Replication {
         self.advance_high_watermark();
     }
 
-    /// The records before `end` are acknowledged without the followers.
-    pub fn acknowledges_alone(&mut self, end: Offset) {
+    /// Whether the records before `end` may be acknowledged without the followers, which is then noted.
+    /// During a handover they may not, so that the successor has a fixed offset to reach.
+    pub fn try_acknowledge_alone(&mut self, end: Offset) -> bool {
         debug_assert!(self.leads(), "a follower acknowledges records");
         debug_assert!(end <= self.own_end, "records are acknowledged before their append");
 
+        if self.role.successor.is_some() {
+            return false;
+        }
         self.leader_acknowledged = self.leader_acknowledged.max(end);
+        true
+    }
+
+    /// Whether `follower` is in sync, and has every record that was acknowledged with any `acks`. An earlier
+    /// leader may have acknowledged all that we inherited.
+    pub fn is_caught_up(&self, follower: BrokerId) -> bool {
+        let acknowledged = self.leader_acknowledged.max(self.inherited_end);
+        let has_flushed = self.followers.get(&follower).is_some_and(|known| known.flushed >= acknowledged);
+        self.role.isr.contains(&follower) && (self.high_watermark >= acknowledged || has_flushed)
     }
 
     /// Our own log was truncated to `end`.
@@ -455,15 +472,18 @@ impl Replication {
 
         let is_alive = |broker: &BrokerId| broker_epoch_of(*broker).is_some();
         let mut leader = self.me;
-        if isr == self.role.isr
-            && let Some(successor) = self.successor(now, lag_ms, is_alive)
-        {
-            leader = successor;
-            isr = BTreeSet::from([successor]);
+        if isr == self.role.isr {
+            // An announced successor that does not catch up leaves the ISR, which ends the handover.
+            if let Some(successor) = self.role.successor.filter(|broker| self.is_caught_up(*broker)) {
+                leader = successor;
+            } else if let Some(successor) = self.eligible_successor(now, lag_ms, is_alive) {
+                leader = successor;
+                isr = BTreeSet::from([successor]);
+            }
         }
 
         let elr = self.elr_beside(&isr, now, is_alive);
-        if isr == self.role.isr && elr == self.role.elr {
+        if leader == self.me && isr == self.role.isr && elr == self.role.elr {
             return None;
         }
 
@@ -498,7 +518,7 @@ impl Replication {
         if change.leader != self.me {
             debug_assert!(self.role.is_electable(change.leader), "the successor may lack committed records");
             debug_assert!(
-                self.leader_acknowledged <= self.high_watermark,
+                self.leader_acknowledged <= self.high_watermark || self.is_caught_up(change.leader),
                 "a handover would truncate records that were acknowledged with acks=1"
             );
         }
@@ -526,7 +546,12 @@ impl Replication {
     ///
     /// The handover loses no acknowledged record: an eligible replica has all that is committed, and we stay
     /// while a record beyond that was acknowledged with `acks=1`.
-    fn successor(&self, now: Moment, lag_ms: i64, is_alive: impl Fn(&BrokerId) -> bool) -> Option<BrokerId> {
+    fn eligible_successor(
+        &self,
+        now: Moment,
+        lag_ms: i64,
+        is_alive: impl Fn(&BrokerId) -> bool,
+    ) -> Option<BrokerId> {
         let is_unreachable = now.since(self.fetched_at) > lag_ms.saturating_mul(2);
         if !is_unreachable || self.progress().enough || self.leader_acknowledged > self.high_watermark {
             return None;

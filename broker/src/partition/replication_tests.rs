@@ -16,6 +16,7 @@ fn role(leader: i32, epoch: i32, isr: &[i32], version: i32) -> Role {
         leader_epoch: LeaderEpoch::new(epoch),
         isr,
         elr: Elr::NONE,
+        successor: None,
         replicas,
         replication_factor: 3,
         version,
@@ -100,8 +101,58 @@ fn an_unreachable_leader_resigns_unless_that_truncates_acknowledged_records() {
     assert_eq!(leader_at(without_followers(), 2000), None);
     assert_eq!(leader_at(without_followers(), 2001), Some((TWO, vec![ME, THREE])));
     let mut replica = without_followers();
-    replica.acknowledges_alone(Offset::new(12));
+    assert!(replica.try_acknowledge_alone(Offset::new(12)));
     assert_eq!(leader_at(replica, 9000), None);
+}
+
+/// A leader that has acknowledged offset 12 alone when its successor is announced; all have offset 10.
+fn handing_over(isr: &[i32], min_in_sync: usize) -> Replication {
+    let mut replica = replica(10, 10);
+    replica.set_policy(Policy { exposes_appended: false, min_in_sync });
+    replica.set_role(role(1, 3, isr, 0), AT);
+    for follower in &isr[1..] {
+        fetched(&mut replica, BrokerId::new(*follower), 10, 1000);
+    }
+    replica.appended(Offset::new(12), AT);
+    replica.flushed(Offset::new(12));
+    assert!(replica.try_acknowledge_alone(Offset::new(12)));
+
+    replica.set_role(Role { successor: Some(TWO), ..role(1, 4, isr, 1) }, AT);
+    replica
+}
+
+#[test]
+fn a_successor_is_elected_once_it_has_what_was_acknowledged_alone_even_if_nothing_commits() {
+    for mut replica in [handing_over(&[1, 2, 3], 2), handing_over(&[1, 2], 3)] {
+        replica.appended(Offset::new(15), AT);
+        assert!(!replica.try_acknowledge_alone(Offset::new(15)));
+        fetched(&mut replica, TWO, 11, 1100);
+        assert_eq!(replica.isr_change(Moment::new(1100), 500, broker_epochs), None);
+
+        assert_eq!(fetched(&mut replica, TWO, 12, 1200), 10);
+        let change = replica.isr_change(Moment::new(1200), 500, broker_epochs).expect("it has caught up");
+        assert_eq!((change.leader, &change.isr), (TWO, &replica.role().isr));
+    }
+}
+
+#[test]
+fn a_successor_that_lags_leaves_the_isr_and_is_not_elected() {
+    let mut replica = handing_over(&[1, 2], 1);
+    let change = replica.isr_change(Moment::new(1600), 500, broker_epochs).expect("it lags");
+    assert_eq!((change.leader, change.isr), (ME, BTreeSet::from([ME])));
+
+    replica.set_role(role(1, 4, &[1], 2), AT);
+    assert!(replica.try_acknowledge_alone(Offset::new(12)));
+}
+
+#[test]
+fn a_successor_needs_the_inherited_records_too() {
+    let mut replica = replica(12, 12);
+    replica.set_role(Role { successor: Some(TWO), ..role(1, 4, &[1, 2, 3], 1) }, AT);
+    fetched(&mut replica, TWO, 10, 1000);
+    assert!(!replica.is_caught_up(TWO));
+    fetched(&mut replica, TWO, 12, 1000);
+    assert!(replica.is_caught_up(TWO));
 }
 
 #[test]

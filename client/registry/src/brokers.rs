@@ -157,8 +157,9 @@ impl Registry {
         number: &BrokerNumber,
     ) -> Result<Option<i32>, RegistryError> {
         let [create, delete, counted] = Self::check_vacant(id, number.lives);
-        let data =
-            if number.life.is_empty() { Vec::new() } else { LifeRecord::new(number.life.clone()).to_bytes() };
+        // The record stays as it is: without its topic defaults, the broker would seem to be of an older
+        // version. The check of the count fails if the record has changed since this read.
+        let data = self.session().get(&path::lives(id)).await?.map(|node| node.data).unwrap_or_default();
         let count = Op::Set { path: path::lives(id), data, version: None };
 
         let done = self.session().multi(&[create, delete, counted, count]).await;

@@ -39,6 +39,8 @@ pub struct EnsembleServer {
     pub silent_for: Option<Duration>,
     /// For how long the server has been behind the leader; `None` if the leader doesn't report that.
     pub behind_for: Option<Duration>,
+    /// The server's zone; `None` if it has none, or the leader doesn't report that.
+    pub zone: Option<String>,
 }
 
 impl Registry {
@@ -67,6 +69,7 @@ impl Registry {
         for server in &mut servers {
             server.silent_for = reported_time(&report, server.id, "silent");
             server.behind_for = reported_time(&report, server.id, "behind");
+            server.zone = field(&report, &format!("zk_loggos_server_{}_zone", server.id)).map(str::to_owned);
         }
         Ok(Ensemble { servers, epoch })
     }

@@ -45,6 +45,8 @@ impl Driver {
                 report.lease_left = replica.lease_left();
                 report.members =
                     self.health.current(replica).map(|health| health.members).unwrap_or_default();
+                let zoned = replica.config().members.iter().filter(|member| !member.zone.is_empty());
+                report.zones = zoned.map(|member| (member.id.raw(), member.zone.clone())).collect();
                 report.voters = replica.config().voters().len();
                 report.following = self.following();
             }

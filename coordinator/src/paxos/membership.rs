@@ -40,15 +40,24 @@ impl Role {
     }
 }
 
-/// What a member's record keeps about a removal, which the membership would otherwise forget.
+/// What a member's record keeps about how it got or lost a vote, which the membership would otherwise forget.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
     #[default]
     Ordinary,
+    /// The leader gave it a vote, to grow the ensemble or to spread it over zones.
+    Promoted,
     /// The leader gave it the vote of this silent server, which may therefore return as a spare.
     Replaces(ServerId),
     /// An operator has removed its former id, so only an operator gives it a vote.
     Dismissed,
+}
+
+impl Standing {
+    /// Whether a leader gave the member its vote, and so may move that vote to another zone.
+    pub const fn is_leaders_choice(self) -> bool {
+        matches!(self, Self::Promoted | Self::Replaces(_))
+    }
 }
 
 /// Who a server is (decision 0071).
@@ -121,17 +130,30 @@ impl Config {
         self.members.iter().any(|member| member.standing == Standing::Replaces(id))
     }
 
-    /// Records whose vote a spare has taken in the automatic change from `before` to this membership.
-    pub fn record_replacement(&mut self, before: &Self) {
-        let Some(old) = before.members.iter().find(|old| self.has_removed(old.id)) else { return };
-        let promoted = self.members.iter_mut().find(|new| new.role.votes() && !before.is_voter(new.id));
-        match promoted {
-            // A namesake carries on the record of an earlier replacement.
-            Some(new) if new.peer == old.peer && old.standing != Standing::Ordinary => {
-                new.standing = old.standing
+    /// Records how the new voters got their votes in the automatic change from `before` to this membership.
+    pub fn record_automatic_change(&mut self, before: &Self) {
+        let replaced = before.members.iter().find(|old| self.has_removed(old.id));
+        let is_stand_in = |member: &Member| matches!(member.standing, Standing::Replaces(_));
+
+        for new in self.members.iter_mut().filter(|new| new.role.votes() && !before.is_voter(new.id)) {
+            new.standing = match replaced {
+                // A namesake carries on the record of an earlier replacement.
+                Some(old) if new.peer == old.peer && is_stand_in(old) => old.standing,
+                Some(old) => Standing::Replaces(old.id),
+                None if is_stand_in(new) => new.standing,
+                None => Standing::Promoted,
+            };
+        }
+    }
+
+    /// Records which votes are an operator's after the requested change from `before` to this membership, so
+    /// that no leader moves them. Whoever sets the number of voters also decides on those that growth added.
+    pub fn record_requested_change(&mut self, before: &Self) {
+        let is_resized = self.voters().len() != before.voters().len();
+        for voter in self.members.iter_mut().filter(|member| member.role.votes()) {
+            if !before.is_voter(voter.id) || (is_resized && voter.standing == Standing::Promoted) {
+                voter.standing = Standing::Ordinary;
             }
-            Some(new) => new.standing = Standing::Replaces(old.id),
-            None => {}
         }
     }
 
@@ -160,7 +182,7 @@ pub enum Change {
     Amend { add: BTreeSet<ServerId>, remove: BTreeSet<ServerId> },
     /// These ids leave the ensemble.
     Remove(BTreeSet<ServerId>),
-    /// A client's `reconfig`: the remaining members, with their roles.
+    /// The remaining members, with their roles: a client's `reconfig`, or a change that demotes a voter.
     Roles(Vec<(ServerId, Role)>),
 }
 

@@ -38,3 +38,4 @@ pub mod succession;
 pub mod traffic;
 pub mod value;
 pub mod value_choice;
+pub mod voters;

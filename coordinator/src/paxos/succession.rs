@@ -1,20 +1,30 @@
-//! The membership changes that a leader makes automatically: replacing a lost voter, and growing the
-//! ensemble. Pure.
+//! The membership changes that a leader makes automatically, and the rule that they all obey. Pure.
 //!
-//! A caught-up server without a vote is a spare. It replaces the voter whose address it has, since that
-//! voter's disk is gone, or one that has been silent for too long. Two spares grow 1 voter to 3, and 3 to 5;
-//! a spare and an aspirant grow 1 voter to 2 and a witness. A spare in the lost server's zone is preferred,
-//! then one in the zone with the fewest voters, so that no zone gets a majority. The leader waits for the
-//! best spare while that only lags.
+//! A caught-up server without a vote is a spare. [`choose_voters`] picks the servers for each change:
+//!
+//! - A spare replaces the voter whose address it has, since that voter's disk is gone, or one that has been
+//!   silent for too long. The leader waits for the best spare while that only lags.
+//! - Two spares grow 1 voter to 3, and 3 to 5. A spare and an aspirant grow 1 voter to 2 and a witness.
+//! - While one zone's loss would end the quorum, the leader spreads the votes that it gave, if that mends it.
+//!
+//! The rule: after a change, the ensemble survives each loss of a server or a zone that it survived before.
+//! So no vote moves back and forth: a spread ends with every zone's loss survived, and only a lost voter can
+//! take that away again.
 
 use std::collections::BTreeSet;
 
 use super::ballot::ServerId;
-use super::membership::{Change, Config, Member, Standing};
+use super::membership::{Change, Config, Member, Role, Standing};
+use super::quorum::majority;
+use super::voters::{Candidate, choose_voters, share_zone};
+
+/// Fewer voters survive no failure.
+pub const SAFE_VOTERS_MIN: usize = 3;
 
 /// The members' health, from which a leader decides on automatic changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
+    pub leader: ServerId,
     /// Members that respond and, if they hold the state, have nearly caught up.
     pub caught_up: BTreeSet<ServerId>,
     /// Voters silent for longer than `replace_after`.
@@ -22,26 +32,56 @@ pub struct Health {
     /// Members that were heard recently, and so may catch up soon. Empty once a dead voter has waited long
     /// enough.
     pub catching_up: BTreeSet<ServerId>,
-    /// The number of voters to which the ensemble grows. Further servers stay spares.
+    /// The number of voters to which the ensemble grows. Further servers stay spares. With 0, the operator
+    /// decides who votes, and the leader only replaces lost voters.
     pub grows_to: usize,
 }
 
 /// The automatic change that is due, if any.
 pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
     let planner = Planner { config, health };
-    let replaced = planner.replacement_at_same_address().or_else(|| planner.replacement());
-    let voters = match replaced {
-        Some((old, new)) => {
-            assert!(health.caught_up.contains(&new), "only a server that has caught up replaces a voter");
-            let mut voters = config.voters();
-            voters.remove(&old);
-            voters.insert(new);
-            voters
+    let grown = planner.grown();
+
+    // A plan that survives every zone's loss goes before one that only has more voters.
+    let larger_first = grown.clone().into_iter().chain(planner.spreads());
+    let zone_proof = larger_first.filter(|plan| planner.survives_every_zone(&plan.voters));
+    let replacement = planner.replacement_at_same_address().or_else(|| planner.replacement());
+    let mut plans = replacement.into_iter().chain(zone_proof).chain(grown);
+    let plan = plans.find(|plan| planner.is_harmless(plan))?;
+
+    let mut promoted = plan.voters.iter().filter(|id| !config.is_voter(**id));
+    assert!(promoted.all(|id| health.caught_up.contains(id)), "only a server that has caught up gets a vote");
+    Some(plan.into_change(config))
+}
+
+/// Whether the ensemble would grow, but then not survive the loss of a zone that it survives now.
+pub fn is_growth_harmful(config: &Config, health: &Health) -> bool {
+    let planner = Planner { config, health };
+    planner.grown().is_some_and(|plan| !planner.is_harmless(&plan))
+}
+
+/// The voters after a change.
+#[derive(Clone)]
+struct Plan {
+    voters: BTreeSet<ServerId>,
+    /// The lost voter, which leaves the ensemble. Others that lose their vote stay as spares.
+    replaced: Option<ServerId>,
+}
+
+impl Plan {
+    fn into_change(self, config: &Config) -> Change {
+        if self.replaced.is_some() || self.voters.is_superset(&config.voters()) {
+            return Change::Voters(self.voters);
         }
-        None => planner.grown()?,
-    };
-    debug_assert!(voters.len() >= config.voters().len(), "no automatic change shrinks the ensemble");
-    Some(Change::Voters(voters))
+
+        let role = |member: &Member| match (member.role.holds_state(), self.voters.contains(&member.id)) {
+            (true, true) => Role::Voter,
+            (true, false) => Role::Learner,
+            (false, true) => Role::Witness,
+            (false, false) => Role::Aspirant,
+        };
+        Change::Roles(config.members.iter().map(|member| (member.id, role(member))).collect())
+    }
 }
 
 struct Planner<'a> {
@@ -65,60 +105,149 @@ impl<'a> Planner<'a> {
         self.spares(with_state).filter(|member| self.health.caught_up.contains(&member.id))
     }
 
-    /// The number of voters in a zone, not counting `without`.
-    fn voters_in_zone(&self, zone: &str, without: ServerId) -> usize {
-        self.voters().filter(|member| member.zone == zone && member.id != without).count()
+    /// The best `seats` voters: all of `kept`, and the rest from `others`.
+    fn choose(
+        &self,
+        kept: &BTreeSet<ServerId>,
+        others: impl Iterator<Item = &'a Member>,
+        seats: usize,
+    ) -> Option<BTreeSet<ServerId>> {
+        // The callers offer only servers that are in sync, or worth a wait.
+        let candidate = |member: &'a Member| Candidate {
+            id: member.id,
+            role: member.role,
+            zone: &member.zone,
+            leads: member.id == self.health.leader,
+            is_out_of_sync: false,
+            is_retiring: false,
+        };
+
+        let kept = self.config.members.iter().filter(|member| kept.contains(&member.id));
+        choose_voters(&Vec::from_iter(kept.map(candidate)), &Vec::from_iter(others.map(candidate)), seats)
+    }
+
+    /// The replacement of `old` by the best of `spares`.
+    fn replacing(&self, old: &Member, spares: impl Iterator<Item = &'a Member>) -> Option<Plan> {
+        let mut kept = self.config.voters();
+        kept.remove(&old.id);
+
+        let voters = self.choose(&kept, spares, kept.len() + 1)?;
+        let is_ready = voters.difference(&kept).all(|id| self.health.caught_up.contains(id));
+        is_ready.then_some(Plan { voters, replaced: Some(old.id) })
     }
 
     /// The replacement of a voter by a new server that has come up at its address.
-    fn replacement_at_same_address(&self) -> Option<(ServerId, ServerId)> {
+    fn replacement_at_same_address(&self) -> Option<Plan> {
         self.voters().find_map(|old| {
             let new = self.ready(old.role.holds_state()).find(|new| new.peer == old.peer)?;
-            Some((old.id, new.id))
+            self.replacing(old, [new].into_iter())
         })
     }
 
     /// The replacement of a voter that has been dead for too long.
-    fn replacement(&self) -> Option<(ServerId, ServerId)> {
-        self.voters().filter(|old| self.health.dead.contains(&old.id)).find_map(|old| {
-            let rank = |new: &&Member| (new.zone != old.zone, self.voters_in_zone(&new.zone, old.id), new.id);
-            let Health { caught_up, catching_up, .. } = self.health;
+    fn replacement(&self) -> Option<Plan> {
+        let Health { caught_up, catching_up, dead, .. } = self.health;
+        self.voters().filter(|old| dead.contains(&old.id)).find_map(|old| {
             let spares = self.spares(old.role.holds_state());
-            let best = spares
-                .filter(|new| caught_up.contains(&new.id) || catching_up.contains(&new.id))
-                .min_by_key(rank)?;
-            caught_up.contains(&best.id).then_some((old.id, best.id))
+            self.replacing(
+                old,
+                spares.filter(|new| caught_up.contains(&new.id) || catching_up.contains(&new.id)),
+            )
         })
     }
 
     /// The voters after adding two, if the ensemble may grow.
-    fn grown(&self) -> Option<BTreeSet<ServerId>> {
-        let mut voters = self.config.voters();
-        let rank = |new: &&Member| (self.voters_in_zone(&new.zone, ServerId::NONE), new.id);
-        let first = self.ready(true).min_by_key(rank)?;
-        let second = if self.config.members.iter().all(|member| member.role.holds_state()) {
-            let others = self.ready(true).filter(|member| member.id != first.id);
-            // The first one counts as a voter already.
-            others.min_by_key(|new| (rank(new).0 + usize::from(new.zone == first.zone), new.id))?
-        } else {
-            // A witness is added to an ensemble of one voter only: such an ensemble is meant to stay small.
-            if voters.len() != 1 {
-                return None;
-            }
-            self.ready(false).next()?
-        };
-
-        if voters.len() + 2 > self.health.grows_to {
+    fn grown(&self) -> Option<Plan> {
+        let present = self.config.voters();
+        let seats = present.len() + 2;
+        if seats > self.health.grows_to {
             return None;
         }
-        voters.extend([first.id, second.id]);
-        Some(voters)
+
+        let voters = if self.config.members.iter().all(|member| member.role.holds_state()) {
+            self.choose(&present, self.ready(true), seats)?
+        } else if present.len() == 1 {
+            let full_voters = self.choose(&present, self.ready(true), seats - 1)?;
+            self.choose(&full_voters, self.ready(false), seats)?
+        } else {
+            // A witness is added to an ensemble of one voter only: such an ensemble is meant to stay small.
+            return None;
+        };
+        Some(Plan { voters, replaced: None })
     }
+
+    /// The best voters for each number of seats from the present one down, while a zone's loss is fatal.
+    ///
+    /// Only votes that a leader gave can move, so founders and an operator's voters stay. None moves while a
+    /// voter is away, or a restart would cost it its vote.
+    fn spreads(&self) -> Vec<Plan> {
+        let present = self.config.voters();
+        let may_move = self.health.grows_to > 0 && present.is_subset(&self.health.caught_up);
+        if !may_move || self.survives_every_zone(&present) {
+            return Vec::new();
+        }
+
+        let mut plans = Vec::new();
+        for seats in (SAFE_VOTERS_MIN..=present.len()).rev().step_by(2) {
+            // A full voter's vote goes only to a learner, and a witness's only to an aspirant.
+            for with_state in [true, false] {
+                let (movable, kept): (Vec<&Member>, Vec<&Member>) = self.voters().partition(|voter| {
+                    voter.standing.is_leaders_choice() && voter.role.holds_state() == with_state
+                });
+                let kept: BTreeSet<ServerId> = kept.iter().map(|voter| voter.id).collect();
+
+                let voters = self.choose(&kept, movable.into_iter().chain(self.ready(with_state)), seats);
+                plans.extend(voters.map(|voters| Plan { voters, replaced: None }));
+            }
+        }
+        plans
+    }
+
+    fn everyone(&self) -> BTreeSet<ServerId> {
+        self.config.members.iter().map(|member| member.id).collect()
+    }
+
+    /// The servers of each member's zone.
+    fn zones(&self) -> BTreeSet<BTreeSet<ServerId>> {
+        let members = &self.config.members;
+        let zone_of = |member: &Member| -> BTreeSet<ServerId> {
+            let neighbors = members.iter().filter(|other| share_zone(&other.zone, &member.zone));
+            neighbors.map(|other| other.id).chain([member.id]).collect()
+        };
+        members.iter().map(zone_of).collect()
+    }
+
+    fn survives_every_zone(&self, voters: &BTreeSet<ServerId>) -> bool {
+        let everyone = self.everyone();
+        self.zones().iter().all(|zone| survives(voters, &everyone, zone))
+    }
+
+    /// The rule: whether the planned voters survive each loss of a server or a zone that the present ones do.
+    ///
+    /// That must hold with the servers that work now, and also once all but the replaced one are back, or a
+    /// voter's restart would let a harmful change through. A plan is a single change, during which the
+    /// majorities of both memberships are needed. So the rule holds meanwhile too.
+    fn is_harmless(&self, plan: &Plan) -> bool {
+        let present = self.config.voters();
+        let mut losses = self.zones();
+        losses.extend(self.config.members.iter().map(|member| BTreeSet::from([member.id])));
+
+        [self.health.caught_up.clone(), self.everyone()].into_iter().all(|mut working| {
+            working.retain(|id| Some(*id) != plan.replaced);
+            let mut survived = losses.iter().filter(|lost| survives(&present, &working, lost));
+            survived.all(|lost| survives(&plan.voters, &working, lost))
+        })
+    }
+}
+
+/// Whether a majority of `voters` is left among the `working` servers without the `lost` ones.
+fn survives(voters: &BTreeSet<ServerId>, working: &BTreeSet<ServerId>, lost: &BTreeSet<ServerId>) -> bool {
+    voters.intersection(working).filter(|id| !lost.contains(*id)).count() >= majority(voters.len())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::membership::{Role, apply_change};
+    use super::super::membership::apply_change;
     use super::*;
     use proptest::prelude::*;
 
@@ -172,7 +301,10 @@ mod tests {
             let caught_up = ids(caught_up);
             let dead = ids(&[2]);
             let catching_up = ids(catching_up);
-            automatic_change(&config, &Health { caught_up, dead, catching_up, grows_to: 3 })
+            automatic_change(
+                &config,
+                &Health { caught_up, dead, catching_up, grows_to: 3, ..Health::default() },
+            )
         };
         assert_eq!(health(&[4], &[4, 5]), None);
         assert_eq!(health(&[5], &[4, 5]), Some(Change::Voters(ids(&[1, 3, 5]))), "a worse one isn't");
@@ -236,49 +368,198 @@ mod tests {
         assert_eq!(voters(members, &[4, 5], &[]), Some(ids(&[1, 2, 3, 4, 5])));
     }
 
-    fn any_members() -> impl Strategy<Value = (Vec<Member>, Vec<u16>, Vec<u16>)> {
-        let role =
-            prop_oneof![Just(Role::Voter), Just(Role::Learner), Just(Role::Witness), Just(Role::Aspirant)];
-        let some = || prop::collection::vec(1u16..9, 0..8);
-        let members = prop::collection::vec((role, "[abc]?"), 1..9).prop_map(|drawn| {
-            let number = |(at, (role, zone)): (usize, (Role, String))| member(at as u16 + 1, role, &zone);
-            drawn.into_iter().enumerate().map(number).collect()
-        });
-        (members, some(), some())
+    /// Founders in the zones `voting`, then learners in the zones `spare`. A `-` stands for no zone.
+    fn ensemble(voting: &str, spare: &str) -> Config {
+        let voters = voting.chars().map(|zone| (Role::Voter, zone));
+        let drawn = voters.chain(spare.chars().map(|zone| (Role::Learner, zone)));
+        let members = (1u16..)
+            .zip(drawn)
+            .map(|(id, (role, zone))| member(id, role, &zone.to_string().replace('-', "")));
+        Config::founding(members.collect())
+    }
+
+    /// All members work, except those that are `away`. Those of them that are `dead` have been for long.
+    fn health(config: &Config, away: &[u16], dead: &[u16]) -> Health {
+        let everyone = config.members.iter().map(|member| member.id);
+        let caught_up = everyone.filter(|id| !away.contains(&id.raw())).collect();
+        let dead = ids(dead).intersection(&ids(away)).copied().collect();
+        Health { caught_up, dead, grows_to: 5, ..Health::default() }
+    }
+
+    /// The membership after the change that is due, as the leader records it.
+    fn next(config: &Config, health: &Health) -> Option<Config> {
+        let mut next = apply_change(config, &automatic_change(config, health)?).unwrap();
+        next.record_automatic_change(config);
+        Some(next)
+    }
+
+    fn settled(mut config: Config) -> Config {
+        for _ in 0..8 {
+            let Some(next) = next(&config, &health(&config, &[], &[])) else { return config };
+            config = next;
+        }
+        panic!("the changes don't end: {config:?}");
+    }
+
+    fn joined(config: &Config, zone: &str) -> Config {
+        let member = member(config.next_id.raw(), Role::Learner, zone);
+        settled(apply_change(config, &Change::Join { member }).unwrap())
+    }
+
+    fn requested(config: &Config, add: &[u16], remove: &[u16]) -> Config {
+        let mut next = apply_change(config, &Change::Amend { add: ids(add), remove: ids(remove) }).unwrap();
+        next.record_requested_change(config);
+        next
+    }
+
+    #[test]
+    fn growth_gives_no_zone_the_majority_even_while_a_voter_restarts() {
+        let config = ensemble("abc", "aa");
+        for away in [&[][..], &[2]] {
+            let health = health(&config, away, &[]);
+            assert_eq!(automatic_change(&config, &health), None);
+            assert!(is_growth_harmful(&config, &health));
+        }
+
+        assert_eq!(joined(&config, "b").voters(), ids(&[1, 2, 3, 4, 6]));
+        assert_eq!(settled(ensemble("abc", "--")).voters().len(), 5);
+        assert_eq!(settled(ensemble("a", "bb")).voters(), ids(&[1]));
+        assert_eq!(settled(ensemble("a", "bba")).voters(), ids(&[1, 2, 4]));
+    }
+
+    #[test]
+    fn a_zone_that_returns_gets_its_vote_back_and_the_stand_in_is_a_spare_again() {
+        let config = ensemble("abc", "a");
+        let replaced = next(&config, &health(&config, &[2], &[2])).unwrap();
+        assert_eq!(replaced.voters(), ids(&[1, 3, 4]));
+
+        let returned = joined(&replaced, "b");
+        assert_eq!(returned.voters(), ids(&[1, 3, 5]));
+        assert_eq!(returned.role(ServerId::new(4)), Some(Role::Learner));
+    }
+
+    #[test]
+    fn five_voters_become_three_if_only_those_survive_every_zone() {
+        let grown = settled(ensemble("a", "aaaa"));
+        let two_zones = joined(&grown, "b");
+        assert_eq!(two_zones.voters(), grown.voters(), "no move would gain anything");
+        assert_eq!(joined(&two_zones, "c").voters(), ids(&[1, 6, 7]));
+    }
+
+    #[test]
+    fn the_votes_of_founders_and_those_that_an_operator_chose_stay() {
+        assert_eq!(settled(ensemble("aaabc", "b")).voters(), ids(&[1, 2, 3, 4, 5]));
+
+        let grown = joined(&joined(&settled(ensemble("b", "ac")), "a"), "a");
+        let added = requested(&grown, &[4, 5], &[]);
+        assert_eq!(joined(&added, "c").voters(), added.voters());
+
+        let swapped = requested(&ensemble("abc", "a"), &[4], &[2]);
+        assert_eq!(joined(&swapped, "b").voters(), swapped.voters());
+    }
+
+    /// Valid memberships, in which a leader has given some of the votes.
+    fn any_config() -> impl Strategy<Value = Config> {
+        let spare = (prop::bool::weighted(0.9), prop::bool::weighted(0.1));
+        let drawn = prop::collection::vec(("[aabc]?", any::<bool>(), spare), 1..10);
+        (drawn, 0..3usize, 0..4usize).prop_map(|(drawn, pairs, witnesses)| {
+            let pairs = pairs.min((drawn.len() - 1) / 2);
+            let witnesses = witnesses.saturating_sub(1).min(pairs);
+
+            let members = drawn.into_iter().enumerate().map(|(at, (zone, is_promoted, spare))| {
+                let (holds_state, is_dismissed) = spare;
+                let votes = at <= 2 * pairs;
+                let role = match votes {
+                    true if at < witnesses => Role::Witness,
+                    true => Role::Voter,
+                    false if holds_state => Role::Learner,
+                    false => Role::Aspirant,
+                };
+                let standing = match votes {
+                    true if is_promoted => Standing::Promoted,
+                    false if is_dismissed => Standing::Dismissed,
+                    _ => Standing::Ordinary,
+                };
+                Member { standing, ..member(at as u16 + 1, role, &zone) }
+            });
+            Config::founding(members.collect())
+        })
+    }
+
+    /// The zones and servers whose loss leaves a majority of the voters of `config`, if `away` are down too.
+    fn survived(config: &Config, away: &[u16]) -> BTreeSet<String> {
+        let servers = (1..10).map(|id| format!("host{id}:2888"));
+        let losses = ["a", "b", "c"].map(str::to_owned).into_iter().chain(servers);
+        let is_survived = |lost: &String| {
+            let working =
+                config.members.iter().filter(|one| one.role.votes() && !away.contains(&one.id.raw()));
+            2 * working.filter(|one| one.zone != *lost && one.peer != *lost).count() > config.voters().len()
+        };
+        losses.filter(is_survived).collect()
+    }
+
+    fn some_ids() -> impl Strategy<Value = Vec<u16>> {
+        prop::collection::vec(1u16..10, 0..4)
     }
 
     proptest! {
-        /// Every automatic change is valid, and promotes only servers that are ready.
+        /// The changes are also valid, respect the operator's choices, and end.
         #[test]
-        fn automatic_changes_are_valid_and_promote_only_ready_servers((members, caught_up, dead) in any_members()) {
-            let Some(voters) = voters(members.clone(), &caught_up, &dead) else { return Ok(()) };
-            let config = Config::founding(members);
-            let new: Vec<ServerId> = voters.difference(&config.voters()).copied().collect();
-            prop_assert!(!new.is_empty() && new.iter().all(|id| ids(&caught_up).contains(id)));
-            let gone: Vec<ServerId> = config.voters().difference(&voters).copied().collect();
-            prop_assert!(gone.len() <= 1);
-            if let Ok(next) = apply_change(&config, &Change::Voters(voters)) {
-                let full = |config: &Config| config.members.iter().filter(|m| m.role == Role::Voter).count();
-                prop_assert!(full(&next) >= full(&config));
-                for member in &next.members {
-                    let before = config.role(member.id).map(Role::holds_state);
-                    prop_assert_eq!(before, Some(member.role.holds_state()));
+        fn each_change_keeps_every_loss_survived(start in any_config(), away in some_ids(), dead in some_ids()) {
+            let mut config = start;
+            let mut seen = vec![config.voters()];
+            let dead = [&dead[..], &away[..away.len() / 2]].concat();
+            let health = health(&config, &away, &dead);
+
+            while let Some(after) = next(&config, &health) {
+                let removed = config.members.iter().map(|one| one.id).filter(|id| after.has_removed(*id));
+                let removed: Vec<u16> = removed.map(ServerId::raw).collect();
+                prop_assert!(removed.len() <= 1 && ids(&removed).is_subset(&health.dead));
+                prop_assert!(survived(&config, &away).is_subset(&survived(&after, &away)));
+                prop_assert!(survived(&config, &removed).is_subset(&survived(&after, &removed)));
+
+                for member in &after.members {
+                    let before = config.member(member.id).unwrap();
+                    if member.role.votes() {
+                        prop_assert!(before.standing != Standing::Dismissed);
+                    } else if before.role.votes() {
+                        prop_assert!(before.standing.is_leaders_choice());
+                    }
                 }
+
+                prop_assert!(!seen.contains(&after.voters()), "the voters return to an earlier set");
+                seen.push(after.voters());
+                config = after;
             }
         }
 
-        /// No ready spare would have served the zones better.
+        /// Whatever the order in which the servers have joined.
         #[test]
-        fn no_spare_in_a_better_zone_is_passed_over((members, caught_up, dead) in any_members()) {
-            let config = Config::founding(members);
-            let health = Health { caught_up: ids(&caught_up), dead: ids(&dead), grows_to: 5, ..Health::default() };
-            let planner = Planner { config: &config, health: &health };
-            let Some((old, new)) = planner.replacement() else { return Ok(()) };
-            let (old, new) = (config.member(old).unwrap(), config.member(new).unwrap());
-            for other in planner.ready(old.role.holds_state()) {
-                let rank = |member: &Member| (member.zone != old.zone, planner.voters_in_zone(&member.zone, old.id));
-                prop_assert!(rank(new) <= rank(other));
+        fn servers_in_three_zones_come_to_survive_the_loss_of_each(zones in prop::collection::vec("[aabc]", 0..8)) {
+            let config = zones.iter().fold(ensemble("a", ""), |config, zone| joined(&config, zone));
+            let has = |zone: &str| zones.iter().any(|one| one == zone);
+            if has("b") && has("c") {
+                let survived = survived(&config, &[]);
+                prop_assert!(["a", "b", "c"].iter().all(|zone| survived.contains(*zone)));
             }
+        }
+
+        #[test]
+        fn a_restart_moves_no_vote(start in any_config(), away in some_ids()) {
+            let config = settled(start);
+            let after = next(&config, &health(&config, &away, &[]));
+            prop_assert!(after.is_none_or(|after| after.voters().is_superset(&config.voters())));
+        }
+
+        #[test]
+        fn without_zones_no_growth_is_withheld_and_no_vote_moves(start in any_config(), away in some_ids()) {
+            let mut config = start;
+            config.members.iter_mut().for_each(|member| member.zone.clear());
+            let health = health(&config, &away, &[]);
+
+            prop_assert!(!is_growth_harmful(&config, &health));
+            let moves_votes = matches!(automatic_change(&config, &health), Some(Change::Roles(_)));
+            prop_assert!(!moves_votes);
         }
     }
 }

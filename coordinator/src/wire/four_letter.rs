@@ -123,6 +123,8 @@ pub(crate) struct Report {
     pub voters: usize,
     /// The leader's view of the members.
     pub members: Vec<MemberHealth>,
+    /// The members that have a zone, each with its name.
+    pub zones: Vec<(u16, String)>,
     /// Only on a leader.
     pub following: Option<Following>,
 }
@@ -435,7 +437,8 @@ fn monitor(report: &Report) -> String {
             format!("zk_loggos_server_{server}_behind_ms\t{behind_ms}"),
         ]
     });
-    lines(pairs.into_iter().map(|(key, value)| format!("zk_{key}\t{value}")).chain(members))
+    let zones = report.zones.iter().map(|(server, zone)| format!("zk_loggos_server_{server}_zone\t{zone}"));
+    lines(pairs.into_iter().map(|(key, value)| format!("zk_{key}\t{value}")).chain(members).chain(zones))
 }
 
 fn environment() -> String {

@@ -633,7 +633,7 @@ fn a_voter_whose_address_a_learner_has_taken_counts_as_replaced() {
     before.next_id = id(5);
 
     let mut after = apply(&before, &Change::Voters([id(1), id(2), id(4)].into())).expect("a swap");
-    after.record_replacement(&before);
+    after.record_automatic_change(&before);
     assert!(after.has_replaced(id(3)), "no operator has removed it");
 }
 

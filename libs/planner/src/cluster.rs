@@ -17,6 +17,10 @@ pub struct Cluster {
     /// The live brokers, and the absent ones that have replicas or a state.
     pub brokers: BTreeMap<BrokerId, Broker>,
     pub topics: Vec<Topic>,
+    /// Whether an operator has asked for the moves, with `loggos balance --execute`.
+    pub is_requested: bool,
+    /// Whether that request is so old that a replica may have been lost since, whose repair it didn't mean.
+    pub is_request_old: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +35,12 @@ pub struct Broker {
     pub quota_bytes: Option<u64>,
     /// `None` unless `disk` is the sum of several.
     pub room_per_disk: Option<RoomPerDisk>,
+    /// Whether it is registered, but has reported no working disk for its whole timeout.
+    #[serde(default)]
+    pub is_sick: bool,
+    /// Whether a copy to it has lately timed out. Its source may be at fault, so it remains a last resort.
+    #[serde(default)]
+    pub has_failed_copy: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,8 +85,12 @@ pub struct Disk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
     pub name: TopicName,
-    /// The replication factor that the topic grows to, once that many brokers can take a replica.
+    /// For a topic that has as many replicas as there are brokers: the most that it gets.
     pub grows_to: Option<usize>,
+    /// Its `min.insync.replicas`.
+    pub min_in_sync: usize,
+    /// The brokers that must get no replica of it.
+    pub unfit: Replicas,
     pub partitions: Vec<Partition>,
 }
 
@@ -92,6 +106,10 @@ pub struct Partition {
     pub leader: Option<BrokerId>,
     /// The size of its largest reported replica; `None` unless a replica in sync has reported one.
     pub bytes: Option<u64>,
+    /// The disk space that a replica reserves beyond `bytes`.
+    pub reserved_bytes: u64,
+    /// The replicas that have been out of sync, without advancing, for the whole timeout.
+    pub stalled: Replicas,
     /// Whether a user has chosen its replicas, so that it moves only for repair.
     pub is_pinned: bool,
     /// The brokers that it was moved away from since the cluster last changed. Only a repair moves it back.
@@ -106,7 +124,19 @@ impl Cluster {
     }
 }
 
+impl Topic {
+    /// A topic with a fixed replication factor, which any broker can serve.
+    pub fn new(name: TopicName, partitions: Vec<Partition>) -> Self {
+        Self { name, grows_to: None, min_in_sync: 1, unfit: Replicas::new(), partitions }
+    }
+}
+
 impl Partition {
+    /// The disk space of one replica; 0 if it is unknown.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.bytes.map_or(0, |bytes| bytes.saturating_add(self.reserved_bytes))
+    }
+
     pub fn is_reassigning(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
     }

@@ -3,8 +3,8 @@
 
 use loggos_protocol::ids::{BrokerId, TopicName};
 
-use crate::cluster::{BrokerState, Cluster, Partition, Presence};
-use crate::draft::{Draft, Mode};
+use crate::cluster::{BrokerState, Cluster, Partition};
+use crate::draft::{Draft, Mode, Node};
 use crate::obstacles::Obstacles;
 use crate::plan::{Cause, Move, Obstacle, Reason};
 use crate::rounds::{complete, loads, moves};
@@ -20,8 +20,8 @@ pub fn check_retirement(cluster: &Cluster, broker: BrokerId) -> Result<(), Obsta
     let mut draft = Draft::new(&cluster, Mode::Command);
 
     // The others need successors and space too, but their obstacles are not this broker's.
-    repair::vacate(&mut draft, Reason::Retirement, |node| {
-        node.id != broker && (repair::is_lost(node) || repair::is_retiring(node))
+    repair::vacate(&mut draft, Reason::Retirement, |slot, node| {
+        node.id != broker && (slot.has_lost(node) || repair::is_retiring(node))
     });
     draft.obstacles = Obstacles::default();
 
@@ -32,7 +32,7 @@ pub fn check_retirement(cluster: &Cluster, broker: BrokerId) -> Result<(), Obsta
             draft.block(slot, Reason::Retirement, Cause::NoLeader, Some(draft.node_of(broker)));
         }
     }
-    repair::vacate(&mut draft, Reason::Retirement, |node| node.id == broker);
+    repair::vacate(&mut draft, Reason::Retirement, |_, node| node.id == broker);
     check_unblocked(&mut draft)
 }
 
@@ -45,7 +45,7 @@ pub fn drain_replicas(cluster: &Cluster, brokers: &[BrokerId]) -> Result<Vec<Mov
     let cluster = with_retiring(cluster, brokers);
     let mut draft = Draft::new(&cluster, Mode::Command);
 
-    repair::vacate(&mut draft, Reason::Requested, |node| brokers.contains(&node.id));
+    repair::vacate(&mut draft, Reason::Requested, |_, node| brokers.contains(&node.id));
     check_unblocked(&mut draft)?;
     Ok(requested_moves(&draft))
 }
@@ -95,7 +95,12 @@ pub fn spread_topic(
     let excluded: Vec<BrokerId> = cluster.brokers.keys().copied().filter(is_excluded).collect();
     let mut others = with_retiring(cluster, &excluded);
     let topics = others.topics.extract_if(.., |other| other.name == *topic).collect();
-    let alone = Cluster { brokers: others.brokers.clone(), topics };
+    let mut alone = Cluster { brokers: others.brokers.clone(), topics, ..Cluster::default() };
+    for topic in &mut alone.topics {
+        // The user chooses the factor here, and knows best which listeners the named brokers need.
+        topic.grows_to = None;
+        topic.unfit.retain(|unfit| !brokers.contains(unfit));
+    }
 
     let mut draft = Draft::new(&alone, Mode::Command);
     let background = loads(&others);
@@ -103,7 +108,10 @@ pub fn spread_topic(
         node.background = background.get(&node.id).copied().unwrap_or_default();
     }
 
-    let available = (0..draft.nodes.len()).filter(|node| draft.is_available(*node)).count();
+    // A stopped broker keeps its replicas if it is named.
+    let is_unwanted =
+        |node: &Node| repair::is_retiring(node) || (!node.is_live() && !brokers.contains(&node.id));
+    let available = draft.nodes.iter().filter(|node| !is_unwanted(node)).count();
     let factor_of = |partition: &Partition| factor.unwrap_or(partition.replicas.len());
     for slot in 0..draft.slots.len() {
         let factor = factor_of(draft.slots[slot].partition);
@@ -115,9 +123,7 @@ pub fn spread_topic(
     }
     check_unblocked(&mut draft)?;
 
-    repair::vacate(&mut draft, Reason::Requested, |node| {
-        node.presence != Presence::Live || repair::is_retiring(node)
-    });
+    repair::vacate(&mut draft, Reason::Requested, |_, node| is_unwanted(node));
     for slot in 0..draft.slots.len() {
         let factor = factor_of(draft.slots[slot].partition);
         repair::widen(&mut draft, slot, factor, Reason::Requested);
@@ -138,7 +144,14 @@ fn narrow(draft: &mut Draft<'_>, slot: usize, factor: usize) {
             let node = &draft.nodes[*index];
             let is_doubled = draft.has_rack_mate(slot, *index, Some(*index));
             let is_behind = !known.partition.isr.contains(&node.id);
-            (!draft.is_available(*index), is_doubled, is_behind, node.load.replicas, node.background.replicas)
+            (
+                repair::is_retiring(node),
+                !draft.is_available(*index),
+                is_doubled,
+                is_behind,
+                node.load.replicas,
+                node.background.replicas,
+            )
         };
         let Some(dropped) = known.target.iter().copied().max_by_key(dispensability) else { return };
 

@@ -41,6 +41,8 @@ pub struct Node {
     pub disk: Option<Disk>,
     pub quota_bytes: Option<u64>,
     pub room_per_disk: Option<RoomPerDisk>,
+    pub is_sick: bool,
+    pub has_failed_copy: bool,
     /// The broker's load once all moves have completed.
     pub load: Load,
     /// What the broker holds now, without the replicas that are being added.
@@ -62,7 +64,7 @@ pub struct Slot<'a> {
     pub topic: usize,
     /// The partition's replicas once all moves have completed, with the preferred leader first.
     pub target: Members,
-    /// The partition's size; 0 if it is unknown.
+    /// The disk space of one replica; 0 if it is unknown.
     pub bytes: u64,
     /// The most urgent reason for which this round has changed `target`.
     pub reason: Option<Reason>,
@@ -89,6 +91,8 @@ pub struct Draft<'a> {
     /// Sorted by id.
     pub nodes: Vec<Node>,
     pub slots: Vec<Slot<'a>>,
+    /// Whether any broker names its rack.
+    pub has_racks: bool,
     /// The copies in flight to all brokers.
     pub traffic: Traffic,
     /// The most urgent reason with a move that is planned, in flight, or expected to be possible soon.
@@ -115,6 +119,11 @@ impl Slot<'_> {
         self.partition.adding.contains(&broker) && self.partition.isr.contains(&broker)
     }
 
+    /// Whether the replica on `node` has timed out, alone or with its broker.
+    pub fn has_lost(&self, node: &Node) -> bool {
+        node.presence == Presence::Lost || self.partition.stalled.contains(&node.id)
+    }
+
     pub fn position_of(&self, node: usize) -> Option<usize> {
         self.target.iter().position(|member| *member == node)
     }
@@ -129,6 +138,7 @@ impl<'a> Draft<'a> {
             shares: vec![Share::default(); cluster.topics.len() * nodes.len()],
             nodes,
             slots: Vec::with_capacity(cluster.partitions().count()),
+            has_racks: cluster.brokers.values().any(|broker| broker.rack.is_some()),
             traffic: Traffic::default(),
             due: None,
             obstacles: Obstacles::default(),
@@ -143,7 +153,7 @@ impl<'a> Draft<'a> {
     }
 
     fn add_slot(&mut self, topic: usize, partition: &'a Partition) {
-        let bytes = partition.bytes.unwrap_or(0).min(PARTITION_BYTES_MAX);
+        let bytes = partition.disk_bytes().min(PARTITION_BYTES_MAX);
         let mut target = Members::new();
         for broker in &partition.replicas {
             let node = self.node_of(*broker);
@@ -186,7 +196,19 @@ impl<'a> Draft<'a> {
             Mode::Round | Mode::Forecast => node.state == BrokerState::Active,
             Mode::Command => node.state != BrokerState::Retiring,
         };
-        node.is_live() && is_willing
+        let is_able = !node.is_sick && (!node.has_failed_copy || !self.is_automatic());
+        node.is_live() && is_able && is_willing
+    }
+
+    /// Whether `node` has all that a replica of the partition needs.
+    pub fn is_fit(&self, slot: usize, node: usize) -> bool {
+        let node = &self.nodes[node];
+        !node.is_sick && !self.cluster.topics[self.slots[slot].topic].unfit.contains(&node.id)
+    }
+
+    /// Whether the cluster moves by itself, without a command.
+    pub fn is_automatic(&self) -> bool {
+        self.mode != Mode::Command && !self.cluster.is_requested
     }
 
     /// Why the partition must stay as it is, if it is to move for `reason`.
@@ -238,6 +260,30 @@ impl<'a> Draft<'a> {
         self.tally(slot, 1);
 
         self.mark_due(reason);
+    }
+
+    /// Makes a `change` of the partition, and takes it back unless `check` accepts the result.
+    pub fn attempt(
+        &mut self,
+        slot: usize,
+        change: impl FnOnce(&mut Self),
+        check: impl FnOnce(&Self) -> Result<(), Cause>,
+    ) -> Result<(), Cause> {
+        let before = self.slots[slot].clone();
+        let due = self.due;
+        change(self);
+        if self.slots[slot].target == before.target {
+            return Ok(());
+        }
+
+        let checked = check(self);
+        if checked.is_err() {
+            self.tally(slot, -1);
+            self.slots[slot] = before;
+            self.tally(slot, 1);
+            self.due = due;
+        }
+        checked
     }
 
     pub fn mark_due(&mut self, reason: Reason) {
@@ -323,8 +369,20 @@ fn nodes(cluster: &Cluster) -> Vec<Node> {
     let mut nodes = Vec::new();
     for (index, (id, broker)) in brokers.into_iter().enumerate() {
         let rack = broker.rack.as_deref().map_or(index, |name| *racks.entry(name).or_insert(index));
-        let Broker { presence, state, disk, quota_bytes, room_per_disk, .. } = *broker;
-        nodes.push(Node { id, rack, presence, state, disk, quota_bytes, room_per_disk, ..Node::default() });
+        let Broker { presence, state, disk, quota_bytes, room_per_disk, is_sick, has_failed_copy, .. } =
+            *broker;
+        nodes.push(Node {
+            id,
+            rack,
+            presence,
+            state,
+            disk,
+            quota_bytes,
+            room_per_disk,
+            is_sick,
+            has_failed_copy,
+            ..Node::default()
+        });
     }
     nodes
 }

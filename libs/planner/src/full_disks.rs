@@ -58,23 +58,29 @@ fn relieve_broker(draft: &mut Draft<'_>, node: usize) {
     let useful: Vec<usize> = (0..draft.slots.len()).filter(is_useful).collect();
     let Some(&example) = useful.first() else { return };
 
+    let lacks_report = |other| draft.is_available(other) && draft.nodes[other].disk.is_none();
+    let mut cause = if (0..draft.nodes.len()).any(lacks_report) { Cause::NoReport } else { Cause::NoSpace };
+
     let has_room =
         |other| draft.is_available(other) && space::check_ample(draft, other, useful_bytes).is_ok();
     if (0..draft.nodes.len()).any(has_room) {
         for concessions in ATTEMPTS {
-            if attempt(draft, node, &useful, concessions) {
-                return;
+            match attempt(draft, node, &useful, concessions) {
+                Ok(()) => return,
+                Err(other) => cause = cause.or_milder(other),
             }
         }
     }
-
-    let lacks_report = |other| draft.is_available(other) && draft.nodes[other].disk.is_none();
-    let cause = if (0..draft.nodes.len()).any(lacks_report) { Cause::NoReport } else { Cause::NoSpace };
     draft.block(example, REASON, cause, Some(node));
 }
 
-/// Moves partitions off `node`. Returns whether that suffices, or must continue in a later round.
-fn attempt(draft: &mut Draft<'_>, node: usize, useful: &[usize], concessions: Concessions) -> bool {
+/// Moves partitions off `node`. It succeeds if that suffices, or must continue in a later round.
+fn attempt(
+    draft: &mut Draft<'_>,
+    node: usize,
+    useful: &[usize],
+    concessions: Concessions,
+) -> Result<(), Cause> {
     let is_candidate = |slot: &&usize| {
         let known = &draft.slots[**slot];
         let may_move = draft.hindrance(**slot, REASON).is_none();
@@ -84,10 +90,11 @@ fn attempt(draft: &mut Draft<'_>, node: usize, useful: &[usize], concessions: Co
         useful.iter().filter(is_candidate).map(|slot| (draft.slots[*slot].bytes, *slot)).collect();
 
     let mut must_wait = false;
+    let mut cause = Cause::NoSpace;
     loop {
         let excess = excess(&draft.nodes[node]);
         if excess == 0 {
-            return true;
+            return Ok(());
         }
 
         // The smallest partition that suffices, or else the largest. So none of them would fit back.
@@ -95,7 +102,15 @@ fn attempt(draft: &mut Draft<'_>, node: usize, useful: &[usize], concessions: Co
         by_size.remove(&(bytes, slot));
 
         let suits = |to| concessions.rack || !draft.loses_rack(slot, node, to);
-        let Ok(to) = successor::with_ample_room(draft, slot, node, concessions.undo, suits) else { continue };
+        let to = match successor::with_ample_room(draft, slot, node, REASON, concessions.undo, suits) {
+            Ok(to) => to,
+            Err(Cause::WouldExpose) => {
+                cause = Cause::WouldExpose;
+                continue;
+            }
+            Err(_) => continue,
+        };
+
         if draft.slots[slot].partition.is_reassigning() {
             must_wait = true;
         } else if limits::admits(draft, slot, to, REASON) {
@@ -106,8 +121,9 @@ fn attempt(draft: &mut Draft<'_>, node: usize, useful: &[usize], concessions: Co
         }
     }
 
-    if must_wait {
-        draft.mark_due(REASON);
+    if !must_wait {
+        return Err(cause);
     }
-    must_wait
+    draft.mark_due(REASON);
+    Ok(())
 }

@@ -8,14 +8,17 @@
 //! | `cluster`, `plan` | The input and the output |
 //! | `rounds` | Runs the stages, and decides when they wait |
 //! | `draft`, `traffic` | The replica lists as planned so far, each broker's load, and the copies in flight |
+//! | `safety` | The rule that every copy must pass |
 //! | `space`, `limits` | Whether a copy fits on a disk, and whether it may begin now |
 //! | `successor` | Chooses the broker for one more replica |
 //! | `repair`, `full_disks`, `racks`, `even` | The stages |
 //! | `obstacles` | Collects and explains what can't move |
+//! | `capacity` | Whether the disks could absorb a broker's loss |
 //! | `commands` | The plans of `topic reassign`, `broker drain` and `broker retire` |
 //! | `place` | The replicas of new partitions |
 //! | [`messages`] | What clients and the balancer exchange |
 
+mod capacity;
 mod cluster;
 mod commands;
 mod draft;
@@ -29,12 +32,14 @@ mod plan;
 mod racks;
 mod repair;
 mod rounds;
+mod safety;
 mod space;
 mod successor;
 #[cfg(test)]
 mod tests;
 mod traffic;
 
+pub use capacity::unabsorbed_brokers;
 pub use cluster::{Broker, BrokerState, Cluster, Disk, Partition, Presence, Replicas, RoomPerDisk, Topic};
 pub use commands::{check_retirement, drain_leaders, drain_replicas, spread_topic};
 pub use place::place;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use loggos_protocol::batch::Compression;
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::PrivateTag;
 use loggos_protocol::tiering::Tagged;
 use serde::{Deserialize, Serialize};
@@ -30,8 +30,14 @@ pub enum Request {
     BalanceOnce,
     /// Ends a [`Request::BalanceOnce`] early. The moves in flight complete.
     EndBalanceOnce,
-    /// Qualifies the reassignments in the same request. Without it they are pinned and not throttled.
-    Reassign { pin: Pin, throttle: Option<u64> },
+    /// Qualifies the reassignments in the same request. Without it, changes are pinned and not throttled.
+    Reassign {
+        pin: Pin,
+        throttle: Option<u64>,
+        /// Whether the user has named the replication factor, also if it stays as it is.
+        #[serde(default)]
+        sets_factor: bool,
+    },
 }
 
 /// Whether a reassignment counts as a user's placement by hand.
@@ -48,6 +54,13 @@ pub enum Pin {
 pub struct Query {
     /// Whether to include [`Status::plan`].
     pub with_plan: bool,
+    /// Whether to include [`Status::topics`].
+    pub with_topics: bool,
+}
+
+impl Query {
+    pub const WITH_PLAN: Self = Self { with_plan: true, with_topics: false };
+    pub const WITH_TOPICS: Self = Self { with_plan: false, with_topics: true };
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -73,6 +86,83 @@ pub struct Status {
     /// For how long a repair or a reassignment has been due without any progress; 0 if none is.
     pub stalled_ms: u64,
     pub plan: Option<WholePlan>,
+    pub unfit: Vec<Unfit>,
+    /// The brokers whose replicas the other disks could not all take, if that broker were lost.
+    pub unabsorbed: Vec<BrokerId>,
+    /// The topics that a command's plan can't treat as plain ones.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub topics: BTreeMap<TopicName, TopicTerms>,
+}
+
+/// What only brokers know of a topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TopicTerms {
+    pub grows_to: Option<usize>,
+    /// The brokers that must get no replica of it.
+    pub unfit: Vec<BrokerId>,
+    /// Whether Loggos, and no user, has given it `min.insync.replicas=2`.
+    pub has_implied_min_in_sync: bool,
+}
+
+/// A live broker that gets no replica of some topics. It prints as a sentence; see [`Unfit::remedy`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unfit {
+    pub broker: BrokerId,
+    pub lack: Lack,
+    /// One topic that needs what the broker lacks; `None` if all do.
+    pub example: Option<TopicName>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Lack {
+    Listener(String),
+    Tier,
+    Disk,
+    /// A copy to it has timed out.
+    Progress,
+}
+
+impl Unfit {
+    pub fn remedy(&self) -> String {
+        let broker = self.broker;
+        match &self.lack {
+            Lack::Listener(name) => format!("Start broker {broker} with a listener named {name}."),
+            Lack::Tier => format!("Start broker {broker} with the cluster's --tier."),
+            Lack::Disk => format!("Repair its disk and restart it, or run `loggos broker retire {broker}`."),
+            Lack::Progress => {
+                format!("See in its log why broker {broker} can't fetch from the others, and restart it.")
+            }
+        }
+    }
+}
+
+impl fmt::Display for Unfit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let broker = self.broker;
+        match &self.lack {
+            Lack::Listener(name) => {
+                write!(
+                    f,
+                    "Broker {broker} lacks the listener {name}, and gets no topic that is served on it"
+                )?;
+            }
+            Lack::Tier => {
+                write!(f, "Broker {broker} lacks the tier, so no tiered topic moves to it or from it")?
+            }
+            Lack::Disk => write!(f, "Broker {broker} reports no working disk, and gets no replica")?,
+            Lack::Progress => write!(
+                f,
+                "A copy to broker {broker} has timed out, so it gets replicas only as a last resort"
+            )?,
+        }
+
+        match &self.example {
+            Some(topic) => write!(f, ", such as {topic}."),
+            None => f.write_str("."),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -116,11 +206,11 @@ pub struct WholePlan {
 pub enum Wait {
     /// The broker runs a version without a balancer, or last ran one.
     Upgrade { broker: BrokerId },
-    /// A topic is tiered, and the broker was started without the shared store.
+    /// A topic is tiered, and the broker lacks the shared store. Only a broker of 0.4.0 waits for that.
     TierStore { broker: BrokerId },
     /// The set of brokers has changed less than `loggos.balance.delay.ms` ago.
     Delay { left_ms: u64 },
-    /// The broker has been absent for less than `loggos.balance.broker.timeout.ms`.
+    /// The broker has been absent, or its replicas stalled, for less than `loggos.balance.broker.timeout.ms`.
     Timeout { broker: BrokerId, left_ms: u64 },
 }
 
@@ -145,8 +235,8 @@ impl fmt::Display for Wait {
             ),
             Self::Timeout { broker, left_ms } => write!(
                 f,
-                "Broker {broker} is absent, and its replicas are rebuilt elsewhere in {} s. `loggos broker \
-                 retire {broker}` begins now.",
+                "Broker {broker} is absent or doesn't catch up, and its replicas are rebuilt elsewhere in {} s. \
+                 `loggos broker retire {broker}` begins now.",
                 left_ms.div_ceil(1000)
             ),
         }

@@ -56,9 +56,12 @@ impl Cause {
             Self::NoLeader => 1,
             Self::BrokersAway | Self::HalfAbsent => 2,
             Self::WouldUndo => 3,
-            Self::NoSpace => 4,
-            Self::Pinned => 5,
-            Self::TooFewBrokers => 6,
+            Self::WouldExpose => 4,
+            Self::RepairLimit => 5,
+            Self::NoSpace => 6,
+            Self::Pinned => 7,
+            Self::Unfit => 8,
+            Self::TooFewBrokers => 9,
         };
         if severity(other) < severity(self) { other } else { self }
     }
@@ -136,6 +139,18 @@ impl fmt::Display for Obstacle {
             }
             Cause::WouldUndo => {
                 "that would undo a recent move. It waits for a day, or for `loggos balance --execute`."
+            }
+            Cause::Unfit => {
+                "the brokers that could take a replica lack a listener, the tier or a working disk. `loggos \
+                 doctor` names what each lacks."
+            }
+            Cause::RepairLimit => {
+                "that would fill a disk past 80 %, and enough copies are left for writes. Add a broker, \
+                 enlarge a disk, or shorten a retention. `loggos balance --execute` fills disks to 95 %."
+            }
+            Cause::WouldExpose => {
+                "records or writes would then depend on a broker or a rack whose loss they survive now. \
+                 `loggos balance --execute` accepts that."
             }
         };
         self.write_subject(f)?;

@@ -114,6 +114,7 @@ pub struct Plan {
 pub struct Obstacle {
     /// What the moves would be for.
     pub reason: Reason,
+    #[serde(flatten, with = "cause_fields")]
     pub cause: Cause,
     /// How many partitions it affects.
     pub partitions: usize,
@@ -140,6 +141,41 @@ pub enum Cause {
     Pinned,
     /// The partitions that could move have just left the broker that would take them.
     WouldUndo,
+    /// The brokers that could take a replica lack a listener, the tier or a working disk.
+    Unfit,
+    /// An automatic repair would fill a disk past 80 %, and the partition has enough copies.
+    RepairLimit,
+    /// The partition would no longer survive some loss of a broker or a rack.
+    WouldExpose,
+}
+
+/// The tools of 0.4.0 reject a status with a cause that they don't know. So `cause` is the nearest that they
+/// do, and `detail` the exact one.
+mod cause_fields {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::Cause;
+
+    #[derive(Serialize, Deserialize)]
+    struct Fields {
+        cause: Cause,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        detail: Option<Cause>,
+    }
+
+    pub fn serialize<S: Serializer>(exact: &Cause, serializer: S) -> Result<S::Ok, S::Error> {
+        let cause = match exact {
+            Cause::Unfit | Cause::WouldExpose => Cause::TooFewBrokers,
+            Cause::RepairLimit => Cause::NoSpace,
+            known => *known,
+        };
+        Fields { cause, detail: (cause != *exact).then_some(*exact) }.serialize(serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Cause, D::Error> {
+        let Fields { cause, detail } = Fields::deserialize(deserializer)?;
+        Ok(detail.unwrap_or(cause))
+    }
 }
 
 /// What a broker holds.

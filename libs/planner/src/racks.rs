@@ -33,7 +33,7 @@ fn gain_rack(draft: &mut Draft<'_>, slot: usize) -> bool {
 
     // Only a disk with ample room gets the replica. Otherwise it would move back to relieve that disk.
     let gains_rack = |to| !draft.has_rack_mate(slot, to, None);
-    let chosen = successor::with_ample_room(draft, slot, from, false, gains_rack);
+    let chosen = successor::with_ample_room(draft, slot, from, REASON, false, gains_rack);
     match (chosen, draft.hindrance(slot, REASON)) {
         // Every rack has a replica already.
         (Err(Cause::TooFewBrokers), _) => {}

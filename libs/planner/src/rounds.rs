@@ -23,7 +23,7 @@ pub fn next_moves(cluster: &Cluster, scope: Scope) -> Plan {
 /// All moves that repeated rounds would make after those in flight, one for each partition, and the load
 /// after them.
 pub fn whole_plan(cluster: &Cluster, scope: Scope) -> (Plan, BTreeMap<BrokerId, Load>) {
-    let mut future = cluster.clone();
+    let mut future = Cluster { is_requested: true, is_request_old: false, ..cluster.clone() };
     // A request to balance begins without the memory of earlier moves.
     for partition in future.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
         partition.left.clear();
@@ -79,11 +79,11 @@ fn round(cluster: &Cluster, scope: Scope, mode: Mode) -> (Vec<Change>, Vec<Obsta
 
     repair::withdraw_from_gone_targets(&mut draft);
     if scope >= Scope::Repair {
-        repair::vacate(&mut draft, Reason::LostReplica, repair::is_lost);
+        repair::vacate(&mut draft, Reason::LostReplica, |slot, node| slot.has_lost(node));
     }
     repair::grow(&mut draft);
-    repair::vacate(&mut draft, Reason::Retirement, |node| {
-        let is_vacated_as_lost = scope >= Scope::Repair && repair::is_lost(node);
+    repair::vacate(&mut draft, Reason::Retirement, |slot, node| {
+        let is_vacated_as_lost = scope >= Scope::Repair && slot.has_lost(node);
         repair::is_retiring(node) && !is_vacated_as_lost
     });
     if scope >= Scope::Repair {
@@ -171,7 +171,7 @@ pub(crate) fn moves(cluster: &Cluster, changes: Vec<Change>, from: fn(&Partition
 /// Changes `cluster` to its state after `changes`, which are in the order of their partitions, and after the
 /// reassignments in progress.
 pub(crate) fn complete(cluster: &mut Cluster, changes: Vec<Change>) {
-    let Cluster { brokers, topics } = cluster;
+    let Cluster { brokers, topics, .. } = cluster;
     let mut changes = changes.into_iter().peekable();
     for (slot, partition) in topics.iter_mut().flat_map(|topic| &mut topic.partitions).enumerate() {
         let target = match changes.next_if(|change| change.slot == slot) {
@@ -180,7 +180,7 @@ pub(crate) fn complete(cluster: &mut Cluster, changes: Vec<Change>) {
             None => continue,
         };
 
-        let bytes = partition.bytes.unwrap_or(0);
+        let bytes = partition.disk_bytes();
         let origin = partition.origin();
         for id in origin.iter().filter(|id| !target.contains(id)) {
             partition.left.push(*id);
@@ -196,9 +196,11 @@ pub(crate) fn complete(cluster: &mut Cluster, changes: Vec<Change>) {
 
         if partition.leader.is_some() {
             let is_live = |id: &BrokerId| brokers.get(id).is_some_and(|it| it.presence == Presence::Live);
-            partition.isr = target.iter().copied().filter(is_live).collect();
+            let is_in_sync = |id: &BrokerId| is_live(id) && !partition.stalled.contains(id);
+            partition.isr = target.iter().copied().filter(is_in_sync).collect();
             partition.leader = partition.isr.first().copied();
         }
+        partition.stalled.retain(|id| target.contains(id));
         partition.replicas = target;
         partition.adding.clear();
         partition.removing.clear();

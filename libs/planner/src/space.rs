@@ -5,13 +5,15 @@ use crate::draft::{Draft, Mode, Node};
 use crate::plan::Cause;
 
 pub const GIB: u64 = 1 << 30;
-/// A disk above this is relieved.
+/// A disk above this is relieved, and an automatic repair stops here while a partition has enough copies.
 const FULL_PERCENT: u64 = 80;
 /// Only a repair fills a disk past this. The gap to [`FULL_PERCENT`] keeps a replica from moving back to the
 /// disk that it has relieved.
 const AMPLE_PERCENT: u64 = 75;
 /// The most that a repair leaves free.
 const RESERVE_PERCENT: u64 = 5;
+/// Logs below this part of a disk don't matter to it.
+const NEGLIGIBLE_PERCENT: u64 = 1;
 
 /// What a copy would leave of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +44,7 @@ impl Disk {
 
     /// Whether logs of this size are so small that only other files can have filled the disk.
     pub(crate) fn is_negligible(self, log_bytes: u64) -> bool {
-        log_bytes < self.percent(1)
+        log_bytes < self.percent(NEGLIGIBLE_PERCENT)
     }
 
     /// The bytes that must go for the disk not to count as full.
@@ -94,11 +96,24 @@ fn are_all_full_of_other_files(draft: &Draft<'_>, bytes: u64) -> bool {
     })
 }
 
-fn room_on(node: &Node, disk: Disk, bytes: u64) -> Option<Room> {
+/// The bytes that fit on `node` without making its disk one that must be relieved; `None` without a report.
+pub fn room_for_repairs(node: &Node) -> Option<u64> {
+    let disk = node.disk?;
+    let below_mark = disk.percent(FULL_PERCENT).saturating_sub(used_after_copies(node, disk));
+
+    // Negligible logs are not what fills a disk.
+    let while_negligible = disk.percent(NEGLIGIBLE_PERCENT).saturating_sub(node.load.bytes);
+    Some(below_mark.max(while_negligible))
+}
+
+fn used_after_copies(node: &Node, disk: Disk) -> u64 {
     // A late report may lack the replicas that have just arrived. Those that are leaving still take their
     // space, for as long as their moves last.
-    let used_now = disk.used_bytes().max(node.held.bytes);
-    let used = used_now.saturating_add(node.incoming_bytes).saturating_add(bytes);
+    disk.used_bytes().max(node.held.bytes).saturating_add(node.incoming_bytes)
+}
+
+fn room_on(node: &Node, disk: Disk, bytes: u64) -> Option<Room> {
+    let used = used_after_copies(node, disk).saturating_add(bytes);
 
     // Negligible logs are never moved to relieve a disk, so they need no margin.
     let log_bytes = node.load.bytes.saturating_add(bytes);

@@ -2,7 +2,8 @@
 
 use crate::cluster::{BrokerState, Presence};
 use crate::draft::{Draft, Mode};
-use crate::plan::Cause;
+use crate::plan::{Cause, Reason};
+use crate::safety;
 use crate::space::{self, Room};
 
 /// How well a broker suits a replica. The least is best, and earlier fields weigh more.
@@ -10,6 +11,7 @@ use crate::space::{self, Room};
 struct Rank {
     /// Keeping the replica there would defeat the reassignment in progress.
     is_being_removed: bool,
+    has_failed_copy: bool,
     is_not_active: bool,
     exceeds_quota: bool,
     room: Room,
@@ -21,15 +23,21 @@ struct Rank {
 }
 
 /// The best broker for a replica that the partition must get, in place of the one on `replaced` if any. As a
-/// last resort that is a drained broker, or one with little room.
-pub fn for_repair(draft: &Draft<'_>, slot: usize, replaced: Option<usize>) -> Result<usize, Cause> {
-    best(draft, slot, replaced, |node| {
-        let node = &draft.nodes[node];
+/// last resort that is one with little room, or a drained one for a replica that is lost or must leave.
+pub fn for_repair(
+    draft: &Draft<'_>,
+    slot: usize,
+    replaced: Option<usize>,
+    reason: Reason,
+) -> Result<usize, Cause> {
+    best(draft, slot, replaced, |to| {
+        let node = &draft.nodes[to];
         match (node.presence, node.state) {
             (Presence::Lost, _) | (_, BrokerState::Retiring) => Err(Cause::TooFewBrokers),
+            (_, BrokerState::Drained) if reason == Reason::Growth => Err(Cause::TooFewBrokers),
             (Presence::Absent, _) => Err(Cause::BrokersAway),
             (_, BrokerState::Maintenance) if draft.mode != Mode::Command => Err(Cause::BrokersAway),
-            _ => Ok(()),
+            _ => safety::check_copy(draft, slot, replaced, to, reason),
         }
     })
 }
@@ -40,6 +48,7 @@ pub fn with_ample_room(
     draft: &Draft<'_>,
     slot: usize,
     replaced: usize,
+    reason: Reason,
     may_undo: bool,
     suits: impl Fn(usize) -> bool,
 ) -> Result<usize, Cause> {
@@ -47,7 +56,7 @@ pub fn with_ample_room(
         if !draft.is_available(node) || !suits(node) {
             return Err(Cause::TooFewBrokers);
         }
-        space::check_ample(draft, node, draft.slots[slot].bytes)?;
+        safety::check_copy(draft, slot, Some(replaced), node, reason)?;
 
         if !may_undo && draft.would_undo(slot, node) { Err(Cause::WouldUndo) } else { Ok(()) }
     })
@@ -60,9 +69,14 @@ fn best(
     replaced: Option<usize>,
     check: impl Fn(usize) -> Result<(), Cause>,
 ) -> Result<usize, Cause> {
+    let known = &draft.slots[slot];
+    let is_candidate = |node: &usize| {
+        !known.target.contains(node) && !known.partition.stalled.contains(&draft.nodes[*node].id)
+    };
+
     let mut best: Option<(Rank, usize)> = None;
     let mut cause = Cause::TooFewBrokers;
-    for node in (0..draft.nodes.len()).filter(|node| !draft.slots[slot].target.contains(node)) {
+    for node in (0..draft.nodes.len()).filter(is_candidate) {
         match check(node).and_then(|()| rank(draft, slot, replaced, node)) {
             Ok(rank) if best.as_ref().is_none_or(|(least, _)| rank < *least) => best = Some((rank, node)),
             Ok(_) => {}
@@ -80,6 +94,7 @@ fn rank(draft: &Draft<'_>, slot: usize, replaced: Option<usize>, node: usize) ->
 
     Ok(Rank {
         is_being_removed,
+        has_failed_copy: broker.has_failed_copy,
         is_not_active: broker.state != BrokerState::Active,
         exceeds_quota: !space::is_within_quota(broker, known.bytes),
         room,

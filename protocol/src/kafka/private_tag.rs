@@ -37,4 +37,6 @@ pub enum PrivateTag {
     Balance = 10_072,
     /// DescribeLogDirs: the records that a broker has set aside. AlterReplicaLogDirs: drops them.
     Strays = 10_086,
+    /// DescribeQuorum: a coordination server's zone, in UTF-8.
+    Zone = 10_096,
 }

@@ -58,6 +58,11 @@ impl Endpoints {
         self.listeners.iter().find(|listener| listener.protocol == "PLAINTEXT").or(self.listeners.first())
     }
 
+    /// The listeners that clients may use.
+    pub fn for_clients(&self) -> impl Iterator<Item = &Endpoint> {
+        self.listeners.iter().filter(|listener| listener.name != REPLICATION)
+    }
+
     /// The listener that other brokers connect to.
     pub fn for_brokers(&self) -> Option<&Endpoint> {
         self.named(self.inter_broker.as_deref().unwrap_or(REPLICATION)).or_else(|| self.primary())

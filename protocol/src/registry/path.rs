@@ -7,6 +7,7 @@
 //! /brokers/topics/<topic>/partitions/<p>/state                leader, epoch, replicas in sync
 //! /brokers/seqid                                              its version gives broker ids
 //! /brokers/lives/<id>                                         its version counts a broker's registrations (ours)
+//! /brokers/topic_defaults                                     the defaults on which all brokers last agreed (ours)
 //! /brokers/servers/<id>                                       the name of the server that it runs in (ours)
 //! /controller, /controller_epoch                  ephemeral, persistent
 //! /cluster/id

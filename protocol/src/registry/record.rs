@@ -73,6 +73,9 @@ pub struct BrokerRecord {
     /// Ours, as [`Endpoints::token_digest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     token_digest: Option<String>,
+    /// Stored only with the broker's incarnation, as [`LifeRecord::topic_defaults`].
+    #[serde(skip)]
+    topic_defaults: BTreeMap<String, String>,
 }
 
 /// A Kafka broker without a plaintext listener registers the host `null` and the port -1.
@@ -102,12 +105,19 @@ impl BrokerRecord {
             lives: Vec::new(),
             inter_broker_listener: None,
             token_digest: None,
+            topic_defaults: BTreeMap::new(),
         }
     }
 
     /// Sets the incarnations whose data the broker's data directory holds completely.
     pub fn with_lives(mut self, lives: &[String]) -> Self {
         self.lives = lives.to_vec();
+        self
+    }
+
+    /// Sets the topic defaults that the broker was started with.
+    pub fn with_topic_defaults(mut self, topic_defaults: BTreeMap<String, String>) -> Self {
+        self.topic_defaults = topic_defaults;
         self
     }
 
@@ -195,18 +205,27 @@ pub struct LifeRecord {
     pub life: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     features: Vec<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    topic_defaults: BTreeMap<String, String>,
 }
 
 impl LifeRecord {
     /// The record of the incarnation with that name.
     pub const fn new(life: String) -> Self {
-        Self { version: 1, life, features: Vec::new() }
+        Self { version: 1, life, features: Vec::new(), topic_defaults: BTreeMap::new() }
     }
 
-    /// Copies the features of a registration, so that they are known while the broker is down.
+    /// Copies the features and the topic defaults of a registration, so that they are known while the broker
+    /// is down.
     #[must_use]
     pub fn with_features_of(self, broker: &BrokerRecord) -> Self {
-        Self { features: broker.features().map(str::to_owned).collect(), ..self }
+        let features = broker.features().map(str::to_owned).collect();
+        Self { features, topic_defaults: broker.topic_defaults.clone(), ..self }
+    }
+
+    /// The topic defaults that it was started with, by topic config; none if its version didn't record them.
+    pub const fn topic_defaults(&self) -> &BTreeMap<String, String> {
+        &self.topic_defaults
     }
 
     /// The names of the features that it supported; none if its version didn't record them.
@@ -282,6 +301,9 @@ pub struct PartitionState {
     /// The eligible leader replicas (ours).
     #[serde(default, skip_serializing_if = "Elr::is_empty")]
     pub elr: Elr,
+    /// The replica in sync to which the leader is to hand the partition over (ours).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<BrokerId>,
 }
 
 /// The eligible leader replicas (KIP-966): outside the ISR, but with every committed record, because the high
@@ -346,12 +368,19 @@ impl PartitionState {
             isr,
             awaited: BTreeMap::new(),
             elr: Elr::NONE,
+            successor: None,
         }
     }
 
     /// Sets the eligible leader replicas.
     pub fn with_elr(mut self, elr: Elr) -> Self {
         self.elr = elr;
+        self
+    }
+
+    /// Sets the replica to which the leader is to hand the partition over.
+    pub fn with_successor(mut self, successor: Option<BrokerId>) -> Self {
+        self.successor = successor;
         self
     }
 

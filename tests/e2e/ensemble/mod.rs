@@ -26,3 +26,4 @@ mod spares;
 mod third_party_clients;
 mod unusable_members;
 mod witness;
+mod zones;

@@ -14,6 +14,7 @@ mod elections;
 mod eligible_replicas;
 #[cfg(feature = "librdkafka-tests")]
 mod full_start;
+mod handover;
 #[cfg(feature = "librdkafka-tests")]
 mod in_sync_replicas;
 #[cfg(feature = "librdkafka-tests")]
@@ -34,6 +35,7 @@ mod sick_disks;
 mod silent_broker;
 #[cfg(feature = "librdkafka-tests")]
 mod stale_fetch;
+mod topic_defaults;
 #[cfg(feature = "librdkafka-tests")]
 mod topic_deletion;
 mod upgraded_configs;

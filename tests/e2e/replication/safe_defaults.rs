@@ -128,3 +128,39 @@ fn a_topic_created_before_the_other_brokers_start_gets_their_replicas() {
     let _late = Server::start(&[&["--coordinator", &coordinator, "--broker-id", "12"], &STEADY[..]].concat());
     eventually("it has grown", || shape(&early, "t") == (3, vec![MIN_TWO]));
 }
+
+#[test]
+fn a_default_topic_follows_a_second_broker_in_and_out() {
+    let first = Server::start(&[&["--broker-id", "1"], &STEADY[..]].concat());
+    tool(&first, "topic create early");
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    let _second = brokers(&coordinator, 1, &STEADY);
+    wait_for_brokers(&first, 2);
+    tool(&first, "topic create late");
+    assert_eq!(shape(&first, "late"), (2, vec![GROWS]));
+    eventually("it has grown", || in_sync_at(&first, "early") == Some(2));
+
+    tool(&first, "topic create lowered");
+    tool(&first, "topic reassign lowered --replication-factor 1");
+    eventually("it grows no more", || shape(&first, "lowered") == (1, vec![]));
+
+    tool(&first, "broker drain 11 --replicas");
+    for topic in ["early", "late"] {
+        eventually("it has shrunk", || shape(&first, topic) == (1, vec![GROWS]));
+    }
+}
+
+#[test]
+fn a_factor_below_three_removes_only_an_implied_min_insync_replicas() {
+    let cluster = Cluster::combined(&STEADY);
+    let first = cluster.first.as_ref().expect("a combined server");
+    wait_for_brokers(first, 3);
+    tool(first, "topic create implied");
+    tool(first, &format!("topic create chosen --config {MIN_TWO}"));
+
+    for (topic, kept) in [("implied", vec![]), ("chosen", vec![MIN_TWO])] {
+        let said = tool(first, &format!("topic reassign {topic} --replication-factor 2"));
+        assert_eq!(said.contains(MIN_TWO), kept.is_empty(), "{said}");
+        eventually("it has two replicas", || shape(first, topic) == (2, kept.clone()));
+    }
+}

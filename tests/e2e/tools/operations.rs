@@ -140,7 +140,17 @@ fn a_lost_broker_hides_only_what_it_alone_had() {
     let ensemble = first.addresses().coordinator.expect("it has one").to_string();
     let mut second = Server::start(&["--coordinator", &ensemble]);
     let here = first.bootstrap();
-    loggos_ok(&["topic", "create", "pay", "--partitions", "4", "--bootstrap", &here]);
+    loggos_ok(&[
+        "topic",
+        "create",
+        "pay",
+        "--partitions",
+        "4",
+        "--replication-factor",
+        "1",
+        "--bootstrap",
+        &here,
+    ]);
     for partition in ["0", "1", "2", "3"] {
         let mut producer = Command::new(binary())
             .args(["produce", "pay", "--partition", partition, "--bootstrap", &here])

@@ -108,9 +108,11 @@ impl<'a> Balancer<'a> {
         moves: &Moves,
         pin: Pin,
         throttle: Option<u64>,
+        sets_factor: bool,
     ) -> Result<(), ClientError> {
-        let response =
-            self.send("moving partitions", Request::Reassign { pin, throttle }, by_topic(moves)).await?;
+        let response = self
+            .send("moving partitions", Request::Reassign { pin, throttle, sets_factor }, by_topic(moves))
+            .await?;
 
         for topic in &response.responses {
             for result in &topic.partitions {

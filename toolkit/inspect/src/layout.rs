@@ -24,7 +24,7 @@ pub struct Layout {
 impl Layout {
     #[boxed]
     pub async fn read(admin: &Admin) -> Result<Self, ClientError> {
-        let status = Balancer::any(admin.cluster()).status(Query::default()).await?;
+        let status = Balancer::any(admin.cluster()).status(Query::WITH_TOPICS).await?;
 
         // Metadata lists a moving partition's old and new replicas together, and a plan that took those for
         // its replicas would keep both. A reassignment may begin or end while the metadata is read.
@@ -33,9 +33,16 @@ impl Layout {
         let after = admin.reassignments().await?;
 
         let nodes = admin.describe_cluster().await?.brokers;
-        let topics = planner_topics(&topics, &before, &after);
+        let mut topics = planner_topics(&topics, &before, &after);
+        for topic in &mut topics {
+            if let Some(terms) = status.as_ref().and_then(|status| status.topics.get(&topic.name)) {
+                topic.grows_to = terms.grows_to;
+                topic.unfit = Replicas::from_slice(&terms.unfit);
+            }
+        }
+
         let brokers = planner_brokers(&nodes, &topics, status.as_ref());
-        Ok(Self { cluster: Cluster { brokers, topics }, status })
+        Ok(Self { cluster: Cluster { brokers, topics, ..Cluster::default() }, status })
     }
 
     pub fn partitions(&self) -> impl Iterator<Item = (TopicPartition, &Partition)> {
@@ -71,7 +78,7 @@ fn planner_topics(
             let ended = before.get(&id).filter(|reassignment| reassignment.replicas == known.replicas);
             partitions.push(planner_partition(*number, known, after.get(&id).or(ended)));
         }
-        converted.push(Topic { name: name.clone(), grows_to: None, partitions });
+        converted.push(Topic::new(name.clone(), partitions));
     }
     converted
 }

@@ -23,13 +23,13 @@ impl Inspector {
     #[boxed]
     pub async fn overview(&self) -> Overview {
         let problems = TierQuery::default();
-        let (brokers, groups, min_isr, moving, tiering, voters) = tokio::join!(
+        let (brokers, groups, min_isr, moving, tiering, ensemble) = tokio::join!(
             self.brokers(),
             self.groups(Scope::All),
             self.min_isr(),
             self.reassignments_in_progress(),
             self.tiering(&problems),
-            self.voters()
+            self.quorum()
         );
 
         let responding = self.responsive.keys().copied().collect();
@@ -46,7 +46,7 @@ impl Inspector {
         findings.extend(brokers.iter().filter_map(|broker| health::broker_finding(broker, self.now)));
         findings.extend(brokers.iter().flat_map(|broker| strays::findings(broker, self.now)));
         findings.extend(health::replication_findings(&self.metadata, &min_isr, &moving));
-        findings.extend(voters.as_deref().and_then(quorum::voter_finding));
+        findings.extend(ensemble.iter().flat_map(quorum::Quorum::findings));
         findings.extend(tiering.findings(self.now));
         findings
             .extend(refused::findings(self.extra.values().flat_map(|one| &one.refused_clients), self.now));
@@ -75,7 +75,7 @@ impl Inspector {
                 .sum(),
             lagging: groups.into_iter().filter(|group| group.lag > Some(0)).take(LAGGING_MAX).collect(),
             brokers,
-            voters,
+            voters: ensemble.map(|ensemble| ensemble.voters),
         }
     }
 

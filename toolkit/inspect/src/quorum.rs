@@ -1,20 +1,22 @@
-//! Collects the voters of the ensemble, by DescribeQuorum.
+//! Collects the voters and spares of the ensemble, by DescribeQuorum.
 
 use std::time::Duration;
 
 use loggos_protocol::internal::METADATA_TOPIC;
+use loggos_protocol::kafka::PrivateTag;
 use loggos_protocol::kafka::messages::DescribeQuorumRequest;
 use loggos_protocol::kafka::messages::describe_quorum_request::{PartitionData, TopicData};
+use loggos_protocol::kafka::messages::describe_quorum_response::ReplicaState;
 
 use crate::inspector::{Inspector, wire_text};
-use crate::model::quorum::Voter;
+use crate::model::quorum::{Quorum, Voter};
 
 /// Longer than the broker waits for a coordination server that does not respond.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Inspector {
-    /// The voters; `None` without a leader, or if the cluster doesn't describe them to this user.
-    pub(super) async fn voters(&self) -> Option<Vec<Voter>> {
+    /// The ensemble's servers; `None` without a leader, or if the cluster doesn't describe them to this user.
+    pub(super) async fn quorum(&self) -> Option<Quorum> {
         // A broker without a quorum would respond only at its timeout.
         let cut_off = self.cut_off();
         let broker = self.responsive.keys().find(|id| !cut_off.contains(id))?;
@@ -33,11 +35,18 @@ impl Inspector {
         let age = |timestamp: i64| {
             (timestamp >= 0).then(|| leader.last_caught_up_timestamp.saturating_sub(timestamp))
         };
-        let voters = quorum.current_voters.iter().map(|voter| Voter {
-            server: voter.replica_id.0,
-            silent_ms: age(voter.last_fetch_timestamp),
-            behind_ms: age(voter.last_caught_up_timestamp),
-        });
-        Some(voters.collect())
+        let server = |state: &ReplicaState| {
+            let zone = state.unknown_tagged_fields.get(&(PrivateTag::Zone as i32));
+            Voter {
+                server: state.replica_id.0,
+                zone: zone.map(|zone| String::from_utf8_lossy(zone).into_owned()),
+                silent_ms: age(state.last_fetch_timestamp),
+                behind_ms: age(state.last_caught_up_timestamp),
+            }
+        };
+        Some(Quorum {
+            voters: quorum.current_voters.iter().map(server).collect(),
+            spares: quorum.observers.iter().map(server).collect(),
+        })
     }
 }

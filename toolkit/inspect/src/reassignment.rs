@@ -24,6 +24,8 @@ use crate::inspector::Inspector;
 use crate::layout::Layout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// With fewer replicas, brokers imply no `min.insync.replicas`.
+const DEFAULT_REPLICAS: usize = 3;
 
 /// A topic's current and target replicas.
 pub struct ReassignPlan {
@@ -33,8 +35,11 @@ pub struct ReassignPlan {
     pub moves: Moves,
     /// The partitions that are being reassigned already.
     pub moving: BTreeSet<TopicPartition>,
+    /// What the brokers change in the topic's configs, as a sentence.
+    pub config_change: Option<&'static str>,
     pin: Pin,
     throttle: Option<u64>,
+    sets_factor: bool,
     has_balancer: bool,
 }
 
@@ -53,7 +58,13 @@ impl ReassignPlan {
         let layout = Layout::read(admin).await?;
 
         let brokers: BTreeSet<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
-        if let Some(dead) = brokers.iter().find(|broker| !layout.is_live(**broker)) {
+        // A stopped broker may keep its replicas.
+        let has_replica = |broker: &BrokerId| {
+            layout
+                .partitions()
+                .any(|(id, partition)| id.topic == *name && partition.replicas.contains(broker))
+        };
+        if let Some(dead) = brokers.iter().find(|broker| !layout.is_live(**broker) && !has_replica(broker)) {
             return Err(Failure::Usage(format!("--brokers: broker {dead} is not there")));
         }
         if throttle.is_some() && !layout.is_upgraded() {
@@ -79,7 +90,24 @@ impl ReassignPlan {
         let mut moves = targets(planned);
         moves.retain(|id, replicas| current.get(id) != Some(replicas));
         let pin = if brokers.is_empty() { Pin::Release } else { Pin::Set };
-        Ok(Self { current, moves, moving, pin, throttle, has_balancer: layout.status.is_some() })
+
+        let is_lowered = factor.is_some_and(|factor| factor < DEFAULT_REPLICAS);
+        let terms = layout.status.as_ref().and_then(|status| status.topics.get(name));
+        let config_change = (is_lowered && terms.is_some_and(|terms| terms.has_implied_min_in_sync))
+            .then_some(
+                "the implied min.insync.replicas=2 is removed, so acks=all can succeed with a single copy",
+            );
+
+        Ok(Self {
+            current,
+            moves,
+            moving,
+            config_change,
+            pin,
+            throttle,
+            sets_factor: factor.is_some(),
+            has_balancer: layout.status.is_some(),
+        })
     }
 
     /// Starts the reassignments, without waiting for them.
@@ -92,7 +120,7 @@ impl ReassignPlan {
         // The pin and the throttle apply only to the partitions that the request names.
         let mut all = self.current.clone();
         all.extend(self.moves.clone());
-        Ok(Balancer::any(admin.cluster()).reassign(&all, self.pin, self.throttle).await?)
+        Ok(Balancer::any(admin.cluster()).reassign(&all, self.pin, self.throttle, self.sets_factor).await?)
     }
 
     /// Executes the plan, and waits for it and for the topic's earlier reassignments.
@@ -272,7 +300,7 @@ impl DrainPlan {
         if !self.has_balancer || self.moves.is_empty() {
             return start_untagged(admin, &self.moves).await;
         }
-        Ok(Balancer::any(admin.cluster()).reassign(&self.moves, Pin::Keep, None).await?)
+        Ok(Balancer::any(admin.cluster()).reassign(&self.moves, Pin::Keep, None, false).await?)
     }
 
     /// Executes the plan, and waits until it has completed.

@@ -87,7 +87,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
 async fn plan(options: &Options) -> Result<(), Failure> {
     let cluster = options.bootstrap.cluster().await?;
     let balancer = Balancer::of_controller(&cluster).await?;
-    let before = balancer.require_status(Query { with_plan: true }).await?;
+    let before = balancer.require_status(Query::WITH_PLAN).await?;
     let plan = before.plan.clone().unwrap_or_default();
 
     if !options.json {
@@ -102,8 +102,7 @@ async fn plan(options: &Options) -> Result<(), Failure> {
     let last = follower.until(|status| Ok(!status.is_requested)).await?;
 
     // Only a plan shows what is left, because the mode may hide it from a plain status.
-    let mut after =
-        Balancer::of_controller(&cluster).await?.require_status(Query { with_plan: true }).await?;
+    let mut after = Balancer::of_controller(&cluster).await?.require_status(Query::WITH_PLAN).await?;
     let left = after.plan.replace(plan).unwrap_or_default();
     let mut problems = blocking(&left.obstacles);
     if left.move_count > 0 {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::http::CANNOT_STOP_YET;
 use loggos_runtime::{host_address, terminal};
 use loggos_trust::listen_address;
 use tokio::net::TcpStream;
@@ -31,6 +32,11 @@ pub struct Options {
     #[arg(long, conflicts_with_all = ["live", "in_sync"])]
     can_stop: bool,
 
+    /// With --can-stop, accept what waiting can't mend: the outage of partitions that have no replica to
+    /// spare, and of a coordinator with one or two voters
+    #[arg(long, requires = "can_stop", conflicts_with_all = ["live", "in_sync"])]
+    accept_outage: bool,
+
     /// How long to wait for the response, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 2000)]
     timeout_ms: u64,
@@ -45,6 +51,8 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         let path = match options {
             Options { live: true, .. } => "/healthz",
             Options { in_sync: true, .. } => "/readyz/in-sync",
+            // An older server ignores the parameter, and so accepts nothing.
+            Options { accept_outage: true, .. } => "/readyz/can-stop?accept-outage=true",
             Options { can_stop: true, .. } => "/readyz/can-stop",
             _ => "/readyz",
         };
@@ -63,6 +71,12 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         return Err(Failure::Failed(
             "this server's version has no --can-stop; check --in-sync on all the others".to_owned(),
         ));
+    }
+    if options.accept_outage && response.status == 503 && !response.body.starts_with(CANNOT_STOP_YET) {
+        return Err(Failure::Failed(format!(
+            "{}; this server's version ignores --accept-outage, so judge these reasons yourself",
+            response.body.trim_end()
+        )));
     }
     if response.status != 200 {
         return Err(Failure::Failed(response.body.trim_end().to_owned()));

@@ -85,5 +85,8 @@ fn print(plan: &ReassignPlan) -> Result<(), Failure> {
     if !plan.moving.is_empty() {
         writeln!(out, "{} partitions are moving already", plan.moving.len())?;
     }
+    if let Some(change) = plan.config_change {
+        writeln!(out, "{change}")?;
+    }
     Ok(out.flush()?)
 }

@@ -63,7 +63,7 @@ pub struct Create {
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
 
-    /// The number of replicas; by default default.replication.factor, or 3 in a cluster of three or more
+    /// The number of replicas; by default default.replication.factor, or one per broker, up to 3
     #[arg(long, short = 'r', alias = "replicas", value_name = "R", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
 

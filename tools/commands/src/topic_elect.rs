@@ -5,7 +5,7 @@ use std::io::Write;
 
 use clap::Args;
 use loggos_client::ErrorCode;
-use loggos_client::admin::{Admin, Election};
+use loggos_client::admin::{Admin, Election, Reassignment};
 use loggos_client::error::explain;
 use loggos_client::metadata::{Metadata, PartitionMetadata};
 use loggos_inspect::model::humanize::count;
@@ -76,7 +76,11 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
         admin.describe_topic(name).await?;
     }
     let metadata = admin.cluster().refresh_all().await?;
-    let mut candidates = options.candidates(&metadata)?;
+
+    // The reassignments only refine the preview, so a user who may not list them still gets one.
+    let moving =
+        if options.unclean { admin.reassignments().await.unwrap_or_default() } else { BTreeMap::new() };
+    let mut candidates = options.candidates(&metadata, &moving)?;
 
     let is_dry_run = options.dry_run || (options.unclean && !options.execute);
     if !is_dry_run && !candidates.is_empty() {
@@ -98,7 +102,11 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
 }
 
 impl Options {
-    fn candidates(&self, metadata: &Metadata) -> Result<Vec<Candidate>, Failure> {
+    fn candidates(
+        &self,
+        metadata: &Metadata,
+        moving: &BTreeMap<TopicPartition, Reassignment>,
+    ) -> Result<Vec<Candidate>, Failure> {
         let mut candidates = Vec::new();
         for (name, topic) in &metadata.topics {
             if !self.topics.is_empty() && !self.topics.contains(name) {
@@ -112,11 +120,15 @@ impl Options {
                 let is_chosen = self.partition.is_empty() || self.partition.contains(id);
                 if is_chosen && self.needs_election(partition) {
                     let may_lead = |broker: &BrokerId| !self.unclean || metadata.brokers.contains_key(broker);
+                    // As in the broker's election, a copy that is being made comes last.
+                    let reassignment = moving.get(&TopicPartition::new(name.clone(), *id));
+                    let is_added =
+                        |broker: &BrokerId| reassignment.is_some_and(|one| one.adding.contains(broker));
                     candidates.push(Candidate {
                         topic: name.clone(),
                         partition: *id,
                         leader: partition.leader,
-                        candidate: partition.replicas.iter().copied().find(may_lead),
+                        candidate: partition.replicas.iter().copied().filter(may_lead).min_by_key(is_added),
                         elected: false,
                         error: None,
                     });

@@ -28,8 +28,7 @@ configs! {
         connections_max_idle: Duration = ("connections.max.idle.ms", Long(ANY), "600000");
         /// The log directories that get no new replicas while another works; `*` means all.
         cordoned_log_dirs: Vec<String> = ("cordoned.log.dirs", List(&[]), "");
-        /// Default number of replicas of a new topic. If not set, it is 3 in a cluster of three or more
-        /// brokers.
+        /// Default number of replicas of a new topic. If not set, it is the number of brokers, up to 3.
         default_replication_factor: i32 = ("default.replication.factor", Int(at_least(1)), "1");
         /// Whether topics can be deleted.
         delete_topic_enable: bool = ("delete.topic.enable", Boolean, "true");
@@ -89,7 +88,7 @@ configs! {
             ("log.retention.check.interval.ms", Long(at_least(1)), "300000");
         /// The audit log: auto is on while ACLs are enforced; all adds allowed requests.
         loggos_audit: AuditLevel = ("loggos.audit", OneOf(AuditLevel::NAMES), "auto").read_only();
-        /// How long a broker may be absent before its replicas are rebuilt on others.
+        /// How long a replica may be out of sync without advancing before it is rebuilt on another broker.
         loggos_balance_broker_timeout: Duration =
             ("loggos.balance.broker.timeout.ms", Long(at_least(1000)), "1800000");
         /// How long the set of live brokers must be unchanged before replicas and leaders are evened out.

@@ -82,7 +82,7 @@ configs! {
         /// What consumers see and producers wait for: flushed records, or appended ones as in Kafka.
         loggos_expose: Expose = ("loggos.expose", OneOf(Expose::NAMES), "flushed") broker("loggos.expose");
         /// Set on a topic that took the default replication factor with fewer than three brokers. It gets
-        /// three replicas when three are live.
+        /// a replica on each broker, up to three.
         loggos_replicas_grow: bool = ("loggos.replicas.grow", Boolean, "false");
         /// Whether schema validation checks only the id, or also decodes the payload.
         loggos_schema_validation: SchemaValidation =

@@ -21,6 +21,8 @@ pub struct Absences {
     absent_since: BTreeMap<BrokerId, Instant>,
     /// Since when more than half of the brokers are live; `None` while they aren't.
     majority_since: Option<Instant>,
+    /// Since when `loggos balance --execute` is running.
+    requested_since: Option<Instant>,
 }
 
 impl Absences {
@@ -31,6 +33,7 @@ impl Absences {
             changed_at: now,
             absent_since: BTreeMap::new(),
             majority_since: None,
+            requested_since: None,
         }
     }
 
@@ -47,6 +50,9 @@ impl Absences {
             self.live = live;
             self.changed_at = now;
         }
+
+        let is_requested = view.broker_states.is_balance_requested;
+        self.requested_since = is_requested.then(|| self.requested_since.unwrap_or(now));
 
         // Maintenance suspends the timeout, which begins anew at its end.
         let counted =
@@ -65,14 +71,17 @@ impl Absences {
         }
     }
 
+    /// For how long `loggos balance --execute` has been running.
+    pub fn request_age(&self, now: Instant) -> Option<Duration> {
+        Some(now.saturating_duration_since(self.requested_since?))
+    }
+
     /// What is left of `delay` since the set of brokers last changed.
     pub fn delay_left(&self, delay: Duration, now: Instant) -> Duration {
         delay.saturating_sub(now.saturating_duration_since(self.changed_at))
     }
 
     /// The time until an absent broker is lost; `None` if it is live or in maintenance.
-    ///
-    /// After an outage of half the cluster its brokers return one by one, so the last ones get `grace` more.
     pub fn timeout_left(
         &self,
         broker: BrokerId,
@@ -81,11 +90,24 @@ impl Absences {
         now: Instant,
     ) -> Option<Duration> {
         let absent_for = now.saturating_duration_since(*self.absent_since.get(&broker)?);
-        let timeout_left = timeout.saturating_sub(absent_for);
+        Some(self.left_after(absent_for, timeout, grace, now))
+    }
+
+    /// What is left of `timeout` once a broker or a replica has been away for `elapsed`.
+    ///
+    /// After an outage of half the cluster its brokers return one by one, so the last ones get `grace` more.
+    pub fn left_after(
+        &self,
+        elapsed: Duration,
+        timeout: Duration,
+        grace: Duration,
+        now: Instant,
+    ) -> Duration {
+        let timeout_left = timeout.saturating_sub(elapsed);
 
         // Without a majority a broker may count as lost, but the planner moves nothing (`Cause::HalfAbsent`).
-        let Some(majority_since) = self.majority_since else { return Some(timeout_left) };
+        let Some(majority_since) = self.majority_since else { return timeout_left };
         let grace_left = grace.min(timeout).saturating_sub(now.saturating_duration_since(majority_since));
-        Some(timeout_left.max(grace_left))
+        timeout_left.max(grace_left)
     }
 }

@@ -4,18 +4,21 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use loggos_config::{BalanceMode, BrokerConfig, keys};
-use loggos_planner::messages::Wait;
+use loggos_planner::messages::{Lack, Unfit, Wait};
 use loggos_planner::{
-    Broker, BrokerState, Cluster, Disk, Move, Partition, Plan, Presence, Reason, Replicas, RoomPerDisk,
-    Scope, Topic,
+    Broker, BrokerState, Cluster, Disk, Move, Partition, Plan, Presence, Reason, Replicas, Scope, Topic,
 };
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 
 use super::history::History;
+use super::report::{Report, Reports};
+use super::stalls::Stalls;
 use crate::controller::reassignment::{self, TopicSteps};
 use crate::controller::{REPLICAS, election};
-use crate::features::TIER_STORE;
-use crate::metadata::{PartitionView, TopicView, View};
+use crate::metadata::{Fitness, PartitionView, TopicView, View};
+
+/// Replicas fall behind all the time. A status mentions a stall from this fraction of the timeout on.
+const NOTABLE_STALL_FRACTION: u32 = 10;
 
 /// The balancer's configs.
 #[derive(Clone, Copy, Debug)]
@@ -40,36 +43,6 @@ impl From<&BrokerConfig> for Settings {
     }
 }
 
-/// What a broker has reported of its disk and its replicas.
-#[derive(Clone, Debug, Default)]
-pub struct Report {
-    /// The sum of the file systems that work.
-    pub disk: Option<Disk>,
-    pub room_per_disk: Option<RoomPerDisk>,
-    /// Whether all refuse writes for lack of space, which a quota can do while the file system has some.
-    pub is_full: bool,
-    pub sizes: BTreeMap<TopicName, BTreeMap<PartitionId, u64>>,
-}
-
-impl Report {
-    /// The disk as far as the broker can use it.
-    fn usable_disk(&self) -> Option<Disk> {
-        let disk = self.disk?;
-        if self.is_full { Some(Disk { available_bytes: 0, ..disk }) } else { Some(disk) }
-    }
-
-    pub fn log_bytes(&self) -> u64 {
-        self.sizes.values().flat_map(BTreeMap::values).copied().fold(0, u64::saturating_add)
-    }
-
-    pub fn size(&self, topic: &TopicName, partition: PartitionId) -> Option<u64> {
-        self.sizes.get(topic)?.get(&partition).copied()
-    }
-}
-
-/// The reports of the brokers that have responded.
-pub type Reports = BTreeMap<BrokerId, Report>;
-
 /// All that a round knows.
 #[derive(Clone, Copy)]
 pub struct Inputs<'a> {
@@ -78,6 +51,8 @@ pub struct Inputs<'a> {
     /// target's disk, or as both, and never as neither.
     pub reports: &'a Reports,
     pub history: &'a History,
+    /// They have taken in the view and the reports.
+    pub stalls: &'a Stalls,
     pub settings: Settings,
     /// A broker whose version has no balancer.
     pub older_broker: Option<BrokerId>,
@@ -94,8 +69,9 @@ pub struct Decision {
 pub fn decide(inputs: Inputs<'_>) -> Decision {
     let cluster = cluster(inputs);
 
-    if let Some(wait) = wait_for_all(inputs) {
-        return Decision { cluster, plan: Plan::default(), waits: vec![wait] };
+    // An older broker would drop the pins, and ignore the brokers' states.
+    if let Some(broker) = inputs.older_broker {
+        return Decision { cluster, plan: Plan::default(), waits: vec![Wait::Upgrade { broker }] };
     }
 
     let mut waits = Vec::new();
@@ -115,30 +91,21 @@ pub fn decide(inputs: Inputs<'_>) -> Decision {
     Decision { cluster, plan, waits }
 }
 
-/// What keeps anything from moving.
-fn wait_for_all(Inputs { view, older_broker, .. }: Inputs<'_>) -> Option<Wait> {
-    // An older broker would drop the pins, and ignore the brokers' states.
-    if let Some(broker) = older_broker {
-        return Some(Wait::Upgrade { broker });
-    }
-
-    // A tiered partition's history doesn't move with its replicas, so both ends of a move need the shared
-    // store.
-    let broker = view.brokers.keys().copied().find(|id| view.lacks(*id, TIER_STORE))?;
-    let is_any_tiered =
-        view.topics.values().any(|topic| keys::topic::remote_storage_enable.is_enabled(&topic.configs));
-    (is_any_tiered && view.brokers.len() > 1).then_some(Wait::TierStore { broker })
-}
-
-/// The absent brokers whose replicas will be rebuilt unless they return.
+/// The brokers whose replicas will be rebuilt unless they return or catch up.
 fn timeouts(inputs: Inputs<'_>, cluster: &Cluster) -> Vec<Wait> {
     let mut waits = Vec::new();
     for (&broker, known) in &cluster.brokers {
         let has_replicas = inputs.view.replica_counts.contains_key(&broker);
-        if known.presence != Presence::Absent || known.state == BrokerState::Retiring || !has_replicas {
+        if known.state == BrokerState::Retiring || !has_replicas {
             continue;
         }
-        if let Some(left) = timeout_left(inputs, broker) {
+
+        let stall = inputs.stalls.of_broker(broker, inputs.now);
+        let notable = stall.filter(|stall| *stall >= inputs.settings.broker_timeout / NOTABLE_STALL_FRACTION);
+        let ends = [notable.map(|stall| left_after(inputs, stall)), timeout_left(inputs, broker)];
+        if let Some(left) = ends.into_iter().flatten().min()
+            && !left.is_zero()
+        {
             waits.push(Wait::Timeout { broker, left_ms: milliseconds(left) });
         }
     }
@@ -148,6 +115,16 @@ fn timeouts(inputs: Inputs<'_>, cluster: &Cluster) -> Vec<Wait> {
 fn timeout_left(inputs: Inputs<'_>, broker: BrokerId) -> Option<Duration> {
     let Settings { broker_timeout, delay, .. } = inputs.settings;
     inputs.history.absences.timeout_left(broker, broker_timeout, delay, inputs.now)
+}
+
+fn left_after(inputs: Inputs<'_>, elapsed: Duration) -> Duration {
+    let Settings { broker_timeout, delay, .. } = inputs.settings;
+    inputs.history.absences.left_after(elapsed, broker_timeout, delay, inputs.now)
+}
+
+/// Whether a fault that has lasted for `elapsed` has timed out. One that was seen only once has not.
+fn has_timed_out(inputs: Inputs<'_>, elapsed: Option<Duration>) -> bool {
+    elapsed.is_some_and(|elapsed| !elapsed.is_zero() && left_after(inputs, elapsed).is_zero())
 }
 
 pub(super) fn milliseconds(duration: Duration) -> u64 {
@@ -163,20 +140,64 @@ fn cluster(inputs: Inputs<'_>) -> Cluster {
         broker.disk = reports.get(id).and_then(Report::usable_disk);
         broker.room_per_disk = reports.get(id).and_then(|report| report.room_per_disk);
         broker.quota_bytes = inputs.history.quotas.of(*id);
+        broker.is_sick = has_timed_out(inputs, inputs.stalls.without_disk(*id, inputs.now));
+        broker.has_failed_copy = has_timed_out(inputs, inputs.stalls.as_target(*id));
     }
     for id in view.absent_brokers() {
         let is_lost = timeout_left(inputs, id) == Some(Duration::ZERO);
+        // A broker that is empty and long gone is of no interest, though its state stays for its return.
+        if is_lost && !view.replica_counts.contains_key(&id) {
+            continue;
+        }
+
         let presence = if is_lost { Presence::Lost } else { Presence::Absent };
         brokers.insert(id, Broker { presence, state: view.broker_states.of(id), ..Broker::default() });
     }
 
+    let fitness = Fitness::new(view);
     let kept = view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
     let topics = kept.map(|topic| Topic {
         name: topic.name.clone(),
         grows_to: is_growing(topic).then_some(REPLICAS),
+        min_in_sync: view.min_in_sync(topic),
+        unfit: fitness.unfit_for(topic).into_iter().collect(),
         partitions: topic.partitions.iter().map(|(id, known)| partition(inputs, topic, *id, known)).collect(),
     });
-    Cluster { brokers, topics: topics.collect() }
+
+    let request_age = inputs.history.absences.request_age(inputs.now);
+    Cluster {
+        brokers,
+        topics: topics.collect(),
+        is_requested: view.broker_states.is_balance_requested,
+        is_request_old: request_age.is_some_and(|age| age >= inputs.settings.broker_timeout),
+    }
+}
+
+/// What each broker that takes replicas lacks, with the first topic that needs it.
+pub(super) fn unfit_brokers(view: &View, cluster: &Cluster) -> Vec<Unfit> {
+    let mut examples = BTreeMap::new();
+    for (id, broker) in &cluster.brokers {
+        if broker.is_sick {
+            examples.insert((*id, Lack::Disk), None);
+        } else if broker.has_failed_copy {
+            examples.insert((*id, Lack::Progress), None);
+        }
+    }
+
+    let fitness = Fitness::new(view);
+    for topic in view.topics.values() {
+        for lack in fitness.lacks_for(topic) {
+            examples.entry(lack).or_insert_with(|| Some(topic.name.clone()));
+        }
+    }
+
+    // A retiring broker that lacks the tier can't be emptied.
+    let matters = |unfit: &Unfit| {
+        let is_held_up = unfit.lack == Lack::Tier && view.replica_counts.contains_key(&unfit.broker);
+        !view.is_retiring(unfit.broker) || is_held_up
+    };
+    let all = examples.into_iter().map(|((broker, lack), example)| Unfit { broker, lack, example });
+    all.filter(matters).collect()
 }
 
 pub(super) fn is_growing(topic: &TopicView) -> bool {
@@ -191,6 +212,11 @@ fn partition(inputs: Inputs<'_>, topic: &TopicView, id: PartitionId, known: &Par
     let isr: Replicas = known.isr.iter().copied().filter(is_online).collect();
     let is_reported = isr.iter().any(|broker| size_on(broker).is_some());
     let bytes = if is_reported { known.replicas.iter().filter_map(size_on).max() } else { None };
+    let reserved_on = |broker: &BrokerId| inputs.reports.get(broker)?.reserved_bytes(&topic.name, id);
+
+    let is_stalled = |broker: &BrokerId| {
+        has_timed_out(inputs, inputs.stalls.of_replica(*broker, (topic.id, id), inputs.now))
+    };
 
     Partition {
         id,
@@ -200,6 +226,8 @@ fn partition(inputs: Inputs<'_>, topic: &TopicView, id: PartitionId, known: &Par
         isr,
         leader: Some(known.leader).filter(is_online),
         bytes,
+        reserved_bytes: known.replicas.iter().filter_map(reserved_on).max().unwrap_or(0),
+        stalled: known.replicas.iter().copied().filter(is_stalled).collect(),
         is_pinned: topic.placement.pinned.contains(id),
         left: inputs.history.departures.of(topic.id, id, inputs.now),
         reason: topic.placement.reasons.get(&id).and_then(|name| Reason::from_name(name)),
@@ -222,7 +250,7 @@ pub fn steps(view: &View, moves: &[Move]) -> BTreeMap<TopicName, TopicSteps> {
 
         let Ok(mut step) = reassignment::begin(partition, &planned.to, is_online) else { continue };
         if planned.reason == Reason::EvenLeaders && step.state.is_none() {
-            // `prefer` elects only a live replica in sync, which has every acknowledged record.
+            // The write only announces the successor, which the leader elects once it has caught up.
             let reordered = PartitionView { replicas: step.assignment.replicas.clone(), ..partition.clone() };
             step.state = election::prefer(&reordered, |broker| view.may_lead(broker, topic.id, id)).ok();
         }
@@ -239,15 +267,6 @@ pub fn is_finished(decision: &Decision) -> bool {
     let mut partitions = decision.cluster.topics.iter().flat_map(|topic| &topic.partitions);
     let has_own_move = partitions.any(|partition| partition.is_reassigning() && partition.reason.is_some());
     decision.plan.moves.is_empty() && !has_own_move
-}
-
-/// The brokers that were emptied and have been gone for the whole timeout. Their states can be forgotten.
-pub fn departed(view: &View, cluster: &Cluster) -> Vec<BrokerId> {
-    let has_departed = |id: &BrokerId| {
-        let is_lost = cluster.brokers.get(id).is_some_and(|broker| broker.presence == Presence::Lost);
-        is_lost && !view.replica_counts.contains_key(id)
-    };
-    view.broker_states.brokers().filter(has_departed).collect()
 }
 
 /// The disks that new partitions are to avoid.
@@ -274,6 +293,9 @@ pub fn is_round_due(before: &View, view: &View) -> bool {
     view.topic_changes(before).any(|change| {
         let Some(after) = change.after else { return false };
         let is_reassigned = change.before.is_some_and(|known| known.version != after.version);
-        is_reassigned || (is_growing(after) && view.brokers.len() >= REPLICAS)
+        let factor = view.brokers.len().min(REPLICAS);
+        let is_short = |partition: &PartitionView| partition.replicas.len() < factor;
+        let may_grow = || factor == REPLICAS || after.partitions.values().take(1).any(is_short);
+        is_reassigned || (is_growing(after) && may_grow())
     })
 }

@@ -7,12 +7,13 @@
 //! | `mod` | [`Balancer`], and its survey of the cluster |
 //! | `rounds` | The controller's loop |
 //! | `requests` | Brokers' states, and balancing once |
-//! | `reports` | The brokers' disks and replica sizes |
+//! | [`report`], `reports` | A broker's disk and replica sizes (pure), and their collection |
 //! | [`decision`] | What a round moves (pure) |
 //! | [`history`] | What is observed over time: the next three (pure) |
 //! | [`absences`] | The delay and the brokers' timeouts |
 //! | [`departures`] | The moves that must not be undone |
 //! | [`quotas`] | The limits of disks that their file systems don't show |
+//! | [`stalls`] | The timeouts of replicas that don't advance (pure) |
 //! | `status`, `progress` | What commands and the console show (pure) |
 
 pub mod absences;
@@ -21,9 +22,11 @@ pub mod departures;
 pub mod history;
 mod progress;
 pub mod quotas;
+pub mod report;
 mod reports;
 mod requests;
 mod rounds;
+pub mod stalls;
 mod status;
 
 use std::sync::Arc;
@@ -42,11 +45,13 @@ use crate::controller::{Admin, AdminError, FeatureError};
 use crate::features::Feature;
 use crate::metadata::{Metadata, View};
 use crate::transaction::Peers;
-use decision::{Decision, Inputs, Reports, Settings};
+use decision::{Decision, Inputs, Settings};
 use history::History;
 use progress::Tracker;
 use quotas::{Quotas, Sample};
-pub use reports::DiskCondition;
+use report::Reports;
+pub use reports::{DiskCondition, reserved_field};
+use stalls::Stalls;
 
 const MODE: &str = keys::broker::loggos_balance_mode.name;
 /// How long a round or a plan waits for a broker's report.
@@ -96,6 +101,7 @@ pub struct Balancer {
     peers: Peers,
     default_mode: DefaultMode,
     history: Mutex<History>,
+    stalls: Arc<Mutex<Stalls>>,
     tracker: Arc<Mutex<Tracker>>,
     /// Its lock also makes clients' queries take turns, so that together they use one thread at most.
     last_status: tokio::sync::Mutex<Option<KeptStatus>>,
@@ -132,6 +138,7 @@ impl Balancer {
             peers,
             default_mode,
             history: Mutex::new(History::new(Instant::now())),
+            stalls: Arc::default(),
             tracker: Arc::default(),
             last_status: tokio::sync::Mutex::default(),
         }
@@ -193,6 +200,11 @@ impl Balancer {
             return Ok(Status { plan: Some(plan), ..status });
         }
 
+        if query.with_topics {
+            let Survey { view, decision, status, .. } = self.survey(STATUS_REPORT_TIMEOUT).await?;
+            return Ok(Status { topics: status::topic_terms(&view, &decision.cluster), ..status });
+        }
+
         if let Some(kept) = last_status.as_ref()
             && kept.view_version >= view_version
             && Instant::now() < kept.expires_at
@@ -225,11 +237,22 @@ impl Balancer {
             [None, Some(self.me)].into_iter().any(|owner| view.dynamic_configs(owner).contains_key(MODE));
         let is_off_by_default = self.default_mode == DefaultMode::Off && !is_mode_dynamic;
 
+        let stalls = Arc::clone(&self.stalls);
         let tracker = Arc::clone(&self.tracker);
         in_background(move || {
+            let mut stalls = stalls.lock();
             let now = Instant::now();
-            let inputs =
-                Inputs { view: &view, reports: &reports, history: &history, settings, older_broker, now };
+            stalls.observe(&view, &reports, now);
+
+            let inputs = Inputs {
+                view: &view,
+                reports: &reports,
+                history: &history,
+                stalls: &stalls,
+                settings,
+                older_broker,
+                now,
+            };
             let decision = decision::decide(inputs);
             let status =
                 Status { is_off_by_default, ..status::describe(inputs, &decision, &mut tracker.lock()) };

@@ -7,10 +7,8 @@ use loggos_planner::messages::Progress;
 use loggos_planner::{Cluster, Move, Obstacle, Partition, Reason};
 use loggos_protocol::ids::{TopicName, TopicPartition};
 
-use super::decision::{Reports, milliseconds};
-
-/// Observations that are further apart say nothing about the time between them.
-const GAP_MAX: Duration = Duration::from_secs(120);
+use super::decision::milliseconds;
+use super::report::{GAP_MAX, Reports};
 
 /// What is known of one reassignment.
 #[derive(Clone, Copy, Debug)]

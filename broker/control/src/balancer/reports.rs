@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use loggos_planner::{Disk, RoomPerDisk};
 use loggos_protocol::ids::{PartitionId, TopicName};
@@ -10,7 +11,7 @@ use loggos_protocol::kafka::messages::DescribeLogDirsResponse;
 use loggos_protocol::kafka::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use serde::{Deserialize, Serialize};
 
-use super::decision::{Report, Reports};
+use super::report::{Report, Reports};
 use crate::metadata::View;
 use crate::transaction::Peers;
 
@@ -45,6 +46,11 @@ impl DiskCondition {
     }
 }
 
+/// The value of [`HEALTH_TAG`] in a partition of a response: the disk space that it reserves beyond its size.
+pub fn reserved_field(bytes: u64) -> Bytes {
+    Bytes::copy_from_slice(&bytes.to_be_bytes())
+}
+
 /// The reports of the live brokers that respond within `timeout`.
 pub async fn collect(peers: &Peers, view: &View, timeout: Duration) -> Reports {
     let request = &DiskHealth::request();
@@ -63,12 +69,18 @@ fn report(response: &DescribeLogDirsResponse) -> Option<Report> {
 
     let mut report = capacity(&response.results);
     for topic in response.results.iter().flat_map(|directory| &directory.topics) {
-        let current = topic.partitions.iter().filter(|partition| !partition.is_future_key);
-        let sizes = current.filter_map(|partition| {
-            let size = u64::try_from(partition.partition_size).ok()?;
-            Some((PartitionId::new(partition.partition_index), size))
-        });
-        report.sizes.entry(TopicName::new(topic.name.as_str())).or_default().extend(sizes);
+        let name = TopicName::new(topic.name.as_str());
+        let sizes = report.sizes.entry(name.clone()).or_default();
+        let reserved = report.reserved.entry(name).or_default();
+
+        for partition in topic.partitions.iter().filter(|partition| !partition.is_future_key) {
+            let id = PartitionId::new(partition.partition_index);
+            sizes.extend(u64::try_from(partition.partition_size).ok().map(|size| (id, size)));
+
+            let field =
+                partition.unknown_tagged_fields.get(&HEALTH_TAG).and_then(|field| field.first_chunk());
+            reserved.extend(field.map(|field| (id, u64::from_be_bytes(*field))));
+        }
     }
     Some(report)
 }
@@ -172,10 +184,13 @@ mod tests {
             let log = DescribeLogDirsPartition::default()
                 .with_partition_index(index)
                 .with_partition_size(size)
-                .with_is_future_key(is_future);
+                .with_is_future_key(is_future)
+                .with_unknown_tagged_field(HEALTH_TAG, reserved_field(7));
             directory(1, "healthy", 50)
                 .with_topics(vec![DescribeLogDirsTopic::default().with_partitions(vec![log])])
         });
-        assert_eq!(report_of(results.into()).log_bytes(), 30);
+        let report = report_of(results.into());
+        assert_eq!(report.log_bytes(), 30);
+        assert_eq!(report.reserved.values().flat_map(|topic| topic.values()).sum::<u64>(), 14);
     }
 }

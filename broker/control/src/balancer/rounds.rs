@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_planner::messages::{Status, Wait};
-use loggos_planner::{BrokerState, Cause, Move};
+use loggos_planner::{Cause, Move};
 use loggos_registry::RegistryError;
 use tokio::time::Instant;
 
@@ -69,7 +69,7 @@ impl Balancer {
 
     /// A lone broker has nothing to move, and so costs nothing.
     fn is_in_charge(&self, view: &View) -> bool {
-        let has_others = view.brokers.len() > 1 || view.absent_brokers().next().is_some();
+        let has_others = view.brokers.len() > 1 || view.replica_counts.keys().any(|id| *id != self.me);
         view.controller == Some(self.me) && (has_others || view.broker_states.is_balance_requested)
     }
 
@@ -141,15 +141,11 @@ impl Balancer {
         Ok(())
     }
 
-    /// Ends a request to balance once, forgets the states of brokers that are gone for good, and tells all
-    /// brokers which disks are nearly full.
+    /// Ends a request to balance once, and tells all brokers which disks are nearly full.
     async fn tidy_states(&self, survey: &Survey) -> Result<(), RegistryError> {
         let mut states = survey.view.broker_states.clone();
         if decision::is_finished(&survey.decision) {
             states.is_balance_requested = false;
-        }
-        for broker in decision::departed(&survey.view, &survey.decision.cluster) {
-            states.set(broker, BrokerState::Active);
         }
 
         // Sizes change all the time, so only a disk that crosses the mark is worth a write.
@@ -165,14 +161,14 @@ impl Balancer {
         Ok(())
     }
 
-    /// Gives the topics that have reached three replicas the `min.insync.replicas` of a new topic. Any
+    /// Gives the topics that have three replicas in sync the `min.insync.replicas` of a new topic. Any
     /// earlier, it would stop writes while the new replicas catch up.
     async fn finish_growth(&self, view: &View) -> Result<(), AdminError> {
         for topic in view.topics.values().filter(|topic| decision::is_growing(topic)) {
             let has_grown = topic
                 .partitions
                 .values()
-                .all(|partition| partition.replicas.len() >= REPLICAS && !partition.is_reassigning());
+                .all(|partition| partition.isr.len() >= REPLICAS && !partition.is_reassigning());
             if has_grown && !view.deletions.contains(&topic.name) {
                 self.admin.finish_growth(&topic.name).await?;
             }

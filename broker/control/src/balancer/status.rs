@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use loggos_planner::messages::{BrokerStatus, LISTED_MOVES_MAX, Status, WholePlan};
+use loggos_config::{keys, layers};
+use loggos_planner::messages::{BrokerStatus, LISTED_MOVES_MAX, Status, TopicTerms, WholePlan};
 use loggos_planner::{BrokerState, Cluster, Scope};
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerId, TopicName};
 
-use super::decision::{Decision, Inputs, milliseconds};
+use super::decision::{self, Decision, Inputs, milliseconds};
 use super::progress::{self, Tracker};
+use crate::metadata::View;
 
 /// The status without a whole plan. The tracker takes in its reassignments.
 pub fn describe(inputs: Inputs<'_>, decision: &Decision, tracker: &mut Tracker) -> Status {
@@ -18,6 +20,9 @@ pub fn describe(inputs: Inputs<'_>, decision: &Decision, tracker: &mut Tracker) 
     let moving_count = moving.len();
     let missing_bytes = moving.iter().map(progress::missing_bytes).fold(0, u64::saturating_add);
     moving.truncate(LISTED_MOVES_MAX);
+
+    let repairs = inputs.settings.mode >= Scope::Repair;
+    let unabsorbed = if repairs { loggos_planner::unabsorbed_brokers(cluster) } else { Vec::new() };
 
     let partitions = cluster.topics.iter().flat_map(|topic| &topic.partitions);
     Status {
@@ -32,8 +37,26 @@ pub fn describe(inputs: Inputs<'_>, decision: &Decision, tracker: &mut Tracker) 
         waits: waits.clone(),
         obstacles: plan.obstacles.clone(),
         stalled_ms: milliseconds(tracker.stalled_for(inputs.now)),
+        unfit: decision::unfit_brokers(inputs.view, cluster),
+        unabsorbed,
         ..Status::default()
     }
+}
+
+pub fn topic_terms(view: &View, cluster: &Cluster) -> BTreeMap<TopicName, TopicTerms> {
+    let mut all = BTreeMap::new();
+    for topic in &cluster.topics {
+        let configs = &view.topics[&topic.name].configs;
+        let terms = TopicTerms {
+            grows_to: topic.grows_to,
+            unfit: topic.unfit.to_vec(),
+            has_implied_min_in_sync: layers::is_implied(configs, keys::topic::min_insync_replicas.name),
+        };
+        if terms != TopicTerms::default() {
+            all.insert(topic.name.clone(), terms);
+        }
+    }
+    all
 }
 
 fn brokers(cluster: &Cluster) -> BTreeMap<BrokerId, BrokerStatus> {

@@ -14,7 +14,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::balance;
-use super::states::{Due, due_completions, due_elections, new_state, unsettled};
+use super::handovers::Handovers;
+use super::states::{Due, due_completions, due_elections, new_state, overdue_handover, unsettled};
 use crate::metadata::{Metadata, TopicView, View, complete_deletion};
 use loggos_config::{BrokerConfig, Configs};
 
@@ -86,6 +87,7 @@ impl Controller {
 
         let mut balanced = Instant::now();
         let mut settled = None;
+        let mut handovers = Handovers::default();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             if view.controller != Some(self.me) {
@@ -93,7 +95,7 @@ impl Controller {
             }
 
             let configs = view.broker_config(self.me, &self.start);
-            let mut done = self.process(&view, &mut settled, &configs, fence).await;
+            let mut done = self.process(&view, &mut settled, &mut handovers, &configs, fence).await;
 
             let interval = configs.leader_imbalance_check_interval_seconds;
             if done.is_ok() && balanced.elapsed() >= Duration::from_secs(interval) {
@@ -126,15 +128,30 @@ impl Controller {
         &self,
         view: &Arc<View>,
         settled: &mut Option<Arc<View>>,
+        handovers: &mut Handovers,
         configs: &BrokerConfig,
         fence: &Fence,
     ) -> Result<(), Interrupted> {
         let topics = unsettled(view, settled.as_deref());
 
         // Elections go first, because clients wait for them.
-        let due: Vec<Due> =
+        let mut due: Vec<Due> =
             topics.iter().flat_map(|topic| due_elections(view, topic, configs, fence.epoch)).collect();
-        let mut is_settled = due.is_empty();
+
+        let overdue = handovers.overdue(&topics, configs.replica_lag_time_max, Instant::now().into_std());
+        if !overdue.is_empty() {
+            tracing::warn!(
+                partitions = overdue.len(),
+                "leaders have not handed their partitions over; replacing them, which may lose acks=1 records"
+            );
+        }
+        for (topic, id) in overdue {
+            let state = overdue_handover(view, topic, id, fence.epoch);
+            due.extend(state.map(|state| Due { state, checks: Vec::new() }));
+        }
+
+        // A partition with a handover stays unsettled, so that its deadline is checked.
+        let mut is_settled = due.is_empty() && handovers.is_empty();
         if !due.is_empty() {
             let partitions = due.iter().filter(|one| one.state.state.leader != BrokerId::NONE).count();
             let without = due.len() - partitions;
@@ -242,7 +259,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Completes the topic's reassignments whose targets are in sync, and returns whether there were any.
+    /// Completes the topic's reassignments that are ready, and returns whether there were any.
     async fn complete_reassignments(
         &self,
         view: &View,

@@ -26,6 +26,7 @@ pub fn due(view: &View, percentage: i64) -> Vec<Due> {
         // A reassignment elects its own leader when it completes.
         if let Ok(elected) = election::prefer(partition, |broker| view.may_lead(broker, topic.id, *id))
             && !partition.is_reassigning()
+            && partition.successor.is_none()
         {
             elections.push((topic.name.clone(), *id, elected));
         }

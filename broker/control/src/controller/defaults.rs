@@ -1,15 +1,18 @@
 //! Fills in what a request for a new topic leaves open. The rules are in `durability`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::TopicName;
+use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::registry::path;
 
-use super::durability::{ClusterSize, GROW, MIN_INSYNC_REPLICAS, REPLICAS, require_two_in_sync};
-use super::{Admin, AdminError, Entity, Placement, TopicSpec, schemas};
-use crate::metadata::View;
+use super::durability::{
+    ClusterSize, GROW, MIN_INSYNC_REPLICAS, REPLICAS, fit_to_lowered, require_two_in_sync,
+};
+use super::reassignment::Step;
+use super::{Admin, AdminError, Entity, Placement, TopicSpec, placement, schemas};
+use crate::metadata::{TopicView, View};
 use loggos_config::{Configs, keys, layers};
 
 /// How long after its own start a broker holds creations for brokers that started with it.
@@ -41,9 +44,8 @@ impl Admin {
             i16::try_from(brokers.default_replication_factor).unwrap_or(1)
         } else {
             (size, view) = self.cluster_size().await?;
-            let is_replicated = is_own || size.may_be_replicated();
             grows = size.live < REPLICAS;
-            if is_replicated { size.widest() as i16 } else { 1 }
+            size.widest() as i16
         };
 
         if grows {
@@ -76,32 +78,61 @@ impl Admin {
 
     /// Whether a broker config gives `min.insync.replicas`, which a topic config would override.
     fn has_min_in_sync(&self) -> bool {
-        let view = self.metadata.view();
-        view.broker_configs
-            .values()
-            .chain([&*self.start])
-            .any(|configs| configs.contains_key(MIN_INSYNC_REPLICAS))
+        self.broker_config(&self.metadata.view()).sources().sets_default(keys::topic::min_insync_replicas)
     }
 
     async fn cluster_size(&self) -> Result<(ClusterSize, Arc<View>), AdminError> {
         let coordinators =
             self.start.get("zookeeper.connect").map_or(1, |servers| servers.split(',').count());
-        let is_complete = |view: &View| view.staying_brokers().count() >= REPLICAS;
+        let is_complete = |view: &View| placement::takers(view).len() >= REPLICAS;
         if coordinators >= REPLICAS {
             self.metadata.wait_for(FORMING.saturating_sub(self.started.elapsed()), is_complete).await;
         }
 
         let view = self.metadata.view();
-        let live = view.staying_brokers().count();
+        let takers = placement::takers(&view);
+        let live = takers.len();
         if is_complete(&view) {
             return Ok((ClusterSize { live, in_use: live, ever: live, coordinators }, view));
         }
 
         let ever = self.registry.session().children(path::BROKER_LIVES).await?.len();
-        let in_use =
-            view.replica_counts.keys().chain(view.brokers.keys()).filter(|id| !view.is_retiring(**id));
+        let in_use = view.replica_counts.keys().chain(&takers).filter(|id| !view.is_retiring(**id));
         let in_use = in_use.collect::<BTreeSet<_>>().len();
         Ok((ClusterSize { live, in_use, ever, coordinators }, view))
+    }
+
+    /// Fits the implied configs of `topic` to a user's `steps`, if those choose a replication factor below
+    /// three. It comes before the steps are written, so that a request which fails midway can be repeated.
+    pub(super) async fn fit_to_steps(
+        &self,
+        topic: &TopicView,
+        steps: &BTreeMap<PartitionId, Step>,
+        sets_factor: bool,
+    ) -> Result<(), AdminError> {
+        let factor_after = |step: &Step| step.assignment.replicas.len() - step.assignment.removing.len();
+        let lowers = |(id, step): (&PartitionId, &Step)| {
+            let is_chosen = sets_factor || factor_after(step) < topic.partitions[id].replication_factor();
+            is_chosen && factor_after(step) < REPLICAS
+        };
+        if !steps.iter().any(lowers) {
+            return Ok(());
+        }
+
+        let factors = topic.partitions.iter().map(|(id, known)| match steps.get(id) {
+            Some(step) => factor_after(step),
+            None => known.target().len(),
+        });
+        let widest = factors.max().unwrap_or(0);
+        let fit = |mut configs: Configs| {
+            fit_to_lowered(&mut configs, widest);
+            Ok(configs)
+        };
+
+        if self.change_configs(&Entity::Topic(topic.name.clone()), fit, false).await?.is_some() {
+            tracing::info!(topic = %topic.name, "the topic's implied configs follow its lower replication factor");
+        }
+        Ok(())
     }
 
     /// Replaces the mark of a topic that has got its missing replicas by the `min.insync.replicas` of a new

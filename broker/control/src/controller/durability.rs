@@ -1,7 +1,7 @@
 //! How many replicas a new topic gets, and how many must be in sync, where nothing is configured
 //! (decision 0030). Pure.
 
-use loggos_config::{Configs, keys};
+use loggos_config::{Configs, keys, layers};
 
 /// The replication factor that survives the loss of one broker.
 pub const REPLICAS: usize = 3;
@@ -13,7 +13,7 @@ pub(super) const MIN_INSYNC_REPLICAS: &str = keys::topic::min_insync_replicas.na
 /// What is known of the cluster's size.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClusterSize {
-    /// The registered brokers.
+    /// The registered brokers that take replicas.
     pub live: usize,
     /// The brokers that are registered or hold a replica. A decommissioned broker holds none.
     pub in_use: usize,
@@ -24,11 +24,6 @@ pub(super) struct ClusterSize {
 }
 
 impl ClusterSize {
-    /// Whether the cluster has three brokers, or may have them soon.
-    pub fn may_be_replicated(self) -> bool {
-        self.live.max(self.in_use).max(self.ever).max(self.coordinators) >= REPLICAS
-    }
-
     /// The replicas that a new topic can have now.
     pub fn widest(self) -> usize {
         self.live.clamp(1, REPLICAS)
@@ -49,6 +44,18 @@ pub(super) fn require_two_in_sync(configs: &mut Configs) {
     configs.entry(MIN_INSYNC_REPLICAS.to_owned()).or_insert_with(|| MIN_IN_SYNC.to_string());
 }
 
+/// Removes what Loggos has implied for three replicas from a topic for a partition of which a user has
+/// chosen fewer. `widest` is the factor of its widest partition afterwards.
+pub(super) fn fit_to_lowered(configs: &mut Configs, widest: usize) {
+    // The balancer would add the replica again.
+    if layers::is_implied(configs, GROW) {
+        configs.remove(GROW);
+    }
+    if widest < REPLICAS && layers::is_implied(configs, MIN_INSYNC_REPLICAS) {
+        configs.remove(MIN_INSYNC_REPLICAS);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -56,22 +63,18 @@ mod tests {
     #[test]
     fn only_a_cluster_that_has_a_third_broker_requires_two_in_sync() {
         for (what, [live, in_use, ever, coordinators], expected) in [
-            ("a lone server", [1, 1, 1, 1], (false, false)),
-            ("two brokers", [2, 2, 2, 1], (false, false)),
-            ("five brokers", [5, 5, 5, 1], (true, true)),
-            ("forming", [1, 1, 1, 3], (true, false)),
-            ("two brokers beside a third coordination server", [2, 2, 2, 3], (true, false)),
-            ("one server of three is down", [2, 2, 3, 3], (true, true)),
-            ("a broker with replicas is down", [2, 3, 3, 1], (true, true)),
-            ("a broker was decommissioned", [2, 2, 3, 1], (true, false)),
+            ("a lone server", [1, 1, 1, 1], (1, false)),
+            ("two brokers", [2, 2, 2, 1], (2, false)),
+            ("five brokers", [5, 5, 5, 1], (3, true)),
+            ("forming", [1, 1, 1, 3], (1, false)),
+            ("two brokers beside a third coordination server", [2, 2, 2, 3], (2, false)),
+            ("one server of three is down", [2, 2, 3, 3], (2, true)),
+            ("a broker with replicas is down", [2, 3, 3, 1], (2, true)),
+            ("a broker was decommissioned", [2, 2, 3, 1], (2, false)),
         ] {
             let size = ClusterSize { live, in_use, ever, coordinators };
-            let replicated = size.may_be_replicated();
-            assert_eq!(
-                (replicated, size.requires_two_in_sync(size.widest(), replicated)),
-                expected,
-                "{what}"
-            );
+            let factor = size.widest();
+            assert_eq!((factor, size.requires_two_in_sync(factor, factor < REPLICAS)), expected, "{what}");
         }
     }
 }

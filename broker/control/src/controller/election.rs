@@ -1,4 +1,5 @@
-//! Elects a partition's leader after a broker has left, returned or restarted. Pure.
+//! Chooses a partition's leader: after a broker has left, returned or restarted, or in place of one that
+//! works. Pure.
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch};
 use loggos_protocol::registry::record::{Elr, PartitionState};
@@ -20,12 +21,55 @@ impl Elected {
         let elr = partition.elr.joined_by(partition.isr.iter().copied(), |broker| !isr.contains(broker));
         Self { leader, leader_epoch: partition.leader_epoch.next(), isr, elr }
     }
+
+    /// The next epoch under a leader that may lack committed records. No other replica has what it commits.
+    fn unclean(partition: &PartitionView, leader: BrokerId) -> Self {
+        Self { elr: Elr::NONE, ..Self::next(partition, leader, vec![leader]) }
+    }
+}
+
+/// What a replica outside the ISR and the ELR may hold, the most promising first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Remains {
+    /// The log of a replica that has fallen out of sync.
+    Outdated,
+    /// The copy that a reassignment is making. The state doesn't tell whether it was ever complete.
+    Unfinished,
+    /// The empty or stale log of a data directory that has replaced an awaited one.
+    Replaced,
+}
+
+impl Remains {
+    fn of(partition: &PartitionView, replica: BrokerId) -> Self {
+        if partition.awaited.contains_key(&replica) {
+            Self::Replaced
+        } else if partition.adding.contains(&replica) {
+            Self::Unfinished
+        } else {
+            Self::Outdated
+        }
+    }
+}
+
+/// The winner of an unclean election that nobody has requested: never a copy that was not in sync, because
+/// all other replicas would truncate their logs to it.
+///
+/// A replaced directory wins only if all replicas are on one, so that no stopped broker can bring records
+/// back. The topic's config is then how an operator accepts their loss.
+fn unclean_winner(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+    let may_win = |replica: &BrokerId| match Remains::of(partition, *replica) {
+        Remains::Outdated => true,
+        Remains::Unfinished => false,
+        Remains::Replaced => partition.replicas.iter().all(|other| partition.awaited.contains_key(other)),
+    };
+    let alive = partition.replicas.iter().copied().filter(|replica| is_alive(*replica));
+    alive.filter(may_win).min_by_key(|replica| Remains::of(partition, *replica))
 }
 
 /// Elects a leader; `None` if the current one stays.
 ///
 /// The first live replica of the ISR leads, or else of the ELR. Without one the partition is offline and
-/// keeps its last ISR, unless `unclean` lets any live replica lead at the risk of data loss. A leader that
+/// keeps its last ISR, unless `unclean` lets an outdated replica lead at the risk of data loss. A leader that
 /// `has_restarted` gets a new epoch, because it may have lost unflushed offsets (decision 0005).
 ///
 /// A clean election picks a replica that has received every committed record: a record is committed only when
@@ -45,11 +89,6 @@ pub fn elect(
     }
 
     let first_in_sync = partition.replicas.iter().copied().find(|replica| alive_in_sync.contains(replica));
-    // A replica on a replaced data directory is empty or stale: prefer any other.
-    let first_alive = || {
-        let alive = || partition.replicas.iter().copied().filter(|replica| is_alive(*replica));
-        alive().find(|replica| !partition.awaited.contains_key(replica)).or_else(|| alive().next())
-    };
     let first_eligible = || {
         let is_eligible = |replica: &BrokerId| partition.elr.replicas.contains(replica) && is_alive(*replica);
         partition.replicas.iter().copied().find(is_eligible)
@@ -59,8 +98,8 @@ pub fn elect(
         Some(Elected::next(partition, leader, alive_in_sync))
     } else if let Some(leader) = first_eligible() {
         Some(Elected::next(partition, leader, vec![leader]))
-    } else if unclean && let Some(leader) = first_alive() {
-        Some(Elected { elr: Elr::NONE, ..Elected::next(partition, leader, vec![leader]) })
+    } else if unclean && let Some(leader) = unclean_winner(partition, &is_alive) {
+        Some(Elected::unclean(partition, leader))
     } else if partition.leader != BrokerId::NONE {
         Some(Elected::next(partition, BrokerId::NONE, partition.isr.clone()))
     } else {
@@ -124,6 +163,7 @@ fn without(state: &PartitionState, broker: BrokerId) -> Option<PartitionState> {
     let mut next = state.clone();
     next.isr.retain(|other| *other != broker);
     next.elr = state.elr.filtered(|other| *other != broker);
+    next.successor = None;
     if state.leader == broker {
         next.leader = BrokerId::NONE;
     }
@@ -176,7 +216,7 @@ pub fn prefer(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) ->
 }
 
 /// Elects the first other replica in sync that `may_lead`, in place of a leader that stays in the ISR. Like
-/// every member of the ISR, it has all acknowledged records. `None` if there is no such replica.
+/// every member of the ISR, it has every committed record. `None` if there is no such replica.
 pub fn hand_over(partition: &PartitionView, may_lead: impl Fn(BrokerId) -> bool) -> Option<Elected> {
     let is_successor = |replica: &BrokerId| {
         *replica != partition.leader && partition.isr.contains(replica) && may_lead(*replica)
@@ -185,7 +225,15 @@ pub fn hand_over(partition: &PartitionView, may_lead: impl Fn(BrokerId) -> bool)
     Some(Elected::next(partition, successor, partition.isr.clone()))
 }
 
-/// Elects any live replica of an offline partition, at the risk of data loss.
+/// Ends a handover that the leader has not carried out. The successor leads if it is alive: it is in the ISR,
+/// and so has every committed record. Otherwise the leader stays.
+pub fn end_handover(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Elected {
+    let successor = partition.successor.filter(|successor| is_alive(*successor));
+    Elected::next(partition, successor.unwrap_or(partition.leader), partition.isr.clone())
+}
+
+/// Elects any live replica of an offline partition on request, at the risk of data loss. Copies that were
+/// never in sync come last.
 ///
 /// # Errors
 ///
@@ -197,8 +245,15 @@ pub fn elect_unclean(
     if partition.leader != BrokerId::NONE && is_alive(partition.leader) {
         return Err(NotElected::NotNeeded);
     }
-    let elected = elect(partition, is_alive, false, true).ok_or(NotElected::NoneEligible)?;
-    if elected.leader == BrokerId::NONE { Err(NotElected::NoneEligible) } else { Ok(elected) }
+
+    let clean = elect(partition, &is_alive, false, false);
+    if let Some(elected) = clean.filter(|elected| elected.leader != BrokerId::NONE) {
+        return Ok(elected);
+    }
+
+    let alive = partition.replicas.iter().copied().filter(|replica| is_alive(*replica));
+    let leader = alive.min_by_key(|replica| Remains::of(partition, *replica));
+    leader.map(|leader| Elected::unclean(partition, leader)).ok_or(NotElected::NoneEligible)
 }
 
 /// Removes `broker` from the ISR, for a shutdown or a sick disk. `None` if it is not a member, or the only
@@ -367,7 +422,9 @@ mod tests {
             Some((2, 6, vec![2])),
             "it has more than nothing"
         );
-        assert_eq!(elected(&lost, &[1], false, true), Some((1, 6, vec![1])));
+        assert_eq!(elected(&lost, &[1], false, true), None, "brokers 2 and 3 may return with records");
+        let sole = PartitionView { replicas: vec![BrokerId::new(1)], ..lost.clone() };
+        assert_eq!(elected(&sole, &[1], false, true), Some((1, 6, vec![1])));
         let back = |incarnation: &'static str| returned(&lost, move |_, awaited| awaited == incarnation);
         assert_eq!((back("last"), back("older")), (vec![BrokerId::new(1)], vec![]));
     }
@@ -393,6 +450,25 @@ mod tests {
         assert_eq!(elect_unclean(&partition(1, &[1]), |_| false), Err(NotElected::NoneEligible));
         let two = |broker: BrokerId| broker.raw() == 2;
         assert_eq!(elect_unclean(&partition(-1, &[1]), two).map(shown), Ok((2, 6, vec![2])));
+    }
+
+    #[test]
+    fn a_copy_that_was_never_in_sync_wins_only_a_requested_election_and_comes_last() {
+        let growing = PartitionView { adding: vec![BrokerId::new(1)], ..partition(-1, &[3]) };
+        let mut replaced = partition(-1, &[3]);
+        replaced.awaited.insert(BrokerId::new(1), "last".to_owned());
+
+        for offline in [growing, replaced] {
+            assert_eq!(elected(&offline, &[1], false, true), None, "broker 3 may return with all records");
+            assert_eq!(elected(&offline, &[1, 2], false, true), Some((2, 6, vec![2])));
+
+            let requested = |alive: &[i32]| elect_unclean(&offline, |broker| alive.contains(&broker.raw()));
+            assert_eq!(requested(&[1, 2]).map(shown), Ok((2, 6, vec![2])));
+            assert_eq!(requested(&[1]).map(shown), Ok((1, 6, vec![1])));
+        }
+
+        let caught_up = PartitionView { adding: vec![BrokerId::new(1)], ..partition(3, &[1, 3]) };
+        assert_eq!(elected(&caught_up, &[1, 2], false, true), Some((1, 6, vec![1])));
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! | `upgrade` | What waits until all brokers support it |
 //! | `schemas` | What protects a writable `_schemas` (pure) |
 //! | `active` | The controller's loop |
+//! | `handovers` | The deadline of a leader's handover (pure) |
 //! | `states` | The partition states that elections lead to (pure) |
 //! | `placement`, `election`, `reassignment`, `balance`, `durability` | Replica assignment and leaders (pure) |
 
@@ -20,6 +21,7 @@ mod configs;
 mod defaults;
 mod durability;
 pub mod election;
+mod handovers;
 mod moves;
 mod placement;
 pub mod reassignment;
@@ -28,7 +30,7 @@ pub mod states;
 mod tiering;
 mod upgrade;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
@@ -46,10 +48,11 @@ use tokio::time::Instant;
 
 use crate::features::IGNORES_CASE;
 use crate::group::offsets_topic;
-use crate::metadata::{Metadata, TopicView, View, complete_deletion};
+use crate::metadata::{Fitness, Metadata, TopicView, View, complete_deletion};
 use loggos_config::change::{Change, ConfigResourceType};
 use loggos_config::{BrokerConfig, ChangeError, Configs, layers};
 use placement::Placer;
+use tiering::check_tier_store;
 
 pub use active::Controller;
 pub use configs::Entity;
@@ -213,7 +216,7 @@ impl Admin {
         let (spec, view) = self.with_defaults(spec).await?;
         let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
         let mut configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
-        self.tier_by_default(&spec.name, &mut configs).await?;
+        self.tier_by_default(&spec.name, &spec.placement, &mut configs).await?;
 
         let partitions = match &spec.placement {
             Placement::Automatic { partitions, .. } => usize::try_from(*partitions).unwrap_or(0),
@@ -222,7 +225,7 @@ impl Admin {
         self.check_topic_configs(&spec.name, partitions, &Configs::new(), &mut configs).await?;
         layers::mark_overrides(&mut configs, |name| overrides.contains_key(name));
 
-        let replicas = assign_replicas(&view, &mut self.placer.lock(), &spec.placement)?;
+        let replicas = assign_replicas(&view, &mut self.placer.lock(), &spec.placement, &configs)?;
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
 
         let mut notes = PlacementNotes::default();
@@ -402,6 +405,7 @@ impl Admin {
                 placement::check(&lists, Some(factor), |broker| view.brokers.contains_key(broker))
                     .map_err(unassignable)?;
                 check_not_retiring(&view, lists.iter().flatten())?;
+                check_tier_store(&view, &topic.configs, lists.iter().flatten())?;
                 (had..total).map(PartitionId::new).zip(lists).collect()
             }
             Some(lists) => {
@@ -498,12 +502,15 @@ fn check_not_retiring<'a>(
     Err(AdminError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message))
 }
 
-fn too_few(view: &View, factor: usize) -> AdminError {
-    let message = format!(
+fn too_few(view: &View, candidates: &BTreeSet<BrokerId>, factor: usize) -> AdminError {
+    let mut message = format!(
         "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be \
          reached because only {} broker(s) are registered.",
-        view.staying_brokers().count()
+        candidates.len()
     );
+    if let Some(unfit) = view.staying_brokers().find(|id| !candidates.contains(id)) {
+        message += &format!(" Broker {unfit} doesn't count, because it lacks a listener or the tier.");
+    }
     AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
 }
 
@@ -515,6 +522,7 @@ fn assign_replicas(
     view: &View,
     placer: &mut Placer,
     assignment: &Placement,
+    configs: &Configs,
 ) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AdminError> {
     match assignment {
         Placement::Automatic { partitions, factor } => {
@@ -533,10 +541,16 @@ fn assign_replicas(
                 return Err(AdminError::new(ErrorCode::INVALID_PARTITIONS, message));
             }
 
-            placer.place(view, &[], partitions, factor).ok_or_else(|| too_few(view, factor))
+            let mut candidates = placement::takers(view);
+            candidates.retain(|broker| check_tier_store(view, configs, [broker]).is_ok());
+            placer
+                .place(view, &candidates, &[], partitions, factor)
+                .ok_or_else(|| too_few(view, &candidates, factor))
         }
         Placement::Explicit(assigned) => {
-            check_not_retiring(view, assigned.iter().flat_map(|(_, replicas)| replicas))?;
+            let brokers = assigned.iter().flat_map(|(_, replicas)| replicas);
+            check_not_retiring(view, brokers.clone())?;
+            check_tier_store(view, configs, brokers)?;
             placement::numbered(assigned, |broker| view.brokers.contains_key(broker)).map_err(unassignable)
         }
     }
@@ -552,8 +566,13 @@ fn assign_added(
 ) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AdminError> {
     let first = topic.partitions.values().map(|partition| partition.replicas.first());
     let leaders: Vec<BrokerId> = first.map(|leader| leader.copied().unwrap_or(BrokerId::NONE)).collect();
-    let live = factor.min(view.staying_brokers().count());
-    let mut lists = placer.place(view, &leaders, added, live).ok_or_else(|| too_few(view, factor))?;
+
+    // The topic's own brokers stay candidates, so that one which lacks the tier stops no other work.
+    let unfit = &Fitness::new(view).unfit_for(topic) - &topic.holders();
+    let candidates: BTreeSet<BrokerId> = view.staying_brokers().filter(|id| !unfit.contains(id)).collect();
+    let live = factor.min(candidates.len());
+    let lists = placer.place(view, &candidates, &leaders, added, live);
+    let mut lists = lists.ok_or_else(|| too_few(view, &candidates, factor))?;
 
     // The topic's stopped brokers follow where the live ones are too few.
     let replicas = topic.partitions.values().take(1).flat_map(|partition| &partition.replicas);

@@ -1,11 +1,18 @@
 //! The replicas of new partitions: the planner's choice, or a check of the user's. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_planner::Load;
+use loggos_planner::{BrokerState, Load};
 use loggos_protocol::ids::{BrokerId, PartitionId};
 
-use crate::metadata::View;
+use crate::metadata::{Fitness, View};
+
+/// The live brokers that a new topic may be placed on. A newcomer without a usual listener is none of them.
+/// A broker that has replicas is, because a listener may be on its way through a rolling restart.
+pub(super) fn takers(view: &View) -> BTreeSet<BrokerId> {
+    let unfit = Fitness::new(view).unfit_for_new_topics();
+    view.staying_brokers().filter(|id| !unfit.contains(id) || view.replica_counts.contains_key(id)).collect()
+}
 
 /// The brokers' loads in a view plus what was placed since, so that topics created in a row are spread too.
 #[derive(Debug, Default)]
@@ -16,10 +23,11 @@ pub struct Placer {
 
 impl Placer {
     /// Places `count` more partitions of a topic whose preferred leaders are `had`, given the newest view.
-    /// `None` if fewer than `factor` brokers take replicas.
+    /// `None` if fewer than `factor` of the `candidates` take replicas.
     pub fn place(
         &mut self,
         view: &View,
+        candidates: &BTreeSet<BrokerId>,
         had: &[BrokerId],
         count: i32,
         factor: usize,
@@ -32,7 +40,14 @@ impl Placer {
             self.view_version = view.version;
         }
 
-        loggos_planner::place(&view.live_brokers_for_planner(), &mut self.loads, had, count, factor)
+        let mut brokers = view.live_brokers_for_planner();
+        brokers.retain(|id, broker| candidates.contains(id) && broker.state != BrokerState::Retiring);
+        // Like a drained broker, an unfit one is the last resort, and leads nothing.
+        for id in Fitness::new(view).unfit_for_new_topics() {
+            brokers.entry(id).and_modify(|broker| broker.state = BrokerState::Drained);
+        }
+
+        loggos_planner::place(&brokers, &mut self.loads, had, count, factor)
     }
 }
 
@@ -144,7 +159,7 @@ mod tests {
         let disk = loggos_planner::Disk { total_bytes: 1_000, available_bytes: 100 };
         view.broker_states.nearly_full_disks.insert(BrokerId::new(2), disk);
 
-        let placed = Placer::default().place(&view, &[], 6, 2).expect("enough brokers");
+        let placed = Placer::default().place(&view, &takers(&view), &[], 6, 2).expect("enough brokers");
         assert!(placed.values().flatten().all(|broker| broker.raw() != 2), "{placed:?}");
     }
 
@@ -155,7 +170,8 @@ mod tests {
         let mut view = View { version: 1, brokers, ..View::default() };
         let mut placer = Placer::default();
         let mut next_leader = |view: &View| {
-            placer.place(view, &[], 1, 2).expect("enough brokers")[&PartitionId::new(0)][0].raw()
+            placer.place(view, &takers(view), &[], 1, 2).expect("enough brokers")[&PartitionId::new(0)][0]
+                .raw()
         };
 
         let leaders: Vec<i32> = (0..30).map(|_| next_leader(&view)).collect();

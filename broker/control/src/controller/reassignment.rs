@@ -1,6 +1,6 @@
 //! Partition reassignment (KIP-455): the replicas are first the old and new ones together, and the new ones
-//! alone once they are all in sync. The topic's node holds all state, so any controller can resume or cancel
-//! it. Pure.
+//! alone once the added ones are in sync. The topic's node holds all state, so any controller can resume or
+//! cancel it. No step drops a live leader: that hands the partition over first. Pure.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,16 @@ impl Step {
         let Assignment { replicas, adding, removing } = &self.assignment;
         partition.replicas == *replicas && partition.adding == *adding && partition.removing == *removing
     }
+
+    /// Whether the step begins a reassignment to `target`, or with `None` cancels one. Otherwise it only
+    /// prepares that by a handover.
+    pub fn fulfils(&self, target: Option<&[BrokerId]>) -> bool {
+        let Assignment { replicas, adding, removing } = &self.assignment;
+        match target {
+            Some(target) => replicas.iter().filter(|replica| !removing.contains(replica)).eq(target),
+            None => adding.is_empty() && removing.is_empty(),
+        }
+    }
 }
 
 /// The steps of one topic's partitions, with the notes that the topic has after them.
@@ -44,11 +54,40 @@ fn original(partition: &PartitionView) -> Vec<BrokerId> {
     partition.replicas.iter().copied().filter(|replica| !partition.adding.contains(replica)).collect()
 }
 
-/// Starts a reassignment to `target`, or redirects the one in progress.
+/// Whether the partition has a live leader that is not among `kept`.
+fn drops_leader(partition: &PartitionView, kept: &[BrokerId], is_alive: impl Fn(BrokerId) -> bool) -> bool {
+    partition.leader != BrokerId::NONE && is_alive(partition.leader) && !kept.contains(&partition.leader)
+}
+
+/// The step to `assignment`, after which only `kept` are in sync. If that would drop a live leader, which may
+/// alone have acknowledged records, the step only hands the partition over, and the caller tries again.
+fn step_to(
+    partition: &PartitionView,
+    assignment: Assignment,
+    kept: &[BrokerId],
+    is_alive: impl Fn(BrokerId) -> bool,
+) -> Result<Step, NotElected> {
+    if !drops_leader(partition, kept, &is_alive) {
+        return Ok(Step { assignment, state: election::keep_only(partition, kept, is_alive)? });
+    }
+
+    let may_lead = |broker: BrokerId| kept.contains(&broker) && is_alive(broker);
+    let state = if partition.successor.is_some_and(may_lead) {
+        // The handover is under way.
+        None
+    } else {
+        Some(election::hand_over(partition, may_lead).ok_or(NotElected::NoneEligible)?)
+    };
+
+    let PartitionView { replicas, adding, removing, .. } = partition.clone();
+    Ok(Step { assignment: Assignment { replicas, adding, removing }, state })
+}
+
+/// Starts a reassignment to `target`, or redirects the one in progress; see [`Step::fulfils`].
 ///
 /// # Errors
 ///
-/// Every in-sync replica was added by an earlier reassignment and is not in `target`.
+/// Every replica that could lead was added by an earlier reassignment and is not in `target`.
 pub fn begin(
     partition: &PartitionView,
     target: &[BrokerId],
@@ -63,19 +102,39 @@ pub fn begin(
     // log, and must not become electable by being added again.
     let staying: Vec<BrokerId> =
         replicas.iter().copied().filter(|broker| partition.replicas.contains(broker)).collect();
-    let state = election::keep_only(partition, &staying, is_alive)?;
-    Ok(Step { assignment: Assignment { replicas, adding, removing }, state })
+    step_to(partition, Assignment { replicas, adding, removing }, &staying, is_alive)
 }
 
-/// Completes a reassignment once all target replicas are in sync.
-///
-/// The other replicas can go then: each target is in the ISR, and so has every committed record.
-pub fn complete(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Option<Step> {
+/// Whether a reassignment can do without the replicas that it removes. It may keep a replica that is stopped
+/// or behind, but never in place of one that is in sync.
+pub fn is_ready(partition: &PartitionView, min_in_sync: usize, is_alive: impl Fn(BrokerId) -> bool) -> bool {
+    if !partition.is_reassigning() || !partition.adding.iter().all(|added| partition.isr.contains(added)) {
+        return false;
+    }
+
+    let in_sync = |replicas: &[BrokerId]| {
+        replicas.iter().filter(|replica| partition.isr.contains(replica) && is_alive(**replica)).count()
+    };
     let target = partition.target();
-    let is_ready = !target.is_empty() && target.iter().all(|broker| partition.isr.contains(broker));
-    // Without a live target replica the partition would go offline.
-    let may_lead = target.iter().any(|broker| is_alive(*broker));
-    if !partition.is_reassigning() || !is_ready || !may_lead {
+    let without_move = in_sync(&original(partition));
+    let for_writes = min_in_sync.min(in_sync(&partition.replicas));
+
+    // A lower replication factor needs no more than all of its replicas, and any partition needs a leader.
+    let needed = without_move.max(for_writes).min(target.len()).max(1);
+    in_sync(&target) >= needed
+}
+
+/// Completes a reassignment that [`is_ready`], once no live leader is among the replicas that it removes.
+///
+/// Those can go then: a replica of the target is in the ISR, and so has every committed record, and the
+/// leader keeps the records that it has acknowledged alone.
+pub fn complete(
+    partition: &PartitionView,
+    min_in_sync: usize,
+    is_alive: impl Fn(BrokerId) -> bool,
+) -> Option<Step> {
+    let target = partition.target();
+    if !is_ready(partition, min_in_sync, &is_alive) || drops_leader(partition, &target, &is_alive) {
         return None;
     }
 
@@ -83,19 +142,19 @@ pub fn complete(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) 
     Some(Step { assignment: Assignment { replicas: target, ..Assignment::default() }, state })
 }
 
-/// Cancels a reassignment, and restores the original replicas.
+/// Cancels a reassignment, and restores the original replicas; see [`Step::fulfils`].
 ///
 /// # Errors
 ///
-/// None of them is in sync.
+/// None of them is in sync, or none can take over from a live leader.
 pub fn cancel(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Result<Step, NotElected> {
     if !partition.is_reassigning() {
         return Err(NotElected::NotNeeded);
     }
 
     let replicas = original(partition);
-    let state = election::keep_only(partition, &replicas, is_alive)?;
-    Ok(Step { assignment: Assignment { replicas, ..Assignment::default() }, state })
+    let assignment = Assignment { replicas: replicas.clone(), ..Assignment::default() };
+    step_to(partition, assignment, &replicas, is_alive)
 }
 
 #[cfg(test)]
@@ -151,9 +210,11 @@ mod tests {
         apply(&mut moving, step);
         assert_eq!(moving.replicas, ids(&[3, 4, 5, 1, 2]));
         assert_eq!((moving.adding.clone(), moving.removing.clone()), (ids(&[4, 5]), ids(&[1, 2])));
-        assert_eq!(complete(&moving, |_| true), None);
+        assert_eq!(complete(&moving, 1, |_| true), None);
         moving.isr = ids(&[3, 4, 5, 1]);
-        let step = complete(&moving, |_| true).expect("all new ones are in sync");
+        assert_eq!(complete(&moving, 1, |_| true), None, "the leader has to hand over first");
+        moving.leader = BrokerId::new(3);
+        let step = complete(&moving, 1, |_| true).expect("all new ones are in sync");
         apply(&mut moving, step);
         assert_eq!((moving.replicas.clone(), moving.leader.raw()), (ids(&[3, 4, 5]), 3));
         assert_eq!((moving.isr.clone(), moving.leader_epoch.raw()), (ids(&[3, 4, 5]), 6));
@@ -170,6 +231,48 @@ mod tests {
         apply(&mut moving, step);
         assert_eq!((moving.replicas.clone(), moving.isr.clone()), (ids(&[1, 2]), ids(&[1, 2])));
         assert_eq!(cancel(&moving, |_| true), Err(NotElected::NotNeeded));
+    }
+
+    #[test]
+    fn an_added_leader_hands_over_before_a_cancellation_or_a_redirection_drops_it() {
+        let mut moving = partition(&[2, 3, 1], 2, &[2, 1]);
+        moving.adding = ids(&[2, 3]);
+        moving.removing = ids(&[1]);
+        let target = ids(&[4]);
+
+        let cancelled = cancel(&moving, |_| true).expect("in sync");
+        assert_eq!(begin(&moving, &target, |_| true).as_ref(), Ok(&cancelled));
+        assert!(cancelled.is_applied_to(&moving));
+        assert!(!cancelled.fulfils(None) && !cancelled.fulfils(Some(&target)));
+        assert_eq!(cancel(&moving, |broker| broker.raw() != 1), Err(NotElected::NoneEligible));
+
+        let announced = PartitionView { successor: Some(BrokerId::new(1)), ..moving.clone() };
+        assert_eq!(cancel(&announced, |_| true).map(|step| step.state), Ok(None));
+
+        apply(&mut moving, cancelled);
+        assert_eq!((moving.leader.raw(), moving.isr.clone()), (1, ids(&[2, 1])));
+        assert!(cancel(&moving, |_| true).expect("in sync").fulfils(None));
+        assert!(begin(&moving, &target, |_| true).expect("in sync").fulfils(Some(&target)));
+    }
+
+    #[test]
+    fn a_move_keeps_a_stopped_replica_but_never_in_place_of_one_in_sync() {
+        let is_ready_with = |target: &[i32], isr: &[i32], min_in_sync| {
+            let mut moving = partition(&[1, 2, 3], 1, &[1]);
+            let step = begin(&moving, &ids(target), |_| true).expect("in sync");
+            apply(&mut moving, step);
+            moving.isr = ids(isr);
+            is_ready(&moving, min_in_sync, |_| true)
+        };
+
+        assert!(is_ready_with(&[1, 2, 4], &[1, 4], 3), "one of two stopped replicas is replaced");
+        assert!(is_ready_with(&[1, 2, 3, 4], &[1, 3, 4], 2), "one is added during an outage");
+        assert!(is_ready_with(&[1, 2, 4], &[1, 3, 4], 2), "as many are in sync as before");
+        assert!(!is_ready_with(&[1, 2, 4], &[1, 2, 3], 2), "the added one is behind");
+        assert!(is_ready_with(&[4, 2, 3], &[1, 4], 1));
+        assert!(!is_ready_with(&[4, 2, 3], &[1, 4], 2), "writes would stop");
+        assert!(is_ready_with(&[1, 2], &[1, 2, 3], 3), "the factor is lowered");
+        assert!(!is_ready_with(&[1, 2], &[1, 3], 1), "a stopped replica would stay in place of broker 3");
     }
 
     proptest! {
@@ -194,7 +297,8 @@ mod tests {
             }
             moving.isr = moving.replicas.clone();
             let target_replicas = moving.target();
-            if let Some(step) = complete(&moving, |_| true) {
+            moving.leader = target_replicas[0];
+            if let Some(step) = complete(&moving, 1, |_| true) {
                 apply(&mut moving, step);
             }
             prop_assert_eq!(&moving.replicas, &target_replicas);

@@ -20,7 +20,53 @@ pub struct Due {
 
 /// The write of an election; `None` if the partition has no state's node. It requires the version that
 /// `topic` shows, so it fails if the ISR has changed since the election read it.
+///
+/// An election that replaces a working leader and leaves it in the ISR is a planned handover. That leader may
+/// alone have records that it acknowledged with `acks=1`, so the state only announces the successor. The
+/// leader elects it once it has them (decision 0013).
 pub fn new_state(
+    view: &View,
+    topic: &TopicView,
+    id: PartitionId,
+    elected: Elected,
+    controller_epoch: i32,
+) -> Option<NewState> {
+    let partition = topic.partitions.get(&id)?;
+    let is_planned = elected.leader != partition.leader
+        && elected.isr.contains(&partition.leader)
+        && has_working_leader(view, topic.id, id, partition);
+    // An older leader would ignore the announcement.
+    if !is_planned || view.lacks(partition.leader, features::HANDOVER) {
+        return state_of(view, topic, id, elected, controller_epoch);
+    }
+
+    let successor = elected.leader;
+    let leader_stays = Elected { leader: partition.leader, ..elected };
+    let mut announcement = state_of(view, topic, id, leader_stays, controller_epoch)?;
+    announcement.state.successor = Some(successor);
+    Some(announcement)
+}
+
+/// The write that ends a handover without its leader, which is registered but does not act. Records that the
+/// leader alone has acknowledged may be lost, as in a failover.
+pub fn overdue_handover(
+    view: &View,
+    topic: &TopicView,
+    id: PartitionId,
+    controller_epoch: i32,
+) -> Option<NewState> {
+    let partition = topic.partitions.get(&id)?;
+    if !has_working_leader(view, topic.id, id, partition) {
+        // An election is due anyway.
+        return None;
+    }
+
+    let elected = election::end_handover(partition, |broker| view.is_online(broker, topic.id, id));
+    state_of(view, topic, id, elected, controller_epoch)
+}
+
+/// The write that makes `elected` the partition's state at once.
+fn state_of(
     view: &View,
     topic: &TopicView,
     id: PartitionId,
@@ -50,6 +96,7 @@ pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
             && settled.offline == view.offline
             && settled.broker_states == view.broker_states
             && settled.broker_configs == view.broker_configs
+            && settled.topic_defaults.agreed == view.topic_defaults.agreed
     });
 
     let empty = View::default();
@@ -58,8 +105,11 @@ pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
         match change.before {
             Some(known) if known.id == topic.id && known.configs == topic.configs => {
                 let changed = topic.partitions_unlike(known).into_iter();
-                let changed = changed
-                    .filter(|(id, one)| one.is_reassigning() || needs_election(view, topic.id, **id, one));
+                let changed = changed.filter(|(id, one)| {
+                    one.is_reassigning()
+                        || one.successor.is_some()
+                        || needs_election(view, topic.id, **id, one)
+                });
                 let partitions = changed.map(|(id, partition)| (*id, partition.clone())).collect();
                 Some(TopicView { partitions, ..TopicView::clone(topic) })
             }
@@ -89,7 +139,7 @@ pub fn due_elections(
     let unclean = TopicConfig::new(&topic.configs, configs).unclean_leader_election_enable
         || Bug::ElectsUncleanly.is_planted();
     let elected = due.into_iter().filter_map(|(id, partition)| {
-        let (elected, checks) = elect(view, topic.id, *id, partition, unclean)?;
+        let (elected, checks) = elect(view, topic, *id, partition, unclean)?;
         Some(Due { state: new_state(view, topic, *id, elected, controller_epoch)?, checks })
     });
     elected.collect()
@@ -108,32 +158,69 @@ pub fn due_completions(view: &View, topic: &TopicView) -> Vec<(PartitionId, Step
     let reassigning = topic.partitions.iter().filter(|(_, partition)| partition.is_reassigning());
     let steps = reassigning.filter_map(|(id, partition)| {
         let is_alive = |broker: BrokerId| view.is_online(broker, topic.id, *id);
-        Some((*id, reassignment::complete(partition, is_alive)?))
+        Some((*id, reassignment::complete(partition, view.min_in_sync(topic), is_alive)?))
     });
     steps.collect()
 }
 
+/// Whether the leader is online, and was elected in its present broker epoch.
+fn has_working_leader(view: &View, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
+    view.is_online(partition.leader, topic, id) && !has_restarted_leader(view, partition)
+}
+
+fn has_restarted_leader(view: &View, partition: &PartitionView) -> bool {
+    view.brokers.get(&partition.leader).is_some_and(|leader| partition.is_older_than(leader.epoch))
+}
+
 fn needs_election(view: &View, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
     !view.may_lead(partition.leader, topic, id)
-        || view.brokers.get(&partition.leader).is_some_and(|leader| partition.is_older_than(leader.epoch))
+        || has_restarted_leader(view, partition)
+        || partition.removing.contains(&partition.leader)
+}
+
+/// Replaces a working leader that is in maintenance, or that a reassignment is ready to remove.
+fn planned_election(
+    view: &View,
+    topic: &TopicView,
+    id: PartitionId,
+    partition: &PartitionView,
+) -> Option<Elected> {
+    if partition.successor.is_some() {
+        // A handover is under way.
+        return None;
+    }
+
+    let is_online = |broker: BrokerId| view.is_online(broker, topic.id, id);
+    let is_ready = reassignment::is_ready(partition, view.min_in_sync(topic), is_online);
+    let stays = |broker: BrokerId| !(is_ready && partition.removing.contains(&broker));
+    let is_fit = |broker: BrokerId| stays(broker) && view.may_lead(broker, topic.id, id);
+    if is_fit(partition.leader) {
+        return None;
+    }
+
+    let elected = election::hand_over(partition, is_fit);
+    if elected.is_some() || stays(partition.leader) {
+        return elected;
+    }
+
+    // The reassignment doesn't wait for the end of its target's maintenance.
+    election::hand_over(partition, |broker| stays(broker) && is_online(broker))
 }
 
 fn elect(
     view: &View,
-    topic: TopicId,
+    topic: &TopicView,
     id: PartitionId,
     partition: &PartitionView,
     unclean: bool,
 ) -> Option<(Elected, Vec<Op>)> {
-    // An offline replica neither appends nor fetches, so it is treated exactly like one on a dead broker.
-    let is_alive = |broker: BrokerId| view.is_online(broker, topic, id);
-    let leader = view.brokers.get(&partition.leader);
-    let has_restarted = leader.is_some_and(|leader| partition.is_older_than(leader.epoch));
-    if is_alive(partition.leader) && !has_restarted {
-        // The leader works, and is in maintenance.
-        let elected = election::hand_over(partition, |broker| view.may_lead(broker, topic, id))?;
-        return Some((elected, Vec::new()));
+    if has_working_leader(view, topic.id, id, partition) {
+        return Some((planned_election(view, topic, id, partition)?, Vec::new()));
     }
+
+    // An offline replica neither appends nor fetches, so it is treated exactly like one on a dead broker.
+    let is_alive = |broker: BrokerId| view.is_online(broker, topic.id, id);
+    let has_restarted = has_restarted_leader(view, partition);
 
     let holds = |broker: BrokerId, incarnation: &str| {
         view.brokers.get(&broker).is_some_and(|known| {
@@ -167,9 +254,75 @@ fn elect(
 mod tests {
     use std::sync::Arc;
 
-    use loggos_protocol::ids::TopicName;
+    use loggos_planner::BrokerState;
+    use loggos_protocol::ids::{LeaderEpoch, TopicName, Zxid};
 
     use super::*;
+    use crate::registry_races::broker_with;
+
+    const OLD: BrokerId = BrokerId::new(1);
+    const NEW: BrokerId = BrokerId::new(2);
+    const ONLY: PartitionId = PartitionId::new(0);
+
+    /// Two brokers with these features, and a partition whose one replica is ready to move between them.
+    fn ready_move(features: &[&str]) -> (View, TopicView) {
+        let partition = PartitionView {
+            replicas: vec![NEW, OLD],
+            adding: vec![NEW],
+            removing: vec![OLD],
+            leader: OLD,
+            leader_epoch: LeaderEpoch::new(5),
+            isr: vec![NEW, OLD],
+            state_version: Some(0),
+            state_written: Zxid::new(9),
+            ..PartitionView::default()
+        };
+        let topic = TopicView {
+            name: TopicName::new("t"),
+            id: TopicId::NONE,
+            configs: Default::default(),
+            partitions: [(ONLY, partition)].into_iter().collect(),
+            placement: Default::default(),
+            version: 0,
+        };
+        let brokers = [OLD, NEW].into_iter().map(|id| (id, broker_with(features))).collect();
+        (View { brokers, ..View::default() }, topic)
+    }
+
+    /// The leader and the successor in the state that is due.
+    fn due(view: &View, topic: &TopicView) -> Option<(BrokerId, Option<BrokerId>)> {
+        let state = due_elections(view, topic, &BrokerConfig::default(), 1).pop()?.state.state;
+        Some((state.leader, state.successor))
+    }
+
+    #[test]
+    fn a_move_announces_the_successor_once_and_completes_after_the_handover() {
+        let (mut view, mut topic) = ready_move(&[features::HANDOVER]);
+        view.broker_states.set(NEW, BrokerState::Maintenance);
+        assert_eq!(due(&view, &topic), Some((OLD, Some(NEW))));
+
+        topic.partitions[&ONLY].successor = Some(NEW);
+        assert_eq!(due(&view, &topic), None);
+        assert!(due_completions(&view, &topic).is_empty());
+        let forced = overdue_handover(&view, &topic, ONLY, 1).expect("a state").state;
+        assert_eq!((forced.leader, forced.successor), (NEW, None));
+
+        topic.partitions[&ONLY].successor = None;
+        topic.partitions[&ONLY].leader = NEW;
+        assert_eq!(due(&view, &topic), None, "the maintenance doesn't hand it back");
+        assert_eq!(due_completions(&view, &topic).len(), 1);
+    }
+
+    #[test]
+    fn an_older_or_dead_leader_is_replaced_at_once() {
+        let (view, topic) = ready_move(&[]);
+        assert_eq!(due(&view, &topic), Some((NEW, None)));
+
+        let (mut view, mut topic) = ready_move(&[features::HANDOVER]);
+        topic.partitions[&ONLY].successor = Some(NEW);
+        view.brokers.remove(&OLD);
+        assert_eq!(due(&view, &topic), Some((NEW, None)));
+    }
 
     #[test]
     fn only_what_has_changed_since_a_settled_view_is_examined() {

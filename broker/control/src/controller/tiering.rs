@@ -1,14 +1,17 @@
 //! Which topics may be tiered, and which are by default. The rules for a topic's configs are Kafka's
 //! (KIP-405, KIP-950).
 
+use std::collections::BTreeSet;
+
 use loggos_config::keys::topic::remote_storage_enable;
 use loggos_config::{Configs, TopicConfig};
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 
-use super::{Admin, AdminError, FeatureError};
+use super::{Admin, AdminError, FeatureError, Placement, placement};
 use crate::features::{Feature, TIER_STORE};
 use crate::group::offsets_topic;
+use crate::metadata::{Fitness, View};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum TieringError {
@@ -39,11 +42,47 @@ impl From<TieringError> for AdminError {
     }
 }
 
+/// Rejects new replicas of a tiered topic on brokers that couldn't read its history.
+pub(super) fn check_tier_store<'a>(
+    view: &View,
+    configs: &Configs,
+    brokers: impl IntoIterator<Item = &'a BrokerId>,
+) -> Result<(), AdminError> {
+    if !remote_storage_enable.is_enabled(configs) {
+        return Ok(());
+    }
+
+    let lacks_store = |id: &&BrokerId| view.brokers.len() > 1 && view.lacks(**id, TIER_STORE);
+    let Some(broker) = brokers.into_iter().find(lacks_store) else { return Ok(()) };
+    Err(AdminError::new(
+        ErrorCode::INVALID_REPLICA_ASSIGNMENT,
+        TieringError::NoSharedStore(*broker).to_string(),
+    ))
+}
+
+/// A broker without the shared store that a new topic can't do without.
+fn unavoidable_without_store(view: &View, assignment: &Placement) -> Option<BrokerId> {
+    let fitness = Fitness::new(view);
+    let without = fitness.without_tier();
+    match assignment {
+        Placement::Automatic { factor, .. } => {
+            let with_store = placement::takers(view).difference(without).count();
+            let suffice = usize::try_from(*factor).is_ok_and(|factor| factor <= with_store);
+            if suffice { None } else { without.first().copied() }
+        }
+        Placement::Explicit(assigned) => {
+            assigned.iter().flat_map(|(_, replicas)| replicas).copied().find(|id| without.contains(id))
+        }
+    }
+}
+
 impl Admin {
-    /// Tiers a new topic if this broker has `--tier` and the request leaves it open.
+    /// Tiers a new topic if this broker has `--tier`, the request leaves it open, and its brokers can have
+    /// it.
     pub(super) async fn tier_by_default(
         &self,
         topic: &TopicName,
+        assignment: &Placement,
         configs: &mut Configs,
     ) -> Result<(), AdminError> {
         let view = self.metadata.view();
@@ -55,7 +94,11 @@ impl Admin {
             return Ok(());
         }
 
-        match self.check_brokers().await {
+        let checked = match unavoidable_without_store(&view, assignment) {
+            Some(broker) => Err(TieringError::NoSharedStore(broker).into()),
+            None => self.check_brokers(topic).await,
+        };
+        match checked {
             Ok(()) => {
                 configs.insert(remote_storage_enable.name.to_owned(), true.to_string());
             }
@@ -86,15 +129,27 @@ impl Admin {
         if topic.as_str() == offsets_topic::TOPIC {
             return Err(TieringError::OffsetsTopic.into());
         }
-        self.check_brokers().await
+        self.check_brokers(topic).await
     }
 
-    /// Only a lone broker tiers without a shared store.
-    async fn check_brokers(&self) -> Result<(), AdminError> {
+    /// Only a lone broker tiers without a shared store. A live broker that has none doesn't count if the
+    /// topic is not on it, since it will get no replica.
+    async fn check_brokers(&self, topic: &TopicName) -> Result<(), AdminError> {
         self.require(Feature::Tiering).await.map_err(FeatureError::invalid_config)?;
 
-        let view = self.metadata.view();
+        let mut view = View::clone(&self.metadata.view());
         let has_others = view.brokers.keys().chain(view.replica_counts.keys()).any(|id| *id != self.me);
+
+        let partitions = view.topics.get(topic).into_iter().flat_map(|known| known.partitions.values());
+        let own: BTreeSet<BrokerId> = partitions.flat_map(|partition| &partition.replicas).copied().collect();
+        let without = Fitness::new(&view).without_tier().clone();
+        if without.len() < view.brokers.len() {
+            for avoided in without.difference(&own) {
+                view.brokers.remove(avoided);
+                view.replica_counts.remove(avoided);
+            }
+        }
+
         match self.broker_without(&view, TIER_STORE).await? {
             Some(id) if has_others => Err(TieringError::NoSharedStore(id).into()),
             _ => Ok(()),

@@ -208,7 +208,8 @@ mod tests {
         for (admin, expected) in [
             (admin(&registry, &[&new], &[]), "Ok"),
             (admin(&registry, &[&shared, &shared], &[]), "Ok"),
-            (admin(&registry, &[&shared, &new], &[]), "broker 2 has none"),
+            (admin(&registry, &[&shared, &new], &[]), "Ok"),
+            (admin(&registry, &[&new, &new], &[]), "broker 1 has none"),
             (admin(&registry, &[&shared], &[3]), "broker 3 has none"),
             (admin(&registry, &[&new, &[]], &[]), "broker 2 lacks it"),
         ] {

@@ -3,10 +3,12 @@
 
 mod broker_states;
 mod deleted_topics;
+mod fitness;
 mod offline;
 mod partition;
 #[cfg(test)]
 mod tests;
+mod topic_defaults;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,10 +27,12 @@ use tokio::sync::{mpsc, watch};
 pub use broker_states::BrokerStates;
 pub(crate) use deleted_topics::complete_deletion;
 pub use deleted_topics::deleted_among;
+pub use fitness::Fitness;
 pub use offline::OfflineReplicas;
 pub use partition::PartitionView;
+pub use topic_defaults::TopicDefaults;
+use view::topic_view;
 pub use view::{BrokerView, Partitions, ReplicaCounts, TopicChange, TopicView, View};
-use view::{min_in_sync_of, topic_view};
 
 /// The capacity of the queue of changes; a watcher waits when it is full.
 const CHANGES_MAX: usize = 8192;
@@ -60,14 +64,10 @@ impl From<watch::Receiver<Arc<View>>> for Metadata {
 impl Metadata {
     /// Reads everything, and keeps it current until the last handle is dropped.
     #[boxed]
-    pub async fn start(
-        registry: Registry,
-        cluster_id: String,
-        start: &Configs,
-    ) -> Result<Self, RegistryError> {
+    pub async fn start(registry: Registry, cluster_id: String) -> Result<Self, RegistryError> {
         // The watches come before the reads, so that no change falls between them.
         let (changes, watches) = watch_all(&registry).await?;
-        let given = View { cluster_id, static_min_in_sync: min_in_sync_of(start), ..View::default() };
+        let given = View { cluster_id, ..View::default() };
         let view = read_all(&registry, &given).await?;
 
         let (publish, views) = watch::channel(Arc::new(view));
@@ -149,7 +149,6 @@ async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryEr
         session,
         read_whole_at: before.version + 1,
         cluster_id: before.cluster_id.clone(),
-        static_min_in_sync: before.static_min_in_sync,
         ..View::default()
     };
 
@@ -200,6 +199,8 @@ async fn read(
     view: &mut View,
     subjects: BTreeSet<Subject>,
 ) -> Result<(), RegistryError> {
+    let concerns_defaults =
+        subjects.contains(&Subject::Brokers) || subjects.contains(&Subject::BrokerConfigs);
     let mut topics: BTreeSet<TopicName> = BTreeSet::new();
     let mut states: Vec<(TopicName, PartitionId)> = Vec::new();
     for subject in subjects {
@@ -259,6 +260,11 @@ async fn read(
     let mut reads = futures::stream::iter(reads).buffer_unordered(TOPIC_READS);
     while let Some((name, topic)) = reads.try_next().await? {
         view.set_topic(&name, topic);
+    }
+
+    // The defaults are read after the topics, which show the stopped brokers that must agree.
+    if concerns_defaults || topic_defaults::has_other_participants(view) {
+        view.topic_defaults = Arc::new(topic_defaults::read(registry, view).await?);
     }
 
     if view.session.is_some_and(|session| session != registry.session().id()) {
@@ -344,6 +350,7 @@ impl Watcher {
                 None if path.starts_with(offline::ROOT) || path == broker_states::NODE => {
                     subjects.insert(Subject::Brokers)
                 }
+                None if path == topic_defaults::NODE => subjects.insert(Subject::BrokerConfigs),
                 None => subjects.insert(path::subject(&path)),
             };
 

@@ -20,6 +20,8 @@ pub struct PartitionView {
     pub leader_epoch: LeaderEpoch,
     pub isr: Vec<BrokerId>,
     pub elr: Elr,
+    /// The other replica in sync to which the leader is to hand the partition over.
+    pub successor: Option<BrokerId>,
     /// Brokers that had all records in the named incarnation, whose data directory is missing.
     pub awaited: BTreeMap<BrokerId, String>,
     /// The version of its state's node; `None` before it has one.
@@ -41,6 +43,7 @@ impl Default for PartitionView {
             leader_epoch: LeaderEpoch::NONE,
             isr: Vec::new(),
             elr: Elr::NONE,
+            successor: None,
             awaited: BTreeMap::new(),
             state_version: None,
             state_written: Zxid::new(0),
@@ -55,6 +58,9 @@ impl PartitionView {
         self.leader_epoch = stored.state.leader_epoch;
         self.isr = stored.state.isr;
         self.elr = stored.state.elr;
+        // A leader would wait for ever for a successor that it can't elect.
+        let is_electable = |successor: &BrokerId| *successor != self.leader && self.isr.contains(successor);
+        self.successor = stored.state.successor.filter(is_electable);
         self.awaited = stored.state.awaited;
         self.controller_epoch = stored.state.controller_epoch;
         self.state_version = Some(stored.version);

@@ -13,7 +13,7 @@ use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::placement::PlacementNotes;
 use loggos_registry::{StoredState, StoredTopic};
 
-use super::{BrokerStates, OfflineReplicas, PartitionView};
+use super::{BrokerStates, OfflineReplicas, PartitionView, TopicDefaults};
 
 const MIN_IN_SYNC: &str = loggos_config::keys::topic::min_insync_replicas.name;
 
@@ -90,8 +90,8 @@ pub struct View {
     pub broker_configs: BTreeMap<Option<BrokerId>, Configs>,
     /// The overrides of the groups that have any.
     pub group_configs: imbl::OrdMap<GroupId, Configs>,
-    /// The `min.insync.replicas` that this broker was started with.
-    pub static_min_in_sync: Option<usize>,
+    /// The defaults of topics that hold on all brokers.
+    pub topic_defaults: Arc<TopicDefaults>,
     /// Topics that are marked for deletion.
     pub deletions: BTreeSet<TopicName>,
 }
@@ -115,6 +115,15 @@ impl BrokerView {
 }
 
 impl TopicView {
+    /// The brokers with replicas, without those that a reassignment is only adding.
+    pub fn holders(&self) -> BTreeSet<BrokerId> {
+        let mut holders = BTreeSet::new();
+        for partition in self.partitions.values() {
+            holders.extend(partition.replicas.iter().filter(|broker| !partition.adding.contains(broker)));
+        }
+        holders
+    }
+
     /// The partitions that `other` lacks, or has differently.
     pub fn partitions_unlike<'a>(&'a self, other: &Self) -> Vec<(&'a PartitionId, &'a PartitionView)> {
         let unlike = other.partitions.diff(&self.partitions).filter_map(|difference| match difference {
@@ -182,11 +191,12 @@ impl View {
         self.broker_configs.get(&broker).cloned().unwrap_or_default()
     }
 
-    /// The configs of a broker that was started with `startup`.
+    /// The configs of a broker that was started with `startup`, with the cluster's topic defaults.
     pub fn broker_config(&self, broker: BrokerId, startup: &Configs) -> BrokerConfig {
         let broker = self.dynamic_configs(Some(broker));
         let cluster_default = self.dynamic_configs(None);
-        BrokerConfig::new(ConfigSources { startup: startup.clone(), broker, cluster_default })
+        let agreed = self.topic_defaults.agreed.clone();
+        BrokerConfig::new(ConfigSources { startup: startup.clone(), broker, cluster_default, agreed })
     }
 
     /// A group's effective configs; without overrides they are shared with `broker`.
@@ -197,11 +207,11 @@ impl View {
         }
     }
 
-    /// A topic's `min.insync.replicas`, unless its leader is configured unlike the other brokers.
+    /// A topic's `min.insync.replicas`.
     pub fn min_in_sync(&self, topic: &TopicView) -> usize {
-        let dynamic = [Some(&topic.configs), self.broker_configs.get(&None)];
-        let dynamic = dynamic.into_iter().flatten().find_map(min_in_sync_of);
-        if Bug::IgnoresMinInSync.is_planted() { 1 } else { dynamic.or(self.static_min_in_sync).unwrap_or(1) }
+        let own = topic.configs.get(MIN_IN_SYNC).and_then(|value| value.trim().parse::<usize>().ok());
+        let configured = own.or(self.topic_defaults.min_in_sync);
+        if Bug::IgnoresMinInSync.is_planted() { 1 } else { configured.unwrap_or(1) }
     }
 
     /// Whether a live broker is of a version without this feature.
@@ -312,10 +322,6 @@ impl View {
             }
         }
     }
-}
-
-pub(super) fn min_in_sync_of(configs: &Configs) -> Option<usize> {
-    configs.get(MIN_IN_SYNC)?.trim().parse().ok()
 }
 
 pub(super) fn topic_view(name: &TopicName, stored: StoredTopic, placement: PlacementNotes) -> TopicView {

@@ -39,6 +39,11 @@ const RESERVE_MAX: u64 = 4 << 20;
 /// The index interval if the index has to be rebuilt when its segment is closed.
 const INDEX_EVERY: u64 = 4096;
 
+/// The space that a segment of `len` bytes reserves ahead.
+pub(super) fn reserve_step(len: u64, segment_bytes: u64) -> u64 {
+    len.clamp(RESERVE_MIN, RESERVE_MAX).min(segment_bytes.saturating_sub(len))
+}
+
 pub(super) struct Segment {
     pub base: Offset,
     file: Arc<SegmentFile>,
@@ -333,8 +338,7 @@ impl Segment {
             return Ok(());
         }
 
-        let step =
-            from.clamp(RESERVE_MIN, RESERVE_MAX).min(segment_bytes.saturating_sub(from)).max(needed - from);
+        let step = reserve_step(from, segment_bytes).max(needed - from);
         if file.reserve(from, step).is_err() {
             // There may still be space for this one alone.
             file.reserve(from, needed - from)?;

@@ -177,8 +177,10 @@ impl Appender {
         }
 
         // Without a lease, only the followers can prove that a record will outlast this leader.
+        // Nor may a broker that stops keep an acknowledged record to itself.
+        let is_stopping = || self.replica.progress.fencing.is_stopping();
         let is_leased = self.replica.progress.has_lease(moment);
-        let acks = if acks == Acks::Leader && !is_leased { Acks::All } else { acks };
+        let acks = if acks == Acks::Leader && (!is_leased || is_stopping()) { Acks::All } else { acks };
         if acks == Acks::All && !self.replica.has_enough_in_sync() {
             return Err(AppendError::Other(ErrorCode::NOT_ENOUGH_REPLICAS));
         }
@@ -201,17 +203,21 @@ impl Appender {
         }
 
         let exposes_appended = self.log.exposes_appended(&config);
-        self.replica.progress.change(|replication| {
+        let acks = self.replica.progress.change(|replication| {
             debug_assert!(
                 replication.leads() && replication.role().leader_epoch == epoch,
                 "the leadership changed during an append"
             );
             replication.expose_appended(exposes_appended);
             replication.appended(appended.end, clock::moment());
-            if acks == Acks::Leader {
-                // This keeps the leader from handing over to a replica that lacks these records.
-                replication.acknowledges_alone(appended.end);
+            if acks != Acks::Leader {
+                return acks;
             }
+
+            // A handover waits for the records that were acknowledged alone, so later ones wait for their
+            // commit. This is decided under the lock under which the handover looks for those records.
+            let is_alone = !is_stopping() && replication.try_acknowledge_alone(appended.end);
+            if is_alone { Acks::Leader } else { Acks::All }
         });
 
         self.replica.progress.waiters.appended();

@@ -41,6 +41,7 @@ pub(super) fn lone_leader(
         leader_epoch,
         elr,
         isr,
+        successor: None,
         replicas: vec![ME],
         replication_factor: 1,
         version: 1,

@@ -142,14 +142,22 @@ impl Table {
         leaders.retain(|_, count| *count > 0);
     }
 
-    /// Applies the view's dynamic broker configs.
+    /// Applies the view's dynamic broker configs and topic defaults.
     fn take_configs(&self, view: &View) {
-        let broker = view.dynamic_configs(Some(self.me));
-        let cluster_default = view.dynamic_configs(None);
-        let mut configs = self.configs.write();
-        if configs.sources().broker != broker || configs.sources().cluster_default != cluster_default {
-            *configs = Arc::new(view.broker_config(self.me, &configs.sources().startup));
+        let before = self.configs();
+        let sources = before.sources();
+        if sources.broker == view.dynamic_configs(Some(self.me))
+            && sources.cluster_default == view.dynamic_configs(None)
+            && sources.agreed == view.topic_defaults.agreed
+        {
+            return;
         }
+
+        let configs = view.broker_config(self.me, &sources.startup);
+        if configs.cordoned_log_dirs != before.cordoned_log_dirs {
+            self.dirs.warn_of_unknown(&configs.cordoned_log_dirs);
+        }
+        *self.configs.write() = Arc::new(configs);
     }
 
     /// Whether it is up to `dir` to create, serve and delete this replica.

@@ -8,7 +8,7 @@ mod views;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use loggos_limits::TokenBucket;
@@ -85,7 +85,6 @@ pub struct Table {
     /// The assigned replicas whose logs could not be created or recovered.
     offline: watch::Sender<BTreeSet<(TopicId, PartitionId)>>,
     applied: watch::Sender<u64>,
-    is_retiring: AtomicBool,
     disk_health: watch::Sender<DiskHealth>,
     /// How many of the replicas here each broker leads.
     leaders: Mutex<BTreeMap<BrokerId, usize>>,
@@ -113,7 +112,6 @@ impl Table {
             log_starts: Notify::new(),
             offline: watch::Sender::default(),
             applied: watch::Sender::new(0),
-            is_retiring: AtomicBool::new(false),
             disk_health: watch::Sender::default(),
             leaders: Mutex::default(),
             subscribers: Subscribers::default(),
@@ -210,9 +208,10 @@ impl Table {
         self.applied.send_modify(|_| ());
     }
 
-    /// Begins a shutdown, during which this broker follows only where it is in the ISR.
+    /// Begins a shutdown, during which this broker follows only where it is in the ISR, and acknowledges no
+    /// record without its followers.
     pub(crate) fn retire(&self) {
-        self.is_retiring.store(true, Ordering::Release);
+        self.fencing.begin_stop();
     }
 
     /// Whether this broker is to replicate a partition that another leads. One that stops or has a sick disk
@@ -220,7 +219,7 @@ impl Table {
     pub fn follows(&self, partition: &Partition) -> bool {
         let disk = self.dirs.of(partition.log()).state();
         let is_fit = !disk.is_sick() || (disk == DiskState::Hung && !partition.replica.has_enough_in_sync());
-        (is_fit && !self.is_retiring.load(Ordering::Acquire)) || partition.replica.is_in_sync()
+        (is_fit && !self.fencing.is_stopping()) || partition.replica.is_in_sync()
     }
 
     pub const fn me(&self) -> BrokerId {
@@ -326,6 +325,7 @@ impl Table {
                     leader_epoch: new.state.leader_epoch,
                     isr: new.state.isr.iter().copied().collect(),
                     elr: new.state.elr.clone(),
+                    successor: new.state.successor,
                     replicas: replication.role().replicas.clone(),
                     replication_factor: replication.role().replication_factor,
                     // `new.version` was the write's condition, and the write has raised it by one.

@@ -270,6 +270,7 @@ impl Table {
                 leader_epoch: view.leader_epoch,
                 isr: view.isr.iter().copied().collect(),
                 elr: view.elr.clone(),
+                successor: view.successor,
                 replicas: view.replicas.clone(),
                 replication_factor: view.replication_factor(),
                 version: view.state_version.unwrap_or(-1),

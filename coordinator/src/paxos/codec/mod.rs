@@ -222,6 +222,8 @@ pub(crate) fn put_member(out: &mut BytesMut, member: &Member) {
     put_bytes(out, member.client.as_bytes());
     let zone = match member.standing {
         Standing::Ordinary => member.zone.clone(),
+        // Older versions drop an unknown standing, but keep this one. No server has the id 0.
+        Standing::Promoted => format!("{}{STANDING_SEPARATOR}replaces 0", member.zone),
         Standing::Replaces(id) => format!("{}{STANDING_SEPARATOR}replaces {}", member.zone, id.raw()),
         Standing::Dismissed => format!("{}{STANDING_SEPARATOR}dismissed", member.zone),
     };
@@ -247,6 +249,7 @@ pub(crate) fn take_member(reader: &mut Bytes) -> Result<Member, CodecError> {
 fn split_standing(text: &str) -> (String, Standing) {
     let (zone, standing) = text.split_once(STANDING_SEPARATOR).unwrap_or((text, ""));
     let standing = match standing.strip_prefix("replaces ").map(str::parse) {
+        Some(Ok(0)) => Standing::Promoted,
         Some(Ok(id)) => Standing::Replaces(ServerId::new(id)),
         _ if standing == "dismissed" => Standing::Dismissed,
         _ => Standing::Ordinary,
@@ -345,9 +348,10 @@ pub(super) mod strategies {
                 token,
                 standing: [
                     Standing::Ordinary,
-                    Standing::Replaces(ServerId::new(bulk_port)),
+                    Standing::Promoted,
+                    Standing::Replaces(ServerId::new(bulk_port.max(1))),
                     Standing::Dismissed,
-                ][(token % 3) as usize],
+                ][(token % 4) as usize],
             },
         )
     }

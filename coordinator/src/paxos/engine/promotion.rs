@@ -10,9 +10,9 @@ use std::time::Duration;
 use super::leader::Leadership;
 use super::{Engine, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId};
-use crate::paxos::membership::{Change, ChangeError, Standing};
+use crate::paxos::membership::{Change, ChangeError, Standing, apply_change};
 use crate::paxos::moment::Moment;
-use crate::paxos::succession::{Health, automatic_change};
+use crate::paxos::succession::{Health, automatic_change, is_growth_harmful};
 
 /// Why the leader does not give a member a vote.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,16 +25,22 @@ pub enum NotPromoted {
     Rejected(ChangeError),
     #[error("it is a spare: no voter is to be replaced by it, and voters are added in pairs up to --grow-to")]
     Spare,
+    #[error(
+        "with the spares' votes, the loss of their zone would stop the coordinator; add a server in another \
+         zone, or accept that with `loggos coordinator add`"
+    )]
+    ZoneWouldBeFatal,
     #[error("an operator has removed it; `loggos coordinator add` or `replace` gives it a vote")]
     Dismissed,
 }
 
 impl Engine {
-    /// Makes the automatic changes: growth from 1 to 3 to 5 voters, and the replacement of a voter that is
-    /// long dead or whose address a new server has taken.
+    /// Makes the automatic changes: growth from 1 to 3 to 5 voters, their spread over zones, and the
+    /// replacement of a voter that is long dead or whose address a new server has taken.
     pub(super) fn change_automatically(&mut self, step: &mut Step<'_>) {
         let Phase::Leader(leading) = &self.state else { return };
-        if let Some(change) = self.due_change(leading, step.at()) {
+        let Some(health) = self.health_for_changes(leading, step.at()) else { return };
+        if let Some(change) = automatic_change(self.configs.latest().1, &health) {
             // A rejected change is tried again in the next round, and `not_promoted` reports it.
             let _ = self.begin_change(step.at(), None, &change);
         }
@@ -45,20 +51,26 @@ impl Engine {
         let Phase::Leader(leading) = &self.state else { return BTreeMap::new() };
         let responding = self.members_within(now, u64::MAX);
         let caught_up = self.members_within(now, self.options.window);
-        let due = self.due_change(leading, now);
+
+        let (_, latest) = self.configs.latest();
+        let health = self.health_for_changes(leading, now);
+        let due = health.as_ref().and_then(|health| automatic_change(latest, health));
+        let is_withheld = health.as_ref().is_some_and(|health| is_growth_harmful(latest, health));
+        let promotes = |change: &Change, id| apply_change(latest, change).is_ok_and(|next| next.is_voter(id));
 
         let reason = |id: ServerId| match &due {
             _ if !responding.contains(&id) => Some(NotPromoted::Silent),
             _ if !caught_up.contains(&id) => {
                 leading.members.get(&id).map(|member| NotPromoted::Lagging { slots: member.lag })
             }
-            Some(change @ Change::Voters(voters)) if voters.contains(&id) => {
+            Some(change) if promotes(change, id) => {
                 self.check_change(now, change).err().map(NotPromoted::Rejected)
             }
+            _ if is_withheld => Some(NotPromoted::ZoneWouldBeFatal),
             _ => Some(NotPromoted::Spare),
         };
 
-        let spares = self.configs.latest().1.members.iter().filter(|member| !member.role.votes());
+        let spares = latest.members.iter().filter(|member| !member.role.votes());
         spares
             .filter_map(|member| match member.standing {
                 Standing::Dismissed => Some((member.id, NotPromoted::Dismissed)),
@@ -81,9 +93,12 @@ impl Engine {
         }
     }
 
-    fn due_change(&self, leading: &Leadership, now: Moment) -> Option<Change> {
+    /// What automatic changes are decided from; `None` if there can be none.
+    fn health_for_changes(&self, leading: &Leadership, now: Moment) -> Option<Health> {
         let (_, latest) = self.configs.latest();
-        if !self.options.auto_promote || latest.members.iter().all(|member| member.role.votes()) {
+        // Without a spare, only a demotion is possible, and only zones are a reason for one.
+        let is_fixed = latest.members.iter().all(|member| member.role.votes() && member.zone.is_empty());
+        if !self.options.auto_promote || is_fixed {
             return None;
         }
 
@@ -101,6 +116,12 @@ impl Engine {
         let everyone = latest.members.iter().map(|member| member.id);
         let catching_up = everyone.filter(|id| !is_urgent && silent(*id) < replace_after).collect();
         let caught_up = self.members_within(now, self.options.window);
-        automatic_change(latest, &Health { caught_up, dead, catching_up, grows_to: self.options.grows_to })
+        Some(Health {
+            leader: self.identity.server,
+            caught_up,
+            dead,
+            catching_up,
+            grows_to: self.options.grows_to,
+        })
     }
 }

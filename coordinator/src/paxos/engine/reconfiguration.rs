@@ -63,8 +63,9 @@ impl Engine {
         let Phase::Leader(leading) = &mut self.state else { unreachable!("only a leader passes the check") };
         let config = match next {
             Some(mut config) => {
-                if id.is_none() {
-                    config.record_replacement(self.configs.latest().1);
+                match id {
+                    Some(_) => config.record_requested_change(self.configs.latest().1),
+                    None => config.record_automatic_change(self.configs.latest().1),
                 }
                 let config = Arc::new(config);
                 leading.proposer.enqueue_config(config.clone());

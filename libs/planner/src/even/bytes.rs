@@ -49,7 +49,7 @@ pub fn even_out(draft: &mut Draft<'_>) {
             }
             Err(miss) => {
                 // Uneven bytes are common and harmless. Only what `--execute` would change is worth a word.
-                if matches!(miss, Miss::Blocked { cause: Cause::WouldUndo, .. }) {
+                if matches!(miss, Miss::Blocked { cause: Cause::WouldUndo | Cause::WouldExpose, .. }) {
                     miss.report(draft, REASON, light);
                 }
                 missed.insert((heavy, light));

@@ -2,7 +2,7 @@
 
 use crate::draft::Draft;
 use crate::plan::{Cause, Reason};
-use crate::space;
+use crate::safety;
 
 /// The candidates that a search compares, times the cluster's partitions. It bounds the time of a plan.
 const COMPARISONS: usize = 800_000;
@@ -76,7 +76,7 @@ impl Candidates {
                 continue;
             }
             let Some(cost) = cost(slot) else { continue };
-            if let Err(other) = check(draft, slot, to) {
+            if let Err(other) = check(draft, slot, from, to) {
                 miss = miss.or_milder(other);
                 continue;
             }
@@ -99,12 +99,13 @@ impl Candidates {
     }
 }
 
-fn check(draft: &Draft<'_>, slot: usize, to: usize) -> Result<(), Miss> {
+fn check(draft: &Draft<'_>, slot: usize, from: usize, to: usize) -> Result<(), Miss> {
     let known = &draft.slots[slot];
     if let Some(cause) = draft.hindrance(slot, Reason::EvenReplicas) {
         return Err(Miss::Blocked { slot, cause });
     }
-    space::check_ample(draft, to, known.bytes).map_err(|cause| Miss::Blocked { slot, cause })?;
+    safety::check_copy(draft, slot, Some(from), to, Reason::EvenReplicas)
+        .map_err(|cause| Miss::Blocked { slot, cause })?;
     if draft.would_undo(slot, to) {
         return Err(Miss::Blocked { slot, cause: Cause::WouldUndo });
     }

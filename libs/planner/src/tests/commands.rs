@@ -93,6 +93,19 @@ fn a_reassignment_counts_other_topics_and_needs_enough_brokers() {
 }
 
 #[test]
+fn a_reassignment_keeps_a_stopped_broker_that_it_names() {
+    let mut cluster = unreported("----").with(&[&[1, 2, 3]], 0);
+    cluster.stop(3, Presence::Absent);
+    let planned = |brokers: &[i32], factor| {
+        spread_topic(&cluster, &TopicName::new("t0"), &ids(brokers), factor).unwrap()
+    };
+
+    assert_eq!(targets(&planned(&[1, 2, 3, 4], Some(4))), [[1, 2, 3, 4]]);
+    assert_eq!(targets(&planned(&[1, 3], Some(2))), [[1, 3]]);
+    assert_eq!(targets(&planned(&[], None)), [[1, 2, 4]]);
+}
+
+#[test]
 fn a_drained_replica_goes_to_a_rack_without_one() {
     let mut cluster = unreported("aabbb").with(&[&[1, 3], &[3, 1], &[4, 2], &[4, 3]], 0);
     assert_eq!(targets(&drain_replicas(&cluster, &[id(1)]).unwrap()), [[2, 3], [3, 2]]);

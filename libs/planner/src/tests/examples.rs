@@ -83,7 +83,7 @@ fn on_one_nearly_full_disk_topics_grow_and_nothing_else_moves() {
 
 #[test]
 fn a_full_disk_gives_up_just_enough_and_pinned_partitions_last() {
-    let mut cluster = cluster("--").with(&[&[1][..]; 20], 40 * GIB).with(&[&[1]], 0);
+    let mut cluster = cluster("--").with(&[&[1][..]; 20], 40 * GIB).with(&[&[1]], 0).requested();
     cluster.broker(1).disk = disk(86);
     cluster.partition(19).is_pinned = true;
 
@@ -98,10 +98,16 @@ fn a_full_disk_gives_up_just_enough_and_pinned_partitions_last() {
 }
 
 #[test]
-fn a_full_disk_may_cost_a_rack_for_good() {
+fn a_full_disk_costs_a_rack_only_on_request_and_then_for_good() {
     let mut cluster = cluster("abb").with(&[&[1, 2], &[1, 3]], 100 * GIB);
     cluster.broker(1).disk = disk(85);
+    let automatic = next_moves(&cluster, Scope::Repair);
+    assert_eq!(
+        (automatic.moves.len(), causes(&automatic)),
+        (0, vec![(Reason::FullDisk, Cause::WouldExpose)])
+    );
 
+    cluster.is_requested = true;
     assert_eq!(copies(&cluster.settle(Scope::Balance)), 1);
     assert_eq!(causes(&next_moves(&cluster, Scope::Balance)), [(Reason::Racks, Cause::NoSpace)]);
 }
@@ -129,11 +135,11 @@ fn a_move_to_a_gone_broker_is_cancelled_or_keeps_its_purpose() {
         let moves = next_moves(cluster, Scope::Repair).moves;
         moves.first().map(|planned| (planned.to.clone(), planned.reason))
     };
+    assert_eq!(redirect(&cluster), None, "the broker keeps what it has copied");
+    cluster.stop(3, Presence::Lost);
     assert_eq!(redirect(&cluster), Some((ids(&[1, 2]), Reason::TargetGone)));
 
     cluster.partition(0).reason = None;
-    assert_eq!(redirect(&cluster), None, "a user's move waits for the broker");
-    cluster.stop(3, Presence::Lost);
     assert_eq!(redirect(&cluster), Some((ids(&[4, 2]), Reason::LostReplica)));
 
     cluster.partition(0).reason = Some(Reason::Retirement);
@@ -158,7 +164,7 @@ fn moves_that_wait_for_an_absent_broker_use_up_no_limit() {
 
 #[test]
 fn bytes_are_evened_out_only_when_far_apart() {
-    let lopsided = |bytes| cluster("--").with(&[&[1][..]; 8], bytes).with(&[&[2][..]; 8], MIB);
+    let lopsided = |bytes| cluster("--").with(&[&[1][..]; 8], bytes).with(&[&[2][..]; 8], MIB).requested();
     assert_eq!(lopsided(GIB).settle(Scope::Balance), []);
 
     let mut cluster = lopsided(20 * GIB);
@@ -177,7 +183,7 @@ fn leaders_are_handed_along_a_chain() {
 
 #[test]
 fn small_logs_are_evened_out_onto_a_full_disk_only_if_all_disks_are_full() {
-    let mut cluster = cluster("--").with(&[&[1], &[1], &[1], &[1]], MIB);
+    let mut cluster = cluster("--").with(&[&[1], &[1], &[1], &[1]], MIB).requested();
     cluster.broker(2).disk = disk(90);
     assert_eq!(copies(&next_moves(&cluster, Scope::Balance).moves), 0);
 
@@ -213,7 +219,7 @@ fn evening_out_keeps_within_a_quota_but_a_repair_does_not() {
 #[test]
 fn a_move_is_undone_only_to_relieve_a_disk_or_on_request() {
     let lists: [&[i32]; 2] = [&[1]; 2];
-    let mut cluster = cluster("--").with(&lists, 100 * GIB);
+    let mut cluster = cluster("--").with(&lists, 100 * GIB).requested();
     for number in 0..2 {
         cluster.partition(number).left.push(id(2));
     }

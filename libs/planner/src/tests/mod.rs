@@ -4,6 +4,7 @@ mod commands;
 mod examples;
 mod place;
 mod properties;
+mod safety;
 
 use std::collections::BTreeSet;
 
@@ -34,7 +35,7 @@ fn cluster(racks: &str) -> Cluster {
         disk: disk(0),
         ..Broker::default()
     };
-    Cluster { brokers: (1..).map(id).zip(racks.chars().map(broker)).collect(), topics: Vec::new() }
+    Cluster { brokers: (1..).map(id).zip(racks.chars().map(broker)).collect(), ..Cluster::default() }
 }
 
 impl Cluster {
@@ -58,16 +59,17 @@ impl Cluster {
             ..Partition::default()
         };
         let name = TopicName::new(format!("t{}", self.topics.len()));
-        self.topics.push(Topic {
-            name,
-            grows_to: None,
-            partitions: (0..).zip(lists).map(partition).collect(),
-        });
+        self.topics.push(Topic::new(name, (0..).zip(lists).map(partition).collect()));
     }
 
     fn with(mut self, lists: &[&[i32]], bytes: u64) -> Self {
         self.add_topic(lists.iter().map(|list| ids(list)), bytes);
         self
+    }
+
+    /// As during `loggos balance --execute`.
+    fn requested(self) -> Self {
+        Self { is_requested: true, ..self }
     }
 
     fn create_topic(&mut self, count: i32, factor: usize, bytes: u64) {

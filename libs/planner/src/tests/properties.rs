@@ -73,12 +73,14 @@ impl World {
 
             let topic = cluster.topics.last_mut().unwrap();
             topic.grows_to = random.random_bool(0.2).then_some(3);
+            topic.min_in_sync = if factor == 3 { 2 } else { 1 };
             for partition in &mut topic.partitions {
                 partition.bytes = Some(random.random_range(0..=largest) >> random.random_range(0..3));
                 partition.is_pinned = random.random_bool(pin_chance);
             }
         }
 
+        cluster.is_requested = random.random_bool(0.3);
         let has_other_files = random.random_bool(0.4);
         let mut other_bytes = BTreeMap::new();
         for (broker, load) in loads(&cluster) {
@@ -160,7 +162,12 @@ impl World {
         let to: BTreeSet<BrokerId> = planned.to.iter().copied().collect();
         let from: BTreeSet<BrokerId> = planned.from.iter().copied().collect();
         assert!(before.leader.is_some(), "{planned:?}");
-        assert!(to.len() == planned.to.len() && to.len() >= from.len(), "{planned:?}");
+        assert_eq!(to.len(), planned.to.len(), "{planned:?}");
+        let is_retiring = |broker: &BrokerId| self.cluster.brokers[broker].state == BrokerState::Retiring;
+        assert!(to.len() >= from.len() || (from.len() == 2 && from.iter().any(is_retiring)), "{planned:?}");
+        if !self.cluster.is_requested && reason != Reason::TargetGone {
+            self.check_survival(planned);
+        }
         assert!(
             !before.is_pinned || reason <= Reason::FullDisk || reason == Reason::TargetGone,
             "{planned:?}"
@@ -187,6 +194,30 @@ impl World {
         }
     }
 
+    /// Each rack whose loss the partition's records or writes survived is survived after the move. Only a
+    /// full disk moves a sole copy, and only among its topic's brokers.
+    fn check_survival(&self, planned: &Move) {
+        let topic = self.cluster.topics.iter().find(|topic| topic.name == planned.partition.topic).unwrap();
+        let lasts = |id: &&BrokerId| {
+            let broker = &self.cluster.brokers[*id];
+            broker.presence != Presence::Lost && broker.state != BrokerState::Retiring
+        };
+        let moves_sole_copy = planned.from.len() == 1 && !planned.to.contains(&planned.from[0]);
+        if moves_sole_copy && planned.from.iter().any(|id| lasts(&id)) {
+            assert_eq!(planned.reason, Reason::FullDisk, "{planned:?}");
+            let is_on_target = |partition: &Partition| partition.replicas.contains(&planned.to[0]);
+            assert!(topic.partitions.iter().any(is_on_target), "{planned:?}");
+            return;
+        }
+
+        for lost in self.cluster.brokers.keys() {
+            let is_elsewhere = |id: &&BrokerId| self.cluster.rack_count(&[**id, *lost]) == 2;
+            let left = |replicas: &[BrokerId]| replicas.iter().filter(lasts).filter(is_elsewhere).count();
+            let survived = left(&planned.from).min(topic.min_in_sync);
+            assert!(left(&planned.to) >= survived, "{planned:?} no longer survives the rack of {lost}");
+        }
+    }
+
     fn check_targets(&self, moves: &[Move]) {
         let used = self.used_bytes(true);
         for planned in moves.iter().filter(|planned| planned.reason != Reason::TargetGone) {
@@ -209,7 +240,7 @@ impl World {
 
     /// Lets some copies finish and some reassignments complete. Returns whether any could.
     fn advance(&mut self) -> bool {
-        let Cluster { brokers, topics } = &mut self.cluster;
+        let Cluster { brokers, topics, .. } = &mut self.cluster;
         let mut can_advance = false;
         for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             if !partition.is_reassigning() || partition.leader.is_none() {

@@ -27,7 +27,8 @@ pub async fn reassign(request: &Request, topic: TopicName) -> Result<Plan> {
     }
 
     let title = format!("Start moving {} of {topic}", count(plan.moves.len(), "partition"));
-    let steps = steps(&plan.moves);
+    let mut steps = steps(&plan.moves);
+    steps.extend(plan.config_change.map(str::to_owned));
     Ok(Plan::new(title, Link::topic(&topic), async move { Ok(plan.start(&admin).await?) })
         .steps(steps)
         .warning(COPYING))

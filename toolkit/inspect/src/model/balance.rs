@@ -36,7 +36,9 @@ pub fn time_left(progress: &Progress) -> Option<String> {
 /// What the balancer waits for and what is in its way, each as a sentence that also says what would help.
 pub fn explanations(status: &Status) -> Vec<String> {
     let waits = status.waits.iter().map(ToString::to_string);
-    waits.chain(status.obstacles.iter().map(ToString::to_string)).collect()
+    let obstacles = status.obstacles.iter().map(ToString::to_string);
+    let unfit = status.unfit.iter().map(|unfit| format!("{unfit} {}", unfit.remedy()));
+    waits.chain(obstacles).chain(unfit).collect()
 }
 
 pub fn findings(status: &Status) -> Vec<Finding> {
@@ -62,6 +64,21 @@ pub fn findings(status: &Status) -> Vec<Finding> {
             let finding = Finding::new(Severity::Warning, "maintenance", message, &remedy);
             findings.push(finding.with([Fix::ShowBroker { broker }]));
         }
+    }
+
+    for unfit in &status.unfit {
+        let finding = Finding::new(Severity::Warning, "unfit_broker", unfit.to_string(), &unfit.remedy());
+        findings.push(finding.with([Fix::ShowBroker { broker: unfit.broker }]));
+    }
+
+    if !status.unabsorbed.is_empty() {
+        let brokers = Vec::from_iter(status.unabsorbed.iter().map(ToString::to_string)).join(" or ");
+        let message = format!(
+            "The disks can't absorb the loss of broker {brokers}: rebuilding its replicas would fill others past \
+             80 %, so some partitions would stay short of a replica."
+        );
+        let remedy = "Add a broker, enlarge the disks, or shorten a retention.";
+        findings.push(Finding::new(Severity::Warning, "no_room_for_repair", message, remedy));
     }
 
     if status.is_off_by_default && status.brokers.len() > 1 {

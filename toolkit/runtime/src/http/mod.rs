@@ -25,6 +25,9 @@ pub use error::HttpError;
 pub use guard::{Guard, Peer};
 pub use origin_check::Names;
 pub use parameters::{InvalidParameter, Parameters};
-pub use routes::{ConsoleRoutes, NotReady, OnApiPort, Port, Readiness, bind, serve_console, serve_status};
+pub use routes::{
+    CANNOT_STOP_YET, ConsoleRoutes, NotReady, OnApiPort, Port, Readiness, StopObstacle, bind, serve_console,
+    serve_status,
+};
 pub use slots::{Slot, Slots};
 pub use users::{Backend, BrokerStopping, SharedClusters, User};

@@ -28,6 +28,7 @@ use super::guard::{self, Guard, Peer};
 use super::listener::Listener;
 use super::metrics;
 use super::origin_check::{self, Names};
+use super::parameters::Parameters;
 
 /// How often histogram samples are moved into their buckets, so that they stay bounded without scrapes.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
@@ -43,6 +44,9 @@ const PAGES: [(&str, &str); 5] = [
 /// What `/readyz` adds for a server that serves anonymous clients although it has `--secure`.
 const OPEN_DESPITE_FLAG: &str = "the cluster is OPEN although this server has --secure: anybody may connect without a \
      login; finish with `loggos security required`";
+
+/// How a refusal of `/readyz/can-stop?accept-outage=true` begins, unless the server ignores that parameter.
+pub const CANNOT_STOP_YET: &str = "can't stop yet";
 
 /// A reason for a 503 from `/readyz`.
 pub struct NotReady {
@@ -64,9 +68,42 @@ impl NotReady {
     }
 }
 
+/// Something that would stop with this server.
+pub struct StopObstacle {
+    pub why: NotReady,
+    /// Whether waiting can't mend it.
+    pub is_lasting: bool,
+}
+
+/// The response of `/readyz/can-stop`. With `accepts_outage`, only what waiting can mend refuses the stop.
+fn stop_verdict(
+    obstacles: &[StopObstacle],
+    accepts_outage: bool,
+    shows_details: bool,
+) -> (StatusCode, String) {
+    let reasons = |is_lasting: bool| -> Vec<String> {
+        let of_kind = obstacles.iter().filter(|obstacle| obstacle.is_lasting == is_lasting);
+        of_kind.map(|obstacle| obstacle.why.text(shows_details)).collect()
+    };
+    let mut refusals = reasons(false);
+    let lasting = reasons(true);
+
+    if !accepts_outage && !lasting.is_empty() {
+        refusals
+            .push(format!("waiting can't mend this, but --accept-outage accepts it: {}", lasting.join("; ")));
+    }
+    if refusals.is_empty() {
+        let accepted: String = lasting.iter().map(|reason| format!("accepted: {reason}\n")).collect();
+        return (StatusCode::OK, format!("can stop\n{accepted}"));
+    }
+
+    let verdict = if accepts_outage { CANNOT_STOP_YET } else { "can't stop" };
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{verdict}: {}\n", refusals.join("; ")))
+}
+
 type Condition = Box<dyn Fn() -> Option<NotReady> + Send + Sync>;
 /// Finds all that would stop with this server.
-type StopCheck = Box<dyn Fn() -> Pin<Box<dyn Future<Output = Vec<NotReady>> + Send>> + Send + Sync>;
+type StopCheck = Box<dyn Fn() -> Pin<Box<dyn Future<Output = Vec<StopObstacle>> + Send>> + Send + Sync>;
 
 /// Whether the process is ready. The roles set it, `/readyz` shows it.
 #[derive(Clone)]
@@ -489,23 +526,20 @@ async fn show_sync(State(shared): State<Shared>, request: Request) -> (StatusCod
 
 async fn show_can_stop(State(shared): State<Shared>, request: Request) -> (StatusCode, String) {
     let shows_details = shared.guard.shows_details(request.extensions());
+    let parameters = Parameters::parse(request.uri().query().unwrap_or_default());
+    let accepts_outage = parameters.text("accept-outage") == "true";
+
+    let unknown = |reason: &str| vec![StopObstacle { why: NotReady::because(reason), is_lasting: false }];
     let obstacles = match (shared.ready.get(), shared.ready.stop_check.get()) {
         ("", Some(check)) => {
             let turn = check.lock().await;
             turn().await
         }
-        ("", None) => vec![NotReady::because("the effect is unknown while no server runs in this process")],
+        ("", None) => unknown("the effect is unknown while no server runs in this process"),
         // Its view of the cluster may be outdated.
-        (why, _) => {
-            vec![NotReady::because(&format!("the effect is unknown while the server is not ready: {why}"))]
-        }
+        (why, _) => unknown(&format!("the effect is unknown while the server is not ready: {why}")),
     };
-
-    if obstacles.is_empty() {
-        return (StatusCode::OK, "can stop\n".to_owned());
-    }
-    let reasons: Vec<String> = obstacles.iter().map(|obstacle| obstacle.text(shows_details)).collect();
-    (StatusCode::SERVICE_UNAVAILABLE, format!("can't stop: {}\n", reasons.join("; ")))
+    stop_verdict(&obstacles, accepts_outage, shows_details)
 }
 
 async fn show_readiness(State(shared): State<Shared>, request: Request) -> (StatusCode, String) {

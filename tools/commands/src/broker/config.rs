@@ -7,7 +7,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner};
 use loggos_config::keys::ignored_key;
-use loggos_config::{UpdateMode, broker_key, is_sensitive, topic_key};
+use loggos_config::{UpdateMode, agreement, broker_key, is_sensitive, topic_key};
 use loggos_inspect::Inspector;
 use loggos_inspect::model::config::Config;
 use loggos_inspect::model::impact;
@@ -267,6 +267,12 @@ fn remarks_on(change: &ConfigChange, resource: &Resource, rows: &[Row]) -> Vec<S
     if let Some(value) = value {
         remarks.extend(impact::meaning(key, value));
         remarks.extend(ignored_key(key).map(|known| format!("{key} has no effect in Loggos. {}", known.doc)));
+
+        let mut of_topics = agreement::keys().flat_map(|known| known.synonyms);
+        if matches!(resource, Resource::Broker(_)) && of_topics.any(|synonym| synonym.name == key) {
+            remarks
+                .push(format!("{key} is a default of topics, and applies once all brokers have that value."));
+        }
     }
 
     for row in rows.iter().filter(|row| row.config.name == key) {

@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 
 use loggos_coordinator::EnsembleHealth;
+use loggos_coordinator::paxos::ballot::ServerId;
+use loggos_coordinator::paxos::membership::Role as EnsembleRole;
+use loggos_coordinator::paxos::succession::SAFE_VOTERS_MIN;
+use loggos_coordinator::paxos::voters::{Candidate, choose_voters};
 use loggos_protocol::ids::BrokerId;
 use serde::Deserialize;
-
-/// Fewer voters survive no failure.
-const SAFE_VOTERS_MIN: usize = 3;
 
 /// The part of `/commands/status` that describes the members.
 #[derive(Debug, Deserialize)]
@@ -90,6 +91,22 @@ impl Membership {
         self.health.as_ref().and_then(|health| health.member(member.server)).is_some_and(|one| one.in_sync)
     }
 
+    fn candidate<'a>(&self, member: &'a Member, retiring: &BTreeSet<BrokerId>) -> Candidate<'a> {
+        Candidate {
+            id: ServerId::new(member.server),
+            role: match member.role {
+                Role::Voter => EnsembleRole::Voter,
+                Role::Learner => EnsembleRole::Learner,
+                Role::Witness => EnsembleRole::Witness,
+                Role::Aspirant => EnsembleRole::Aspirant,
+            },
+            zone: &member.zone,
+            leads: member.leader,
+            is_out_of_sync: !self.is_in_sync(member),
+            is_retiring: member.broker.is_some_and(|broker| retiring.contains(&broker)),
+        }
+    }
+
     /// The change that removes `leaving`. The servers of `retiring` brokers are about to leave too.
     pub fn plan(&self, leaving: &Member, retiring: &BTreeSet<BrokerId>) -> Result<Handover, Refusal> {
         if !leaving.votes() {
@@ -100,51 +117,33 @@ impl Membership {
         }
 
         let others = self.members.iter().filter(|member| member.server != leaving.server);
-        let (mut voters, spares): (Vec<&Member>, Vec<&Member>) = others.partition(|member| member.votes());
-        let is_retiring = |member: &Member| member.broker.is_some_and(|broker| retiring.contains(&broker));
-        let in_zone = |member: &Member| voters.iter().filter(|voter| voter.zone == member.zone).count();
+        let eligible = others.filter(|member| member.votes() || !member.dismissed);
+        let (voters, mut spares): (Vec<Candidate<'_>>, Vec<Candidate<'_>>) =
+            eligible.map(|member| self.candidate(member, retiring)).partition(|one| one.role.votes());
+        spares.retain(|spare| !spare.is_out_of_sync && !spare.is_retiring);
 
-        // The ensemble needs more full voters than witnesses.
-        let full_voters = voters.iter().filter(|voter| voter.role == Role::Voter).count();
-        let witnesses = voters.len() - full_voters;
-        let may_vote = |spare: &&Member| {
-            let fits = spare.role == Role::Learner || full_voters > witnesses + 1;
-            fits && self.is_in_sync(spare) && !spare.dismissed && !is_retiring(spare)
-        };
-        let may_be_demoted = |voter: &&Member| voter.role == Role::Witness || full_voters > witnesses + 1;
-
-        let successor = spares.into_iter().filter(may_vote);
-        let successor = successor.min_by_key(|spare| (spare.role != Role::Learner, in_zone(spare)));
-        // The least useful voter is silent or leaving, does not lead, and shares its zone with most others.
-        let least_useful = voters.iter().copied().filter(may_be_demoted).max_by_key(|voter| {
-            (
-                !self.is_in_sync(voter),
-                is_retiring(voter),
-                voter.role == Role::Witness,
-                in_zone(voter),
-                !voter.leader,
-            )
-        });
-
-        let handover = match (successor, least_useful) {
-            (Some(successor), _) => {
-                voters.push(successor);
-                Handover::Promote(successor.server)
+        let chosen = match choose_voters(&voters, &spares, voters.len() + 1) {
+            Some(chosen) => chosen,
+            None if voters.len() < SAFE_VOTERS_MIN => return Err(Refusal::NoSuccessor),
+            None => {
+                let odd_seats = voters.len() - usize::from(voters.len().is_multiple_of(2));
+                choose_voters(&[], &voters, odd_seats).ok_or(Refusal::NoSuccessor)?
             }
-            _ if voters.len() < SAFE_VOTERS_MIN => return Err(Refusal::NoSuccessor),
-            _ if !voters.len().is_multiple_of(2) && full_voters > witnesses => Handover::Remove,
-            (None, Some(demoted)) if voters.len().is_multiple_of(2) => {
-                voters.retain(|voter| voter.server != demoted.server);
-                Handover::Demote(demoted.server)
-            }
-            _ => return Err(Refusal::NoSuccessor),
         };
 
-        let in_sync = voters.iter().filter(|voter| self.is_in_sync(voter)).count();
-        if in_sync <= voters.len() / 2 {
-            return Err(Refusal::NoMajority { in_sync, voters: voters.len() });
+        let remaining = voters.iter().chain(&spares).filter(|one| chosen.contains(&one.id));
+        let in_sync = remaining.filter(|voter| !voter.is_out_of_sync).count();
+        if in_sync <= chosen.len() / 2 {
+            return Err(Refusal::NoMajority { in_sync, voters: chosen.len() });
         }
-        Ok(handover)
+
+        let promoted = spares.iter().find(|spare| chosen.contains(&spare.id));
+        let demoted = voters.iter().find(|voter| !chosen.contains(&voter.id));
+        Ok(match (promoted, demoted) {
+            (Some(spare), _) => Handover::Promote(spare.id.raw()),
+            (None, Some(voter)) => Handover::Demote(voter.id.raw()),
+            (None, None) => Handover::Remove,
+        })
     }
 }
 
@@ -213,6 +212,23 @@ mod tests {
         assert_eq!(first_leaves(&[Voter; 4], &[3, 4]), Err(Refusal::NoMajority { in_sync: 1, voters: 3 }));
         assert_eq!(first_leaves(&[Voter; 3], &[]), Err(Refusal::NoSuccessor));
         assert_eq!(first_leaves(&[Voter], &[]), Err(Refusal::NoSuccessor));
+    }
+
+    #[test]
+    fn the_remaining_votes_are_spread_over_zones() {
+        let first_leaves_zones = |roles: &[Role], zones: &str| {
+            let mut membership = membership(roles, &[]);
+            for (member, zone) in membership.members.iter_mut().zip(zones.chars()) {
+                member.zone = zone.to_string();
+            }
+            membership.plan(&membership.members[0], &BTreeSet::new())
+        };
+
+        assert_eq!(
+            first_leaves_zones(&[Voter, Voter, Voter, Learner, Learner], "abcba"),
+            Ok(Handover::Promote(5))
+        );
+        assert_eq!(first_leaves_zones(&[Voter; 5], "abbac"), Ok(Handover::Demote(3)));
     }
 
     proptest! {

@@ -85,7 +85,7 @@ async fn end(admin: &Admin, id: BrokerId, deadline: Instant) -> Result<(), Failu
     end_state(admin.cluster(), id, BrokerState::Maintenance).await?;
     wait_until_in_sync(admin, id, deadline).await?;
 
-    // A preferred election chooses only a replica in sync, which has every acknowledged record.
+    // A preferred election chooses only a replica in sync, and waits until it has every acknowledged record.
     let is_displaced = |partition: &PartitionMetadata| {
         partition.replicas.first() == Some(&id) && partition.leader != Some(id) && partition.isr.contains(&id)
     };

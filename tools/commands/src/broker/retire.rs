@@ -77,7 +77,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
 /// Whether the retiring broker has no replica left. The controller drops one only once its successor is in
 /// sync, so then no record depends on this broker.
 fn is_empty(status: &Status, id: BrokerId) -> Result<bool, Failure> {
-    // The controller forgets a broker that is empty and long gone.
+    // A status leaves out a broker that is empty and long gone.
     let Some(known) = status.brokers.get(&id) else { return Ok(true) };
     if known.broker.state != BrokerState::Retiring {
         return Err(Failure::Failed(format!("the retirement of broker {id} was cancelled")));

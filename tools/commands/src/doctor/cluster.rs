@@ -50,6 +50,8 @@ pub struct Survey {
     group_offsets: BTreeMap<BrokerId, (usize, usize)>,
     /// What each broker doesn't serve after repeated panics.
     quarantined: Vec<(BrokerId, String)>,
+    #[serde(skip)]
+    config_checks: Vec<Check>,
 }
 
 #[derive(Serialize)]
@@ -110,6 +112,7 @@ impl Survey {
                 tier: inspector.tiering(&TierQuery::default()).await.store().cloned(),
                 group_offsets: inspector.group_offsets(),
                 quarantined,
+                config_checks: super::configs::checks(inspector).await,
             })
         };
 
@@ -137,6 +140,7 @@ impl Survey {
             .chain(self.corruption_checks())
             .chain(self.quarantine_checks())
             .chain(self.offset_checks())
+            .chain(self.config_checks.iter().cloned())
             .chain(self.tier.as_ref().map(tier_check))
             .collect()
     }
@@ -243,7 +247,7 @@ impl Survey {
     fn lacks_brokers_for(&self, topic: &Topic) -> bool {
         let brokers = &self.overview.brokers;
         let live = brokers.iter().filter(|broker| broker.address.is_some()).count();
-        let expects_more = topic.replicas > 1 || live < brokers.len() || self.voters >= Some(REPLICAS);
+        let expects_more = topic.replicas > live || live < brokers.len() || self.voters >= Some(REPLICAS);
         topic.config("loggos.replicas.grow") == Some("true") && live < REPLICAS && expects_more
     }
 

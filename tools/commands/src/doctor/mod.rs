@@ -6,11 +6,13 @@
 //! | `machine` | the server's limits and directories |
 //! | `disk` | a directory's free space and latency |
 //! | `cluster` | the console's findings, clocks, versions, risky settings |
+//! | `configs` | topic defaults that differ, cordons that match nothing |
 //! | `bundle` | the file for a bug report |
 
 mod bundle;
 mod check;
 mod cluster;
+mod configs;
 mod disk;
 mod machine;
 

@@ -1,21 +1,25 @@
 //! Requested elections, reassignments and controlled shutdown. Any broker writes them as one compare-and-set,
-//! fenced by the controller epoch, and the controller completes what takes longer.
+//! fenced by the controller epoch, and the controller completes what takes longer. `elections` has the
+//! requested elections, and `shutdown` the transfers of a broker that stops.
+
+mod elections;
+mod shutdown;
 
 use std::collections::BTreeMap;
 
-use futures::{FutureExt, StreamExt};
 use loggos_boxed::boxed;
 use loggos_planner::messages::Pin;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_registry::{Assignment, Fate, Fence, NewState, Registry, RegistryError};
+use loggos_registry::{Assignment, Fate, NewState, RegistryError};
 use tokio::time::Instant;
 
-use super::active::{CHANGES_MAX, STATES_MAX, shows};
-use super::election::{self, Elected, NotElected};
+use super::active::STATES_MAX;
+use super::election::{Elected, NotElected};
 use super::reassignment::{self, Step, TopicSteps};
 use super::states::{departure, new_state};
-use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, check_assignment_size, check_not_retiring};
+use super::tiering::check_tier_store;
+use super::{Admin, AdminError, RETRY_PAUSE, check_assignment_size, check_not_retiring};
 use crate::metadata::{PartitionView, TopicView, View};
 
 pub type TopicPartition = (TopicName, PartitionId);
@@ -23,93 +27,29 @@ pub type TopicPartition = (TopicName, PartitionId);
 /// A reassignment's target replicas; `None` cancels the one in progress.
 pub type Target = Option<Vec<BrokerId>>;
 
-/// What a request says about its reassignments besides their targets.
-#[derive(Clone, Copy, Debug)]
+/// What a request says about its reassignments besides their targets. Kafka's tools say nothing.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Terms {
-    pub pin: Pin,
+    /// Without it, a partition is pinned if the request changes its replicas.
+    pub pin: Option<Pin>,
     /// In bytes per second and broker, until the topic's last reassignment has ended.
     pub throttle: Option<u64>,
-}
-
-impl Default for Terms {
-    /// The terms of Kafka's tools, whose users choose the replicas by hand.
-    fn default() -> Self {
-        Self { pin: Pin::Set, throttle: None }
-    }
+    /// Whether the user has named the replication factor, also if it stays as it is.
+    pub sets_factor: bool,
 }
 
 impl Terms {
     /// Whether a partition's move is stored with these terms, and not as the balancer's.
     fn are_stored_for(self, topic: &TopicView, id: PartitionId) -> bool {
         let notes = &topic.placement;
-        let has_pin = self.pin == Pin::Keep || notes.pinned.contains(id) == (self.pin == Pin::Set);
+        let pin = self.pin.unwrap_or(Pin::Set);
+        let has_pin = pin == Pin::Keep || notes.pinned.contains(id) == (pin == Pin::Set);
         let has_throttle = self.throttle.is_none() || notes.throttle == self.throttle;
         has_pin && has_throttle && !notes.reasons.contains_key(&id)
     }
 }
 
 impl Admin {
-    /// Holds preferred or unclean elections, and returns each partition's result. Without a list, it covers
-    /// all partitions that need one.
-    #[boxed]
-    pub async fn elect_leaders(
-        &self,
-        requested: Option<&[TopicPartition]>,
-        unclean: bool,
-    ) -> Vec<(TopicPartition, Result<(), AdminError>)> {
-        let view = self.metadata.view();
-        let all: Vec<TopicPartition> = match requested {
-            Some(requested) => requested.to_vec(),
-            None => view
-                .topics
-                .values()
-                .flat_map(|topic| topic.partitions.keys().map(|id| (topic.name.clone(), *id)))
-                .collect(),
-        };
-
-        let fence = match self.registry.current_fence().await {
-            Ok(fence) => fence,
-            Err(error) => {
-                let error = AdminError::from(error);
-                return all
-                    .into_iter()
-                    .map(|topic_partition| (topic_partition, Err(error.clone())))
-                    .collect();
-            }
-        };
-
-        let mut due: Vec<(TopicPartition, NewState)> = Vec::new();
-        let mut results: Vec<_> = Vec::new();
-        for topic_partition in all {
-            match election_of(&view, &topic_partition, unclean, &fence) {
-                Ok(state) => due.push((topic_partition, state)),
-                Err(error) if requested.is_none() && error.code == ErrorCode::ELECTION_NOT_NEEDED => {}
-                Err(error) => results.push((topic_partition, Err(error))),
-            }
-        }
-
-        for chunk in due.chunks(STATES_MAX) {
-            let states: Vec<NewState> = chunk.iter().map(|(_, state)| state.clone()).collect();
-            let fates = match self.registry.set_states_apart(&states, &[], &[fence.check()]).await {
-                Ok(fates) => Ok(fates),
-                Err(RegistryError::Refused { .. }) => Err(overtaken()),
-                Err(error) => Err(error.into()),
-            };
-
-            results.extend(chunk.iter().enumerate().map(|(at, (topic_partition, _))| {
-                let done = match &fates {
-                    Ok(fates) if fates[at] == Fate::Written => Ok(()),
-                    Ok(_) => Err(overtaken()),
-                    Err(error) => Err(error.clone()),
-                };
-                (topic_partition.clone(), done)
-            }));
-        }
-
-        results.sort_by(|(a, _), (b, _)| a.cmp(b));
-        results
-    }
-
     /// Starts, changes or cancels reassignments of one topic, and returns each partition's result. It retries
     /// until `deadline` while the registry or the controller fails over.
     #[boxed]
@@ -139,11 +79,29 @@ impl Admin {
                     results.insert(*id, Ok(()));
                 }
             }
+
+            // A leader that the request drops hands its partition over first.
+            let (steps, handovers): (BTreeMap<_, _>, BTreeMap<_, _>) =
+                steps.into_iter().partition(|(id, step)| step.fulfils(targets[id].as_deref()));
+            if !handovers.is_empty() && Instant::now() < deadline {
+                self.hand_over(&view, name, handovers, deadline).await;
+                continue;
+            }
+            results.extend(handovers.into_keys().map(|id| (id, Err(not_handed_over()))));
+
             if steps.is_empty() {
                 return results;
             }
 
             if let Some(error) = final_error.take().or_else(|| check_size_after(topic, &steps).err()) {
+                results.extend(steps.keys().map(|id| (*id, Err(error.clone()))));
+                return results;
+            }
+
+            // A drain keeps the pins, and the configs too: the topic grows again with the next broker.
+            if terms.pin != Some(Pin::Keep)
+                && let Err(error) = self.fit_to_steps(topic, &steps, terms.sets_factor).await
+            {
                 results.extend(steps.keys().map(|id| (*id, Err(error.clone()))));
                 return results;
             }
@@ -159,6 +117,30 @@ impl Admin {
                 write.steps.into_iter().filter(|(id, step)| !step.is_applied_to(&topic.partitions[id]));
             attempted.extend(changes);
             final_error = self.wait_to_retry(error, &view, deadline).await.err();
+        }
+    }
+
+    /// Announces the handovers of `steps`, and waits for a later view. The caller retries a failure.
+    async fn hand_over(
+        &self,
+        view: &View,
+        name: &TopicName,
+        steps: BTreeMap<PartitionId, Step>,
+        deadline: Instant,
+    ) {
+        let elections: Vec<(TopicPartition, Elected)> =
+            steps.into_iter().filter_map(|(id, step)| Some(((name.clone(), id), step.state?))).collect();
+        if !elections.is_empty()
+            && let Err(error) = self.write_elections(view, elections).await
+        {
+            tracing::debug!(%error, "can't announce a handover; retrying");
+        }
+
+        let patience = super::VIEW_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
+        let newer = self.metadata.wait_for(patience, |newer| newer.version > view.version).await;
+        if newer.is_none() {
+            // The wait ends at once if there will be no more views.
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -248,128 +230,6 @@ impl Admin {
         }
         Ok(written)
     }
-
-    /// Transfers this broker's leaderships, passing each batch of new states to `written`, and returns their
-    /// number. Rejected ones are left to [`Admin::retire`].
-    pub async fn transfer_leaderships(&self, written: impl Fn(&[NewState])) -> Result<usize, AdminError> {
-        let fence = self.registry.current_fence().await?;
-        let view = self.metadata.view();
-        let due = self.departures(&view, &fence, |_, partition| partition.leader == self.me);
-
-        let mut count = 0;
-        let mut last = None;
-        let checks = [fence.check()];
-        let writes: Vec<_> = due
-            .chunks(STATES_MAX)
-            .map(|chunk| self.registry.set_states(chunk, &checks).map(move |done| (chunk, done)).boxed())
-            .collect();
-        let mut writes = futures::stream::iter(writes).buffered(CHANGES_MAX);
-
-        while let Some((chunk, done)) = writes.next().await {
-            match done {
-                Ok(()) => written(chunk),
-                Err(RegistryError::Refused { .. }) => continue,
-                Err(error) => return Err(error.into()),
-            }
-            count += chunk.len();
-            last = chunk.last();
-        }
-
-        self.metadata.wait_for(super::VIEW_TIMEOUT, |view| last.is_none_or(|new| shows(view, new))).await;
-        Ok(count)
-    }
-
-    /// Transfers the remaining leaderships, and in the same write as the last of them deregisters this broker
-    /// and resigns as controller. So clients learn of the successors together with its departure, and other
-    /// leaders shrink their ISRs while it still follows. Returns the new states.
-    #[boxed]
-    pub async fn retire(&self) -> Result<Vec<NewState>, AdminError> {
-        let mut transferred: BTreeMap<TopicPartition, NewState> = BTreeMap::new();
-        for _ in 0..ATTEMPTS {
-            let view = self.metadata.view();
-            let fence = self.registry.current_fence().await?;
-            let due = self.departures(&view, &fence, |topic_partition, partition| {
-                partition.leader == self.me && !transferred.contains_key(topic_partition)
-            });
-
-            let mut parts = vec![fence.check(), Registry::retire(self.me)];
-            if view.controller == Some(self.me) {
-                parts.push(Registry::abdicate());
-            }
-
-            // Every write has the fence, and only the last one deregisters. It is made even without states.
-            let last = due.len().saturating_sub(1) / STATES_MAX;
-            let mut chunks = due.chunks(STATES_MAX).enumerate();
-            let rejected = loop {
-                let (at, chunk) = chunks.next().unwrap_or((last, &[]));
-                let ops = if at == last { &parts[..] } else { &parts[..1] };
-                match self.registry.set_states(chunk, ops).await {
-                    Ok(()) => {
-                        let done = chunk.iter().map(|one| ((one.topic.clone(), one.partition), one.clone()));
-                        transferred.extend(done);
-                    }
-                    Err(RegistryError::Refused { .. }) => break true,
-                    Err(error) => return Err(error.into()),
-                }
-                if at == last {
-                    break false;
-                }
-            };
-            if !rejected {
-                return Ok(transferred.into_values().collect());
-            }
-
-            // A leader or a new controller wrote first, so wait for the next view.
-            self.metadata.wait_for(RETRY_PAUSE, |newer| newer.version > view.version).await;
-        }
-        Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing what this broker leads"))
-    }
-
-    /// The new states of the selected partitions that another broker can lead.
-    fn departures(
-        &self,
-        view: &View,
-        fence: &Fence,
-        is_selected: impl Fn(&TopicPartition, &PartitionView) -> bool,
-    ) -> Vec<NewState> {
-        let mut due = Vec::new();
-        for topic in view.topics.values() {
-            for (id, partition) in &topic.partitions {
-                if !is_selected(&(topic.name.clone(), *id), partition) {
-                    continue;
-                }
-
-                let is_alive = |broker: BrokerId| broker != self.me && view.is_online(broker, topic.id, *id);
-                let Some(elected) = election::leave(partition, self.me, is_alive) else { continue };
-                // Staying is better than an offline partition.
-                if elected.leader != BrokerId::NONE {
-                    due.extend(new_state(view, topic, *id, elected, fence.epoch));
-                }
-            }
-        }
-        due
-    }
-}
-
-fn election_of(
-    view: &View,
-    (name, id): &TopicPartition,
-    unclean: bool,
-    fence: &Fence,
-) -> Result<NewState, AdminError> {
-    if view.deletions.contains(name) {
-        return Err(unknown());
-    }
-    let topic = view.topics.get(name).ok_or_else(unknown)?;
-    let partition = topic.partitions.get(id).ok_or_else(unknown)?;
-
-    let elected: Result<Elected, NotElected> = if unclean {
-        election::elect_unclean(partition, |broker| view.is_online(broker, topic.id, *id))
-    } else {
-        election::prefer(partition, |broker| view.may_lead(broker, topic.id, *id))
-    };
-    let elected = elected.map_err(|reason| not_elected(reason, partition))?;
-    new_state(view, topic, *id, elected, fence.epoch).ok_or_else(unknown)
 }
 
 fn steps_of(
@@ -393,6 +253,8 @@ fn steps_of(
                     other => not_elected(other, partition),
                 }),
                 Some(target) => check_target(view, partition, target).and_then(|()| {
+                    let added = target.iter().filter(|broker| !partition.replicas.contains(broker));
+                    topic.map_or(Ok(()), |topic| check_tier_store(view, &topic.configs, added))?;
                     reassignment::begin(partition, target, is_alive)
                         .map_err(|reason| not_elected(reason, partition))
                 }),
@@ -421,11 +283,15 @@ fn with_notes(
     let mut notes = topic.placement.clone();
     notes.throttle = terms.throttle.or(notes.throttle);
 
-    for id in steps.keys() {
+    for (id, step) in &steps {
         let was_balancers = notes.reasons.remove(id).is_some();
         let is_cancelled = targets.get(id).is_some_and(Option::is_none);
+        let partition = &topic.partitions[id];
+        let changes_nothing = step.is_applied_to(partition) && !partition.is_reassigning();
         let pin = match (is_cancelled, was_balancers) {
-            (false, _) => terms.pin,
+            // Kafka's tool submits the present replicas before each move between log directories.
+            (false, _) if changes_nothing => terms.pin.unwrap_or(Pin::Keep),
+            (false, _) => terms.pin.unwrap_or(Pin::Set),
             // Without a pin, the balancer would begin the cancelled move again.
             (true, true) => Pin::Set,
             (true, false) => Pin::Keep,
@@ -454,7 +320,11 @@ fn check_target(view: &View, partition: &PartitionView, target: &[BrokerId]) -> 
     if target.is_empty() || distinct.len() != target.len() {
         return Err(invalid("There are no replicas in the list, or one twice.".to_owned()));
     }
-    if let Some(unknown) = target.iter().find(|broker| !view.brokers.contains_key(broker)) {
+
+    // A stopped broker may keep its replica.
+    let is_absent =
+        |broker: &&BrokerId| !partition.replicas.contains(broker) && !view.brokers.contains_key(broker);
+    if let Some(unknown) = target.iter().find(is_absent) {
         return Err(invalid(format!("The list names broker {unknown}, which is not there.")));
     }
     check_not_retiring(view, target.iter().filter(|broker| !partition.replicas.contains(broker)))
@@ -464,8 +334,8 @@ fn unknown() -> AdminError {
     AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "This server does not host this topic-partition.")
 }
 
-fn overtaken() -> AdminError {
-    AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The partition was changed concurrently.")
+fn not_handed_over() -> AdminError {
+    AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The leader has not handed the partition over yet.")
 }
 
 fn not_elected(reason: NotElected, partition: &PartitionView) -> AdminError {

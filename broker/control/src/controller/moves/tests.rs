@@ -1,11 +1,11 @@
-//! What a reassignment reports when its first attempt conflicts with another writer.
+//! What a reassignment pins, and what it reports when its first attempt conflicts with another writer.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::{LeaderEpoch, TopicId};
 use loggos_protocol::registry::record::PartitionState;
-use loggos_registry::NewTopic;
+use loggos_registry::{NewTopic, Registry};
 use tokio::sync::watch;
 
 use super::*;
@@ -35,8 +35,7 @@ impl LaggingBroker {
         let fence = registry.current_fence().await.expect("a fence");
         registry.create_topic(&topic, &fence).await.expect("a new topic");
 
-        let current =
-            Metadata::start(registry.clone(), "cluster".to_owned(), &BTreeMap::new()).await.expect("a view");
+        let current = Metadata::start(registry.clone(), "cluster".to_owned()).await.expect("a view");
         let (publish, views) = watch::channel(Arc::default());
         Self { admin: Admin::new(OLD, registry, views.into(), BTreeMap::new()), topic, current, publish }
     }
@@ -75,7 +74,9 @@ fn all_are_moving(topic: &TopicView) -> bool {
 
 #[tokio::test]
 async fn a_move_that_another_writer_began_first_still_gets_its_pin_and_throttle() {
-    for terms in [Terms::default(), Terms { pin: Pin::Keep, throttle: Some(1 << 20) }] {
+    for terms in
+        [Terms::default(), Terms { pin: Some(Pin::Keep), throttle: Some(1 << 20), sets_factor: false }]
+    {
         let dir = tempfile::tempdir().expect("a directory");
         let (coordinator, ours, theirs) = two_sessions(&dir).await;
         let broker = LaggingBroker::start(ours, 1).await;
@@ -92,10 +93,40 @@ async fn a_move_that_another_writer_began_first_still_gets_its_pin_and_throttle(
         let partition = PartitionId::new(0);
         assert_eq!(request.await[&partition], Ok(()));
         let (_, notes) = theirs.topic_with_notes(name).await.expect("a response").expect("the topic");
-        assert_eq!(notes.pinned.contains(partition), terms.pin == Pin::Set);
+        assert_eq!(notes.pinned.contains(partition), terms.pin.is_none());
         assert_eq!(notes.throttle, terms.throttle);
         coordinator.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn a_request_for_the_present_replicas_pins_only_if_it_says_so() {
+    for pin in [None, Some(Pin::Set)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (coordinator, ours, theirs) = two_sessions(&dir).await;
+        let broker = LaggingBroker::start(ours, 1).await;
+        broker.catch_up(|_| true).await;
+
+        let name = &broker.topic.name;
+        let targets = broker.targets(&Some(vec![OLD]));
+        let terms = Terms { pin, ..Terms::default() };
+        let results = broker.admin.reassign(name, &targets, terms, Instant::now() + TIMEOUT).await;
+
+        let partition = PartitionId::new(0);
+        assert_eq!(results[&partition], Ok(()));
+        let (_, notes) = theirs.topic_with_notes(name).await.expect("a response").expect("the topic");
+        assert_eq!(notes.pinned.contains(partition), pin.is_some());
+        coordinator.shutdown().await;
+    }
+}
+
+#[test]
+fn only_the_brokers_that_a_reassignment_adds_must_be_live() {
+    let view = View { brokers: [(NEW, broker_with(&[]))].into(), ..View::default() };
+    let partition = PartitionView { replicas: vec![OLD], ..PartitionView::default() };
+
+    assert_eq!(check_target(&view, &partition, &[OLD, NEW]), Ok(()));
+    assert!(check_target(&view, &partition, &[NEW, BrokerId::new(3)]).is_err());
 }
 
 #[tokio::test]

@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use loggos_config::{BrokerConfig, Configs};
-use loggos_control::balancer::decision::{self, Inputs, Reports, Settings};
+use loggos_control::balancer::decision::{self, Inputs, Settings};
 use loggos_control::balancer::history::History;
+use loggos_control::balancer::report::Reports;
+use loggos_control::balancer::stalls::Stalls;
 use loggos_control::controller::election::Elected;
 use loggos_control::controller::reassignment::{self, TopicSteps};
 use loggos_control::controller::states::due_elections;
 use loggos_control::metadata::View;
 use loggos_planner::{Plan, Scope};
-use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, TopicName};
 use loggos_seeds::reached;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -41,6 +43,8 @@ pub struct Controller {
     configs: BrokerConfig,
     /// The controller's round, and those of deposed controllers that have yet to notice.
     rounds: Vec<Round>,
+    /// What each run of a broker has seen in its own rounds.
+    stalls: BTreeMap<BrokerEpoch, Stalls>,
     pub move_count: usize,
     pub last_plan: Plan,
     /// Whether any move is a failure, as in a rolling restart.
@@ -50,7 +54,14 @@ pub struct Controller {
 impl Controller {
     pub fn new() -> Self {
         let configs = View::default().broker_config(BrokerId::NONE, &Configs::new());
-        Self { configs, rounds: Vec::new(), move_count: 0, last_plan: Plan::default(), must_rest: false }
+        Self {
+            configs,
+            rounds: Vec::new(),
+            stalls: BTreeMap::new(),
+            move_count: 0,
+            last_plan: Plan::default(),
+            must_rest: false,
+        }
     }
 
     /// The controller loses its office, and its round carries on.
@@ -125,10 +136,14 @@ impl Controller {
         }
 
         let Round { view, history, .. } = round;
+        let stalls = self.stalls.entry(view.brokers[&round.broker].epoch).or_default();
+        stalls.observe(view, &reports, world.now);
+
         let inputs = Inputs {
             view,
             reports: &reports,
             history,
+            stalls,
             settings: SETTINGS,
             older_broker: None,
             now: world.now,
@@ -183,7 +198,8 @@ impl Controller {
 
 fn complete_reassignments(world: &mut World) {
     let ready = world.partitions().filter_map(|(key, partition)| {
-        Some((key, reassignment::complete(partition, |broker| world.is_live(broker))?))
+        let min_in_sync = world.view.min_in_sync(&world.view.topics[&key.0]);
+        Some((key, reassignment::complete(partition, min_in_sync, |broker| world.is_live(broker))?))
     });
     let ready: Vec<(Key, _)> = ready.collect();
 

@@ -1,5 +1,5 @@
 //! The balancer's decisions, reassignments and elections on real views, in virtual time. Brokers come, go,
-//! fill and retire, reports are missing, and controllers die or are deposed between a round's writes.
+//! stall, fill and retire, reports are missing, and controllers die or are deposed between a round's writes.
 //!
 //! | File | Job |
 //! |---|---|
@@ -67,6 +67,11 @@ fn simulate(seed: u64) {
     // Disks that were relieved have been emptied, and the moves away from them are kept for a day.
     simulation.world.now += KEPT_FOR;
     simulation.converge();
+
+    // Only a request moves sole copies.
+    simulation.world.view.broker_states.is_balance_requested = true;
+    simulation.converge();
+    simulation.world.view.broker_states.is_balance_requested = false;
     simulation.check_placement();
     simulation.restart_each_broker();
 }
@@ -84,7 +89,7 @@ impl Simulation {
             return;
         }
 
-        match world.random.random_range(0..14) {
+        match world.random.random_range(0..15) {
             0 | 1 => world.stop(broker),
             2 => world.stop(world.view.controller.unwrap_or(broker)),
             3 => self.controller.depose(world),
@@ -106,6 +111,10 @@ impl Simulation {
                 let percent = world.random.random_range(70..100);
                 world.fill(broker, DISK_BYTES / 100 * percent);
             }
+            8 => {
+                let is_stuck = world.random.random_bool(0.5);
+                world.set_stuck(broker, is_stuck);
+            }
             _ => world.start(broker),
         }
     }
@@ -114,6 +123,7 @@ impl Simulation {
     fn heal(&mut self) {
         for broker in self.world.broker_ids() {
             self.world.fill(broker, 0);
+            self.world.set_stuck(broker, false);
             if self.retired != Some(broker) {
                 self.world.view.broker_states.set(broker, BrokerState::Active);
             }

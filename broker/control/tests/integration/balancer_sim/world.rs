@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_config::{Configs, keys};
-use loggos_control::balancer::decision::Report;
 use loggos_control::balancer::history::History;
+use loggos_control::balancer::report::Report;
 use loggos_control::controller::election::Elected;
 use loggos_control::controller::reassignment::Step;
 use loggos_control::metadata::{BrokerView, PartitionView, TopicView, View};
@@ -36,6 +36,7 @@ struct Machine {
     rack: Option<String>,
     /// The bytes of other files on its disk.
     other_bytes: u64,
+    is_stuck: bool,
     history: History,
 }
 
@@ -58,7 +59,7 @@ impl World {
         let racks = *[0, 0, 2, 3].choose(&mut random).unwrap();
         let machine = |id: i32| {
             let rack = id.checked_rem(racks).map(|rack| rack.to_string());
-            (BrokerId::new(id), Machine { rack, other_bytes: 0, history: History::new(now) })
+            (BrokerId::new(id), Machine { rack, other_bytes: 0, is_stuck: false, history: History::new(now) })
         };
         let machines = (1..=random.random_range(5..=6)).map(machine).collect();
 
@@ -126,6 +127,19 @@ impl World {
 
     pub fn is_live(&self, broker: BrokerId) -> bool {
         self.view.brokers.contains_key(&broker)
+    }
+
+    fn is_stuck(&self, broker: BrokerId) -> bool {
+        self.machines[&broker].is_stuck
+    }
+
+    fn fetches(&self, broker: BrokerId) -> bool {
+        self.is_live(broker) && !self.is_stuck(broker)
+    }
+
+    /// A stuck broker stays registered, and fetches nothing.
+    pub fn set_stuck(&mut self, broker: BrokerId, is_stuck: bool) {
+        self.machines.get_mut(&broker).unwrap().is_stuck = is_stuck;
     }
 
     pub fn history(&self, broker: BrokerId) -> &History {
@@ -204,13 +218,15 @@ impl World {
         self.machines[&broker].other_bytes + self.assigned_bytes(broker) >= DISK_BYTES
     }
 
-    /// A first copy that has not finished has half of its bytes.
+    /// A first copy that has not finished has half of its bytes. A replica that is catching up advances.
     pub fn report(&self, broker: BrokerId) -> Report {
         let mut report = Report::default();
         let mut used_bytes = self.machines[&broker].other_bytes;
         for (key, log) in self.logs.iter().filter(|(key, _)| self.partition(key).replicas.contains(&broker)) {
             let bytes = if log.records.contains_key(&broker) { log.bytes } else { log.bytes / 2 };
-            report.sizes.entry(key.0.clone()).or_default().insert(key.1, bytes);
+            let is_catching_up = !self.partition(key).isr.contains(&broker) && !self.is_stuck(broker);
+            let fetched = if is_catching_up { log.acknowledged } else { 0 };
+            report.sizes.entry(key.0.clone()).or_default().insert(key.1, bytes + fetched);
             used_bytes += bytes;
         }
 
@@ -236,8 +252,9 @@ impl World {
             return;
         }
 
-        let mut isr: Vec<BrokerId> = partition.isr.iter().copied().filter(|it| self.is_live(*it)).collect();
-        let follower = partition.replicas.iter().find(|it| self.is_live(**it) && !isr.contains(it));
+        let mut isr: Vec<BrokerId> =
+            partition.isr.iter().copied().filter(|it| *it == partition.leader || self.fetches(*it)).collect();
+        let follower = partition.replicas.iter().find(|it| self.fetches(**it) && !isr.contains(it));
         let log = self.logs.get_mut(key).unwrap();
         if let Some(follower) = follower
             && self.random.random_bool(0.25)
@@ -283,8 +300,17 @@ impl World {
             before.replicas.iter().filter(|it| !before.adding.contains(it)).collect();
         if origin.iter().any(|broker| !assignment.replicas.contains(broker)) {
             let is_complete = |broker| log.records.get(broker) == Some(&log.acknowledged);
-            assert!(assignment.replicas.iter().all(is_complete), "{key:?} drops a replica early: {before:?}");
-            assert!(assignment.replicas.len() >= origin.len(), "{key:?} has shrunk: {before:?}");
+            assert!(before.adding.iter().all(is_complete), "{key:?} drops a replica early: {before:?}");
+            let is_in_sync =
+                |broker: &BrokerId| before.isr.contains(broker) && self.view.brokers.contains_key(broker);
+            let kept = assignment.replicas.iter().filter(|broker| is_in_sync(broker)).count();
+            let had = origin.iter().filter(|broker| is_in_sync(broker)).count();
+            assert!(kept >= had.min(assignment.replicas.len()), "{key:?} loses a copy in sync: {before:?}");
+            let may_shrink = keys::topic::loggos_replicas_grow.is_enabled(&self.view.topics[&key.0].configs);
+            assert!(
+                may_shrink || assignment.replicas.len() >= origin.len(),
+                "{key:?} has shrunk: {before:?}"
+            );
         }
 
         self.edit_topic(&key.0, |topic| {

@@ -1,0 +1,87 @@
+//! Times the announced handovers, so that none waits for ever for a leader that is registered but does not
+//! act, as on a hung disk. Pure.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicId};
+
+use crate::metadata::TopicView;
+
+/// The time for a leader to see an announcement, and to write the election.
+const MARGIN: Duration = Duration::from_secs(10);
+
+/// When this controller first saw each announcement, which has a leader epoch of its own.
+#[derive(Default)]
+pub(super) struct Handovers(BTreeMap<(TopicId, PartitionId, LeaderEpoch), Instant>);
+
+impl Handovers {
+    /// Notes the handovers in `topics`, forgets all others, and returns the overdue ones.
+    ///
+    /// A leader that acts is never overdue. Its successor catches up or leaves the ISR within `lag`, which is
+    /// `replica.lag.time.max.ms`, and the leader checks that at least twice in that time.
+    pub fn overdue<'a>(
+        &mut self,
+        topics: &'a [TopicView],
+        lag: Duration,
+        now: Instant,
+    ) -> Vec<(&'a TopicView, PartitionId)> {
+        let timeout = lag.saturating_mul(2).saturating_add(MARGIN);
+        let known = std::mem::take(&mut self.0);
+
+        let mut overdue = Vec::new();
+        for topic in topics {
+            for (id, partition) in topic.partitions.iter().filter(|(_, one)| one.successor.is_some()) {
+                let key = (topic.id, *id, partition.leader_epoch);
+                let since = known.get(&key).copied().unwrap_or(now);
+                self.0.insert(key, since);
+
+                if now.duration_since(since) > timeout {
+                    overdue.push((topic, *id));
+                }
+            }
+        }
+        overdue
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::{BrokerId, TopicName};
+
+    use super::*;
+    use crate::metadata::PartitionView;
+
+    #[test]
+    fn each_announcement_has_its_own_deadline() {
+        let began = Instant::now();
+        let mut handovers = Handovers::default();
+        let mut is_overdue = |successor: Option<i32>, epoch: i32, seconds: u64| {
+            let partition = PartitionView {
+                successor: successor.map(BrokerId::new),
+                leader_epoch: LeaderEpoch::new(epoch),
+                ..PartitionView::default()
+            };
+            let topics = [TopicView {
+                name: TopicName::new("t"),
+                id: TopicId::NONE,
+                configs: Default::default(),
+                partitions: [(PartitionId::new(0), partition)].into_iter().collect(),
+                placement: Default::default(),
+                version: 0,
+            }];
+            let now = began + Duration::from_secs(seconds);
+            !handovers.overdue(&topics, Duration::from_secs(30), now).is_empty()
+        };
+
+        assert!(!is_overdue(Some(2), 1, 0) && !is_overdue(Some(2), 1, 70));
+        assert!(is_overdue(Some(2), 1, 71));
+        assert!(!is_overdue(Some(2), 3, 72));
+        assert!(!is_overdue(None, 3, 999));
+        assert!(handovers.is_empty());
+    }
+}

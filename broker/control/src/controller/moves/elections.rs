@@ -1,0 +1,173 @@
+//! Preferred and unclean elections on request.
+
+use loggos_boxed::boxed;
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::{Fate, Fence, NewState, RegistryError};
+use tokio::time::Instant;
+
+use super::{TopicPartition, not_elected, not_handed_over, unknown};
+use crate::controller::active::STATES_MAX;
+use crate::controller::election;
+use crate::controller::states::new_state;
+use crate::controller::{Admin, AdminError};
+use crate::metadata::{PartitionView, View};
+
+/// What a requested election takes.
+enum Election {
+    /// The write of a state, which names the winner as the leader or as its successor.
+    Due(NewState),
+    /// Only the end of a handover.
+    UnderWay(Handover),
+}
+
+/// An announced handover.
+#[derive(Clone, Copy)]
+struct Handover {
+    successor: BrokerId,
+    /// The version of a state that announces it.
+    version: i32,
+}
+
+impl Admin {
+    /// Holds preferred or unclean elections, and returns each partition's result. Without a list, it covers
+    /// all partitions that need one. It waits until `deadline` for the leaders that have to hand over.
+    #[boxed]
+    pub async fn elect_leaders(
+        &self,
+        requested: Option<&[TopicPartition]>,
+        unclean: bool,
+        deadline: Instant,
+    ) -> Vec<(TopicPartition, Result<(), AdminError>)> {
+        let view = self.metadata.view();
+        let all: Vec<TopicPartition> = match requested {
+            Some(requested) => requested.to_vec(),
+            None => view
+                .topics
+                .values()
+                .flat_map(|topic| topic.partitions.keys().map(|id| (topic.name.clone(), *id)))
+                .collect(),
+        };
+
+        let fence = match self.registry.current_fence().await {
+            Ok(fence) => fence,
+            Err(error) => {
+                let error = AdminError::from(error);
+                return all
+                    .into_iter()
+                    .map(|topic_partition| (topic_partition, Err(error.clone())))
+                    .collect();
+            }
+        };
+
+        let mut due: Vec<(TopicPartition, NewState)> = Vec::new();
+        let mut handovers: Vec<(TopicPartition, Handover)> = Vec::new();
+        let mut results = Vec::new();
+        for topic_partition in all {
+            match election_of(&view, &topic_partition, unclean, &fence) {
+                Ok(Election::Due(state)) => due.push((topic_partition, state)),
+                Ok(Election::UnderWay(handover)) => handovers.push((topic_partition, handover)),
+                Err(error) if requested.is_none() && error.code == ErrorCode::ELECTION_NOT_NEEDED => {}
+                Err(error) => results.push((topic_partition, Err(error))),
+            }
+        }
+
+        for chunk in due.chunks(STATES_MAX) {
+            let states: Vec<NewState> = chunk.iter().map(|(_, state)| state.clone()).collect();
+            let fates: Result<Vec<Fate>, AdminError> =
+                match self.registry.set_states_apart(&states, &[], &[fence.check()]).await {
+                    Ok(fates) => Ok(fates),
+                    Err(RegistryError::Refused { .. }) => Err(overtaken()),
+                    Err(error) => Err(error.into()),
+                };
+
+            for (at, (topic_partition, new)) in chunk.iter().enumerate() {
+                let written = match &fates {
+                    Ok(fates) if fates[at] == Fate::Written => Ok(()),
+                    Ok(_) => Err(overtaken()),
+                    Err(error) => Err(error.clone()),
+                };
+
+                if written.is_ok()
+                    && let Some(successor) = new.state.successor
+                {
+                    let version = new.version.saturating_add(1);
+                    handovers.push((topic_partition.clone(), Handover { successor, version }));
+                } else {
+                    results.push((topic_partition.clone(), written));
+                }
+            }
+        }
+
+        // The leaders work concurrently, so these waits overlap.
+        for (topic_partition, handover) in handovers {
+            let outcome = self.await_handover(&topic_partition, handover, deadline).await;
+            results.push((topic_partition, outcome));
+        }
+
+        results.sort_by(|(a, _), (b, _)| a.cmp(b));
+        results
+    }
+
+    /// Waits until a handover has ended, and checks that its successor leads.
+    async fn await_handover(
+        &self,
+        topic_partition: &TopicPartition,
+        Handover { successor, version }: Handover,
+        deadline: Instant,
+    ) -> Result<(), AdminError> {
+        let has_ended = |view: &View| {
+            find(view, topic_partition).is_none_or(|partition| {
+                partition.state_version > Some(version) && partition.successor != Some(successor)
+            })
+        };
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let view = self.metadata.wait_for(timeout, has_ended).await.ok_or_else(not_handed_over)?;
+
+        let partition = find(&view, topic_partition).ok_or_else(unknown)?;
+        if partition.leader == successor {
+            Ok(())
+        } else if partition.isr.contains(&successor) {
+            Err(overtaken())
+        } else {
+            Err(not_elected(election::NotElected::PreferredNotAvailable, partition))
+        }
+    }
+}
+
+fn find<'a>(view: &'a View, (name, id): &TopicPartition) -> Option<&'a PartitionView> {
+    view.topics.get(name)?.partitions.get(id)
+}
+
+fn election_of(
+    view: &View,
+    (name, id): &TopicPartition,
+    unclean: bool,
+    fence: &Fence,
+) -> Result<Election, AdminError> {
+    if view.deletions.contains(name) {
+        return Err(unknown());
+    }
+    let topic = view.topics.get(name).ok_or_else(unknown)?;
+    let partition = topic.partitions.get(id).ok_or_else(unknown)?;
+
+    let elected = if unclean {
+        election::elect_unclean(partition, |broker| view.is_online(broker, topic.id, *id))
+    } else {
+        election::prefer(partition, |broker| view.may_lead(broker, topic.id, *id))
+    };
+    let elected = elected.map_err(|reason| not_elected(reason, partition))?;
+    let new = new_state(view, topic, *id, elected, fence.epoch).ok_or_else(unknown)?;
+
+    match new.state.successor {
+        // Another announcement would restart the handover's deadlines.
+        Some(successor) if partition.successor == Some(successor) => {
+            Ok(Election::UnderWay(Handover { successor, version: new.version }))
+        }
+        _ => Ok(Election::Due(new)),
+    }
+}
+
+fn overtaken() -> AdminError {
+    AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The partition was changed concurrently.")
+}

@@ -1,0 +1,137 @@
+//! The writes with which a broker that stops gives up its leaderships and its registration.
+//!
+//! The broker announces no successors, because it is the leader itself. Its callers pass `is_caught_up`,
+//! which tells whether a follower has every record that this broker has acknowledged.
+
+use std::collections::BTreeMap;
+
+use futures::{FutureExt, StreamExt};
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::{Fence, NewState, Registry, RegistryError};
+
+use super::TopicPartition;
+use crate::controller::active::{CHANGES_MAX, STATES_MAX, shows};
+use crate::controller::election;
+use crate::controller::states::{departure, new_state};
+use crate::controller::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, VIEW_TIMEOUT};
+use crate::metadata::{PartitionView, View};
+
+impl Admin {
+    /// Transfers this broker's leaderships, passing each batch of new states to `written`, and returns their
+    /// number. Rejected ones, and those without a follower that has caught up, are left to [`Admin::retire`].
+    pub async fn transfer_leaderships(
+        &self,
+        is_caught_up: impl Fn(TopicId, PartitionId, BrokerId) -> bool,
+        written: impl Fn(&[NewState]),
+    ) -> Result<usize, AdminError> {
+        let fence = self.registry.current_fence().await?;
+        let view = self.metadata.view();
+        let due = self.departures(&view, &fence, &is_caught_up, |(name, id), partition| {
+            let topic = view.topics[name].id;
+            let is_ready = |broker: &BrokerId| {
+                *broker != self.me && view.is_online(*broker, topic, *id) && is_caught_up(topic, *id, *broker)
+            };
+            partition.leader == self.me && partition.isr.iter().any(is_ready)
+        });
+
+        let mut count = 0;
+        let mut last = None;
+        let checks = [fence.check()];
+        let writes: Vec<_> = due
+            .chunks(STATES_MAX)
+            .map(|chunk| self.registry.set_states(chunk, &checks).map(move |done| (chunk, done)).boxed())
+            .collect();
+        let mut writes = futures::stream::iter(writes).buffered(CHANGES_MAX);
+
+        while let Some((chunk, done)) = writes.next().await {
+            match done {
+                Ok(()) => written(chunk),
+                Err(RegistryError::Refused { .. }) => continue,
+                Err(error) => return Err(error.into()),
+            }
+            count += chunk.len();
+            last = chunk.last();
+        }
+
+        self.metadata.wait_for(VIEW_TIMEOUT, |view| last.is_none_or(|new| shows(view, new))).await;
+        Ok(count)
+    }
+
+    /// Transfers the remaining leaderships, and in the same write as the last of them deregisters this broker
+    /// and resigns as controller. So clients learn of the successors together with its departure, and other
+    /// leaders shrink their ISRs while it still follows. Returns the new states.
+    pub async fn retire(
+        &self,
+        is_caught_up: impl Fn(TopicId, PartitionId, BrokerId) -> bool,
+    ) -> Result<Vec<NewState>, AdminError> {
+        let mut transferred: BTreeMap<TopicPartition, NewState> = BTreeMap::new();
+        for _ in 0..ATTEMPTS {
+            let view = self.metadata.view();
+            let fence = self.registry.current_fence().await?;
+            let due = self.departures(&view, &fence, &is_caught_up, |topic_partition, partition| {
+                partition.leader == self.me && !transferred.contains_key(topic_partition)
+            });
+
+            let mut parts = vec![fence.check(), Registry::retire(self.me)];
+            if view.controller == Some(self.me) {
+                parts.push(Registry::abdicate());
+            }
+
+            // Every write has the fence, and only the last one deregisters. It is made even without states.
+            let last = due.len().saturating_sub(1) / STATES_MAX;
+            let mut chunks = due.chunks(STATES_MAX).enumerate();
+            let rejected = loop {
+                let (at, chunk) = chunks.next().unwrap_or((last, &[]));
+                let ops = if at == last { &parts[..] } else { &parts[..1] };
+                match self.registry.set_states(chunk, ops).await {
+                    Ok(()) => {
+                        let done = chunk.iter().map(|one| ((one.topic.clone(), one.partition), one.clone()));
+                        transferred.extend(done);
+                    }
+                    Err(RegistryError::Refused { .. }) => break true,
+                    Err(error) => return Err(error.into()),
+                }
+                if at == last {
+                    break false;
+                }
+            };
+            if !rejected {
+                return Ok(transferred.into_values().collect());
+            }
+
+            // A leader or a new controller wrote first, so wait for the next view.
+            self.metadata.wait_for(RETRY_PAUSE, |newer| newer.version > view.version).await;
+        }
+        Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing what this broker leads"))
+    }
+
+    /// The new states of the selected partitions that another broker can lead.
+    fn departures(
+        &self,
+        view: &View,
+        fence: &Fence,
+        is_caught_up: impl Fn(TopicId, PartitionId, BrokerId) -> bool,
+        is_selected: impl Fn(&TopicPartition, &PartitionView) -> bool,
+    ) -> Vec<NewState> {
+        let mut due = Vec::new();
+        for topic in view.topics.values() {
+            for (id, partition) in &topic.partitions {
+                if !is_selected(&(topic.name.clone(), *id), partition) {
+                    continue;
+                }
+
+                let is_ready = |broker: BrokerId| {
+                    view.is_online(broker, topic.id, *id) && is_caught_up(topic.id, *id, broker)
+                };
+                let lossless = election::leave(partition, self.me, is_ready);
+                let lossless = lossless.filter(|elected| elected.leader != BrokerId::NONE);
+
+                // A follower that is behind would be elected after the stop anyway, only later.
+                let elected = lossless.or_else(|| departure(view, topic, *id, self.me));
+                due.extend(elected.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
+            }
+        }
+        due
+    }
+}

@@ -1,0 +1,300 @@
+//! The topic defaults that hold in the whole cluster. `loggos_config::agreement` has the rules.
+//!
+//! Each view derives them from what the brokers have published and from the last agreement in the registry.
+//! So a change takes effect with the view that shows it, and waits for no write. Any broker then records the
+//! new agreement, for the time when brokers differ again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_boxed::boxed;
+use loggos_config::Configs;
+use loggos_config::agreement::{self, Proposal};
+use loggos_config::keys::topic::min_insync_replicas;
+use loggos_protocol::facts::DifferingDefault;
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::registry::path;
+use loggos_protocol::registry::record::{ConfigRecord, LifeRecord, Record};
+use loggos_registry::{Op, Registry, RegistryError, Znode};
+
+use super::{Metadata, View};
+
+pub(super) const NODE: &str = "/brokers/topic_defaults";
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The last agreement, as the registry has it.
+#[derive(Clone, Debug, Default)]
+struct Recorded {
+    values: Configs,
+    /// The version of the node; `None` before there is one.
+    version: Option<i32>,
+}
+
+impl Recorded {
+    fn of(node: Option<Znode>) -> Self {
+        let Some(node) = node else { return Self::default() };
+
+        // A corrupt node must not stop the metadata of the cluster. The next agreement replaces it.
+        let values = match ConfigRecord::from_bytes(&node.data) {
+            Ok(record) => record.config,
+            Err(error) => {
+                tracing::error!(%error, "the topic defaults in the registry are corrupt and ignored");
+                Configs::new()
+            }
+        };
+        Self { values, version: Some(node.version) }
+    }
+
+    /// Replaces the node that this was read from. If another broker was faster, its write stands, and brings
+    /// a new view.
+    async fn replace(&self, registry: &Registry, values: &Configs) -> Result<(), RegistryError> {
+        let data = ConfigRecord::new(values.clone()).to_bytes();
+        let op = match self.version {
+            Some(_) => Op::Set { path: NODE.to_owned(), data, version: self.version },
+            None => Op::create(NODE, data),
+        };
+
+        match registry.session().multi(&[op]).await {
+            Ok(_) => Ok(()),
+            Err(error) if matches!(error.root(), RegistryError::Exists | RegistryError::Conflict) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The topic defaults of one view.
+#[derive(Clone, Debug, Default)]
+pub struct TopicDefaults {
+    /// The defaults in effect, by topic config. For one that is missing, each broker applies its own.
+    pub agreed: Configs,
+    /// The default `min.insync.replicas`. Before an agreement it is the lowest of the brokers', below which
+    /// no leader commits.
+    pub min_in_sync: Option<usize>,
+    /// The defaults of each broker that is live or holds replicas.
+    proposals: BTreeMap<BrokerId, Proposal>,
+    recorded: Recorded,
+}
+
+impl TopicDefaults {
+    fn new(recorded: Recorded, proposals: BTreeMap<BrokerId, Proposal>) -> Self {
+        let agreed = agreement::next(&recorded.values, &Vec::from_iter(proposals.values().cloned()));
+
+        let count = |value: &str| value.parse::<usize>().unwrap_or(1);
+        let min_in_sync = match agreed.get(min_insync_replicas.name) {
+            Some(value) => Some(count(value)),
+            None => {
+                let known = proposals.values().filter_map(|broker| broker.value(min_insync_replicas));
+                known.map(|value| count(&value)).min()
+            }
+        };
+        Self { agreed, min_in_sync, proposals, recorded }
+    }
+
+    /// The defaults for which a broker has another value than the other brokers, or than the one in effect.
+    pub fn differences(&self) -> Vec<DifferingDefault> {
+        let mut differences = Vec::new();
+        for key in agreement::keys() {
+            let mut difference = DifferingDefault::default();
+            difference.name = key.name.to_owned();
+            difference.in_effect = self.agreed.get(key.name).cloned();
+            for (id, broker) in &self.proposals {
+                let Some(value) = broker.value(key) else { continue };
+                difference.brokers.entry(value).or_default().push(*id);
+                for name in broker.overrides(key) {
+                    difference.overrides.push((*id, name.to_owned()));
+                }
+            }
+
+            let values: BTreeSet<_> = difference.brokers.keys().chain(&difference.in_effect).collect();
+            if values.len() > 1 {
+                differences.push(difference);
+            }
+        }
+        differences
+    }
+
+    /// Writes the agreement to the registry, if it is new.
+    #[boxed]
+    pub async fn record(&self, registry: &Registry) -> Result<(), RegistryError> {
+        if self.agreed == self.recorded.values {
+            return Ok(());
+        }
+        self.recorded.replace(registry, &self.agreed).await
+    }
+
+    /// Records each new agreement, for as long as there are views.
+    #[boxed]
+    pub async fn keep_recorded(registry: Registry, metadata: Metadata) {
+        let mut views = metadata.changes();
+        loop {
+            let view = Arc::clone(&views.borrow_and_update());
+            // A view of an earlier session may be long out of date, and the next session brings a new one.
+            let is_current = view.session == Some(registry.session().id());
+            if is_current && let Err(error) = view.topic_defaults.record(&registry).await {
+                tracing::warn!(%error, "can't record the topic defaults on which all brokers agree; retrying");
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+
+            drop(view);
+            if views.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Does what must precede the registration of a broker that publishes these defaults.
+    ///
+    /// The founder of a cluster records its own, so that no second broker finds the cluster without an
+    /// agreement. And an agreement from before a rollback of all brokers is ended: once this broker has
+    /// published its defaults, nothing would show that the agreement is outdated.
+    #[boxed]
+    pub async fn prepare_registration(
+        registry: &Registry,
+        cluster_id: &str,
+        published: &Configs,
+    ) -> Result<(), RegistryError> {
+        let recorded = Recorded::of(registry.session().get_latest(NODE).await?);
+        if recorded.version.is_none() {
+            let is_alone = registry.session().children(path::BROKER_IDS).await?.is_empty();
+            if is_alone && registry.topic_names().await?.is_empty() {
+                recorded.replace(registry, published).await?;
+            }
+        } else if !recorded.values.is_empty() && may_be_rolled_back(registry).await? {
+            let view = Metadata::start(registry.clone(), cluster_id.to_owned()).await?.view();
+            view.topic_defaults.record(registry).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether some broker last ran without publishing its defaults, and no live one has published any. This
+/// spares most starts a second read of all topics.
+async fn may_be_rolled_back(registry: &Registry) -> Result<bool, RegistryError> {
+    let session = registry.session();
+    let live = session.children(path::BROKER_IDS).await?;
+    let ids = session.children(path::BROKER_LIVES).await?;
+    if ids.is_empty() {
+        return Ok(false);
+    }
+
+    let paths: Vec<String> = ids.iter().map(|id| format!("{}/{id}", path::BROKER_LIVES)).collect();
+    let lives = session.get_many(&paths).await?;
+
+    let mut is_any_silent = false;
+    for (id, node) in ids.iter().zip(lives) {
+        let Some(life) = life_in(node) else { continue };
+        if life.topic_defaults().is_empty() {
+            is_any_silent = true;
+        } else if live.contains(id) {
+            return Ok(false);
+        }
+    }
+    Ok(is_any_silent)
+}
+
+fn life_in(node: Option<Znode>) -> Option<LifeRecord> {
+    LifeRecord::from_bytes(&node?.data).ok()
+}
+
+/// The brokers that must agree: the live ones, and the stopped ones that hold replicas.
+fn participants(view: &View) -> BTreeSet<BrokerId> {
+    view.brokers.keys().chain(view.replica_counts.keys()).copied().collect()
+}
+
+/// Whether other brokers must agree now than when the view's defaults were read.
+pub(super) fn has_other_participants(view: &View) -> bool {
+    participants(view).iter().ne(view.topic_defaults.proposals.keys())
+}
+
+/// The defaults for the brokers, replicas and dynamic configs that `view` has.
+pub(super) async fn read(registry: &Registry, view: &View) -> Result<TopicDefaults, RegistryError> {
+    let brokers = participants(view);
+    // The agreement is read last, so that it is no older than what the brokers have published.
+    let mut paths: Vec<String> = brokers.iter().map(|id| path::lives(*id)).collect();
+    paths.push(NODE.to_owned());
+    let mut nodes = registry.session().get_many(&paths).await?;
+    let recorded = Recorded::of(nodes.pop().flatten());
+
+    let mut proposals = BTreeMap::new();
+    for (id, node) in brokers.into_iter().zip(nodes) {
+        let published = life_in(node).map(|life| life.topic_defaults().clone()).unwrap_or_default();
+        let proposal = Proposal::new(published, view.dynamic_configs(Some(id)), view.dynamic_configs(None));
+        proposals.insert(id, proposal);
+    }
+    Ok(TopicDefaults::new(recorded, proposals))
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
+    use loggos_protocol::registry::record::BrokerRecord;
+    use loggos_registry::NewTopic;
+
+    use super::*;
+    use crate::registry_races::two_sessions;
+
+    const CLUSTER: &str = "cluster";
+    const ONE: BrokerId = BrokerId::new(1);
+    const TWO: BrokerId = BrokerId::new(2);
+
+    /// Registers a broker with this `log.retention.ms`, or without one as a version that publishes nothing.
+    async fn restart(registry: &Registry, id: BrokerId, retention: Option<&str>) {
+        registry.deregister_broker(id).await.expect("stopped");
+        let mut record = BrokerRecord::plaintext("localhost", 9092, None, 0);
+        if let Some(retention) = retention {
+            let published = agreement::published(&[("log.retention.ms".into(), retention.into())].into());
+            TopicDefaults::prepare_registration(registry, CLUSTER, &published).await.expect("prepared");
+            record = record.with_topic_defaults(published);
+        }
+
+        let lives = registry.number(id).await.expect("a count").lives;
+        registry.begin_life(id, &record, ("life", lives)).await.expect("a response").expect("a vacant id");
+    }
+
+    /// The retention on which a new view finds the brokers agreed, and which it records.
+    async fn retention(registry: &Registry) -> Option<String> {
+        let view = Metadata::start(registry.clone(), CLUSTER.to_owned()).await.expect("a view").view();
+        view.topic_defaults.record(registry).await.expect("recorded");
+        view.topic_defaults.agreed.get("retention.ms").cloned()
+    }
+
+    #[tokio::test]
+    async fn an_agreement_outlasts_stops_and_newcomers_but_not_a_rollback() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (coordinator, _, registry) = two_sessions(&dir).await;
+        restart(&registry, ONE, Some("-1")).await;
+        restart(&registry, TWO, Some("5")).await;
+        assert_eq!(retention(&registry).await.as_deref(), Some("-1"), "the founder's");
+
+        let topic = NewTopic {
+            name: TopicName::new("orders"),
+            id: TopicId::new(uuid::Uuid::new_v4()),
+            replicas: [(PartitionId::new(0), vec![ONE, TWO])].into_iter().collect(),
+            configs: Configs::new(),
+        };
+        let fence = registry.current_fence().await.expect("a fence");
+        registry.create_topic(&topic, &fence).await.expect("a new topic");
+        registry.deregister_broker(ONE).await.expect("stopped");
+        assert_eq!(retention(&registry).await.as_deref(), Some("-1"), "a stopped broker holds replicas");
+
+        restart(&registry, ONE, Some("5")).await;
+        assert_eq!(retention(&registry).await.as_deref(), Some("5"), "the rolling change has ended");
+
+        for id in [ONE, TWO] {
+            registry.deregister_broker(id).await.expect("stopped");
+            let number = registry.number(id).await.expect("a count");
+            registry.fence_lives(id, &number).await.expect("a response").expect("a vacant id");
+        }
+        assert_eq!(retention(&registry).await.as_deref(), Some("5"), "a fence is no rollback");
+
+        restart(&registry, ONE, None).await;
+        restart(&registry, TWO, None).await;
+        restart(&registry, ONE, Some("70")).await;
+        assert_eq!(retention(&registry).await, None, "the upgrade has not ended");
+        restart(&registry, TWO, Some("70")).await;
+        assert_eq!(retention(&registry).await.as_deref(), Some("70"));
+        coordinator.shutdown().await;
+    }
+}

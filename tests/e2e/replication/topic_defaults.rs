@@ -1,0 +1,95 @@
+//! A topic has one config among brokers whose defaults differ, and `doctor` names configs without effect.
+
+use loggos_harness::cluster::brokers;
+use loggos_harness::wire::{Client, text};
+use loggos_harness::{STEADY, Server, eventually, loggos, until};
+use loggos_protocol::kafka::messages::DescribeConfigsRequest;
+use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
+use serde_json::Value;
+
+use crate::support::scratch::Scratch;
+
+const HOUR: &str = "3600000";
+
+fn first_broker_with(setting: &str) -> Vec<&str> {
+    [&["--broker-id", "1", "--set", setting], &STEADY[..]].concat()
+}
+
+#[track_caller]
+fn expect(server: &Server, line: &str, code: i32, words: &[&str]) {
+    Scratch::new().run(&format!("{line} --bootstrap {}", server.bootstrap()), code, words);
+}
+
+/// The `retention.ms` that this server reports for the topic `ledger`, once it knows that topic.
+fn retention(server: &Server) -> String {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(2)
+        .with_resource_name(text("ledger"))
+        .with_configuration_keys(Some(vec![text("retention.ms")]));
+    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+    until("the topic is known", || {
+        let response = Client::connect(server).call(4, &request);
+        Some(response.results[0].configs.first()?.value.as_ref()?.to_string())
+    })
+}
+
+/// The remedy of the check with this name, if `doctor` lists it.
+fn remedy(server: &Server, name: &str) -> Option<String> {
+    let output = loggos(&["doctor", "--json", "--bootstrap", &server.bootstrap()]);
+    let checks: Vec<Value> = serde_json::from_slice(&output.stdout).expect("JSON");
+    let check = checks.iter().find(|check| check["name"] == name)?;
+    Some(check["remedy"].as_str()?.to_owned())
+}
+
+/// Runs the commands that `doctor` gives for differing defaults, and waits for the finding to go.
+fn follow_doctor(server: &Server, expected: &str) {
+    let remedy = until("doctor names the difference", || remedy(server, "topic_defaults"));
+    let (_, commands) = remedy.split_once("run: ").expect("commands");
+    assert_eq!(commands, expected);
+
+    for command in commands.split(" && ") {
+        expect(server, command.trim_start_matches("loggos "), 0, &[]);
+    }
+    eventually("the difference is settled", || self::remedy(server, "topic_defaults").is_none());
+}
+
+#[test]
+fn a_lone_server_changes_a_default_at_once_and_a_second_one_does_not() {
+    let mut first = Server::start(&first_broker_with("log.retention.hours=1"));
+    Client::connect(&first).create("ledger", &[1], &[]);
+    assert_eq!(retention(&first), HOUR);
+    assert_eq!(first.stop(), Some(0));
+    first.restart_with(&first_broker_with("log.retention.hours=-1"));
+    assert_eq!(retention(&first), "-1");
+
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    let second = brokers(&coordinator, 1, &STEADY).remove(0);
+    assert_eq!(retention(&second), "-1");
+    follow_doctor(&first, "loggos config set log.retention.ms=-1");
+
+    expect(&second, "config set log.retention.ms=1h --broker 11", 0, &["once all brokers"]);
+    assert_eq!(retention(&second), "-1");
+    follow_doctor(
+        &first,
+        "loggos config set log.retention.ms=-1 && loggos config reset log.retention.ms --broker 11",
+    );
+
+    expect(&first, "config set log.retention.ms=1h --allow-data-loss", 0, &[]);
+    eventually("a value for all applies", || retention(&first) == HOUR && retention(&second) == HOUR);
+}
+
+#[test]
+fn an_unknown_cordoned_directory_is_named_at_a_start_and_refused_later() {
+    let server = Server::start(&first_broker_with("cordoned.log.dirs=/no/such/disk"));
+    server.logs(&["cordoned.log.dirs", "/no/such/disk"]);
+    assert!(remedy(&server, "cordoned_log_dirs").is_some());
+
+    expect(&server, "config set cordoned.log.dirs=/another --broker 1", 1, &["no log directory"]);
+    expect(
+        &server,
+        &format!("config set cordoned.log.dirs={} --broker 1", server.data_dir().display()),
+        0,
+        &[],
+    );
+    eventually("the entry is a directory", || remedy(&server, "cordoned_log_dirs").is_none());
+}
