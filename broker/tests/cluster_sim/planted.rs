@@ -32,7 +32,7 @@ const BUGS: &[(Bug, Invariant, u64)] = &[
 ];
 
 const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
-    (Bug::EvictsBeforeCommit, Invariant::OnlyTieredIsEvicted, 10_000_000_008),
+    (Bug::EvictsBeforeCommit, Invariant::OnlyTieredIsEvicted, 10_000_000_020),
     (Bug::TrustsShortLog, Invariant::LogStartFollowsDeletions, 10_000_000_030),
     (Bug::CommitsUnfenced, Invariant::OnlyLeaderMovesHead, 10_000_000_044),
     (Bug::CommitsFailedUploads, Invariant::ReachableObjectsExist, 10_000_000_021),
@@ -47,7 +47,7 @@ const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::ReadsTransactionsAfterTails, Invariant::RestoreIsExact, 10_000_000_003),
     (Bug::RestoresWholeTails, Invariant::RestoreIsExact, 10_000_000_009),
     (Bug::CollectsForks, Invariant::ReachableObjectsExist, 10_000_000_007),
-    (Bug::RestoresWithoutClaim, Invariant::ReachableObjectsExist, 10_000_000_008),
+    (Bug::RestoresWithoutClaim, Invariant::ReachableObjectsExist, 10_000_000_122),
     (Bug::TrustsOwnClock, Invariant::OnlyDueRecordsExpire, 20_000_000_018),
 ];
 
