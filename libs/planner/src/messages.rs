@@ -122,6 +122,8 @@ pub enum Lack {
     Disk,
     /// A copy to it has timed out.
     Progress,
+    /// The brokers have never agreed on a default retention, and its own is shorter.
+    Retention,
 }
 
 impl Unfit {
@@ -129,6 +131,7 @@ impl Unfit {
         let broker = self.broker;
         match &self.lack {
             Lack::Listener(name) => format!("Start broker {broker} with a listener named {name}."),
+            Lack::Retention => "Settle the default with the command that `loggos doctor` prints.".to_owned(),
             Lack::Tier => format!("Start broker {broker} with the cluster's --tier."),
             Lack::Disk => format!("Repair its disk and restart it, or run `loggos broker retire {broker}`."),
             Lack::Progress => {
@@ -151,6 +154,7 @@ impl fmt::Display for Unfit {
             Lack::Tier => {
                 write!(f, "Broker {broker} lacks the tier, so no tiered topic moves to it or from it")?
             }
+            Lack::Retention => write!(f, "Broker {broker} gets no topic whose retention it would shorten")?,
             Lack::Disk => write!(f, "Broker {broker} reports no working disk, and gets no replica")?,
             Lack::Progress => write!(
                 f,

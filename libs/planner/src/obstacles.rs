@@ -141,8 +141,8 @@ impl fmt::Display for Obstacle {
                 "that would undo a recent move. It waits for a day, or for `loggos balance --execute`."
             }
             Cause::Unfit => {
-                "the brokers that could take a replica lack a listener, the tier or a working disk. `loggos \
-                 doctor` names what each lacks."
+                "the brokers that could take a replica lack something that it needs, such as a listener. \
+                 `loggos doctor` names it."
             }
             Cause::RepairLimit => {
                 "that would fill a disk past 80 %, and enough copies are left for writes. Add a broker, \

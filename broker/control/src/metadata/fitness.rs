@@ -1,4 +1,5 @@
-//! Which live brokers lack something that a topic needs: a listener of its clients, or the tier. Pure.
+//! Which live brokers lack something that a topic needs: a listener of its clients, the tier, or its
+//! retention. Pure.
 //!
 //! Nothing tells which listeners a topic's clients use. So a topic needs those that reach all of it today.
 
@@ -45,7 +46,8 @@ impl<'a> Fitness<'a> {
 
     /// What each broker lacks for `topic`. Of its own brokers, one can lack only the tier.
     pub fn lacks_for(&self, topic: &TopicView) -> Vec<(BrokerId, Lack)> {
-        let mut lacks = Vec::new();
+        let shorter = self.view.topic_defaults.with_shorter_retention(topic);
+        let mut lacks: Vec<_> = shorter.into_iter().map(|id| (id, Lack::Retention)).collect();
         if remote_storage_enable.is_enabled(&topic.configs) {
             lacks.extend(self.without_tier.iter().map(|id| (*id, Lack::Tier)));
         }

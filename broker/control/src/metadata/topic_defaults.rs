@@ -11,14 +11,14 @@ use std::time::Duration;
 use loggos_boxed::boxed;
 use loggos_config::Configs;
 use loggos_config::agreement::{self, Proposal};
-use loggos_config::keys::topic::min_insync_replicas;
+use loggos_config::keys::topic::{min_insync_replicas, retention_bytes, retention_ms};
 use loggos_protocol::facts::DifferingDefault;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{ConfigRecord, LifeRecord, Record};
 use loggos_registry::{Op, Registry, RegistryError, Znode};
 
-use super::{Metadata, View};
+use super::{Metadata, TopicView, View};
 
 pub(super) const NODE: &str = "/brokers/topic_defaults";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -112,6 +112,29 @@ impl TopicDefaults {
             }
         }
         differences
+    }
+
+    /// The brokers without a replica of `topic` that would delete its records sooner than one with a replica
+    /// does. That is possible only before a first agreement, as after an upgrade of brokers that differ.
+    pub(super) fn with_shorter_retention(&self, topic: &TopicView) -> BTreeSet<BrokerId> {
+        let mut shorter = BTreeSet::new();
+        for key in [retention_bytes, retention_ms] {
+            if self.agreed.contains_key(key.name) || topic.configs.contains_key(key.name) {
+                continue;
+            }
+
+            let holders = topic.holders();
+            let held: Vec<String> =
+                holders.iter().filter_map(|id| self.proposals.get(id)?.value(key)).collect();
+            for (id, broker) in self.proposals.iter().filter(|(id, _)| !holders.contains(id)) {
+                let Some(own) = broker.value(key) else { continue };
+                let longest = agreement::settlement(None, held.iter().chain([&own]).map(String::as_str));
+                if longest != Some(own.as_str()) {
+                    shorter.insert(*id);
+                }
+            }
+        }
+        shorter
     }
 
     /// Writes the agreement to the registry, if it is new.
@@ -258,6 +281,33 @@ mod tests {
         let view = Metadata::start(registry.clone(), CLUSTER.to_owned()).await.expect("a view").view();
         view.topic_defaults.record(registry).await.expect("recorded");
         view.topic_defaults.agreed.get("retention.ms").cloned()
+    }
+
+    #[test]
+    fn a_newcomer_with_a_shorter_retention_is_unfit_only_before_a_first_agreement() {
+        let proposal = |hours: &str| {
+            let startup = Configs::from([("log.retention.hours".to_owned(), hours.to_owned())]);
+            Proposal::new(agreement::published(&startup), Configs::new(), Configs::new())
+        };
+        let proposals: BTreeMap<_, _> =
+            (1..).map(BrokerId::new).zip(["-1", "2400", "168", "-1"].map(proposal)).collect();
+        let replicas = [1, 2].map(BrokerId::new).into();
+        let partition = crate::metadata::PartitionView { replicas, ..Default::default() };
+        let topic = TopicView {
+            name: loggos_protocol::ids::TopicName::new("t"),
+            id: loggos_protocol::ids::TopicId::NONE,
+            configs: Configs::new(),
+            partitions: vec![(loggos_protocol::ids::PartitionId::new(0), partition)].into(),
+            placement: Default::default(),
+            version: 0,
+        };
+
+        let unagreed = TopicDefaults::new(Recorded::default(), proposals.clone());
+        assert_eq!(unagreed.with_shorter_retention(&topic), BTreeSet::from([BrokerId::new(3)]));
+
+        let values = Configs::from([(retention_ms.name.to_owned(), "-1".to_owned())]);
+        let agreed = TopicDefaults::new(Recorded { values, version: Some(0) }, proposals);
+        assert!(agreed.with_shorter_retention(&topic).is_empty());
     }
 
     #[tokio::test]
