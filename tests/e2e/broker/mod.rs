@@ -23,8 +23,8 @@ mod heartbeats;
 mod journal_dir;
 mod named_hosts_as_root;
 mod newer_formats;
-#[cfg(feature = "librdkafka-tests")]
 mod older_versions;
+#[cfg(feature = "librdkafka-tests")]
 mod on_zookeeper_with_peers;
 #[cfg(feature = "librdkafka-tests")]
 mod open_files;
