@@ -101,7 +101,7 @@ dist:
 deb: dist
 	packaging/debian/build $${CARGO_TARGET_DIR:-target}/dist/loggos $${CARGO_TARGET_DIR:-target}/debian
 
-# Archives for glibc 2.28 and their checksums, in target/archives. docs/internals/releasing.md has PROFILE and ARCHITECTURES.
+# Archives and packages for glibc 2.28, the chart and their checksums, in target/archives. docs/internals/releasing.md has the variables.
 .PHONY: release test-archives check-tag publish toolchain
 release:
 	packaging/release/build
@@ -229,6 +229,17 @@ failover:
 	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test $(E2E) -- --nocapture --test-threads 1 fail_over_after
 	$(CARGO) bench $(ALL_TESTS) --bench failover -- --runs $${LOGGOS_FAILOVER_RUNS:-30} $(BENCH_FAILOVER)
 	$(CARGO) bench $(ALL_TESTS) --bench scale -- moves
+
+# How long librdkafka and Java wait during each fault of the network, and whether a full load makes a broker step aside (root).
+# ARGUMENTS=--help lists the options. With LOGGOS_BINARY, nothing is built.
+.PHONY: network-gaps overload
+network-gaps: $(if $(LOGGOS_BINARY),,build)
+	-tests/setup
+	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B benches/networks/gaps.py $(ARGUMENTS)
+
+overload: $(if $(LOGGOS_BINARY),,build)
+	-tests/setup
+	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B benches/networks/overload.py $(ARGUMENTS)
 
 # docker-compose.yml brought up for real, a client outside, each container killed in turn (Docker, or podman as root).
 compose: build

@@ -28,6 +28,9 @@ pub struct Addresses {
     /// The listener for ZooKeeper clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinator: Option<SocketAddr>,
+    /// The `--coordinator` of a broker without a coordination server in its process, for `loggos registry`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external_coordinator: Option<String>,
     /// The listener for other coordination servers, which `--join` names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<SocketAddr>,
@@ -98,14 +101,6 @@ fn describe_default(given: &BrokerOptions, bound: SocketAddr) -> String {
 /// In a container, clients may use a mapped address that this process does not know.
 fn in_container() -> bool {
     ["/.dockerenv", "/run/.containerenv"].iter().any(|sign| Path::new(sign).exists())
-}
-
-/// Warns of a mix of our prefix and Kafka's name, which explains an unexpected advertised address.
-pub fn warn_of_misnamed_variable() {
-    const NAME: &str = "LOGGOS_ADVERTISED_LISTENERS";
-    if std::env::var_os(NAME).is_some() {
-        tracing::warn!("{NAME} is set and means nothing to Loggos; give LOGGOS_ADVERTISE=HOST:PORT");
-    }
 }
 
 /// Prints the listeners, the data directory and the next commands to type.

@@ -2,7 +2,7 @@
 //! key, default and unit. A flag overrides the environment, which overrides the file, which overrides the
 //! default.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,10 @@ use loggos_trust::client::properties::PropertiesError;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
-use crate::endpoints::listen;
+use crate::endpoints::{has_no_host, listen};
+
+/// The options that are addresses to listen on, by their keys in the file.
+const LISTENERS: [&str; 4] = ["listen", "http-listen", "coordinator-listen", "peer-listen"];
 
 /// Options of `loggos serve`.
 #[derive(Args, Clone, Debug, Serialize, Deserialize)]
@@ -389,6 +392,8 @@ pub struct Origins {
     pub translated: Vec<String>,
     /// The directories that `server.properties` names, if that is the file.
     pub kafkas_directories: Option<Vec<PathBuf>>,
+    /// The listeners whose address was given without a host, as in `:9092`, by their keys in the file.
+    pub wildcards: BTreeSet<String>,
 }
 
 impl Origins {
@@ -420,6 +425,15 @@ pub enum OptionsError {
     Setting(#[from] crate::settings::SettingError),
 }
 
+/// The listeners that a flag or a variable gives without a host.
+pub fn given_wildcards(matches: &ArgMatches) -> impl Iterator<Item = String> {
+    let is_wildcard = |key: &&str| {
+        let given = matches.try_get_raw(&key.replace('-', "_")).ok().flatten();
+        given.and_then(Iterator::last).is_some_and(|text| has_no_host(&text.to_string_lossy()))
+    };
+    LISTENERS.into_iter().filter(is_wildcard).map(str::to_owned)
+}
+
 /// Merges a TOML file into the options: a key applies unless a flag or an environment variable sets it.
 pub fn merge_file<O: RoleOptions>(
     options: O,
@@ -434,12 +448,17 @@ pub fn merge_file<O: RoleOptions>(
     let merge = |root: &Node| -> Result<O, Error> {
         let mut options = options;
         let mut lines = BTreeMap::new();
+        let mut wildcards = BTreeSet::new();
         for (key, node) in config_file::match_keys(root, &known)? {
             if key == "set" {
                 merged[key] = merge_settings(node, matches, &known, &mut lines)?;
             } else if is_unset(matches, &key.replace('-', "_")) {
                 merged[key] = node.locate(convert(key, node, &merged[key]))?;
                 lines.insert(format!("--{key}"), node.line);
+                if LISTENERS.contains(&key) && String::deserialize(node).is_ok_and(|text| has_no_host(&text))
+                {
+                    wildcards.insert(key.to_owned());
+                }
             }
             // `convert` has checked everything but the range of a number.
             options = O::deserialize(Value::Table(merged.clone()))
@@ -447,6 +466,7 @@ pub fn merge_file<O: RoleOptions>(
         }
 
         let locate = |(name, line): (String, usize)| (name, format!("{}, line {line}", file.display()));
+        options.common().origins.wildcards = wildcards;
         options.common().origins.locations = lines.into_iter().map(locate).collect();
         Ok(options)
     };
@@ -464,9 +484,7 @@ fn convert(key: &str, node: &Node, default: &Value) -> Result<Value, Error> {
             let list: String = config_file::addresses(node)?;
             list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect::<Vec<_>>().into()
         }
-        ("listen" | "http-listen" | "coordinator-listen" | "peer-listen", _) => {
-            config_file::listen_address(node)?.to_string().into()
-        }
+        _ if LISTENERS.contains(&key) => config_file::listen_address(node)?.to_string().into(),
         ("coordinator", _) => config_file::addresses(node)?,
         ("log-format", _) => match String::deserialize(node)?.to_ascii_lowercase().as_str() {
             format @ (telemetry::TEXT | telemetry::JSON) => format.into(),

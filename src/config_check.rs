@@ -17,10 +17,14 @@ use loggos_translate::{Outcome, SHARED_ZOOKEEPER, Translation};
 use crate::config::ServeOptions;
 use crate::declared::Declared;
 use crate::error::StartError;
-use crate::{cli, roles};
+use crate::{cli, roles, variables};
 
 pub fn run(options: &ServeOptions, translation: &Translation) -> Result<(), Failure> {
     let mut lines: Vec<_> = translation.findings.iter().map(|finding| finding.with_level()).collect();
+    lines.extend(
+        variables::warnings(Some(options)).iter().map(|warning| format!("{:8} {warning}", "warning")),
+    );
+
     let mut errors = Vec::new();
     if !translation.has_errors() {
         // The translation has reported what is in Kafka's own directory.

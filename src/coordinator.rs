@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use loggos_coordinator::config::descriptor_limit;
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions, Unusable};
+use loggos_platform::socket::check_not_listening;
 use loggos_scheduler::on_coordination_thread;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
@@ -126,7 +127,9 @@ fn is_near(default: SocketAddr, other: SocketAddr) -> bool {
 fn free_port_near(default: SocketAddr) -> SocketAddr {
     let ports = default.port() + 1..=default.port() + FALLBACK_PORTS;
     let mut free = ports.map(|port| SocketAddr::new(default.ip(), port));
-    free.find(|at| std::net::TcpListener::bind(at).is_ok()).unwrap_or(SocketAddr::new(default.ip(), 0))
+    let is_free =
+        |at: &SocketAddr| check_not_listening(*at).is_ok() && std::net::TcpListener::bind(at).is_ok();
+    free.find(is_free).unwrap_or(SocketAddr::new(default.ip(), 0))
 }
 
 /// The peer address of an earlier start on this directory, if it was not the configured one.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use loggos_broker::BrokerHandle;
+use loggos_broker::controller::DeclaredTopics;
 use loggos_client::{Cluster, ClusterConfig};
 use loggos_runtime::data_dir::ADDRESSES_FILE;
 use loggos_runtime::host_address::dialable;
@@ -16,6 +17,7 @@ use crate::error::StartError;
 pub struct Declared {
     file: DeclaredFile,
     start: Start,
+    topics: DeclaredTopics,
 }
 
 impl Declared {
@@ -36,7 +38,13 @@ impl Declared {
         } else {
             Start::FirstAlone
         };
-        Ok(Some(Self { file, start }))
+        let topics = DeclaredTopics::new(file.topics());
+        Ok(Some(Self { file, start, topics }))
+    }
+
+    /// The topics that the broker must not auto-create. Applying the file releases them.
+    pub fn topics(&self) -> DeclaredTopics {
+        self.topics.clone()
     }
 
     /// Applies the file with a server's rights. Brokers are dialled at their replication addresses, because
@@ -64,6 +72,10 @@ impl Declared {
             });
             cluster
         };
-        async move { Ok(self.file.apply_at_start(&connect, self.start).await?) }
+        async move {
+            let rejected = self.file.apply_at_start(&connect, self.start).await?;
+            self.topics.release_except(rejected);
+            Ok(())
+        }
     }
 }

@@ -38,6 +38,11 @@ pub fn listeners(options: &BrokerOptions) -> Result<Vec<ListenerSpec>, StartErro
     Ok(options.listeners()?)
 }
 
+/// Whether an address to listen on names no host.
+pub fn has_no_host(text: &str) -> bool {
+    matches!(loggos_protocol::address::split(text.trim()), Some(("" | "*", _)))
+}
+
 /// The hosts that are advertised to clients.
 pub fn advertised_hosts(listeners: &[ListenerSpec]) -> impl Iterator<Item = String> {
     listeners.iter().filter_map(|listener| Some(listener.advertise.clone()?.0))

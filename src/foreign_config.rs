@@ -100,6 +100,7 @@ pub fn merge<O: RoleOptions>(
 
     apply(&translation, &mut table, &mut origins);
     let mut options = O::deserialize(Value::Table(table))?;
+    origins.wildcards.extend(config::given_wildcards(matches));
     options.common().origins = origins;
     if translation.option("data-dir").is_none() {
         options.common().data_dir = own_dir;

@@ -16,6 +16,7 @@ const BASH_NAMES: &str = include_str!("../packaging/complete-names.bash");
 /// The addresses that the shipped files assume.
 const DEFAULT_TARGET: &str = "127.0.0.1:9644";
 const DEFAULT_CONSOLE: &str = "http://127.0.0.1:9644";
+const DEFAULT_MANUAL: &str = "file:///usr/share/doc/loggos";
 /// Options of `serve` that have no line of their own in a file.
 const NOT_IN_FILE: [&str; 3] = ["config", "dump-config", "set"];
 
@@ -46,6 +47,9 @@ pub enum Artifact {
         /// The console's address, for the link in each alert
         #[arg(long, value_name = "URL", default_value = DEFAULT_CONSOLE)]
         console: String,
+        /// Where the manual's directory (docs) is, for each alert's link to its remedy
+        #[arg(long, value_name = "URL", default_value = DEFAULT_MANUAL)]
+        manual: String,
     },
     /// Print a Grafana dashboard
     Grafana,
@@ -69,10 +73,17 @@ pub fn run(artifact: &Artifact, mut cli: Command) -> Result<(), Failure> {
         Artifact::Prometheus { targets } => {
             PROMETHEUS.replace(&format!("{:?}", [DEFAULT_TARGET]), &format!("{targets:?}"))
         }
-        Artifact::Alerts { console } => ALERTS.replace(DEFAULT_CONSOLE, console.trim_end_matches('/')),
+        Artifact::Alerts { console, manual } => ALERTS
+            .replace(DEFAULT_CONSOLE, &link_prefix(console))
+            .replace(DEFAULT_MANUAL, &link_prefix(manual)),
         Artifact::Grafana => DASHBOARD.to_owned(),
     };
     Ok(terminal::unescaped_stdout().write_all(text.as_bytes())?)
+}
+
+/// A URL as the beginning of a link, within YAML's single quotes.
+fn link_prefix(url: &str) -> String {
+    url.trim_end_matches('/').replace('\'', "''")
 }
 
 /// Every value is commented out, so that an upgrade's new defaults apply.

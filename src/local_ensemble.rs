@@ -13,7 +13,6 @@ use loggos_broker::{BrokerOptions, LocalCoordinator};
 use loggos_coordinator::recovery::Survivor;
 use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus};
 use loggos_protocol::address::host_and_port;
-use loggos_runtime::host_address;
 use loggos_runtime::http::Port;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
@@ -91,11 +90,8 @@ pub fn broker_options(
     let has_peers = others.count() > 0 || ensemble.servers.len() > 1;
     let is_listed = ensemble.server_addresses().iter().any(|server| server == handle.name());
     let is_usable = has_peers && (is_listed || handle.has_founders_name() || name.parse::<IpAddr>().is_ok());
-    let host = if (is_usable || !ensemble.peer_advertise.is_empty()) && !is_loopback(name) {
-        Some(name.to_owned())
-    } else {
-        host_address::address(&coordinator).map(|address| address.to_string())
-    };
+    let is_named = (is_usable || !ensemble.peer_advertise.is_empty()) && !is_loopback(name);
+    let host = is_named.then(|| name.to_owned());
 
     let local_coordinator = Some(LocalCoordinator {
         server: status.server,

@@ -21,6 +21,8 @@ mod roles;
 mod security_options;
 mod settings;
 mod supervisor;
+mod variables;
+mod wildcard;
 
 use std::io::Write;
 use std::process::ExitCode;

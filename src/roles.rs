@@ -30,7 +30,7 @@ use crate::error::StartError;
 use crate::local_ensemble::{self, is_loopback};
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts};
-use crate::{address_space, endpoints, panics, reload};
+use crate::{address_space, endpoints, panics, reload, variables, wildcard};
 
 /// How long a stopping server may take to flush and deregister before the process exits regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
@@ -42,11 +42,11 @@ const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 /// Runs `loggos serve` until a signal ends it.
 pub fn serve(mut options: ServeOptions) -> Result<ExitCode, StartError> {
     let started = Instant::now();
-    start_logging(&options.common)?;
+    start_logging(&options.common, Some(&options))?;
     let running = reload::Options::of(&options);
 
     open_ports_beside_peer_port(&mut options)?;
-    let broker_options = broker_options(&options)?;
+    let mut broker_options = broker_options(&options)?;
     let external = !options.coordinator.is_empty();
     if external
         && (!options.ensemble.servers.is_empty()
@@ -60,10 +60,11 @@ pub fn serve(mut options: ServeOptions) -> Result<ExitCode, StartError> {
     }
 
     let declared = Declared::read(&options)?;
+    broker_options.declared_topics = declared.as_ref().map(Declared::topics).unwrap_or_default();
     check_data(&options.common)?;
     loggos_import::kafka::check_log_dirs(&options.common.data_dir, &broker_options.log_dirs)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
-    banner::warn_of_misnamed_variable();
+    wildcard::choose_for_server(&mut options, &mut broker_options)?;
 
     let builder = thread_pool(options.common.threads, true)?;
     run_until_signal(builder, running, started, start_server(options, broker_options), declared)
@@ -82,6 +83,11 @@ fn open_ports_beside_peer_port(options: &mut ServeOptions) -> Result<(), StartEr
         let interface = options.ensemble.peer_listen.ip();
         options.listen.set_ip(interface);
         options.ensemble.coordinator_listen.set_ip(interface);
+
+        let wildcards = &mut options.common.origins.wildcards;
+        if wildcards.contains("peer-listen") {
+            wildcards.extend(["listen", "coordinator-listen"].map(str::to_owned));
+        }
     }
     Ok(())
 }
@@ -97,10 +103,10 @@ pub fn check_data(CommonOptions { data_dir: dir, origins, .. }: &CommonOptions) 
     Ok(())
 }
 
-fn start_logging(common: &CommonOptions) -> Result<(), StartError> {
+fn start_logging(common: &CommonOptions, serve: Option<&ServeOptions>) -> Result<(), StartError> {
     telemetry::start_for_server(&common.lines())?;
     panics::install_hook();
-    for warning in &common.origins.warnings {
+    for warning in common.origins.warnings.iter().chain(&variables::warnings(serve)) {
         tracing::warn!("{}", loggos_protocol::printable::escape(warning));
     }
     Ok(())
@@ -156,7 +162,6 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
             ensemble = options.coordinator,
             "a broker alone, as --coordinator or LOGGOS_COORDINATOR says: the ensemble is elsewhere"
         );
-        broker_options.host = host_address::address(&options.coordinator).map(|address| address.to_string());
         None
     } else {
         let mut ensemble = options.ensemble.clone();
@@ -216,11 +221,14 @@ fn check_imported(
 }
 
 /// Runs `loggos coordinator` until a signal ends it.
-pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartError> {
+pub fn coordinate(mut options: CoordinatorRoleOptions) -> Result<ExitCode, StartError> {
     let started = Instant::now();
-    start_logging(&options.common)?;
+    start_logging(&options.common, None)?;
     check_data(&options.common)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
+
+    let running = reload::Options::of(&options);
+    wildcard::choose_for_coordinator(&mut options.common, &mut options.ensemble)?;
 
     let common = &options.common;
     let starting = async {
@@ -247,7 +255,7 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, StartErro
 
     // One task makes all decisions, so a second thread would mostly hand it back and forth.
     let builder = thread_pool(common.threads.max(1), common.threads > 1)?;
-    run_until_signal(builder, reload::Options::of(&options), started, starting, None)
+    run_until_signal(builder, running, started, starting, None)
 }
 
 fn server_hosts(ensemble: &EnsembleOptions) -> impl Iterator<Item = String> {
@@ -307,6 +315,7 @@ async fn open_api(text: &str, port: &Port) -> Result<Option<SocketAddr>, StartEr
 
     let address: SocketAddr = text.parse().map_err(|_| StartError::ApiAddress(text.to_owned()))?;
     let failed = |error| StartError::ApiListen(address, error);
+    loggos_platform::socket::check_not_listening(address).map_err(failed)?;
     let listener = tokio::net::TcpListener::bind(address).await.map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
     port.serve_api(listener);
@@ -428,6 +437,7 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
         listen,
         advertise,
         host: None,
+        find_host: host_address::address,
         replication_advertise,
         coordinator: options.coordinator.clone(),
         local_coordinator: None,
@@ -441,6 +451,7 @@ pub fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, StartErro
         registry_request_bytes_max: Some(options.ensemble.jute_maxbuffer),
         session_timeout: Duration::from_millis(options.session_timeout_ms.into()),
         log_levels: Some(LogLevels { get: telemetry::levels, set: telemetry::set_level }),
+        declared_topics: Default::default(),
     };
 
     let first = endpoints::listeners(&broker)?.swap_remove(0);

@@ -27,7 +27,7 @@ use crate::banner::Addresses;
 use crate::config::EnsembleOptions;
 use crate::coordinator::{Deployment, start_coordinator};
 use crate::error::StartError;
-use crate::health::{broker_behind, coordinator_behind, stop_obstacles};
+use crate::health::{SPLIT, broker_behind, coordinator_behind, is_split, stop_obstacles};
 use crate::panics;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -232,6 +232,9 @@ impl Parts {
             kafka: broker.map(BrokerHandle::kafka_addr),
             listeners: listeners.map(|one| (one.name.clone(), one.listen)).collect(),
             coordinator: coordinator.filter(|own| own.takes_clients()).map(CoordinatorHandle::client_addr),
+            external_coordinator: options
+                .filter(|options| options.local_coordinator.is_none())
+                .map(|options| options.coordinator.clone()),
             peer: coordinator.map(CoordinatorHandle::peer_addr),
             http: self.port.address(),
             api: self.api,
@@ -268,6 +271,7 @@ impl Parts {
                     "the disk of the coordination server has failed"
                 }
                 (_, Some(BrokerPart { handle: None, .. })) => "the broker recovers its logs",
+                _ if status.as_ref().is_some_and(is_split) => SPLIT,
                 _ if is_working && self.is_applying.load(Ordering::Relaxed) => APPLYING,
                 _ if is_working => "",
                 _ if !has_quorum => "the coordination servers have no quorum",

@@ -133,7 +133,9 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     dirs.warn_of_unknown(&configs.cordoned_log_dirs);
 
     let (security, securing) = Security::start(me, registry.clone(), security, trust.clone()).await?;
-    let admin = Admin::new(me, registry.clone(), metadata.clone(), configs.sources().startup.clone());
+    let admin = Admin::new(me, registry.clone(), metadata.clone(), configs.sources().startup.clone())
+        .with_declared_topics(options.declared_topics.clone());
+    tasks.spawn_finite("declared-topics", admin.clone().publish_declared_topics());
     let dialer = Dialer::new(me, metadata.clone(), trust.clone(), credentials);
     let peers = Peers::new(dialer.clone(), metadata.clone());
     let balancer = Arc::new(Balancer::new(
@@ -158,7 +160,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let authentication = wiring.start_authentication(&mut tasks, settings, &options);
     wiring.start_disk_health(&mut tasks, &watchdogs);
     let repaired = wiring.await_repairs(&mut tasks, &options, log_options);
-    wiring.start_replicas(&mut tasks);
+    wiring.start_replicas(&mut tasks, options.session_timeout);
     let tier = wiring.start_tier(&mut tasks, store, &options);
     tokio::join!(await_ready(&wiring.metadata, &wiring.table, me, epoch), clock_survey::await_first());
     let context = wiring.start_coordinators(&mut tasks, tier, listeners, options).await;
@@ -167,6 +169,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
     let serving = sockets.serve(context.clone(), &authentication, descriptors, &connections, &stopping)?;
     let (has_served, served) = oneshot::channel();
     tasks.spawn("listeners", serving.map(|()| has_served.send(()).unwrap_or_default()));
+    tasks.spawn("links", crate::links::task(&context, stopping.clone()));
     let replica_sync = start_monitoring(&mut tasks, &context);
 
     tracing::info!(broker = %me, %address, "broker started");
@@ -254,6 +257,7 @@ impl Wiring {
         tasks
             .spawn("lease", async { loggos_scheduler::on_coordination_thread(tasks::child(renewing)).await });
 
+        tasks.spawn("lookups", crate::lookups::run(me, metadata.clone()));
         tasks.spawn("clock-survey", clock_survey::start(me, metadata, self.peers()));
         tasks.spawn("balancer", balancer.run());
         controlling
@@ -311,7 +315,7 @@ impl Wiring {
     }
 
     /// Starts the tasks that keep this broker's replicas current, intact and within their retention.
-    fn start_replicas(&self, tasks: &mut Tasks) {
+    fn start_replicas(&self, tasks: &mut Tasks, session_timeout: Duration) {
         let Self { me, registry, metadata, dialer, table, .. } = self.clone();
         let throttle = Arc::new(Mutex::new(TokenBucket::paced(0.0, Instant::now())));
         for dir in &table.dirs().open {
@@ -324,7 +328,7 @@ impl Wiring {
         tasks.spawn("offline-replicas", table.clone().report_offline(registry.clone(), metadata.clone()));
         tasks.spawn("producer-limit", crate::producer_limit::run(table.clone()));
         tasks.spawn("replica-fetchers", follower::run(me, metadata.clone(), table.clone(), dialer));
-        tasks.spawn("isr", isr::run(registry, metadata, table));
+        tasks.spawn("isr", isr::run(registry, metadata, table, session_timeout));
     }
 
     /// Each log directory has its own of the tasks that wait for a disk.
@@ -406,7 +410,8 @@ impl Wiring {
             cold,
             groups.clone(),
             shares.clone(),
-        );
+        )
+        .with_external_coordinator(options.local_coordinator.is_none().then(|| options.coordinator.clone()));
 
         if let Err(reason) = admin.require(Feature::Transactions).await {
             tracing::info!(%reason, "transactions are not enabled yet");

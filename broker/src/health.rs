@@ -149,6 +149,12 @@ fn leaderless_message(no_leader: &BTreeMap<TopicPartition, BTreeSet<BrokerId>>) 
     (count > 0).then(|| format!("{count} {noun} {verb} no leader ({}): {remedy}", list(no_leader.keys())))
 }
 
+/// A message for each of the first links between brokers that fail.
+fn failing_links(view: &View) -> Vec<String> {
+    let failing = view.bad_links().into_iter().filter(|link| link.is_failing);
+    failing.take(NAMED_MAX).map(|link| format!("{link}: check the network between the two")).collect()
+}
+
 /// A message if another broker advertises this one's address, so that clients reach only one of the two.
 fn shared_address(view: &View, me: BrokerId) -> Option<String> {
     let own = view.brokers.get(&me)?;
@@ -223,7 +229,9 @@ pub async fn run(
         if let Some(message) = shared.as_ref().filter(|message| !PROBLEMS.lock().contains(message)) {
             tracing::warn!("{message}");
         }
-        *PROBLEMS.lock() = leaderless.iter().cloned().chain(disks).chain(shared).chain(recovering).collect();
+        let links = failing_links(&view);
+        *PROBLEMS.lock() =
+            leaderless.iter().cloned().chain(disks).chain(links).chain(shared).chain(recovering).collect();
 
         // Elections take time, so only a problem that lasts for two checks is logged.
         if leaderless == before && leaderless != logged {

@@ -16,6 +16,7 @@
 //! | `scrubber`, `repair` | find and repair corrupt batches |
 //! | `strays` | drops the replicas that were set aside, once there is evidence |
 //! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
+//! | `links` | runs the probes of the links to other brokers |
 //! | [`tier_tasks`] | tiered storage: uploads, eviction, cold reads and snapshots |
 //! | [`share_delivery`] | delivery to share groups: locks, retries and dead letters |
 //! | `offsets_topic` | writes `__consumer_offsets` while it has readers |
@@ -24,6 +25,7 @@
 //! | `expiry` | the timers of retention and of idle producers |
 //! | `health` | partition health: metrics and messages |
 //! | `stop_check` | whether the partitions can spare this broker |
+//! | `lookups` | looks up the other brokers' names ahead of a failover |
 //! | `gauges` | the number, size and lag of this broker's replicas |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
 //! | `tasks` | supervises the background tasks |
@@ -44,7 +46,9 @@ pub mod facts;
 mod gauges;
 mod health;
 pub mod lifecycle;
+mod links;
 pub mod log_dirs;
+mod lookups;
 mod mover;
 mod offsets_topic;
 mod options;

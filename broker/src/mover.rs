@@ -181,6 +181,7 @@ impl Mover {
         let _pause = self.table.producer_pauses.begin(log.id());
 
         // Closing the replica would fail the requests that await their acknowledgement.
+        log.flush_for_waiter();
         let awaits_flush = || log.flushed_end() < log.log_end() && !log.exposes_appended(&source.config());
         settle(|| source.high_watermark() >= log.log_end() && !awaits_flush()).await;
         self.switch(copying).await?;

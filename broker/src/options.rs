@@ -1,7 +1,7 @@
 //! A broker's start-up options.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use loggos_tier::store::{self, Store, StoreError};
 
 use crate::api::LogLevels;
 use crate::config::BrokerConfig;
+use crate::controller::DeclaredTopics;
 use crate::listeners::{self, ListenerError, ListenerSpec};
 
 /// What a tiered partition keeps locally by default with `--tier`: 6 hours and 1 GiB.
@@ -32,6 +33,9 @@ pub struct BrokerOptions {
     pub advertise: Option<(String, u16)>,
     /// This machine's name or address, which is registered if the broker listens on a wildcard address.
     pub host: Option<String>,
+    /// Without a `host`, finds this machine's address towards `coordinator`. It is called only once the
+    /// ensemble has responded, because the network may come up after the broker.
+    pub find_host: fn(&str) -> Option<IpAddr>,
     /// The address advertised to other brokers; `None` for the clients' address.
     pub replication_advertise: Option<(String, u16)>,
     /// The ensemble, as `host:port,…[/chroot]`.
@@ -57,6 +61,8 @@ pub struct BrokerOptions {
     pub log_levels: Option<LogLevels>,
     /// The ensemble's `jute.maxbuffer`, if it is known.
     pub registry_request_bytes_max: Option<usize>,
+    /// The topics of the server's `--apply` file, which aren't auto-created until it is applied.
+    pub declared_topics: DeclaredTopics,
 }
 
 impl Default for BrokerOptions {
@@ -68,6 +74,7 @@ impl Default for BrokerOptions {
             listen: SocketAddr::from(([127, 0, 0, 1], 9092)),
             advertise: None,
             host: None,
+            find_host: |_| None,
             replication_advertise: None,
             coordinator: "127.0.0.1:2181".to_owned(),
             local_coordinator: None,
@@ -81,6 +88,7 @@ impl Default for BrokerOptions {
             session_timeout: Duration::from_millis(600),
             log_levels: None,
             registry_request_bytes_max: None,
+            declared_topics: DeclaredTopics::default(),
         }
     }
 }
@@ -151,8 +159,10 @@ impl BrokerOptions {
     pub fn registered(&self, bound: SocketAddr) -> (String, u16) {
         let host = || match &self.host {
             Some(host) if bound.ip().is_unspecified() => host.clone(),
-            // At least local clients can reach this address.
-            _ if bound.ip().is_unspecified() => Ipv4Addr::LOCALHOST.to_string(),
+            // At least local clients can reach the loopback address.
+            _ if bound.ip().is_unspecified() => {
+                (self.find_host)(&self.coordinator).unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string()
+            }
             _ => bound.ip().to_string(),
         };
         self.advertise.clone().unwrap_or_else(|| (host(), bound.port()))

@@ -1,10 +1,12 @@
-//! Whether every partition keeps its `min.insync.replicas` if this broker stops now.
+//! Whether every partition keeps its `min.insync.replicas` if this broker stops now, and whether the other
+//! brokers reach each other.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
 use loggos_boxed::boxed;
+use loggos_protocol::facts::BadLink;
 use loggos_protocol::ids::{BrokerId, TopicPartition};
 use tokio::time::Instant;
 
@@ -47,6 +49,14 @@ impl StopCheck {
         let responding = join_all(probes).await.into_iter().flatten().collect();
 
         at_risk(&self.metadata.view(), self.me, &responding)
+    }
+
+    /// The failing links that would remain. This broker may be the only one that reaches both of their ends.
+    /// An end itself may stop, as it must for some repairs.
+    pub fn bad_links_between_others(&self) -> Vec<BadLink> {
+        let mut links = self.metadata.view().bad_links();
+        links.retain(|link| link.is_failing && link.from != self.me && link.to != self.me);
+        links
     }
 }
 

@@ -15,14 +15,14 @@ use loggos_protocol::address;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{self, MetadataRequest};
-use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest, PrivateTag};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::Security;
 use crate::config::ClusterConfig;
-use crate::connection::Connection;
+use crate::connection::{Connection, Responder};
 use crate::deadline::{bounded, deadline_after};
 use crate::error::ClientError;
 use crate::metadata::LeaderHint;
@@ -36,6 +36,8 @@ pub use crate::metadata::{Metadata, Node, PartitionMetadata, TopicMetadata};
 const UNKNOWN_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a broker before the request also goes to another. It doubles with each broker.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
+/// How long the other brokers have, after one that is cut off has responded. It may be the last survivor.
+const SECOND_OPINION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a connection before another broker is tried in parallel.
 const CONNECT_HEDGE_DELAY: Duration = Duration::from_millis(250);
 /// The most expired topics that one request refreshes.
@@ -359,7 +361,15 @@ impl Cluster {
             .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
             .with_allow_auto_topic_creation(may_create);
 
-        let response = self.call_any(&request, None).await?;
+        let mut response = self.call_any(&request, None).await?;
+        // Producers and consumers name their topics. A tool that surveys the cluster doesn't wait for others.
+        if is_cut_off(&response)
+            && topics.is_some_and(|topics| !topics.is_empty())
+            && let Ok(Some(current)) = timeout(SECOND_OPINION_TIMEOUT, self.second_opinion(&request)).await
+        {
+            response = current;
+        }
+
         check(response.error_code, "fetching metadata")?;
         if is_withheld(&response) {
             return Err(ClientError::login_required(&self.inner.config.bootstrap.join(",")));
@@ -386,6 +396,26 @@ impl Cluster {
         *current = Arc::new(updated);
         self.inner.changes.send_replace(());
         Ok(Arc::clone(&current))
+    }
+
+    /// The first response of another broker that is not cut off. That broker gets the next requests too.
+    async fn second_opinion(&self, request: &MetadataRequest) -> Option<messages::MetadataResponse> {
+        let deadline = deadline_after(SECOND_OPINION_TIMEOUT);
+        let addresses = self.addresses();
+        let mut responses = FuturesUnordered::new();
+        for address in addresses.iter().skip(1) {
+            responses.push(self.call_at_address(address, request, None, deadline));
+        }
+
+        while let Some((address, response)) = responses.next().await {
+            if let Ok(response) = response
+                && !is_cut_off(&response)
+            {
+                *self.inner.last_responder.lock() = Some(address.to_owned());
+                return Some(response);
+            }
+        }
+        None
     }
 
     /// Sends a request that any broker can serve at once, in `version` or the highest. While no response
@@ -555,8 +585,10 @@ impl Cluster {
 
         let config = &self.inner.config;
         let deadline = deadline_after(config.connect_timeout);
+        let (client_id, expected) = (&config.client_id, self.expected_at(address));
         let opened =
-            Connection::open_with_security(address, &config.client_id, self.security(), deadline).await;
+            Connection::open_expecting(address, client_id, self.security(), expected.as_ref(), deadline)
+                .await;
         let opened = opened.map_err(|error| self.retry_later_logins(address, error));
 
         let mut state = slot.state.lock();
@@ -572,6 +604,22 @@ impl Cluster {
                 Err(error)
             }
         }
+    }
+
+    /// Who must respond at a remembered address; `None` if only a current one will do.
+    fn expected_at(&self, address: &str) -> Option<Responder> {
+        #[cfg(feature = "security")]
+        {
+            // Without TLS, the address's new owner would get the login.
+            let settings = self.security().settings();
+            if settings.sasl.is_some() && settings.tls.is_none() {
+                return None;
+            }
+        }
+
+        let known = self.known();
+        let broker = known.brokers.values().find(|node| node.address() == address);
+        Some(Responder::new(known.cluster_id.clone()?, broker.map(|node| node.id)))
     }
 
     /// Once the cluster has responded, a failed login is retriable, so that queued records outlast a change
@@ -617,6 +665,11 @@ impl Cluster {
             false => tracing::debug!(%error, "{operation} failed"),
         }
     }
+}
+
+/// Whether a Loggos broker has said that it is cut off from its cluster, so that its leaders may be stale.
+fn is_cut_off(response: &messages::MetadataResponse) -> bool {
+    response.unknown_tagged_fields.contains_key(&(PrivateTag::CutOff as i32))
 }
 
 /// Whether this is Loggos' response to a client that has not logged in. It must not pass for an empty

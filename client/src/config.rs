@@ -14,7 +14,8 @@ pub struct ClusterConfig {
     pub client_id: String,
     /// The timeout for opening a connection. Default: 5 s.
     pub connect_timeout: Duration,
-    /// The timeout for a response. Default: 30 s.
+    /// The timeout for a response. It starts again while a large request or response is still moving.
+    /// Default: 30 s.
     pub request_timeout: Duration,
     /// The first pause after a failed attempt. Default: 100 ms.
     pub retry_backoff: Duration,

@@ -33,6 +33,10 @@ loggos_metrics::declare! {
     pub(crate) LEADING: Gauge(Number) = "loggos_coordinator_leading", "Whether this server leads the ensemble";
     pub(crate) VOTERS_OUT_OF_SYNC: Gauge(Count) = "loggos_coordinator_voters_out_of_sync",
         "Voters that don't respond to the leader or have not caught up, by the leader's report";
+    pub(crate) CLOSED_PORTS: Gauge(Count) = "loggos_coordinator_closed_ports",
+        "Peer ports of live members to which this server can't connect";
+    pub(crate) SLOW_LOOKUPS: Gauge(Count) = "loggos_coordinator_slow_lookups",
+        "Live members whose names take this server a second or more to look up, or are not found";
     pub(crate) CLOCK_UNCONFIRMED: Gauge(Number) = "loggos_coordinator_clock_unconfirmed",
         "Whether no majority of voters confirms this server's clock";
     pub(crate) APPLIED_SLOT: Gauge(Number) = "loggos_coordinator_applied_slot",

@@ -8,14 +8,17 @@
 //! re-exports this module, so a struct without `#[non_exhaustive]`, such as [`Facts`], [`Query`] or
 //! [`Rates`], can't gain a field.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::batch::Compression;
 use crate::ids::{BrokerId, GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
 use crate::kafka::PrivateTag;
 use crate::kafka::strays::StraySummary;
+use crate::network::NetworkProblem;
+use crate::tiering::Tagged;
 
 /// The tagged field.
 pub const TAG: i32 = PrivateTag::Facts as i32;
@@ -24,6 +27,8 @@ pub const TAG: i32 = PrivateTag::Facts as i32;
 pub const UNSECURED_TAG: i32 = PrivateTag::Unsecured as i32;
 /// A tagged field that carries a [`Query`] in a request, and its [`ExtraFacts`] in the response.
 pub const EXTRA_TAG: i32 = PrivateTag::ExtraFacts as i32;
+/// A tagged field of each replica in a DescribeQuorum response, which carries its [`ServerFacts`].
+pub const SERVER_TAG: i32 = PrivateTag::Server as i32;
 /// The most probes, and the most groups, of one query. Further ones are ignored.
 pub const ITEMS_MAX: usize = 20_000;
 
@@ -101,6 +106,15 @@ pub struct ExtraFacts {
     /// Which cluster the coordinator serves, if that is why the broker has no session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_mismatch: Option<String>,
+    /// The brokers with a replica of a topic that the client may not describe; `None` from older versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hidden_replicas: Option<BTreeSet<BrokerId>>,
+    /// Its `--coordinator`, unless a coordination server runs in its process.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external_coordinator: Option<String>,
+    /// The last hosts of the brokers that are down and hold replicas.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub absent_hosts: BTreeMap<BrokerId, String>,
     /// Whether it has yet to measure its traffic for the first time.
     pub lacks_rates: bool,
     /// Whether it expires nothing by time, because no majority of brokers confirms its clock.
@@ -120,6 +134,9 @@ pub struct ExtraFacts {
     /// The clients whose requests it has lately refused for their versions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refused_clients: Vec<RefusedClient>,
+    /// The brokers whose names it is slow to look up, or doesn't find.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub slow_lookups: Vec<NetworkProblem>,
     /// The groups, transactional ids and share partitions that it doesn't serve after repeated panics, each
     /// in words such as `group billing`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -130,6 +147,9 @@ pub struct ExtraFacts {
     /// The topic defaults on which the brokers don't agree.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub differing_defaults: Vec<DifferingDefault>,
+    /// The bad links between brokers, in the whole cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bad_links: Vec<BadLink>,
     /// The entries of its `cordoned.log.dirs` that match none of its log directories.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unknown_cordoned_dirs: Vec<String>,
@@ -144,6 +164,56 @@ impl ExtraFacts {
     /// Reads the tagged field; `None` if it is malformed.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
+    }
+}
+
+/// A coordination server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ServerFacts {
+    /// Its address for other servers, as `HOST:PORT`.
+    pub peer: Option<String>,
+    /// The broker that runs in its process.
+    pub broker: Option<BrokerId>,
+    /// Whether it is a ZooKeeper.
+    pub is_zookeeper: bool,
+    /// The closed ports and slow lookups that it reports.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub network_problems: Vec<NetworkProblem>,
+}
+
+impl Tagged for ServerFacts {
+    const CODEC: Compression = Compression::None;
+}
+
+/// A link between two running brokers that fails, or has not worked for long enough since.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BadLink {
+    /// A broker that can't reach the other.
+    pub from: BrokerId,
+    /// The host that `from` advertises.
+    pub from_host: String,
+    /// The other broker.
+    pub to: BrokerId,
+    /// The host that `to` advertises.
+    pub to_host: String,
+    /// The `host:port` at which brokers connect to `to`.
+    pub address: String,
+    /// Whether probes still fail.
+    pub is_failing: bool,
+    /// Whether small requests pass on an open connection, as with a wrong MTU.
+    pub passes_small_requests: bool,
+    /// The end that stands aside, if one does.
+    pub aside: Option<BrokerId>,
+}
+
+impl std::fmt::Display for BadLink {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { from, from_host, to, to_host, address, .. } = self;
+        write!(f, "broker {from} on {from_host} can't reach broker {to} on {to_host} ({address})")
     }
 }
 

@@ -10,6 +10,7 @@
 //! | `internal` | the names of internal topics and groups |
 //! | [`acl`], [`quota`] | Kafka's ACLs and client quotas |
 //! | [`facts`] | what brokers report to the console beyond Kafka's messages |
+//! | [`network`] | the closed ports and slow lookups that servers report |
 //! | [`tiering`] | what brokers report of tiered storage; forks |
 //! | [`zookeeper`] | ZooKeeper's records |
 //! | [`registry`] | paths and values of the nodes in which brokers and consumers keep what they share |
@@ -32,6 +33,7 @@ pub mod ids;
 #[doc(hidden)]
 pub mod internal;
 pub mod kafka;
+pub mod network;
 pub mod printable;
 pub mod quota;
 pub mod registry;

@@ -5,12 +5,18 @@ use std::path::Path;
 
 use crate::sources::{SOURCES, children_dir, read_all, root};
 
+/// Whether a line is a heading with this anchor.
+fn is_heading(line: &str, anchor: &str) -> bool {
+    if !line.starts_with('#') {
+        return false;
+    }
+    let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).eq(anchor.chars())
+}
+
 /// Whether a heading in `text` has this anchor.
 fn has_anchor(text: &str, anchor: &str) -> bool {
-    text.lines().filter(|line| line.starts_with('#')).any(|line| {
-        let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-        title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).eq(anchor.chars())
-    })
+    text.lines().any(|line| is_heading(line, anchor))
 }
 
 /// A document's relative links whose file or heading doesn't exist.
@@ -34,6 +40,33 @@ fn links_lead_somewhere() {
     let dead = documents.iter().map(|(path, text)| (path, dead_links(&root().join(path), text)));
     let broken: Vec<_> = dead.filter(|(_, links)| !links.is_empty()).collect();
     assert!(broken.is_empty(), "links that lead nowhere: {broken:#?}");
+}
+
+#[test]
+fn every_alert_links_to_a_remedy_without_kafkas_scripts() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).expect(path);
+    let rules = read("packaging/monitoring/alerts.yml");
+    let troubleshooting = read("docs/guides/troubleshooting.md");
+    assert!(rules.contains("- alert: LoggosNoQuorum"));
+
+    for rule in rules.split("- alert: ").skip(1) {
+        let alert = rule.lines().next().expect("a name");
+        assert!(troubleshooting.contains(&format!("`{alert}`")), "troubleshooting.md lacks {alert}");
+
+        // The package installs `docs` there.
+        let link = rule.split("runbook_url: 'file:///usr/share/doc/loggos/").nth(1);
+        let target = link.and_then(|link| link.split('\'').next()?.split_once('#'));
+        let Some((path, anchor)) = target else { panic!("{alert} links to no section of the manual") };
+        let page = read(&format!("docs/{path}"));
+        assert!(has_anchor(&page, anchor), "{alert} links to {path}#{anchor}, which doesn't exist");
+
+        let below_heading = page.lines().skip_while(|line| !is_heading(line, anchor)).skip(1);
+        let section = below_heading.take_while(|line| !line.starts_with("##"));
+        let script = section
+            .flat_map(|line| line.split([' ', '`']))
+            .find(|word| word.starts_with("kafka-") && word.ends_with(".sh"));
+        assert_eq!(script, None, "the remedy of {alert} needs a JVM");
+    }
 }
 
 /// Paths in backticks that start with a top-level directory and don't exist. Patterns and commands aren't

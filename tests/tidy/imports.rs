@@ -49,13 +49,38 @@ const ONE_OF_EACH: &[(&str, &str, &[&str])] = &[
         "loggos_protocol::address",
         &[
             "protocol/src/address.rs",
-            // It does not depend on the protocol.
+            // They do not depend on the protocol.
+            "libs/dial",
             "libs/trust",
             // It names each mistake in an advertised address.
             "broker/control/src/listeners/address.rs",
             // These read `HOST:COUNT`, and ZooKeeper's server lines.
             "broker/config/src/value.rs",
             "client/registry/src/ensemble.rs",
+        ],
+    ),
+    // Clippy's `disallowed_methods` would forbid these in tests too.
+    (
+        "TcpStream::connect",
+        "loggos_dial::connect",
+        &[
+            "libs/dial",
+            // These connect to an IP address of their own machine.
+            "libs/platform/src/portable/socket.rs",
+            "tools/commands/src/perf/scratch_broker.rs",
+        ],
+    ),
+    ("lookup_host", "loggos_dial::lookup", &[]),
+    ("DefaultResolver", "loggos_trust::https", &[]),
+    (
+        "to_socket_addrs",
+        "loggos_dial::lookup_blocking",
+        &[
+            "libs/dial",
+            // These look up addresses to listen on or to count connections from, and connect to none.
+            "broker/control/src/listeners/mod.rs",
+            "broker/src/server/limits.rs",
+            "src/foreign_config.rs",
         ],
     ),
     ("statvfs(", "disk_space", &["libs/storage/src/space.rs"]),

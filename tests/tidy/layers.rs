@@ -7,7 +7,7 @@ use crate::sources::packages;
 /// The layers, lowest first. A crate belongs to the longest directory here that holds it. It may depend on
 /// that directory's crates and on lower layers. Only its tests may use the rest of its layer, or `tests/`.
 const LAYERS: &[&[&str]] = &[
-    &["libs/boxed", "libs/platform", "libs/sync"],
+    &["libs/boxed", "libs/dial", "libs/platform", "libs/sync"],
     &["protocol", "libs/storage", "libs/trust"],
     &["libs"],
     &["client", "coordinator"],

@@ -5,6 +5,7 @@ mod commands;
 mod cycles;
 mod documents;
 mod errors;
+mod findings;
 mod imports;
 mod layers;
 mod long_runs;

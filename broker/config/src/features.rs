@@ -56,6 +56,8 @@ features! {
     /// Members of groups that are stored in several nodes.
     LARGE_MEMBERS = ("loggos.large.members", 1)
         gates LargeMembers("group members of over 1 MiB");
+    /// Probing the links to other brokers, and stepping aside for a bad one.
+    LINKS = ("loggos.links", 1);
     /// Validating payloads without another config, and by JSON Schemas.
     PAYLOAD_VALIDATION = ("loggos.payload.validation", 1)
         gates PayloadValidation("validating payloads");

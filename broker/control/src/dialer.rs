@@ -4,12 +4,13 @@
 //! in with a random token whose digest is in its registration, which needs no secret and leaves replication
 //! on `sendfile`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use loggos_boxed::boxed;
-use loggos_client::connection::Connection;
+use loggos_client::connection::{Connection, Responder};
 use loggos_client::{ClientError, Security};
 use loggos_protocol::ids::BrokerId;
 use loggos_trust::client::{ConfigError, Sasl};
@@ -17,13 +18,14 @@ use loggos_trust::password::Password;
 use loggos_trust::sasl::scram::Hash;
 use loggos_trust::{Mode, Trust};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::authentication::Reloadable;
 use crate::listeners::{ListenerSpec, Protocol};
 use crate::metadata::{BrokerView, Metadata, View};
 use loggos_config::scope::Scope;
-use loggos_config::{Configs, LISTENER_KEYS};
+use loggos_config::{Configs, LISTENER_KEYS, keys};
 
 /// The user name that goes with a broker's token.
 pub const TOKEN_USER: &str = "loggos:broker";
@@ -37,6 +39,8 @@ pub struct BrokerCredentials {
     token: Password,
     /// TLS by the inter-broker listener's own stores.
     own_tls: Option<Security>,
+    /// Whether the token admits its holder to more than anybody gets.
+    is_token_secret: bool,
 }
 
 impl BrokerCredentials {
@@ -46,13 +50,23 @@ impl BrokerCredentials {
             .find(|spec| spec.is_inter_broker && spec.protocol.is_some_and(Protocol::has_tls));
         let own_tls =
             listener.map(|listener| own_tls(Arc::clone(configs), listener.name.clone())).transpose()?;
-        Ok(Self { token: BASE64_STANDARD.encode(rand::random::<[u8; 24]>()).into(), own_tls })
+
+        let token = BASE64_STANDARD.encode(rand::random::<[u8; 24]>()).into();
+        Ok(Self { token, own_tls, is_token_secret: restricts_access(&configs.start, listeners) })
     }
 
     /// The token's digest, which goes into the registration.
     pub fn token_digest(&self) -> String {
         digest(&self.token)
     }
+}
+
+/// Whether ACLs, or a listener's logins or certificates, may keep a client out.
+fn restricts_access(configs: &Configs, listeners: &[ListenerSpec]) -> bool {
+    let authorizer = configs.get(keys::broker::authorizer_class_name.name);
+    let mut protocols = listeners.iter().filter_map(|listener| listener.protocol);
+    authorizer.is_some_and(|name| !name.is_empty())
+        || protocols.any(|protocol| protocol != Protocol::Plaintext)
 }
 
 /// TLS from a listener's stores, reloaded when they or their passwords change.
@@ -87,6 +101,22 @@ fn digest(token: &Password) -> String {
     BASE64_STANDARD.encode(Hash::Sha256.digest(token.expose().as_bytes()))
 }
 
+/// Why the link to a broker may be bad.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Symptom {
+    /// A response is late.
+    Silence,
+    /// A new connection has failed.
+    NoConnection,
+}
+
+/// The brokers whose links are to be probed.
+#[derive(Default)]
+struct Suspects {
+    symptoms: Mutex<BTreeMap<BrokerId, Symptom>>,
+    added: Notify,
+}
+
 /// Opens connections to the brokers of this cluster, as one of its servers.
 #[derive(Clone)]
 pub struct Dialer {
@@ -94,11 +124,31 @@ pub struct Dialer {
     metadata: Metadata,
     trust: Trust,
     credentials: Arc<BrokerCredentials>,
+    suspects: Arc<Suspects>,
 }
 
 impl Dialer {
     pub fn new(me: BrokerId, metadata: Metadata, trust: Trust, credentials: BrokerCredentials) -> Self {
-        Self { me, metadata, trust, credentials: Arc::new(credentials) }
+        Self { me, metadata, trust, credentials: Arc::new(credentials), suspects: Arc::default() }
+    }
+
+    /// The broker whose connections these are.
+    pub const fn me(&self) -> BrokerId {
+        self.me
+    }
+
+    /// Has the link to `broker` probed. Only the probe decides, so a false alarm does no harm.
+    pub fn suspect(&self, broker: BrokerId, symptom: Symptom) {
+        let mut symptoms = self.suspects.symptoms.lock();
+        let worst = symptoms.entry(broker).or_insert(symptom);
+        *worst = symptom.max(*worst);
+        self.suspects.added.notify_one();
+    }
+
+    /// Waits for suspects, and takes them. Cancelling it loses none.
+    pub(crate) async fn suspects(&self) -> BTreeMap<BrokerId, Symptom> {
+        self.suspects.added.notified().await;
+        std::mem::take(&mut *self.suspects.symptoms.lock())
     }
 
     /// Connects to a live broker's inter-broker listener.
@@ -107,18 +157,22 @@ impl Dialer {
         let absent = || ClientError::Unreachable { last: format!("broker {broker} is not registered") };
         let peer = self.metadata.view().brokers.get(&broker).cloned().ok_or_else(absent)?;
         let client_id = self.client_id();
+        let responder = Responder::new(self.metadata.view().cluster_id.clone(), Some(broker));
+        let (address, expected) = (&peer.replication, Some(&responder));
 
         if let Some(security) = self.by_certificate(&[&peer]) {
-            let opened =
-                Connection::open_with_security(&peer.replication, &client_id, &security, deadline).await;
+            let opened = Connection::open_expecting(address, &client_id, &security, expected, deadline).await;
             // In an open cluster, the peer may have a keystore instead of the secret.
             if opened.is_ok() || self.trust.mode() == Mode::Required {
                 return opened;
             }
         }
 
-        Connection::open_with_security(&peer.replication, &client_id, &self.by_token(&[&peer]), deadline)
-            .await
+        // The login precedes the check of who responds, and a remembered address may be a stranger's.
+        let security = self.by_token(&[&peer]);
+        let exposes_secret = self.credentials.is_token_secret && security.settings().tls.is_none();
+        let expected = if exposes_secret { None } else { expected };
+        Connection::open_expecting(address, &client_id, &security, expected, deadline).await
     }
 
     /// The client id that [`security`](Self::security) needs.
@@ -178,4 +232,22 @@ fn expect_tls(peers: &[&BrokerView]) -> bool {
     let mut protocols =
         peers.iter().filter_map(|peer| Protocol::from_name(&peer.endpoints.for_brokers()?.protocol));
     protocols.any(Protocol::has_tls)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_a_secret_wherever_a_client_could_be_kept_out() {
+        let open = ListenerSpec::default_at(([127, 0, 0, 1], 9092).into(), None);
+        let with_login = ListenerSpec { protocol: Some(Protocol::SaslPlaintext), ..open.clone() };
+        let authorizer = |name: &str| Configs::from([("authorizer.class.name".to_owned(), name.to_owned())]);
+
+        let only_open = [open.clone()];
+        assert!(!restricts_access(&Configs::new(), &only_open));
+        assert!(!restricts_access(&authorizer(""), &only_open));
+        assert!(restricts_access(&authorizer(keys::broker::STANDARD_AUTHORIZER), &only_open));
+        assert!(restricts_access(&Configs::new(), &[open, with_login]));
+    }
 }

@@ -10,6 +10,7 @@
 //! | [`security`] | ACLs, quotas, the audit log |
 //! | [`listeners`], [`authentication`] | where clients connect; who they are |
 //! | [`dialer`] | connections to other brokers |
+//! | [`links`] | finds bad links between brokers, and chooses who steps aside |
 //! | [`client_metrics`] | the metrics that clients push |
 //! | [`deadlines`], [`timers`] | the deadline queue of groups, share partitions and transactions; waiting for it |
 //! | [`quarantine`] | confines a panic to one group, transactional id or share partition |
@@ -24,6 +25,7 @@ pub mod controller;
 pub mod deadlines;
 pub mod dialer;
 pub mod group;
+pub mod links;
 pub mod listeners;
 pub mod metadata;
 pub mod quarantine;

@@ -270,11 +270,6 @@ impl Log {
         self.cache_credit.store(CACHED_AFTER_FETCH, Ordering::Relaxed);
     }
 
-    /// Whether each append is flushed at once, and is not exposed before.
-    pub fn flushes_each_append(&self) -> bool {
-        self.config().flushes_each_append()
-    }
-
     /// Whether records may be acknowledged and read before their flush. `loggos.expose=appended` promises
     /// that they survive a kill, so it takes effect only when no replay would discard them.
     #[inline]
@@ -285,6 +280,22 @@ impl Log {
     /// Starts flushing everything now.
     pub fn flush(&self) {
         self.writer.lock().unflushed.start_flush(self);
+    }
+
+    /// Starts flushing now, because somebody waits for the log's end. `flush.messages` and `flush.ms` bound
+    /// only the records that nobody waits for. The caller may be a network thread.
+    #[inline]
+    pub fn flush_for_waiter(&self) {
+        if !self.config().postpones_exposure() {
+            return;
+        }
+
+        self.write_isolated(|| {
+            let unflushed = &mut self.writer.lock().unflushed;
+            if unflushed.records > 0 {
+                unflushed.start_flush(self);
+            }
+        });
     }
 
     /// Flushes if that is due; returns whether it still waits.

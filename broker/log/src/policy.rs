@@ -13,6 +13,8 @@ pub(super) trait FlushPolicy {
     fn never_flushes(&self) -> bool;
     /// Whether each append is flushed at once, and is not exposed before.
     fn flushes_each_append(&self) -> bool;
+    /// Whether records may stay hidden until a count or a time makes their flush due.
+    fn postpones_exposure(&self) -> bool;
 }
 
 impl FlushPolicy for TopicConfig {
@@ -27,8 +29,12 @@ impl FlushPolicy for TopicConfig {
     }
 
     fn flushes_each_append(&self) -> bool {
-        // With a count and no time, producers and consumers could wait for the last records for ever.
+        // With a count and no time, the last records with `acks=0` could stay hidden for ever.
         (self.flush_messages <= 1 || matches!(self.flush_ms, 0 | i64::MAX)) && !self.exposes_appended()
+    }
+
+    fn postpones_exposure(&self) -> bool {
+        !self.flushes_each_append() && !self.exposes_appended()
     }
 }
 

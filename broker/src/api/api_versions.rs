@@ -1,5 +1,6 @@
 //! ApiVersions: the served keys and versions (KIP-35, KIP-511), and the enabled features (KIP-584).
 
+use loggos_control::links::{PADDING_BYTES, PADDING_TAG};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::given_offsets::VERBATIM_TAG;
 use loggos_protocol::kafka::messages::api_versions_response::{
@@ -43,6 +44,10 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
     // Repeating the tag says that a topic with given offsets accepts a source's batches unchanged.
     if request.unknown_tagged_fields.contains_key(&VERBATIM_TAG) {
         response.unknown_tagged_fields.insert(VERBATIM_TAG, Default::default());
+    }
+    // Another broker probes the link in both directions.
+    if let Some(padding) = request.unknown_tagged_fields.get(&PADDING_TAG) {
+        response.unknown_tagged_fields.insert(PADDING_TAG, padding.slice(..padding.len().min(PADDING_BYTES)));
     }
     if context.version() < FEATURES {
         return response.with_finalized_features_epoch(-1);

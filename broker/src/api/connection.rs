@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ pub struct Connection {
     pub(super) throttle: Mutex<Throttle>,
     pub(super) client: Arc<Client>,
     pub(super) knows_silent: KnownSilences,
+    /// Whether this broker, being cut off, has responded so that the client turns to another one.
+    pub(super) is_sent_away: AtomicBool,
     pub(super) order: RequestOrder,
     pub(crate) producer_order: Arc<ProducerOrder>,
     pub(super) fetch_sessions: FetchSessions,
@@ -57,6 +60,7 @@ impl Connection {
             throttle: Mutex::default(),
             client: Arc::default(),
             knows_silent: KnownSilences::default(),
+            is_sent_away: AtomicBool::new(false),
             order: RequestOrder::default(),
             producer_order: Arc::default(),
             fetch_sessions: FetchSessions::default(),

@@ -1,6 +1,7 @@
 //! DescribeCluster: the brokers and the controller (KIP-700). Tagged fields carry the console's facts,
 //! those of tiered storage, and schemas.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,6 +17,7 @@ use super::guard::{Check, Verdict, restrict};
 use super::results::WithError;
 use super::{RequestContext, admin_timeout, names, operations};
 use crate::facts::query::MayDescribe;
+use crate::security::audit;
 use crate::tier_tasks::SnapshotRequestError;
 
 /// The endpoint type of brokers. That of controllers (2) is not supported.
@@ -87,13 +89,33 @@ pub(super) async fn handle(
     }
 
     if let Some(query) = extra_query {
-        let extra = context.facts.query_extra_facts(&query, &may_describe).await;
+        let mut extra = context.facts.query_extra_facts(&query, &may_describe).await;
+        extra.hidden_replicas = Some(hidden_replicas(context));
         response.unknown_tagged_fields.insert(facts::EXTRA_TAG, extra.to_bytes());
     }
 
     let Some(query) = query else { return response };
     let facts = Arc::clone(&context.facts).query_facts(query, may_describe).await;
     response.with_unknown_tagged_field(facts::TAG, facts.to_bytes())
+}
+
+/// The brokers that hold a topic which the client may not describe. It reveals no name and no number.
+fn hidden_replicas(context: &RequestContext) -> BTreeSet<BrokerId> {
+    // No ACL shows the audit log to a user who may not alter the cluster, so a monitor's view could never be
+    // complete with it. Such a user can't drain a broker.
+    let counts_audit_log = context.access.allows(Operation::Alter, Resource::CLUSTER);
+
+    let view = context.metadata.view();
+    let mut brokers = BTreeSet::new();
+    for topic in view.topics.values() {
+        let name = topic.name.as_str();
+        let counts = counts_audit_log || name != audit::TOPIC;
+        if counts && !context.access.allows(Operation::Describe, Resource::topic(name)) {
+            brokers
+                .extend(topic.partitions.values().flat_map(|partition| partition.replicas.iter().copied()));
+        }
+    }
+    brokers
 }
 
 fn describe(context: &RequestContext, request: &DescribeClusterRequest) -> DescribeClusterResponse {

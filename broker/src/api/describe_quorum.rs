@@ -1,16 +1,19 @@
 //! DescribeQuorum (KIP-595): the coordination servers stand in for KRaft's controllers. Ids are the
 //! ensemble's, not broker ids. Offsets are zxids, and unknown values are -1.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_protocol::ids::Zxid;
+use loggos_protocol::facts::{SERVER_TAG, ServerFacts};
+use loggos_protocol::ids::{self, Zxid};
 use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_protocol::kafka::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
 };
 use loggos_protocol::kafka::messages::{BrokerId, DescribeQuorumRequest, DescribeQuorumResponse};
 use loggos_protocol::kafka::{ErrorCode, PrivateTag};
+use loggos_protocol::tiering::Tagged;
 use loggos_registry::clock;
 use loggos_registry::{Ensemble, EnsembleServer};
 
@@ -23,14 +26,15 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
-    let Ok(ensemble) = context.registry.ensemble().await else {
+    let described = tokio::try_join!(context.registry.ensemble(), context.registry.broker_servers());
+    let Ok((ensemble, broker_servers)) = described else {
         return DescribeQuorumResponse::default().with_error_code(ErrorCode::REQUEST_TIMED_OUT.raw());
     };
 
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|requested| {
             match (topic.topic_name.as_str(), requested.partition_index) {
-                (METADATA_TOPIC, 0) => quorum(&ensemble),
+                (METADATA_TOPIC, 0) => quorum(&ensemble, &broker_servers),
                 (_, index) => failed(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).with_partition_index(index),
             }
         });
@@ -54,7 +58,7 @@ fn failed(code: ErrorCode) -> PartitionData {
     PartitionData::default().with_error_code(code.raw()).with_leader_id(BrokerId(-1))
 }
 
-fn quorum(ensemble: &Ensemble) -> PartitionData {
+fn quorum(ensemble: &Ensemble, broker_servers: &BTreeMap<ids::BrokerId, String>) -> PartitionData {
     let Some(leader) = ensemble.servers.iter().find(|server| server.leads) else {
         return failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     };
@@ -77,6 +81,15 @@ fn quorum(ensemble: &Ensemble) -> PartitionData {
         if let Some(zone) = &server.zone {
             state.unknown_tagged_fields.insert(PrivateTag::Zone as i32, Bytes::from(zone.clone()));
         }
+
+        let mut facts = ServerFacts::default();
+        facts.peer.clone_from(&server.peer);
+        facts.network_problems.clone_from(&server.network_problems);
+        facts.broker =
+            broker_servers.iter().find(|(_, name)| server.peer.as_ref() == Some(*name)).map(|(id, _)| *id);
+        // A silent server doesn't say what it is, and an ensemble has only one kind.
+        facts.is_zookeeper = leader.is_zookeeper;
+        state.unknown_tagged_fields.insert(SERVER_TAG, facts.to_bytes());
         state
     };
 
@@ -87,4 +100,19 @@ fn quorum(ensemble: &Ensemble) -> PartitionData {
         .with_high_watermark(leader.zxid.map_or(-1, Zxid::raw))
         .with_current_voters(states(true))
         .with_observers(states(false))
+        .with_unknown_tagged_fields(listed_servers(ensemble))
+}
+
+/// The tagged fields that say how the ensemble differs from `--servers`.
+fn listed_servers(ensemble: &Ensemble) -> BTreeMap<i32, Bytes> {
+    let mut fields = BTreeMap::new();
+    for (tag, servers) in [
+        (PrivateTag::InOtherEnsembles, &ensemble.in_other_ensembles),
+        (PrivateTag::NotJoined, &ensemble.not_joined),
+    ] {
+        if !servers.is_empty() {
+            fields.insert(tag as i32, Bytes::from(Vec::from_iter(servers.iter().cloned()).join(",")));
+        }
+    }
+    fields
 }

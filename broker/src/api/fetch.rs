@@ -59,7 +59,7 @@ fn origin_of(header: &RequestHeader, body: &FetchRequest) -> FetchOrigin {
 
     match id {
         DEBUGGING_REPLICA if body.unknown_tagged_fields.contains_key(&REPAIR_TAG) => FetchOrigin::Repairer,
-        DEBUGGING_REPLICA => FetchOrigin::RackConsumer,
+        DEBUGGING_REPLICA => FetchOrigin::Verifier,
         0.. => FetchOrigin::Follower(BrokerId::new(id), BrokerEpoch::new(epoch)),
         _ if !body.rack_id.is_empty() => FetchOrigin::RackConsumer,
         _ => FetchOrigin::Consumer,

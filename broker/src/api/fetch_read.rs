@@ -331,10 +331,11 @@ fn read_replica(
     limits: &Limits<'_>,
 ) -> Result<partition::Read, ErrorCode> {
     let mut read = context.tier.cold().read(partition, request, epoch);
-    // The offsets topic is written only while its leader sees readers.
+    // Consumers with stale metadata would stay with a former leader. And the offsets topic is written only
+    // while its leader sees readers.
     if matches!(read, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
         && limits.accepts_follower
-        && partition.follower.serves_any_consumer()
+        && !partition.replica.has_led()
         && partition.topic().as_str() != offsets_topic::TOPIC
     {
         let request = partition::ReadRequest { origin: FetchOrigin::RackConsumer, ..request };

@@ -94,7 +94,7 @@ fn check_replica(context: &RequestContext, origin: FetchOrigin) -> Result<(), Er
     let id = match origin {
         FetchOrigin::Follower(id, _) => id,
         FetchOrigin::Repairer => BrokerId::new(DEBUGGING_REPLICA),
-        FetchOrigin::Consumer | FetchOrigin::RackConsumer => return Ok(()),
+        FetchOrigin::Consumer | FetchOrigin::RackConsumer | FetchOrigin::Verifier => return Ok(()),
     };
 
     let is_older = || {

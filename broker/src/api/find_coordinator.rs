@@ -1,17 +1,22 @@
 //! FindCoordinator: the coordinator of a group or a transactional id. Their state is in the registry, so any
 //! broker could serve them, and all brokers compute the same choice.
 
+use std::sync::Arc;
+
 use loggos_protocol::acl::Operation::{ClusterAction, Describe};
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::find_coordinator_response::Coordinator;
 use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
+use loggos_registry::clock;
 
 use super::guard::{Check, Verdict, take_denied};
 use super::results::WithError;
 use super::{Context, RequestContext, names};
 use crate::group::ownership::routing::coordinator_of;
+use crate::metadata::View;
+use crate::partition::fencing::Standing;
 
 /// The first version with batched keys.
 const BATCHED: i16 = 4;
@@ -48,18 +53,32 @@ pub(super) fn handle(context: &RequestContext, request: FindCoordinatorRequest) 
     if let Some((code, reason)) = unsupported(context, request.key_type) {
         context.log_error_with(code, "the lookup of a coordinator", reason);
     }
+
+    let view = view_of_cluster(context);
     if context.version() >= BATCHED {
-        let found = request.coordinator_keys.iter().map(|key| find(context, key.as_str(), request.key_type));
+        let found =
+            request.coordinator_keys.iter().map(|key| find(context, &view, key.as_str(), request.key_type));
         return FindCoordinatorResponse::default().with_coordinators(found.collect());
     }
 
-    let found = find(context, request.key.as_str(), request.key_type);
+    let found = find(context, &view, request.key.as_str(), request.key_type);
     FindCoordinatorResponse::default()
         .with_error_code(found.error_code)
         .with_error_message(found.error_message)
         .with_node_id(found.node_id)
         .with_host(found.host)
         .with_port(found.port)
+}
+
+/// The view that the rest of the cluster is likely to have. A broker that is cut off can coordinate nothing,
+/// and would send its clients back to itself. So it names the brokers that take over once its session ends.
+fn view_of_cluster(context: &Context) -> Arc<View> {
+    let mut view = context.metadata.view();
+    let is_cut_off = matches!(context.table.fencing().standing(clock::moment()), Standing::CutOff(_));
+    if is_cut_off && view.brokers.len() > 1 {
+        Arc::make_mut(&mut view).brokers.remove(&context.me);
+    }
+    view
 }
 
 /// Why keys of this type have no coordinator.
@@ -81,16 +100,15 @@ fn not_found(key: &str) -> Coordinator {
         .with_port(-1)
 }
 
-fn find(context: &RequestContext, key: &str, key_type: i8) -> Coordinator {
+fn find(context: &RequestContext, view: &View, key: &str, key_type: i8) -> Coordinator {
     let not_found = not_found(key);
     if let Some((code, reason)) = unsupported(context, key_type) {
         return not_found.with_error((code, reason));
     }
 
-    let view = context.metadata.view();
     let coordinator = match key_type {
-        TRANSACTION => context.transactions.coordinator(&view, &TransactionalId::new(key)),
-        _ => coordinator_of(view.brokers.keys().copied(), key),
+        TRANSACTION => context.transactions.coordinator(view, &TransactionalId::new(key)),
+        _ => coordinator_of(view.group_coordinators(), key),
     };
     let chosen = coordinator.and_then(|id| view.brokers.get_key_value(&id));
     match chosen.and_then(|(id, broker)| context.advertised(context.connection.local, *id, broker)) {

@@ -1,12 +1,17 @@
 //! InitProducerId: an idempotent producer's id, or a transactional one's next epoch (KIP-98, KIP-360).
 
+use std::sync::atomic::Ordering;
+
+use futures::FutureExt;
 use loggos_protocol::acl::Operation::{IdempotentWrite, Write};
 use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{self, InitProducerIdRequest, InitProducerIdResponse};
+use loggos_registry::clock;
 
+use super::RequestContext;
 use super::guard::{Check, Denial, Verdict};
-use super::{Context, RequestContext};
+use crate::partition::fencing::Standing;
 use crate::transaction::Producer;
 use crate::transaction::machine::{Init, Operation};
 
@@ -59,8 +64,20 @@ async fn init(context: &RequestContext, request: &InitProducerIdRequest) -> Resu
 }
 
 /// A producer that resets its sequence numbers gets a new id, so its old one needs no fencing.
-async fn idempotent(context: &Context) -> Result<Producer, ErrorCode> {
-    let id = context.admin.next_producer_id().await.map_err(|error| {
+async fn idempotent(context: &RequestContext) -> Result<Producer, ErrorCode> {
+    let allocation = context.admin.next_producer_id();
+    let allocated = if matches!(context.table.fencing().standing(clock::moment()), Standing::CutOff(_)) {
+        // Only the ids at hand can be given. A wait for the registry would hold up the client's Metadata.
+        let Some(allocated) = allocation.now_or_never() else {
+            context.connection.is_sent_away.store(true, Ordering::Relaxed);
+            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+        };
+        allocated
+    } else {
+        allocation.await
+    };
+
+    let id = allocated.map_err(|error| {
         tracing::warn!(%error, "can't allocate a producer id; the producer will retry");
         ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
     })?;

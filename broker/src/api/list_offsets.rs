@@ -143,7 +143,14 @@ fn list(
         LATEST_TIERED => Ok(tiered().map(|head| at(head.end.plus(-1), head.last_epoch))),
         EARLIEST_PENDING_UPLOAD if !partition.config().remote_storage_enable => Ok(None),
         EARLIEST_PENDING_UPLOAD => with_epoch(tiered().map_or(partition.log_start(), |head| head.end)),
-        time => cold.offset_at(partition, Timestamp::new(time), end),
+        time => {
+            let found = cold.offset_at(partition, Timestamp::new(time), end)?;
+            if found.is_none() && partition.leads() {
+                // A successor may have a record of that time.
+                partition.leader.check_latest(LeaderEpoch::NONE)?;
+            }
+            Ok(found)
+        }
     }
 }
 
@@ -154,7 +161,11 @@ fn check_leader(
     version: i16,
 ) -> Result<LeaderEpoch, ErrorCode> {
     let is_earliest = is_earliest(requested);
-    let check = if is_earliest { Leader::check_committed } else { Leader::check_latest };
+    let check = match requested.timestamp {
+        EARLIEST | EARLIEST_LOCAL => Leader::check_committed,
+        0.. => Leader::check_in_turns,
+        _ => Leader::check_latest,
+    };
     let epoch = check(&partition.leader, LeaderEpoch::new(requested.current_leader_epoch))?;
     if !partition.replica.knows_high_watermark() && !is_earliest {
         // Right after an election, the high watermark may be too low (KIP-207).

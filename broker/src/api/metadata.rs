@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use loggos_protocol::acl::Operation::{Create, Describe};
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use loggos_protocol::kafka::messages::{self, MetadataRequest, MetadataResponse};
+use loggos_protocol::kafka::{ErrorCode, PrivateTag};
 
 use super::guard::{Check, Denial, Verdict, restrict, take_denied};
-use super::{Context, RequestContext, departed, names, operations};
+use super::{Context, RequestContext, departed, names, operations, stale_clients};
 use crate::config::Configs;
 use crate::controller::{Placement, TopicSpec};
 use crate::metadata::{BrokerView, PartitionView, TopicView, View};
@@ -23,6 +23,8 @@ use crate::security::audit::{self, Event, EventKind};
 
 /// The first version in which a topic's name may be null.
 const NULL_NAMES: i16 = 12;
+/// A client that has connected to a remembered address checks with it who responds.
+const RESPONDER_TAG: i32 = PrivateTag::Responder as i32;
 /// How long a request waits for a topic that it has created.
 const CREATION_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -139,7 +141,7 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
         }));
     }
 
-    MetadataResponse::default()
+    let mut response = MetadataResponse::default()
         .with_brokers(brokers)
         .with_cluster_id(Some(names::text(&view.cluster_id)))
         .with_controller_id(names::broker(view.controller.unwrap_or(BrokerId::NONE)))
@@ -147,7 +149,12 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
         .with_cluster_authorized_operations(operations::if_requested(
             request.include_cluster_authorized_operations,
             operations::CLUSTER,
-        ))
+        ));
+    if request.unknown_tagged_fields.contains_key(&RESPONDER_TAG) {
+        response.unknown_tagged_fields.insert(RESPONDER_TAG, context.me.raw().to_be_bytes().to_vec().into());
+    }
+    stale_clients::send_away_if_cut_off(context, &mut response);
+    response
 }
 
 /// Describes a requested topic. If it creates that first, it renews `view`.
@@ -170,11 +177,13 @@ async fn look_up(
         };
     };
 
+    let mut if_absent = unknown_code(&name);
     if may_create && is_auto_created(context, view, &name) && TopicName::is_valid(name.as_str()) {
-        auto_create(context, &name).await;
+        if_absent = auto_create(context, &name).await;
         *view = context.metadata.view();
     }
-    offsets_topic::listed(view, &name).map_or_else(|| unknown(&name), |topic| described(&topic, view))
+    offsets_topic::listed(view, &name)
+        .map_or_else(|| absent(&name, if_absent), |topic| described(&topic, view))
 }
 
 fn is_auto_created(context: &Context, view: &View, name: &TopicName) -> bool {
@@ -211,17 +220,17 @@ fn hide_unreachable_leaders(
     }
 }
 
-/// Auto-creates a topic with the defaults. The client's next request finds it.
-async fn auto_create(context: &RequestContext, name: &TopicName) {
+/// Auto-creates a topic with the defaults. Returns the error to report if it is still absent.
+async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
     // The guard has checked this, unless the topic was deleted since.
     let access = &context.access;
     if !access.allows(Create, access.cluster_or_topic(Create, name.as_str())) {
-        return;
+        return unknown_code(name);
     }
 
     let placement = Placement::Automatic { partitions: -1, factor: -1 };
     let spec = TopicSpec { name: name.clone(), placement, configs: Configs::new(), is_internal: false };
-    let checked = context.admin.check_topic(&spec).await;
+    let checked = context.admin.check_auto_created_topic(&spec).await;
     let is_new = checked.is_ok();
     let created = match checked {
         Ok(topic) => context.admin.create_topic(&topic).await,
@@ -241,12 +250,16 @@ async fn auto_create(context: &RequestContext, name: &TopicName) {
             context.wait_for_view(CREATION_DEADLINE, is_seen).await;
         }
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
-        Err(error) => context.log_error_with(
-            error.code,
-            format_args!("the automatic creation of topic {name}"),
-            error.message,
-        ),
+        Err(error) => {
+            let what = format!("the automatic creation of topic {name}");
+            context.log_error_with(error.code, what, error.message);
+            // A server is about to create it. librdkafka would give up on an unknown topic after 30 s.
+            if error.code == ErrorCode::LEADER_NOT_AVAILABLE {
+                return error.code;
+            }
+        }
     }
+    unknown_code(name)
 }
 
 /// The error for a topic that doesn't exist.
@@ -262,10 +275,8 @@ pub(super) fn is_internal(name: &TopicName) -> bool {
     [audit::TOPIC, offsets_topic::TOPIC].contains(&name.as_str())
 }
 
-fn unknown(name: &TopicName) -> MetadataResponseTopic {
-    MetadataResponseTopic::default()
-        .with_error_code(unknown_code(name).raw())
-        .with_name(Some(names::wire_topic(name)))
+fn absent(name: &TopicName, code: ErrorCode) -> MetadataResponseTopic {
+    MetadataResponseTopic::default().with_error_code(code.raw()).with_name(Some(names::wire_topic(name)))
 }
 
 fn described(topic: &TopicView, view: &View) -> MetadataResponseTopic {

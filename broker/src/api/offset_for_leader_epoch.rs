@@ -66,7 +66,8 @@ fn end_of(
 ) -> Result<Option<(LeaderEpoch, Offset)>, Unready> {
     // This comes first, so that a follower also reports a wrong epoch as such.
     partition.replica.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
-    let current = partition.leader.check_latest(LeaderEpoch::new(requested.current_leader_epoch))?;
+    // No successor can extend an epoch that has ended, or that this broker leads.
+    let current = partition.leader.check_in_turns(LeaderEpoch::new(requested.current_leader_epoch))?;
 
     // A log from a restored snapshot may be too short. The consumer would take that for a truncation, and
     // reset a position that the next leader can serve.

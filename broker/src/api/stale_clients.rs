@@ -1,17 +1,61 @@
-//! Makes clients refresh their metadata when a broker has gone silent (decision 0044).
+//! Makes clients refresh their metadata when another broker has gone silent (decision 0044), and get it from
+//! another broker when this one is cut off (decision 0013).
 //!
 //! A paused or unplugged broker closes no connection, and Kafka's clients look for new leaders only after an
 //! error. So their connections to this broker get one harmless error, at the next Produce or Fetch.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
-use loggos_protocol::kafka::messages::ProduceRequest;
-use loggos_protocol::kafka::{ApiKey, ErrorCode, Request};
+use bytes::Bytes;
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
+use loggos_protocol::kafka::messages::{MetadataResponse, ProduceRequest};
+use loggos_protocol::kafka::{ApiKey, ErrorCode, PrivateTag, Request};
+use loggos_registry::clock;
 
 use super::departed::is_librdkafka;
 use super::fetch_result::{FetchResult, without_records};
 use super::fetch_session::{PartitionKey, Session};
-use super::{Connection, Context, RequestContext};
+use super::{Connection, Context, RequestContext, names};
+use crate::partition::fencing::{Standing, Turn};
+
+/// The first version of Metadata with tagged fields.
+const TAGGED_METADATA: i16 = 9;
+/// The name that Loggos's own client gives in ApiVersions.
+const OWN_SOFTWARE: &str = "loggos";
+
+/// Amends the Metadata response of a broker that is cut off, so that its client turns to another one.
+///
+/// Kafka's clients request metadata where they are connected, and reconnect at once to a partition's leader.
+/// So they first learn that this broker leads nothing, and their next Metadata request closes the connection.
+/// This broker stays listed, because it may be the last survivor. Loggos's own client needs only a tag.
+pub(super) fn send_away_if_cut_off(context: &RequestContext, response: &mut MetadataResponse) {
+    let Standing::CutOff(turn) = context.table.fencing().standing(clock::moment()) else { return };
+    if context.connection.client.software().0 == OWN_SOFTWARE {
+        if context.version() >= TAGGED_METADATA {
+            response.unknown_tagged_fields.insert(PrivateTag::CutOff as i32, Bytes::new());
+        }
+        return;
+    }
+    if turn == Turn::Serving {
+        return;
+    }
+
+    for topic in &mut response.topics {
+        let topic_id = TopicId::new(topic.topic_id);
+        // Only a partition with several replicas can have another leader by now.
+        for partition in topic.partitions.iter_mut().filter(|partition| partition.replica_nodes.len() > 1) {
+            context.connection.is_sent_away.store(true, Ordering::Relaxed);
+
+            let replica = context.table.get_by_id(topic_id, PartitionId::new(partition.partition_index));
+            let is_confirmed = replica.is_some_and(|replica| replica.leader.is_confirmed());
+            if partition.leader_id == names::broker(context.me) && !is_confirmed {
+                partition.error_code = ErrorCode::LEADER_NOT_AVAILABLE.raw();
+                partition.leader_id = names::broker(BrokerId::NONE);
+            }
+        }
+    }
+}
 
 /// Whether the connection is to be closed instead of beginning `request`.
 ///
@@ -21,6 +65,11 @@ use super::{Connection, Context, RequestContext};
 /// The Java producer is left alone. It keeps its requests to the silent broker, and once it knows the new
 /// leaders, the batches that wait for those requests stall the healthy partitions too.
 pub fn must_reconnect(context: &Context, connection: &Connection, request: &Request) -> bool {
+    if matches!(request.header.key(), ApiKey::Metadata | ApiKey::InitProducerId) {
+        return connection.is_sent_away.swap(false, Ordering::Relaxed)
+            && context.table.fencing().standing(clock::moment()) == Standing::CutOff(Turn::Redirecting);
+    }
+
     request.header.key() == ApiKey::Produce
         && context.departed.take_news(&connection.knows_silent)
         && is_librdkafka(&connection.client.software().0)

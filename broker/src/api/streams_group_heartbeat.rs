@@ -145,7 +145,7 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
             is_internal: false,
         };
 
-        let checked = context.admin.check_topic(&spec).await?;
+        let checked = context.admin.check_auto_created_topic(&spec).await?;
         context.check_mutation_quota()?;
         context.admin.create_topic(&checked).await?;
         context.charge_mutations(checked.topic.replicas.len());

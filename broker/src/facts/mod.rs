@@ -69,6 +69,8 @@ pub struct Collector {
     /// The metrics that clients push.
     pub pushed: ClientMetrics,
     registry: Registry,
+    /// The `--coordinator` of a broker without a coordination server in its process.
+    external_coordinator: Option<String>,
     metadata: Metadata,
     table: Arc<Table>,
     cold: Arc<ColdReads>,
@@ -97,6 +99,7 @@ impl Collector {
             refused: RefusedClients::default(),
             pushed: ClientMetrics::new(registry.clone()),
             registry,
+            external_coordinator: None,
             metadata,
             table,
             cold,
@@ -110,6 +113,11 @@ impl Collector {
             history_dir: OnceLock::new(),
             history: Mutex::default(),
         }
+    }
+
+    #[must_use]
+    pub(crate) fn with_external_coordinator(self, external_coordinator: Option<String>) -> Self {
+        Self { external_coordinator, ..self }
     }
 
     /// Keeps the samples in this directory from now on.

@@ -1,6 +1,7 @@
 //! Serves a query for facts. Each fact belongs to a topic, a group or the cluster, and is left out unless the
 //! client may describe that resource.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -8,7 +9,7 @@ use loggos_protocol::acl::Resource;
 use loggos_protocol::facts::{
     BrokerFacts, ExtraFacts, Facts, GroupFacts, ITEMS_MAX, Points, Probe, ProbeResult, Query, Series,
 };
-use loggos_protocol::ids::GroupId;
+use loggos_protocol::ids::{BrokerId, GroupId};
 use loggos_protocol::kafka::strays::StraySummary;
 use loggos_registry::clock;
 
@@ -42,7 +43,11 @@ impl Collector {
         extra.group_offsets = may(Resource::CLUSTER).then(|| self.groups.offset_usage());
         if may(Resource::CLUSTER) {
             extra.cluster_mismatch = self.registry.session().cluster_mismatch();
+            extra.external_coordinator.clone_from(&self.external_coordinator);
+            extra.absent_hosts = self.absent_hosts();
+            extra.slow_lookups = crate::lookups::problems(self.table.me(), &self.metadata.view());
             extra.differing_defaults = self.metadata.view().topic_defaults.differences();
+            extra.bad_links = self.metadata.view().bad_links();
             extra.unknown_cordoned_dirs =
                 self.table.dirs().unknown_among(&self.table.configs().cordoned_log_dirs);
 
@@ -74,6 +79,13 @@ impl Collector {
             }
         }
         extra
+    }
+
+    fn absent_hosts(&self) -> BTreeMap<BrokerId, String> {
+        let view = self.metadata.view();
+        let mut hosts = view.topic_defaults.hosts.clone();
+        hosts.retain(|id, host| !view.brokers.contains_key(id) && !host.is_empty());
+        hosts
     }
 
     fn shows_clients(&self) -> bool {

@@ -16,20 +16,7 @@ pub struct ServerNames(BTreeMap<BrokerId, String>);
 
 impl ServerNames {
     pub async fn read(registry: &Registry) -> Result<Self, RegistryError> {
-        let children = registry.session().children(BROKER_SERVERS).await?;
-        let ids: Vec<BrokerId> =
-            children.iter().filter_map(|id| id.parse().ok()).map(BrokerId::new).collect();
-        if ids.is_empty() {
-            return Ok(Self(BTreeMap::new()));
-        }
-
-        let paths: Vec<String> = ids.iter().copied().map(path).collect();
-        let nodes = ids.into_iter().zip(registry.session().get_many(&paths).await?);
-        Ok(Self(
-            nodes
-                .filter_map(|(id, node)| Some((id, String::from_utf8_lossy(&node?.data).into_owned())))
-                .collect(),
-        ))
+        Ok(Self(registry.broker_servers().await?))
     }
 
     /// The id of the broker that last ran under the name of `server`.

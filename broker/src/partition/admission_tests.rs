@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::fencing::Fencing;
 use super::replication::Role;
-use super::{Acks, Partition, ProducerOrder, RETRY_BATCH, TransactionalBatch};
+use super::{Acks, FetchOrigin, Partition, ProducerOrder, RETRY_BATCH, ReadRequest, TransactionalBatch};
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::log::{LogDir, LogDirOptions, MarkerSource};
 
@@ -169,4 +169,33 @@ async fn the_next_transaction_waits_for_the_marker_and_never_joins_the_open_one(
     leader.abort();
     verification.send(Ok(())).unwrap();
     assert_eq!(next.await, Ok(2));
+}
+
+#[tokio::test]
+async fn a_leader_that_nothing_confirms_lets_no_consumer_wait_for_an_open_transaction() {
+    let mut leader = Leader::new();
+    let sent = leader.send(1, 0);
+    leader.verification().await.send(Ok(())).unwrap();
+    assert_eq!(sent.await, Ok(0));
+
+    let partition = &leader.partition;
+    partition.replica.progress.change(|replication| replication.flushed(Offset::new(1)));
+    let both = [ME, BrokerId::new(2)];
+    let role = partition.replica.role();
+    partition.set_role(Role { isr: both.into(), replicas: both.into(), version: 2, ..role });
+    assert_eq!(partition.high_watermark(), Offset::new(1));
+
+    let request = ReadRequest {
+        offset: Offset::ZERO,
+        last_epoch: LeaderEpoch::NONE,
+        is_ahead: false,
+        log_start: Offset::ZERO,
+        max_bytes: 1 << 20,
+        at_least_one: true,
+        origin: FetchOrigin::Consumer,
+        read_committed: true,
+    };
+    assert_eq!(partition.read(request, LeaderEpoch::NONE).err(), None);
+    partition.replica.progress.fencing.lease().end();
+    assert_eq!(partition.read(request, LeaderEpoch::NONE).err(), Some(ErrorCode::NOT_LEADER_OR_FOLLOWER));
 }

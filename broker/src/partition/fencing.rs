@@ -14,8 +14,30 @@ use crate::planted::Bug;
 
 /// A follower that has not completed a fetch for so long may follow another leader.
 const FOLLOWED_MS: i64 = 500;
-/// How long clients are redirected to look for another leader, before the log end is reported unconfirmed.
-const REDIRECT_MS: i64 = 3_000;
+/// A broker that has had neither a lease nor a follower for so long is cut off. A successor exists by then.
+const CUT_OFF_MS: i64 = 1_000;
+/// The length of a [`Turn`].
+const TURN_MS: i64 = 3_000;
+
+/// What a broker without a lease does with its clients. It can't tell whether it is the last survivor or has
+/// successors, so it acts as each in turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Turn {
+    /// It makes them look for another leader.
+    Redirecting,
+    /// It lets them read what it has.
+    Serving,
+}
+
+/// What shows that a broker is still a part of its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    Leased,
+    /// The lease has only just ended, or a follower fetches.
+    Unleased(Turn),
+    /// Neither the coordinator nor any follower is heard.
+    CutOff(Turn),
+}
 
 /// The evidence that this broker still leads.
 #[derive(Debug, Default)]
@@ -25,8 +47,8 @@ pub struct Fencing {
     required_epoch: AtomicI64,
     /// When each follower's last two fetches arrived, the older first.
     fetches: Mutex<BTreeMap<BrokerId, [Moment; 2]>>,
-    /// When a client was first redirected since the lease ended.
-    redirected: Mutex<Option<Moment>>,
+    /// When the end of the lease was first noticed, which after a pause is long after that end.
+    lapsed: Mutex<Option<Moment>>,
     is_stopping: AtomicBool,
 }
 
@@ -38,6 +60,7 @@ impl Fencing {
     /// Renews the lease: a probe that was `sent` then has succeeded in a session with this `timeout`.
     pub fn renew_lease(&self, sent: Moment, timeout: Duration) {
         self.lease.confirm(sent, if Bug::LeaseNeverEnds.is_planted() { Duration::MAX } else { timeout });
+        self.lapsed.lock().take_if(|noticed| self.lease.holds(*noticed));
     }
 
     pub(super) fn require(&self, epoch: BrokerEpoch) {
@@ -61,8 +84,6 @@ impl Fencing {
 
     /// Notes the arrival of a follower's fetch request.
     pub fn follower_fetched(&self, follower: BrokerId, now: Moment) {
-        self.end_redirection_if_leased(now);
-
         let mut fetches = self.fetches.lock();
         let times = fetches.entry(follower).or_insert([Moment::new(i64::MIN); 2]);
         *times = [times[1], now];
@@ -70,20 +91,15 @@ impl Fencing {
 
     /// Notes that a follower with pipelined requests has fetched again after a response that was sent `at`.
     pub fn follower_confirmed(&self, follower: BrokerId, at: Moment) {
-        self.end_redirection_if_leased(at);
-
         // Another of the follower's connections may have confirmed a later response.
         let mut fetches = self.fetches.lock();
         let times = fetches.entry(follower).or_insert([at; 2]);
         *times = [times[0].max(at); 2];
     }
 
-    /// Lets the next loss of the lease redirect clients for the full time again.
-    fn end_redirection_if_leased(&self, at: Moment) {
-        let mut redirected = self.redirected.lock();
-        if redirected.is_some() && self.lease.holds(at) {
-            *redirected = None;
-        }
+    /// The latest moment at which `follower` is known to have followed this broker.
+    pub(super) fn confirmed_by(&self, follower: BrokerId) -> Option<Moment> {
+        self.fetches.lock().get(&follower).map(|[older, _]| *older)
     }
 
     /// Whether all of these followers are fetching. The last request proves nothing, as it may have waited
@@ -104,9 +120,29 @@ impl Fencing {
         self.fetches.lock().values().any(|[older, _]| *older <= arrived && now.since(*older) <= FOLLOWED_MS)
     }
 
-    /// For a broker without a lease: whether clients have had the time to find a successor, if there is one.
-    pub(super) fn has_redirected(&self, now: Moment) -> bool {
-        now.since(*self.redirected.lock().get_or_insert(now)) > REDIRECT_MS
+    /// For a caller that has found no lease: since when that is known.
+    fn lapsed_ms(&self, now: Moment) -> i64 {
+        now.since(*self.lapsed.lock().get_or_insert(now))
+    }
+
+    /// The current turn, for a caller that has found no lease. The first one redirects, and lasts until a
+    /// broker that is cut off has had a whole turn.
+    pub(super) fn turn(&self, now: Moment) -> Turn {
+        let number = (self.lapsed_ms(now) - CUT_OFF_MS).max(0) / TURN_MS;
+        if number % 2 == 0 { Turn::Redirecting } else { Turn::Serving }
+    }
+
+    pub fn standing(&self, now: Moment) -> Standing {
+        if self.lease.holds(now) {
+            return Standing::Leased;
+        }
+
+        let is_followed = self.fetches.lock().values().any(|[older, _]| now.since(*older) < CUT_OFF_MS);
+        if is_followed || self.lapsed_ms(now) < CUT_OFF_MS {
+            Standing::Unleased(self.turn(now))
+        } else {
+            Standing::CutOff(self.turn(now))
+        }
     }
 }
 
@@ -142,15 +178,23 @@ mod tests {
     }
 
     #[test]
-    fn each_lapse_of_the_lease_redirects_clients_for_a_while() {
+    fn a_broker_without_a_lease_or_followers_redirects_and_serves_in_turns() {
+        use Standing::{CutOff, Leased, Unleased};
+        use Turn::{Redirecting, Serving};
+
         let fencing = Fencing::default();
-        let redirected = |at| fencing.has_redirected(Moment::new(at));
-        fencing.lease().extend(Moment::new(100));
-        assert_eq!([10_000, 13_000, 13_001].map(redirected), [false, false, true]);
-        fencing.follower_fetched(TWO, Moment::new(13_002));
-        assert!(redirected(13_002), "it is the same outage");
-        fencing.lease().extend(Moment::new(20_000));
-        fencing.follower_fetched(TWO, Moment::new(19_000));
-        assert_eq!([20_000, 23_001].map(redirected), [false, true]);
+        let standing = |at| fencing.standing(Moment::new(at));
+        fencing.renew_lease(Moment::new(0), Duration::from_secs(1));
+        assert_eq!(standing(100), Leased);
+        assert_eq!([10_000, 10_999].map(standing), [Unleased(Redirecting); 2], "as after a pause");
+
+        let turns = [Redirecting, Redirecting, Serving, Serving, Redirecting];
+        assert_eq!([11_000, 13_999, 14_000, 16_999, 17_000].map(standing), turns.map(CutOff));
+
+        fencing.follower_confirmed(TWO, Moment::new(20_000));
+        assert_eq!([20_999, 21_000].map(standing), [Unleased(Serving), CutOff(Serving)]);
+
+        fencing.renew_lease(Moment::new(21_000), Duration::from_secs(1));
+        assert_eq!([21_100, 22_000].map(standing), [Leased, Unleased(Redirecting)]);
     }
 }

@@ -24,15 +24,17 @@ use super::fetcher_share::FetcherShare;
 use super::follower_session::{FollowerSession, Outcome, Part};
 use super::{Partition, Table};
 use crate::config::keys;
-use crate::dialer::Dialer;
+use crate::dialer::{Dialer, Symptom};
 use crate::features;
 use crate::log::{Log, LogError};
 use crate::metadata::{BrokerView, Metadata, View};
 use crate::tasks;
 
-/// How long a response may take, with the waits of all requests before it.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
+/// A connection on which no byte arrives for so long is given up. A response itself may take any time.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// After a whole such interval without a response, the link is probed. A leader responds far more often.
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// An unreachable leader is logged after this time, by which a dead one has lost its registration.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
@@ -137,7 +139,8 @@ impl ReplicaFetcher {
         let mut report_at = Instant::now() + UNREACHABLE_AFTER;
         loop {
             let deadline = Instant::now() + CONNECT_TIMEOUT;
-            match self.dialer.connect(self.leader, deadline).await {
+            let opened = self.dialer.connect(self.leader, deadline).await;
+            match opened.inspect_err(|_| self.dialer.suspect(self.leader, Symptom::NoConnection)) {
                 Ok(connection) => {
                     if let Err(error) = self.copy(&connection).await {
                         tracing::debug!(leader = %self.leader, %error, "the replica fetcher reconnects");
@@ -165,6 +168,8 @@ impl ReplicaFetcher {
         let changes = self.table.subscribe();
         let mut in_flight = VecDeque::new();
         let mut oldest = pin!(Fuse::terminated());
+        let mut silence_check = pin!(tokio::time::sleep(SILENCE_CHECK_INTERVAL));
+        let mut checks_since_response = 0_u32;
         applied.mark_changed();
 
         loop {
@@ -174,7 +179,7 @@ impl ReplicaFetcher {
             }
 
             while let Some(request) = session.request(now(), || self.table.may_fetch_throttled()) {
-                in_flight.push_back(connection.begin_at(&request, VERSION, RESPONSE_TIMEOUT).await?);
+                in_flight.push_back(connection.begin_at(&request, VERSION, SILENCE_TIMEOUT).await?);
             }
             if oldest.is_terminated()
                 && let Some(pending) = in_flight.pop_front()
@@ -185,13 +190,24 @@ impl ReplicaFetcher {
             let retry = OptionFuture::from(session.retry_at().map(|at| tokio::time::sleep_until(at.into())));
             tokio::select! {
                 biased;
-                response = &mut oldest => self.take(&mut session, response?).await?,
+                response = &mut oldest => {
+                    checks_since_response = 0;
+                    self.take(&mut session, response?).await?;
+                }
                 () = session.flushed() => {}
                 changed = applied.changed() => match changed {
                     Ok(()) => applied.mark_changed(),
                     Err(_) => return Ok(()),
                 },
                 Some(()) = retry => {}
+                () = &mut silence_check, if !oldest.is_terminated() => {
+                    silence_check.set(tokio::time::sleep(SILENCE_CHECK_INTERVAL));
+                    checks_since_response = checks_since_response.saturating_add(1);
+                    // Only once for each response, because probes would slow a large one on a poor link.
+                    if checks_since_response == 2 {
+                        self.dialer.suspect(self.leader, Symptom::Silence);
+                    }
+                }
             }
         }
     }

@@ -173,12 +173,6 @@ impl FollowerLog {
         Ok(())
     }
 
-    /// Whether this follower serves consumers without a rack too. One that lags, is cut off or has led sends
-    /// them to the leader, or those with stale metadata would stay.
-    pub(crate) fn serves_any_consumer(&self) -> bool {
-        self.replica.has_lease() && self.replica.replication().is_in_sync_and_never_led()
-    }
-
     /// Whether this follower is throttled: it is out of sync, and the topic's config lists it.
     pub fn is_throttled(&self, me: BrokerId) -> bool {
         let id = self.log.id().partition;

@@ -91,8 +91,7 @@ struct Stream {
 enum Pace {
     /// Responses continue until the stream ends.
     ReadAhead,
-    /// One response with records for each start: from an older leader, or for a topic with lazy flushes,
-    /// whose records would keep their responses in memory.
+    /// One response with records for each start, from an older leader.
     Once,
     /// One small response and then a pause, for a replica that catches up on a busy broker.
     Yielding,
@@ -232,13 +231,11 @@ impl FollowerSession {
     }
 
     fn pace_of(&self, Member { partition, catch_up, .. }: &Member) -> Pace {
-        let flushes_at_once =
-            || partition.log().flushes_each_append() || partition.config().exposes_appended();
         if partition.follower.is_throttled(self.me) {
             Pace::Throttled
         } else if catch_up.is_yielding() {
             Pace::Yielding
-        } else if self.window.is_pipelined() && flushes_at_once() {
+        } else if self.window.is_pipelined() {
             Pace::ReadAhead
         } else {
             Pace::Once
@@ -475,8 +472,8 @@ impl FollowerSession {
         }
     }
 
-    /// Makes [`Self::flushed`] complete when the partition's log end is flushed. Returns how many of `bytes`
-    /// count against the window until then.
+    /// Has the partition's log end flushed, and makes [`Self::flushed`] complete then. Returns how many of
+    /// `bytes` count against the window meanwhile.
     fn await_flush(&self, partition: &Partition, bytes: usize) -> usize {
         let is_flushed = partition.follower.reportable_end() >= partition.log().log_end();
         if is_flushed {
@@ -484,8 +481,6 @@ impl FollowerSession {
         }
         let Some(flushed) = partition.replica.flushed() else { return 0 };
 
-        // A lazy flush may take long, and must not stop the other partitions.
-        let bytes = if partition.log().flushes_each_append() { bytes } else { 0 };
         let key = (partition.topic_id(), partition.id());
         // The result doesn't matter: what is reported is read from the log.
         self.flushes.push(flushed.map(move |_| (key, bytes)).boxed());

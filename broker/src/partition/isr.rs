@@ -9,12 +9,14 @@ use futures::StreamExt;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::registry::record::{Elr, PartitionState};
 use loggos_registry::{Fate, NewState, Op, Registry};
+use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use super::changes::{self, PartitionSet};
 use super::replication::IsrChange;
-use super::{Partition, Table};
+use super::silence::Verdicts;
+use super::{Partition, Table, survey};
 use crate::features;
 use crate::metadata::{Metadata, View};
 use crate::planted::Bug;
@@ -33,8 +35,8 @@ const REST_MAX: Duration = Duration::from_secs(1);
 /// From this many replicas on, idle partitions let the controller's elections go first, at most for so long.
 const MANY_REPLICAS: usize = 5000;
 const ELECTIONS_FIRST_MAX: Duration = Duration::from_secs(5);
-/// Partitions with followers are checked this often per `replica.lag.time.max.ms`, and all of them when a
-/// broker joins or leaves.
+/// Partitions with followers are checked this often per `replica.lag.time.max.ms`, and after new verdicts.
+/// All partitions are checked when a broker joins or leaves.
 const SWEEPS_PER_LAG: u32 = 10;
 /// With very many, those sweeps take one part in this many of the time, but are no rarer than Kafka's.
 const SWEEP_REST_FACTOR: u32 = 100;
@@ -45,11 +47,27 @@ const STATES_MAX: usize = 250;
 const CHANGES_MAX: usize = 4;
 
 /// Maintains the ISRs until the task is aborted.
-pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
+pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>, session_timeout: Duration) {
+    // The surveys go on while a write waits for the registry.
+    let (publish, surveys) = watch::channel(Verdicts::default());
+    tokio::select! {
+        biased;
+        () = survey::run(&metadata, &table, session_timeout, publish) => {}
+        () = maintain(&registry, &metadata, &table, surveys) => {}
+    }
+}
+
+async fn maintain(
+    registry: &Registry,
+    metadata: &Metadata,
+    table: &Table,
+    mut surveys: watch::Receiver<Verdicts>,
+) {
     let mut applied = table.applied();
     let subscription = table.subscribe();
     let mut pending = PartitionSet::new();
     let mut brokers = metadata.view().brokers.clone();
+    let mut links = metadata.view().links.verdict.clone();
     let mut next_check = Instant::now();
     let mut swept = Instant::now();
     let mut sweep_rest = Duration::ZERO;
@@ -61,15 +79,17 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         tokio::select! {
             () = tokio::time::sleep(pause.max(next_check.duration_since(Instant::now()))) => {}
             changed = applied.changed() => if changed.is_err() { return },
+            Ok(()) = surveys.changed() => surveys.mark_changed(),
         }
+        let has_new_verdicts = surveys.has_changed().unwrap_or(false);
+        let verdicts = surveys.borrow_and_update().clone();
 
         // Keep track of the partitions that this broker leads and that have followers.
         let lag = table.configs().replica_lag_time_max;
         let mut candidates = subscription.take();
         let view = metadata.view();
         for (key, partition) in &candidates {
-            let role = partition.replica.role();
-            if role.leader == table.me() && role.replicas.len() > 1 {
+            if partition.leader.has_followers() {
                 followed.insert(*key, Arc::clone(partition));
             } else {
                 followed.remove(key);
@@ -89,11 +109,15 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
             idle.until = began + ELECTIONS_FIRST_MAX;
         }
         let sweep_interval = sweep_rest.clamp(lag / SWEEPS_PER_LAG, lag / SWEEPS_PER_LAG_MIN);
-        let is_sweep = view.brokers != brokers || swept.elapsed() >= sweep_interval;
+        let is_sweep = has_new_verdicts
+            || view.brokers != brokers
+            || view.links.verdict != links
+            || swept.elapsed() >= sweep_interval;
         let mut candidates: Vec<_> = if is_sweep {
             let is_whole = began < idle.until || !idle.partitions.is_empty();
             idle.partitions.clear();
             brokers = view.brokers.clone();
+            links = view.links.verdict.clone();
             swept = Instant::now();
             if is_whole {
                 table.all()
@@ -111,7 +135,7 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
             idle.sort_out(&mut candidates, began < idle.until && is_electing(), is_check_due);
         }
 
-        let due = check(&view, candidates, lag, &mut pending).await;
+        let due = check(&view, candidates, lag, &verdicts, &mut pending).await;
 
         // The longer the check took, the longer the rest before the next.
         if is_sweep {
@@ -130,7 +154,7 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         pause = if is_settled { sweep_interval.saturating_sub(swept.elapsed()) } else { Duration::ZERO };
 
         let writes = futures::stream::iter(due.rchunks(STATES_MAX));
-        writes.for_each_concurrent(CHANGES_MAX, |chunk| write(&registry, &table, chunk)).await;
+        writes.for_each_concurrent(CHANGES_MAX, |chunk| write(registry, table, chunk)).await;
     }
 }
 
@@ -180,12 +204,13 @@ async fn check(
     view: &View,
     partitions: Vec<Arc<Partition>>,
     lag: Duration,
+    verdicts: &Verdicts,
     pending: &mut PartitionSet,
 ) -> Vec<Due> {
     let lag_ms = i64::try_from(lag.as_millis()).unwrap_or(i64::MAX);
     let mut found = Vec::new();
     for partition in partitions {
-        let change = due(view, &partition, lag_ms);
+        let change = due(view, &partition, lag_ms, verdicts);
         if change.is_some() || partition.leader.awaits_follower(|broker| view.brokers.contains_key(broker)) {
             changes::add(pending, [partition]);
         }
@@ -208,13 +233,18 @@ pub struct Due {
 ///
 /// The write is conditional on the version of the state that the change is based on. So a deposed leader
 /// changes nothing, and a retry can't apply twice.
-pub fn due(view: &View, partition: &Partition, lag_ms: i64) -> Option<Due> {
+pub fn due(view: &View, partition: &Partition, lag_ms: i64, verdicts: &Verdicts) -> Option<Due> {
     let broker_epoch_of = |broker: BrokerId| {
         // An offline replica fetches no more than that of a dead broker.
         let live = view.brokers.get(&broker)?;
+        let topic_of = || view.topic_by_id(partition.topic_id());
+        if view.is_aside(broker) && topic_of().is_some_and(|topic| view.shuns(topic, partition.id(), broker))
+        {
+            return None;
+        }
         view.is_online(broker, partition.topic_id(), partition.id()).then_some(live.epoch)
     };
-    let mut change = partition.leader.isr_change(lag_ms, broker_epoch_of)?;
+    let mut change = partition.leader.isr_change(lag_ms, verdicts, broker_epoch_of)?;
     if view.lacks(change.leader, features::ELR) || Bug::ForgetsEligibleReplicas.is_planted() {
         // An older leader would advance the high watermark past the eligible replicas.
         change.elr = Elr::NONE;
@@ -288,7 +318,7 @@ async fn write(registry: &Registry, table: &Table, due: &[Due]) {
         let leader = one.state.state.leader;
         let is_planned = one.unchanged.state.successor == Some(leader);
         if leader != one.unchanged.state.leader && !is_planned {
-            tracing::warn!(%topic, %partition, %leader, "handed a partition over: its followers can't reach this broker, or one has a longer log");
+            tracing::warn!(%topic, %partition, %leader, "handed a partition over: all followers are silent, or one has a longer log");
         }
 
         let before = &one.unchanged.state.isr;

@@ -11,9 +11,14 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 
+use super::fencing::Turn;
 use super::remote_log::RemoteLog;
 use super::replica::{Replica, check_epoch};
 use super::replication::{Fetched, IsrChange, Role};
+use super::silence::{Copying, Verdicts};
+
+/// From this `flush.ms` on, a follower's wait for its flush could pass for a stall.
+const LAZY_FLUSH_MS: i64 = 1_000;
 
 pub struct Leader {
     replica: Arc<Replica>,
@@ -49,13 +54,23 @@ impl Leader {
         self.check_role(current_epoch, self.replica.has_lease())
     }
 
-    /// As [`Leader::check_leased`], for a request about the log's end. Without a lease it is served while
-    /// the followers fetch, or once clients have had the time to find a successor.
+    /// As [`Leader::check_leased`], for a request about the latest offset. Without a lease it is served only
+    /// while no successor can have more.
     ///
     /// # Errors
     /// As [`Leader::check_leased`].
     pub fn check_latest(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
-        let may_act = self.is_confirmed() || self.replica.progress.fencing.has_redirected(clock::moment());
+        self.check_role(current_epoch, self.is_confirmed())
+    }
+
+    /// As [`Leader::check_latest`], for a request that a consumer needs in order to read. If nothing confirms
+    /// this leader, it is refused and served in turns: consumers find a successor, or read a last survivor.
+    ///
+    /// # Errors
+    /// As [`Leader::check_leased`].
+    pub fn check_in_turns(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        let fencing = &self.replica.progress.fencing;
+        let may_act = self.is_confirmed() || fencing.turn(clock::moment()) == Turn::Serving;
         self.check_role(current_epoch, may_act)
     }
 
@@ -101,11 +116,40 @@ impl Leader {
         Ok(epoch)
     }
 
-    /// Whether the coordinator or all followers in sync confirm this broker as the leader.
-    pub(super) fn is_confirmed(&self) -> bool {
-        let fencing = &self.replica.progress.fencing;
-        self.replica.has_lease()
-            || fencing.is_followed_by(self.replica.replication().in_sync_followers(), clock::moment())
+    /// Whether the coordinator confirms this broker as the leader, or every replica that could succeed it.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        if self.replica.has_lease() {
+            return true;
+        }
+
+        let progress = &self.replica.progress;
+        let replication = self.replica.replication();
+        let Role { leader, replicas, .. } = replication.role();
+        if progress.needs_lease.load(Ordering::Relaxed) {
+            // An unclean election can choose any replica.
+            let others = replicas.iter().copied().filter(|replica| replica != leader);
+            progress.fencing.is_followed_by(others, clock::moment())
+        } else {
+            progress.fencing.is_followed_by(replication.candidates(), clock::moment())
+        }
+    }
+
+    /// Whether this broker leads, and the partition has other replicas.
+    pub(super) fn has_followers(&self) -> bool {
+        let replication = self.replica.replication();
+        replication.leads() && replication.role().replicas.len() > 1
+    }
+
+    /// Times the followers' stalls, and passes each follower's state to `note`.
+    pub(super) fn survey(&self, step_ms: i64, lag_ms: i64, note: impl FnMut(BrokerId, Copying)) {
+        // Followers are not to blame while this leader refuses them, as when it waits for the tier.
+        if self.check_committed(LeaderEpoch::NONE).is_err() {
+            return;
+        }
+
+        // A follower on 0.4.0 reports records only once `flush.ms` has passed.
+        let flushes_lazily = (LAZY_FLUSH_MS..i64::MAX).contains(&self.replica.config.read().flush_ms);
+        self.replica.replication().survey(step_ms, lag_ms, flushes_lazily, note);
     }
 
     /// Whether nothing has shown yet that this leader's recovered log has every committed record. It may be
@@ -130,6 +174,7 @@ impl Leader {
     pub fn isr_change(
         &self,
         lag_ms: i64,
+        verdicts: &Verdicts,
         broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) -> Option<IsrChange> {
         // A proposal never advances the high watermark, so no waiter needs waking.
@@ -139,7 +184,7 @@ impl Leader {
         }
 
         let requested = replication.pending_change().cloned();
-        requested.or_else(|| replication.isr_change(clock::moment(), lag_ms, broker_epoch_of))
+        requested.or_else(|| replication.isr_change(clock::moment(), lag_ms, verdicts, broker_epoch_of))
     }
 
     /// Whether this broker leads, and a live replica is outside the ISR, has yet to report its offset, or is
@@ -184,9 +229,20 @@ impl Leader {
         self.replica.replication().replica_lag()
     }
 
-    /// The in-sync replicas that have everything before `offset`, furthest first.
+    /// The followers that can serve a consumer at `offset`, furthest first.
     pub fn replicas_with(&self, offset: Offset) -> Vec<BrokerId> {
-        self.replica.replication().replicas_with(offset)
+        // Without a quorum no follower has a lease either, and each would send the consumer back.
+        if !self.replica.has_lease() {
+            return Vec::new();
+        }
+
+        // A follower that is cut off stays in the ISR until its session ends. A consumer that is sent there
+        // meanwhile may stay with the departed broker, as librdkafka's does.
+        let mut replicas = self.replica.replication().replicas_with(offset);
+        let now = clock::moment();
+        replicas
+            .retain(|follower| self.replica.progress.fencing.is_followed_by([*follower].into_iter(), now));
+        replicas
     }
 
     /// The least log start offset of the in-sync replicas.

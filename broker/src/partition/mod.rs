@@ -22,6 +22,8 @@
 //! | `holds` | How far retention waits for share groups |
 //! | `replication` | The high watermark, the ISR and the ELR (pure) |
 //! | `fencing` | Whether a leader may act, with or without a lease (pure) |
+//! | `silence` | Which followers make no progress (pure) |
+//! | `survey` | Gathers the evidence for that, and ends waits when the lease has ended |
 //! | `divergence` | Log divergence between a follower and its leader (pure) |
 //! | `waiters` | Parked produces and fetches |
 //! | `producer_order` | Keeps a producer's batches behind one that it will retry (pure) |
@@ -69,6 +71,8 @@ mod repair;
 mod replica;
 pub mod replication;
 pub mod retention;
+pub mod silence;
+pub mod survey;
 pub mod table;
 pub mod traffic;
 pub mod waiters;
@@ -191,10 +195,10 @@ impl Partition {
     /// Takes the role that `decide` derives from the current one, with no other change in between.
     fn change_role(&self, decide: impl FnOnce(&Replication) -> Option<Role>) {
         let turn = self.replica.turn.write();
-        let (led, before, role) = {
+        let (led, was_in_sync, before, role) = {
             let replication = self.replica.replication();
             let Some(role) = decide(&replication) else { return };
-            (replication.leads(), replication.role().leader_epoch, role)
+            (replication.leads(), replication.is_in_sync(), replication.role().leader_epoch, role)
         };
 
         let epoch = role.leader_epoch;
@@ -220,11 +224,21 @@ impl Partition {
         }
         drop(turn);
 
+        if epoch > before {
+            // A follower fetches from its flushed end, and a leader lists no offsets until the records of
+            // earlier epochs are committed.
+            self.log.flush_for_waiter();
+        }
+
         if led && !leads {
             self.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         } else if !self.replica.has_enough_in_sync() {
             // Too few replicas are left for waiting `acks=all` producers: their records may or may not stay.
             self.replica.progress.waiters.fail_committed(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
+        }
+        if was_in_sync && !self.replica.is_in_sync() {
+            // The consumers that wait here have to return to the leader.
+            self.replica.progress.waiters.moved();
         }
     }
 

@@ -42,6 +42,8 @@ pub enum FetchOrigin {
     Consumer,
     /// A consumer that may be served by any replica (KIP-392).
     RackConsumer,
+    /// A tool that compares the replicas, and so reads each in any state.
+    Verifier,
     /// A broker that repairs its log, from a replica in any role.
     Repairer,
     /// A follower, with its broker epoch.
@@ -50,7 +52,7 @@ pub enum FetchOrigin {
 
 impl FetchOrigin {
     pub const fn is_consumer(self) -> bool {
-        matches!(self, Self::Consumer | Self::RackConsumer)
+        matches!(self, Self::Consumer | Self::RackConsumer | Self::Verifier)
     }
 }
 
@@ -122,7 +124,9 @@ impl Partition {
         let _turn = self.replica.shared_turn();
         let leads = match request.origin {
             FetchOrigin::Repairer => return self.read_flushed(request),
-            FetchOrigin::RackConsumer => self.check_replica(current_epoch)?,
+            FetchOrigin::RackConsumer | FetchOrigin::Verifier => {
+                self.check_replica(request.origin, current_epoch)?
+            }
             FetchOrigin::Consumer | FetchOrigin::Follower(..) => {
                 self.leader.check_committed(current_epoch)?;
                 true
@@ -261,7 +265,12 @@ impl Partition {
             }
             // The consumer would reset a position that a successor can serve.
             _ if is_beyond => !self.leader.is_confirmed() || self.leader.awaits_comparison(),
-            _ => request.offset >= self.high_watermark() && self.leader.check_latest(current_epoch).is_err(),
+            _ => {
+                // An open transaction gets its marker at the successor, so no consumer may wait for it here.
+                let is_at_end = request.offset >= self.high_watermark()
+                    || (request.read_committed && request.offset >= self.empty_read().last_stable_offset);
+                is_at_end && self.leader.check_in_turns(current_epoch).is_err()
+            }
         };
         if is_rejected { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) } else { Ok(()) }
     }
@@ -284,14 +293,16 @@ impl Partition {
     }
 
     /// Checks that a consumer may read this replica; returns whether it leads.
-    fn check_replica(&self, current_epoch: LeaderEpoch) -> Result<bool, ErrorCode> {
+    fn check_replica(&self, origin: FetchOrigin, current_epoch: LeaderEpoch) -> Result<bool, ErrorCode> {
         if self.leads() {
             self.leader.check_committed(current_epoch)?;
             return Ok(true);
         }
 
         let (leader, epoch) = self.replica.leader();
-        if leader == BrokerId::NONE {
+        // A follower that is cut off or lags would keep its consumers waiting without an error.
+        let is_current = self.replica.has_lease() && self.replica.is_in_sync();
+        if leader == BrokerId::NONE || !(is_current || origin == FetchOrigin::Verifier) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         check_epoch(epoch, current_epoch)?;

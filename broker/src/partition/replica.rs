@@ -166,6 +166,11 @@ impl Replica {
         self.replication().is_in_sync()
     }
 
+    /// Whether a client may remember this replica as the leader.
+    pub(crate) fn has_led(&self) -> bool {
+        self.replication().has_led()
+    }
+
     pub(super) fn has_enough_in_sync(&self) -> bool {
         self.replication().progress().enough
     }
@@ -194,7 +199,8 @@ impl Replica {
         self.log.producer_store().last_stable_offset(self.high_watermark())
     }
 
-    /// Completes when `goal` is reached for the offsets before `end`; `None` if it is already.
+    /// Completes when `goal` is reached for the offsets before `end`; `None` if it is already. A flush that
+    /// the topic's config would postpone starts now.
     ///
     /// Whoever acknowledges an append holds the turn from the append until this returns. So `end` still names
     /// the appended records, and a later truncation or loss of the leadership finds the waiter and fails it.
@@ -208,6 +214,8 @@ impl Replica {
         let response = self.progress.waiters.wait(goal, end);
         // The goal may have been reached between the check and the registration.
         self.progress.change(|_| ());
+        self.log.flush_for_waiter();
+
         if self.log.failure().is_some() {
             self.progress.waiters.fail(ErrorCode::KAFKA_STORAGE_ERROR);
         }
@@ -222,13 +230,15 @@ impl Replica {
     /// Saves the records from `offset` on, unless all are at or above a high watermark that this replica has
     /// learned since the process started. A clean election truncates only uncommitted records, which lie
     /// there. A follower's high watermark lags, so an unclean election can truncate acknowledged records
-    /// without a copy: that loss is what such an election accepts.
+    /// without a copy: that loss is what such an election accepts. Records that this replica has acknowledged
+    /// alone as a leader are always saved.
     pub(super) fn put_aside(&self, offset: Offset) -> Result<(), LogError> {
         let LogId { topic, partition, .. } = self.log.id();
         let start = self.log.log_start();
         let end = self.log.log_end();
         let acknowledged = self.high_watermark();
-        if offset >= end || (acknowledged > start && offset >= acknowledged) {
+        let acknowledged_alone = self.replication().acknowledged_alone();
+        if offset >= end || (acknowledged > start && offset >= acknowledged.max(acknowledged_alone)) {
             return Ok(());
         }
 

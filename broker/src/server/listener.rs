@@ -97,6 +97,7 @@ impl Listeners {
 }
 
 fn bind(address: &mut SocketAddr) -> std::io::Result<Socket> {
+    loggos_platform::socket::check_not_listening(*address)?;
     let socket = Socket::new(Domain::for_address(*address), Type::STREAM, Some(Protocol::TCP))?;
     // Allows a restart while the last process's connections are in TIME_WAIT.
     socket.set_reuse_address(true)?;

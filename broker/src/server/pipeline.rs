@@ -205,7 +205,9 @@ impl Reader<'_, '_> {
             }
         }
         if api::must_reconnect(self.context, self.connection, &request) {
-            return Err(End::Quiet("another broker is silent, so the client needs new metadata".to_owned()));
+            return Err(End::Quiet(
+                "the client needs new metadata, as a broker is silent or cut off".to_owned(),
+            ));
         }
 
         let key = request.header.key();

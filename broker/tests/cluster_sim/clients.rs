@@ -190,7 +190,7 @@ pub const fn read_request(from: Offset, max_bytes: usize, read_committed: bool) 
         log_start: Offset::new(-1),
         max_bytes,
         at_least_one: true,
-        origin: FetchOrigin::RackConsumer,
+        origin: FetchOrigin::Verifier,
         read_committed,
     }
 }
@@ -440,6 +440,7 @@ impl World {
         let (broker, id) = (self.any(&self.brokers()), self.any(&PARTITIONS));
         let process = self.running.get(&broker).filter(|process| process.paused_until <= self.now);
         let Some(partition) = process.and_then(|process| process.partition(id)) else { return };
+        self.check_sent_away(broker, &partition);
         if self.has_direct_reads {
             self.read_directly(broker, partition.log());
         }
@@ -456,7 +457,10 @@ impl World {
                 let is_healthy_leader = partition.leads()
                     && partition.remote.unsettled_epoch().is_none()
                     && self.faults.corrupted != Some(broker);
-                let is_committed = from >= partition.log_start() && from.raw() < end;
+                // At an open transaction the consumer would wait, which a leader that is cut off refuses.
+                let visible_end =
+                    if read_committed { partition.replica.last_stable_offset().raw() } else { end };
+                let is_committed = from >= partition.log_start() && from.raw() < visible_end;
                 let must_serve = is_healthy_leader && !self.faults.has_had_sick_disk && is_committed;
                 assert!(!must_serve, "broker {broker} refuses the committed offset {from}: {code}");
             }

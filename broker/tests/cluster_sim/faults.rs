@@ -119,6 +119,8 @@ pub struct Faults {
     pub has_quorum: bool,
     /// The first broker of each pair can't connect to the second.
     pub broken_links: BTreeSet<(BrokerId, BrokerId)>,
+    /// Whether those links pass all but the responses with records, as with a wrong MTU.
+    pub passes_small_packets: bool,
     /// Brokers that can't reach the coordinator.
     pub isolated: BTreeSet<BrokerId>,
     pub disk_faults: BTreeMap<BrokerId, DiskFault>,
@@ -137,6 +139,7 @@ impl Faults {
             is_lossy,
             has_quorum: true,
             broken_links: BTreeSet::new(),
+            passes_small_packets: false,
             isolated: BTreeSet::new(),
             disk_faults: BTreeMap::new(),
             has_had_sick_disk: false,
@@ -213,6 +216,7 @@ impl World {
         let is_long = self.rng.random_bool(0.4);
         let pause = self.rng.random_range(if is_long { 2_100..2_600 } else { 100..1_000 });
         let is_calm = self.is_calm();
+        self.faults.passes_small_packets = self.plan.judges_by_progress() && self.rng.random();
         match self.rng.random_range(0..10) {
             _ if !self.faults.has_quorum => self.heal(),
             0..4 if is_calm => self.faults.has_quorum = false,

@@ -13,6 +13,7 @@ pub enum Invariant {
     NoRecordIsSkipped,
     OnlyCommittedIsVisible,
     WritesContinue,
+    ClientsLeaveStaleBrokers,
     DeletionsFinish,
     ClusterHeals,
     ReplicasAgree,

@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use loggos_broker::partition::{Acks, Partition};
+use loggos_broker::partition::{Acks, FetchOrigin, Partition, ReadRequest};
 use loggos_protocol::batch::{Batch, Record, records};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
 use loggos_registry::clock;
 use loggos_tier::Head;
 
-use crate::clients::{Attempt, Consumed, Producer, Request, consume};
+use crate::clients::{Attempt, Consumed, Producer, Request, consume, read_request};
+use crate::faults::Scenario;
 use crate::invariant::ensure;
 use crate::tier;
 use crate::world::{PARTITIONS, World};
@@ -283,6 +284,26 @@ impl World {
             "{id} has taken no write for {gap} ms: {:?}, {state:?}",
             self.faults
         );
+    }
+
+    /// A broker whose session has expired serves no consumer as a follower. Once the others have seen its
+    /// successor, it gives no latest offset either.
+    pub fn check_sent_away(&self, broker: BrokerId, replica: &Partition) {
+        if self.plan.scenario != Scenario::Network || self.registry.is_live(self.running[&broker].session) {
+            return;
+        }
+
+        if replica.leads() {
+            let successor = self.registry.partition(replica.id()).leader;
+            let is_replaced = successor != broker && self.registry.changed_at + 1_000 < self.now;
+            let gives_latest = replica.leader.check_latest(LeaderEpoch::NONE).is_ok();
+            ensure!(ClientsLeaveStaleBrokers, !(is_replaced && gives_latest), "{broker} gives an old end");
+        } else {
+            let at_end = read_request(replica.high_watermark(), 0, false);
+            let request = ReadRequest { origin: FetchOrigin::RackConsumer, ..at_end };
+            let is_refused = replica.read(request, LeaderEpoch::NONE).is_err();
+            ensure!(ClientsLeaveStaleBrokers, is_refused, "{broker} keeps its rack's consumers");
+        }
     }
 
     /// Why the cluster has not healed yet. Panics if a replica serves something wrong.

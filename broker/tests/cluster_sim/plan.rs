@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use loggos_broker::partition::Acks;
+use loggos_broker::partition::silence::Timeouts;
 use loggos_seeds::FRESH_SEEDS;
 use rand::prelude::*;
 use rand::rngs::SmallRng;
@@ -79,6 +80,22 @@ impl Plan {
         }
     }
 
+    /// Whether followers are silent long before they lag, as on the default timeouts.
+    pub fn judges_by_progress(&self) -> bool {
+        let has_link_faults =
+            self.scenario == Scenario::Network || (self.scenario == Scenario::Storm && self.rng.is_some());
+        has_link_faults && !self.is_tiered && (self.seed / 4).is_multiple_of(2)
+    }
+
+    pub fn timeouts(&self) -> Timeouts {
+        if self.judges_by_progress() {
+            return Timeouts { lag_ms: 30_000, silence_ms: 400 };
+        }
+
+        let lag_ms = self.scenario.lag_ms();
+        Timeouts { lag_ms, silence_ms: 2 * lag_ms }
+    }
+
     /// Never true in a fixed plan.
     pub fn one_in(&mut self, count: u32) -> bool {
         self.rng.as_mut().is_some_and(|rng| rng.random_ratio(1, count))
@@ -93,11 +110,6 @@ impl Plan {
     }
 
     pub fn draw_acks(&mut self) -> Acks {
-        if self.scenario == Scenario::Network {
-            // This scenario requires that writes resume. But a leader that its followers can't reach stays
-            // while it alone holds `acks=1` records (decision 0013). Storms have that case.
-            return self.vary(&[Acks::All, Acks::None]);
-        }
         self.vary(&[Acks::All, Acks::Leader, Acks::Leader, Acks::None])
     }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use loggos_broker::config::BrokerConfig;
 use loggos_broker::controller::states::{self, Due};
 use loggos_broker::controller::{election, reassignment};
@@ -14,6 +15,7 @@ use loggos_broker::lifecycle::deferred_logs::recover_contested;
 use loggos_broker::lifecycle::replaced_directory::{Withdrawal, running_state};
 use loggos_broker::log::{CleanerResources, JournalMode, LogDir, LogDirOptions, Prefetched, Scrubbed};
 use loggos_broker::metadata::View;
+use loggos_broker::partition::survey::Surveyor;
 use loggos_broker::partition::{Partition, Table, isr};
 use loggos_clock::Agreement;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, Offset, PartitionId};
@@ -44,6 +46,7 @@ pub struct Process {
     /// The direct reads that wait for a fetch at an offset.
     pub direct_reads: BTreeMap<PartitionId, (Offset, Prefetched)>,
     pub watchdog: Watchdog,
+    surveyor: Surveyor,
     pub agreement: Agreement,
     pub tier: Tasks,
     /// For how many ticks it has kept the log of a deleted topic.
@@ -106,11 +109,15 @@ impl World {
         let holding = Holding::recovered(directory.incarnations.clone(), &dir);
         self.trace(format_args!("broker {broker} starts with {:?}", dir.logs()));
         dir.step_journal();
+        let tier = Tasks::new(&self.tier, &dir);
+        let table =
+            Arc::new(Table::new(broker, Arc::new(dir), BrokerConfig::default(), BrokerEpoch::new(-1)));
         let process = Process {
             address,
             holding,
-            tier: Tasks::new(&self.tier, &dir),
-            table: Arc::new(Table::new(broker, Arc::new(dir), BrokerConfig::default(), BrokerEpoch::new(-1))),
+            tier,
+            surveyor: Surveyor::new(&table),
+            table,
             session: 0,
             view: None,
             paused_until: 0,
@@ -302,9 +309,18 @@ impl World {
     }
 
     fn change_isr(&mut self, broker: BrokerId, view: &View) {
+        let timeouts = self.plan.timeouts();
+        let process = self.process(broker);
+        let verdicts = process.surveyor.survey(&process.table, view, timeouts).now_or_never().unwrap();
+        if verdicts.are_all_silent {
+            self.count("all followers silent");
+        } else if !verdicts.silent.is_empty() {
+            self.count("one follower silent");
+        }
+
         for partition in self.process(broker).partitions() {
             if let Some(isr::Due { state, unchanged, checks, .. }) =
-                isr::due(view, &partition, self.plan.scenario.lag_ms())
+                isr::due(view, &partition, timeouts.lag_ms, &verdicts)
             {
                 self.request(broker, Some(Write::State(Due { state, checks }, Some(unchanged))));
             }

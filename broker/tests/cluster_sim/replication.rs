@@ -190,6 +190,8 @@ impl World {
         });
         for key @ (leader, _) in leaders {
             let (connection, is_pipelined) = (self.next_serial(), !self.rng.random_bool(UNPIPELINED));
+            // Without pipelining, a leader can't tell that its responses are lost.
+            let is_pipelined = is_pipelined || self.faults.passes_small_packets;
             let process = self.process(broker);
             let (table, from) = (&process.table, process.address);
             let fetcher = process.fetchers.entry(key).or_insert_with(|| Fetcher {
@@ -213,11 +215,9 @@ impl World {
             fetcher.in_flight += requests.len();
             let connection = fetcher.connection;
             for request in requests.into_iter().map(Box::new) {
-                if let Some(to) = self
-                    .running
-                    .get(&leader)
-                    .filter(|_| !self.faults.broken_links.contains(&(broker, leader)))
-                {
+                let is_lost =
+                    self.faults.broken_links.contains(&(broker, leader)) && !self.faults.passes_small_packets;
+                if !is_lost && let Some(to) = self.running.get(&leader) {
                     self.send(Event::Broker(to.address, BrokerEvent::Fetch { from, connection, request }));
                 }
             }
@@ -342,6 +342,7 @@ impl World {
             fetch_result::advance_cursors(partitions, &reads.results);
         }
         let is_ahead = reads.is_ahead;
+        let is_large = !reads.records.is_empty();
         let response = Box::new(reads.into_response(request, partitions));
 
         let to = session.from;
@@ -351,7 +352,14 @@ impl World {
         if is_ahead {
             self.count("read ahead");
         }
-        self.send(Event::Broker(to, BrokerEvent::Fetched { connection, turn, response }));
+
+        let is_narrow =
+            self.faults.passes_small_packets && self.faults.broken_links.contains(&(to.broker, leader));
+        if is_narrow && is_large {
+            self.count("large response lost");
+        } else {
+            self.send(Event::Broker(to, BrokerEvent::Fetched { connection, turn, response }));
+        }
         true
     }
 

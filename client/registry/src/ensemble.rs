@@ -1,13 +1,16 @@
 //! The ensemble's servers, from `/zookeeper/config` and their `srvr` responses. Loggos' coordinator and
 //! ZooKeeper use the same formats.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
 use loggos_boxed::boxed;
 use loggos_protocol::address::without_brackets;
-use loggos_protocol::ids::Zxid;
+use loggos_protocol::ids::{BrokerId, Zxid};
+use loggos_protocol::network::NetworkProblem;
+use loggos_protocol::registry::path::BROKER_SERVERS;
 
 use super::{Registry, RegistryError, RegistrySecurity};
 
@@ -19,6 +22,10 @@ pub struct Ensemble {
     pub servers: Vec<EnsembleServer>,
     /// The round of the leader's ballot, or ZooKeeper's epoch; `None` if no leader responds.
     pub epoch: Option<i32>,
+    /// The servers in any member's `--servers` that belong to another ensemble.
+    pub in_other_ensembles: BTreeSet<String>,
+    /// The servers in any member's `--servers` that have not joined.
+    pub not_joined: BTreeSet<String>,
 }
 
 /// A server of the ensemble.
@@ -31,6 +38,10 @@ pub struct EnsembleServer {
     pub votes: bool,
     /// The server's address for clients; a witness has none.
     pub address: Option<(String, u16)>,
+    /// The server's address for other servers, as `HOST:PORT`; a standalone server has none.
+    pub peer: Option<String>,
+    /// Whether the server has responded as a ZooKeeper, and not as one of Loggos'.
+    pub is_zookeeper: bool,
     /// Whether the server reports being the leader.
     pub leads: bool,
     /// The server's last applied zxid; `None` if it doesn't respond or isn't serving.
@@ -41,9 +52,28 @@ pub struct EnsembleServer {
     pub behind_for: Option<Duration>,
     /// The server's zone; `None` if it has none, or the leader doesn't report that.
     pub zone: Option<String>,
+    /// The closed ports and slow lookups that the server reports.
+    pub network_problems: Vec<NetworkProblem>,
 }
 
 impl Registry {
+    /// The peer address of the combined server in which each broker last ran.
+    #[boxed]
+    pub async fn broker_servers(&self) -> Result<BTreeMap<BrokerId, String>, RegistryError> {
+        let children = self.session().children(BROKER_SERVERS).await?;
+        let ids: Vec<BrokerId> =
+            children.iter().filter_map(|id| id.parse().ok()).map(BrokerId::new).collect();
+        if ids.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+
+        let paths: Vec<String> = ids.iter().map(|id| format!("{BROKER_SERVERS}/{id}")).collect();
+        let nodes = ids.into_iter().zip(self.session().get_many(&paths).await?);
+        Ok(nodes
+            .filter_map(|(id, node)| Some((id, String::from_utf8_lossy(&node?.data).into_owned())))
+            .collect())
+    }
+
     /// Queries the state of every server.
     #[boxed]
     pub async fn ensemble(&self) -> Result<Ensemble, RegistryError> {
@@ -60,18 +90,25 @@ impl Registry {
         }
 
         join_all(servers.iter_mut().map(|server| server.query_state(security))).await;
-        let Some(leader) = servers.iter().find(|server| server.leads) else {
-            return Ok(Ensemble { servers, epoch: None });
+        let mut reports = join_all(servers.iter().map(|server| server.query_report(security))).await;
+        let in_other_ensembles = listed(&reports, "zk_loggos_listed_in_other_ensembles");
+        let not_joined = listed(&reports, "zk_loggos_listed_not_joined");
+
+        let Some(leader) = servers.iter().position(|server| server.leads) else {
+            return Ok(Ensemble { servers, epoch: None, in_other_ensembles, not_joined });
         };
 
-        let report = leader.query(security, "mntr").await;
-        let epoch = leader.epoch(&report);
+        let report = reports.swap_remove(leader);
+        let epoch = servers[leader].epoch(&report);
         for server in &mut servers {
             server.silent_for = reported_time(&report, server.id, "silent");
             server.behind_for = reported_time(&report, server.id, "behind");
             server.zone = field(&report, &format!("zk_loggos_server_{}_zone", server.id)).map(str::to_owned);
+            if let Some(json) = field(&report, &format!("zk_loggos_server_{}_network", server.id)) {
+                server.network_problems = NetworkProblem::decode(json.as_bytes());
+            }
         }
-        Ok(Ensemble { servers, epoch })
+        Ok(Ensemble { servers, epoch, in_other_ensembles, not_joined })
     }
 }
 
@@ -79,8 +116,18 @@ impl EnsembleServer {
     async fn query_state(&mut self, security: &RegistrySecurity) {
         let response = self.query(security, "srvr").await;
         self.leads = matches!(field(&response, "Mode:"), Some("leader" | "standalone"));
+        self.is_zookeeper =
+            field(&response, "Zookeeper version:").is_some_and(|name| !name.contains("loggos"));
         self.zxid =
             field(&response, "Zxid: 0x").and_then(|hex| i64::from_str_radix(hex, 16).ok()).map(Zxid::new);
+    }
+
+    /// The response to `mntr`. A server that didn't serve `srvr` costs no second timeout.
+    async fn query_report(&self, security: &RegistrySecurity) -> String {
+        if self.zxid.is_none() {
+            return String::new();
+        }
+        self.query(security, "mntr").await
     }
 
     /// The epoch of a leader whose response to `mntr` is `report`.
@@ -104,6 +151,12 @@ fn reported_time(report: &str, server: i32, name: &str) -> Option<Duration> {
     millis.parse().ok().map(Duration::from_millis)
 }
 
+/// The servers that any of these responses to `mntr` lists under `name`.
+fn listed(reports: &[String], name: &str) -> BTreeSet<String> {
+    let lists = reports.iter().filter_map(|report| field(report, name));
+    lists.flat_map(|list| list.split(',')).map(str::to_owned).collect()
+}
+
 /// The rest of the line that begins with `name`.
 fn field<'a>(response: &'a str, name: &str) -> Option<&'a str> {
     response.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
@@ -117,7 +170,9 @@ pub(crate) fn members(config: &str, default_port: Option<u16>) -> Vec<EnsembleSe
         let (id, rest) = line.strip_prefix("server.")?.split_once('=')?;
         let (peer, client) = rest.split_once(';').unwrap_or((rest, ""));
         let (peers, role) = peer.rsplit_once(':')?;
-        let peer_host = peers.split('|').next()?.rsplitn(3, ':').last()?;
+        let first_peer = peers.split('|').next()?;
+        let peer_address = first_peer.rsplit_once(':').map(|(address, _)| address);
+        let peer_host = first_peer.rsplitn(3, ':').last()?;
 
         let (host, port) = client.rsplit_once(':').unwrap_or(("", client));
         let host = without_brackets(host);
@@ -130,6 +185,7 @@ pub(crate) fn members(config: &str, default_port: Option<u16>) -> Vec<EnsembleSe
             id: id.parse().ok()?,
             votes: role != "observer",
             address,
+            peer: peer_address.map(str::to_owned),
             ..EnsembleServer::default()
         })
     };
@@ -152,5 +208,6 @@ mod tests {
         assert_eq!(read(config), [(1, true, at("b", 3)), (2, false, at("::1", 4)), (3, true, None)]);
         assert_eq!(read("server.1=a:1:2|b:1:2:participant"), [(1, true, at("a", 7))]);
         assert_eq!(read(""), []);
+        assert_eq!(members(config, None)[1].peer.as_deref(), Some("[::1]:1"));
     }
 }

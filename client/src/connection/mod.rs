@@ -4,16 +4,21 @@
 //! A broker responds in request order, so a slow request delays later ones. Fetches therefore have their own
 //! connection; see [`Lane`](crate::cluster::Lane). A connection that breaks, or on which a response is late,
 //! fails everything in flight and is never used again.
+//!
+//! A request's timeout counts silence. It starts again whenever a part of a large frame is read or written,
+//! so a slow link delays a transfer but doesn't end it.
 
 #[cfg(test)]
 pub(crate) mod in_memory;
 #[cfg(feature = "security")]
 mod login;
 mod open;
+mod responder;
 mod socket;
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +31,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
+pub use self::responder::Responder;
 use self::socket::{read_responses, write_requests};
 use crate::deadline::deadline_after;
 use crate::error::ClientError;
@@ -49,6 +55,8 @@ pub struct Connection {
     permits: Arc<Semaphore>,
     versions: BTreeMap<i16, VersionRange>,
     reader: AbortHandle,
+    /// The task that waits for a lookup, if the socket leads to a remembered address.
+    confirming: Option<AbortHandle>,
     #[cfg(feature = "security")]
     session: Option<login::Session>,
 }
@@ -69,6 +77,8 @@ struct Requests {
     broken: Option<ClientError>,
     /// The time of the last request or response.
     used: Instant,
+    /// When a part of an unfinished frame was last read or written.
+    progressed: Option<Instant>,
     has_response: bool,
 }
 
@@ -77,6 +87,7 @@ struct Requests {
 struct Waiting {
     response: oneshot::Sender<Result<Bytes, ClientError>>,
     deadline: Instant,
+    timeout: Duration,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -121,6 +132,7 @@ impl Connection {
                 waiting: BTreeMap::new(),
                 broken: None,
                 used: Instant::now(),
+                progressed: None,
                 has_response: false,
             }),
             ended: Notify::new(),
@@ -138,6 +150,7 @@ impl Connection {
             permits,
             versions: BTreeMap::new(),
             reader,
+            confirming: None,
             #[cfg(feature = "security")]
             session: None,
         }
@@ -158,7 +171,9 @@ impl Connection {
     pub fn is_broken(&self) -> bool {
         let state = self.shared.state.lock();
         // Nobody else notices that the response to a cancelled call is overdue.
-        let is_overdue = |oldest: &Waiting| oldest.response.is_closed() && oldest.deadline <= Instant::now();
+        let is_overdue = |oldest: &Waiting| {
+            oldest.response.is_closed() && state.extended(oldest.deadline, oldest.timeout) <= Instant::now()
+        };
         if !state.waiting.values().next().is_some_and(is_overdue) {
             return state.broken.is_some();
         }
@@ -185,7 +200,7 @@ impl Connection {
             .is_some_and(|theirs| (theirs.min..=theirs.max).contains(&version))
     }
 
-    /// Sends a request and waits for its response.
+    /// Sends a request and waits for its response. `timeout` limits silence, not the length of a transfer.
     ///
     /// # Errors
     /// `Unsupported`, `Wire`, `Disconnected`; `Timeout`, after which the connection is broken.
@@ -210,7 +225,7 @@ impl Connection {
     }
 
     /// Sends a request after all whose `begin` returned earlier; errors as [`call`](Self::call). `timeout`
-    /// runs from now until the response.
+    /// runs from now.
     pub async fn begin<T: KafkaRequest>(
         &self,
         request: &T,
@@ -265,16 +280,17 @@ impl Connection {
     /// Waits for capacity among the requests in flight and in the writer's queue, and queues the request.
     async fn enqueue(&self, frame: Bytes, timeout: Duration) -> Result<Sent, ClientError> {
         let deadline = deadline_after(timeout);
-        let late = |_| self.shared.late(timeout);
-        let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await.map_err(late)?;
+        let acquiring = Arc::clone(&self.permits).acquire_owned();
+        let permit = self.shared.unless_silent(deadline, timeout, acquiring).await?;
         let permit = permit.expect("the semaphore is never closed");
-        let slot = timeout_at(deadline, self.outgoing.reserve()).await.map_err(late)?;
+        let slot = self.shared.unless_silent(deadline, timeout, self.outgoing.reserve()).await?;
         let slot = slot.map_err(|_| self.shared.broken())?;
 
         // Nothing waits from here on, so a cancelled call is either registered and queued, or neither. It is
         // registered first, because the reader breaks the connection at a response that it doesn't expect.
         let (sender, response) = oneshot::channel();
-        let correlation = self.shared.register(Waiting { response: sender, deadline, _permit: permit })?;
+        let correlation =
+            self.shared.register(Waiting { response: sender, deadline, timeout, _permit: permit })?;
         slot.send(Outgoing { frame: with_correlation_id(frame, correlation), written: None });
         Ok(Sent { shared: Arc::clone(&self.shared), response, deadline, timeout })
     }
@@ -300,11 +316,11 @@ impl Connection {
         let (written, done) = oneshot::channel();
 
         let deadline = deadline_after(timeout);
-        let queued =
-            timeout_at(deadline, self.outgoing.send(Outgoing { frame, written: Some(written) })).await;
-        queued.map_err(|_| self.shared.late(timeout))?.map_err(|_| self.shared.broken())?;
+        let queueing = self.outgoing.send(Outgoing { frame, written: Some(written) });
+        let queued = self.shared.unless_silent(deadline, timeout, queueing).await?;
+        queued.map_err(|_| self.shared.broken())?;
 
-        let outcome = timeout_at(deadline, done).await.map_err(|_| self.shared.late(timeout))?;
+        let outcome = self.shared.unless_silent(deadline, timeout, done).await?;
         outcome.map_err(|_| self.shared.broken())
     }
 
@@ -326,6 +342,9 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.reader.abort();
+        if let Some(confirming) = &self.confirming {
+            confirming.abort();
+        }
         self.shared.fail(ClientError::Closed);
     }
 }
@@ -345,9 +364,8 @@ impl Sent {
     }
 
     async fn receive(self) -> Result<Bytes, ClientError> {
-        match timeout_at(self.deadline, self.response).await {
-            Err(_) => {
-                let error = self.shared.late(self.timeout);
+        match self.shared.unless_silent(self.deadline, self.timeout, self.response).await {
+            Err(error) => {
                 // All later responses on this socket are stuck behind the missing one.
                 self.shared.fail(error.clone());
                 Err(error)
@@ -370,6 +388,32 @@ fn with_correlation_id(frame: Bytes, correlation_id: i32) -> Bytes {
 }
 
 impl Shared {
+    /// Waits for `work` until `deadline`, and beyond it while a transfer has progressed within `timeout`.
+    async fn unless_silent<F: Future>(
+        &self,
+        mut deadline: Instant,
+        timeout: Duration,
+        work: F,
+    ) -> Result<F::Output, ClientError> {
+        let mut work = pin!(work);
+        loop {
+            if let Ok(output) = timeout_at(deadline, work.as_mut()).await {
+                return Ok(output);
+            }
+
+            let extended = self.state.lock().extended(deadline, timeout);
+            if extended == deadline {
+                return Err(self.late(timeout));
+            }
+            deadline = extended;
+        }
+    }
+
+    /// A part of a frame was read or written, and more of it is to come.
+    fn note_progress(&self) {
+        self.state.lock().progressed = Some(Instant::now());
+    }
+
     fn register(&self, waiting: Waiting) -> Result<i32, ClientError> {
         let mut state = self.state.lock();
         if let Some(error) = &state.broken {
@@ -432,6 +476,13 @@ impl Shared {
 }
 
 impl Requests {
+    /// The deadline of a request, given the progress of transfers. Those ahead of it count too, because its
+    /// response waits behind them.
+    fn extended(&self, deadline: Instant, timeout: Duration) -> Instant {
+        let after_progress = self.progressed.and_then(|at| at.checked_add(timeout));
+        after_progress.map_or(deadline, |later| later.max(deadline))
+    }
+
     fn close_reason(&self) -> &'static str {
         if !self.has_response {
             return "it closed the connection without a response, as the coordinator's port (ZooKeeper's \
@@ -492,6 +543,39 @@ mod tests {
         drop(connection.begin_at(&request, 0, limit).await.expect("sent"));
         tokio::time::sleep(limit).await;
         assert!(connection.is_broken());
+    }
+
+    #[test]
+    fn a_slow_transfer_outlasts_the_timeout_and_a_silent_one_does_not() {
+        const TIMEOUT: Duration = Duration::from_secs(6);
+        const PIECE: usize = 1000;
+        const FRAME: usize = 100 * PIECE;
+
+        // The broker reads and then writes one piece a second, and stalls after `pieces` of its response.
+        let exchange = async |pieces: usize| {
+            let (stream, mut broker) = tokio::io::duplex(PIECE);
+            let connection = Connection::start(tokio::io::split(stream), "a:1", "test", IDLE_LIMIT);
+            tokio::spawn(async move {
+                for _ in 0..FRAME / PIECE {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    broker.read_exact(&mut [0; PIECE]).await.expect("a piece of the request");
+                }
+
+                let mut response = vec![0; FRAME];
+                response[..4].copy_from_slice(&(FRAME as u32 - 4).to_be_bytes());
+                for piece in response.chunks(PIECE).take(pieces) {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    broker.write_all(piece).await.expect("the client reads");
+                }
+                tokio::time::sleep(10 * TIMEOUT).await;
+            });
+            connection.exchange(vec![0; FRAME].into(), TIMEOUT).await
+        };
+
+        tokio::time::simulate(async {
+            assert_eq!(exchange(FRAME / PIECE).await.expect("a response").len(), FRAME - 4);
+            assert!(matches!(exchange(50).await, Err(ClientError::Timeout { .. })));
+        });
     }
 
     #[tokio::test]

@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_boxed::boxed;
+use loggos_dial::{Addresses, Dialled, Unconfirmed};
 use loggos_protocol::kafka::messages::ApiVersionsRequest;
 use loggos_protocol::kafka::{ErrorCode, StrBytes, VersionRange};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
-use super::{Connection, IDLE_LIMIT};
+use super::{Connection, IDLE_LIMIT, Responder};
 use crate::Security;
 use crate::error::ClientError;
 
@@ -20,7 +22,6 @@ const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The version of ApiVersions that is tried first. A broker that lacks it returns an error (KIP-511).
 const API_VERSIONS_FIRST: i16 = 3;
-const TOO_LATE: &str = "no response in time";
 
 impl Connection {
     /// Connects to `address` (`host:port`) and negotiates API versions, before `deadline`.
@@ -43,6 +44,23 @@ impl Connection {
         security: &Security,
         deadline: Instant,
     ) -> Result<Self, ClientError> {
+        Self::open_expecting(address, client_id, security, None, deadline).await
+    }
+
+    /// As [`open_with_security`](Self::open_with_security). While DNS lookups are slow or fail, it connects
+    /// to the name's last good address, if the `expected` broker is still there. The login precedes that
+    /// check.
+    ///
+    /// # Errors
+    /// As [`open_with_security`](Self::open_with_security).
+    #[boxed]
+    pub async fn open_expecting(
+        address: &str,
+        client_id: &str,
+        security: &Security,
+        expected: Option<&Responder>,
+        deadline: Instant,
+    ) -> Result<Self, ClientError> {
         let failed = |reason| ClientError::Connect { address: address.to_owned(), reason };
         #[cfg(test)]
         if let Some(stream) = super::in_memory::dial(address, client_id) {
@@ -50,9 +68,39 @@ impl Connection {
             return Self::start(halves, address, client_id, IDLE_LIMIT).with_versions(deadline).await;
         }
 
-        let dialed = timeout_at(deadline, dial(address)).await.map_err(|_| failed(TOO_LATE.to_owned()))?;
-        let socket = dialed.map_err(|error| failed(error.to_string()))?;
-        Self::over(socket, address, client_id, security, deadline).await
+        let accepted = if expected.is_some() { Addresses::Remembered } else { Addresses::Current };
+        let dialled = loggos_dial::dial(address, accepted, remaining(deadline)).await;
+        let Dialled { socket, unconfirmed } = dialled.map_err(|error| failed(error.step.to_string()))?;
+        configure(&socket).map_err(|error| failed(error.to_string()))?;
+
+        let mut connection = Self::over(socket, address, client_id, security, deadline).await?;
+        if let Some((unconfirmed, expected)) = unconfirmed.zip(expected) {
+            connection.check_responder(expected, deadline).await?;
+            connection.close_if_refuted(unconfirmed);
+        }
+        Ok(connection)
+    }
+
+    async fn check_responder(&self, expected: &Responder, deadline: Instant) -> Result<(), ClientError> {
+        let response = self.call(&Responder::request(), remaining(deadline)).await;
+        let response = response.map_err(|error| not_connected(self.address(), error))?;
+        if expected.has_sent(&response) {
+            return Ok(());
+        }
+
+        let reason = "its DNS lookup is slow or fails, and another broker may have its last address by now";
+        Err(ClientError::Connect { address: self.address().to_owned(), reason: reason.to_owned() })
+    }
+
+    /// Ends this connection as soon as a lookup shows that its name leads elsewhere.
+    fn close_if_refuted(&mut self, unconfirmed: Unconfirmed) {
+        let shared = Arc::clone(&self.shared);
+        let confirming = tokio::spawn(async move {
+            if !unconfirmed.is_still_valid().await {
+                shared.fail(shared.disconnected("its name has a new address"));
+            }
+        });
+        self.confirming = Some(confirming.abort_handle());
     }
 
     #[cfg(not(feature = "security"))]
@@ -75,9 +123,9 @@ impl Connection {
         deadline: Instant,
     ) -> Result<Self, ClientError> {
         let settings = security.settings();
-        let stream = timeout_at(deadline, settings.wrap(socket, address))
+        let stream = tokio::time::timeout_at(deadline, settings.wrap(socket, address))
             .await
-            .unwrap_or_else(|_| Err(TOO_LATE.to_owned()))
+            .unwrap_or_else(|_| Err("the TLS handshake got no response in time".to_owned()))
             .map_err(|reason| ClientError::Connect { address: address.to_owned(), reason })?;
 
         let mut connection =
@@ -92,9 +140,10 @@ impl Connection {
     }
 
     async fn with_versions(mut self, deadline: Instant) -> Result<Self, ClientError> {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        self.versions =
-            self.negotiate(remaining).await.map_err(|error| not_connected(self.address(), error))?;
+        self.versions = self
+            .negotiate(remaining(deadline))
+            .await
+            .map_err(|error| not_connected(self.address(), error))?;
         Ok(self)
     }
 
@@ -120,12 +169,14 @@ impl Connection {
     }
 }
 
-async fn dial(address: &str) -> io::Result<TcpStream> {
-    let socket = TcpStream::connect(address).await?;
+fn remaining(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}
+
+fn configure(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_INTERVAL);
-    SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
-    Ok(socket)
+    SockRef::from(socket).set_tcp_keepalive(&keepalive)
 }
 
 /// None of the caller's requests has been sent yet, so no outcome is unknown.

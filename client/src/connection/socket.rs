@@ -101,6 +101,10 @@ async fn read_until_broken(shared: &Shared, socket: &mut (impl AsyncRead + Unpin
             }
         }
 
+        if !buffer.is_empty() {
+            shared.note_progress();
+        }
+
         let missing = decoder.missing(&buffer)?;
         make_room(&mut buffer, missing.min(READ_RESERVE_MAX), READ_RESERVE_MIN);
         if socket.read_buf(&mut buffer).await? == 0 {
@@ -131,23 +135,43 @@ pub(super) async fn write_requests(
         };
         let Some(outgoing) = outgoing else { return };
 
-        let writing = async {
-            socket.write_all(&outgoing.frame).await?;
-            socket.flush().await
-        };
-        let reason = match timeout(WRITE_TIMEOUT, writing).await {
-            Ok(Ok(())) => {
-                if let Some(written) = outgoing.written {
-                    // The caller may have stopped waiting.
-                    let _ = written.send(());
-                }
-                continue;
-            }
-            Ok(Err(error)) => explain(&error),
-            Err(_) => format!("it read no bytes for {} s", WRITE_TIMEOUT.as_secs()),
-        };
-
-        shared.fail(shared.disconnected(&reason));
-        return;
+        if let Err(error) = write_frame(&shared, &mut socket, &outgoing.frame).await {
+            shared.fail(shared.disconnected(&error.to_string()));
+            return;
+        }
+        if let Some(written) = outgoing.written {
+            // The caller may have stopped waiting.
+            let _ = written.send(());
+        }
     }
+}
+
+/// Why requests can no longer be written.
+#[derive(Debug, thiserror::Error)]
+enum WriteError {
+    #[error("{}", explain(.0))]
+    Io(#[from] std::io::Error),
+    #[error("it read no bytes for {} s", WRITE_TIMEOUT.as_secs())]
+    Silent,
+}
+
+/// Writes a frame, for as long as the broker keeps reading.
+async fn write_frame(
+    shared: &Shared,
+    socket: &mut (impl AsyncWrite + Unpin),
+    mut frame: &[u8],
+) -> Result<(), WriteError> {
+    loop {
+        let written = timeout(WRITE_TIMEOUT, socket.write(frame)).await.map_err(|_| WriteError::Silent)??;
+        if written == frame.len() {
+            break;
+        }
+        if written == 0 {
+            return Err(WriteError::Io(std::io::ErrorKind::WriteZero.into()));
+        }
+
+        frame = &frame[written..];
+        shared.note_progress();
+    }
+    Ok(timeout(WRITE_TIMEOUT, socket.flush()).await.map_err(|_| WriteError::Silent)??)
 }

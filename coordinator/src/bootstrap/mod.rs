@@ -118,7 +118,7 @@ pub(crate) async fn ensure_member(
 
     let trust = &shared.exchange.trust;
     let dir = options.data_dir.as_path();
-    let mut joiner = Joiner { trust, shared, dir, listening, info, seed, warned_at: None };
+    let mut joiner = Joiner { trust, shared, dir, listening, info, seed, warned_at: None, poll_error: None };
     joiner.wait_for_secret().await;
 
     let token = file.get().token;
@@ -178,6 +178,8 @@ struct Joiner<'a> {
     info: &'a ServerInfo,
     seed: Option<Seed>,
     warned_at: Option<Instant>,
+    /// Why a listed server did not respond to the latest poll.
+    poll_error: Option<String>,
 }
 
 impl Joiner<'_> {
@@ -287,7 +289,8 @@ impl Joiner<'_> {
     fn warn(&mut self, why: &str) {
         if self.warned_at.is_none_or(|last| last.elapsed() > WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
-            tracing::warn!("this server is not in an ensemble yet and keeps trying: {why}");
+            let cause = self.poll_error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
+            tracing::warn!("this server is not in an ensemble yet and keeps trying: {why}{cause}");
         }
     }
 
@@ -301,12 +304,17 @@ impl Joiner<'_> {
             })
             .collect();
 
+        self.poll_error = None;
         let mut infos = Vec::new();
         for task in tasks {
             infos.push(match task.await {
                 Ok(Ok((PeerResponse::ServerInfo(info), _))) => Some(*info),
                 Ok(Ok((PeerResponse::Rejected(why), _))) => {
                     self.warn(&why);
+                    None
+                }
+                Ok(Err(error)) => {
+                    self.poll_error.get_or_insert(error.to_string());
                     None
                 }
                 _ => None,

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use loggos_dial::Addresses;
 use loggos_protocol::address::{self, host_and_port};
 use loggos_trust::Trust;
 use tokio::time::timeout;
@@ -206,7 +207,7 @@ impl NameFinder<'_> {
     pub(super) async fn unresolved_member<'m>(&self, peer: &str, members: &'m [Member]) -> Option<&'m str> {
         for member in members {
             let Some((host, port)) = host_and_port(&member.peer) else { continue };
-            let is_unknown = tokio::net::lookup_host((host, port)).await.is_err();
+            let is_unknown = loggos_dial::lookup(host, port, Addresses::Current, NO_TIMEOUT).await.is_err();
             if is_unknown && self.resolve_at(peer, host.to_owned()).await == Some(Resolution::Elsewhere) {
                 return Some(host);
             }

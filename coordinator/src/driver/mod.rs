@@ -12,6 +12,8 @@
 //! | `clock_survey`, `lock_delays` | the time that the voters agree on; the timers of lingering nodes |
 //! | `policy_feed` | passes the members and the policy to the secret exchange |
 //! | `health` | the leader's report on its members |
+//! | `listed_servers` | compares `--servers` with the members |
+//! | `network_reports` | every member's closed ports and slow lookups |
 //! | `roster`, `fingerprints` | each server's introduction, and the history that it is compared with |
 //! | `peer_events` | handles what other servers send |
 //! | `actions` | routes the engine's actions, and applies chosen values |
@@ -28,8 +30,10 @@ mod clients;
 mod clock_survey;
 mod fingerprints;
 mod health;
+mod listed_servers;
 mod lock_delays;
 mod membership;
+mod network_reports;
 mod peer_events;
 mod policy_feed;
 mod replica;
@@ -70,9 +74,11 @@ use clients::{Clients, Output};
 use clock_survey::ClockSurvey;
 use fingerprints::Fingerprints;
 use health::HealthReports;
+use listed_servers::ListedServers;
 use lock_delays::LockDelays;
 pub(crate) use membership::config_text;
 use membership::{Membership, PeerReply};
+use network_reports::NetworkReports;
 pub(crate) use policy_feed::PolicyFeed;
 use replica::clocks;
 pub(crate) use replica::{Replica, Restored};
@@ -159,7 +165,9 @@ struct Driver {
     clients: Clients,
     sessions: Sessions,
     clock_survey: ClockSurvey,
+    listed_servers: ListedServers,
     health: HealthReports,
+    network: NetworkReports,
     lock_delays: LockDelays,
     membership: Membership,
     storage: Storage,
@@ -279,7 +287,9 @@ impl Driver {
         let (durable, persisted) = watch::channel(Ok(Ticket(0)));
         let mut driver = Self {
             clock_survey: ClockSurvey::default(),
+            listed_servers: ListedServers::new(&start.info.founding),
             health: HealthReports::default(),
+            network: NetworkReports::default(),
             lock_delays: LockDelays::restore(&start.replica.tree, start.replica.uptime()),
             fingerprints: Fingerprints::new(start.replica.applied, &start.replica.tree),
             roster: Roster::default(),
@@ -409,6 +419,9 @@ impl Driver {
         if let Some(report) = self.health.tick(&self.replica) {
             self.links.broadcast(&report);
         }
+        if self.network.is_due() {
+            self.network.report(&self.links, self.health.current(&self.replica).as_ref());
+        }
 
         self.clients.tick(&self.replica, self.links.lossless_for(self.replica.view.leader));
         self.route_client_outputs();
@@ -425,6 +438,7 @@ impl Driver {
         self.feed(upkeep);
         self.expire_sessions();
         self.expire_nodes();
+        self.listed_servers.tick(&self.replica, &self.health);
 
         if self.gauges_set.elapsed() >= GAUGES {
             self.gauges_set = Instant::now();

@@ -29,6 +29,7 @@ impl Driver {
             PeerEvent::Connected { peer, connection } => self.links.on_connected(peer, connection),
             PeerEvent::Notice { from, notice } => self.on_notice(from, notice),
             PeerEvent::Unreachable(peer) => self.feed(Event::Unreachable(peer)),
+            PeerEvent::Receiving(peer) => self.feed(Event::Receiving(peer)),
             PeerEvent::Superseded => self.fail_as_unusable(UnusableCause::Superseded),
         }
     }
@@ -72,6 +73,7 @@ impl Driver {
                 self.feed(health::silences(ballot, &health));
                 self.health.on_report(ballot, health);
             }
+            Notice::Network { problems } => self.network.on_report(from, problems),
         }
     }
 

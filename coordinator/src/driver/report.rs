@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use loggos_protocol::address;
+use loggos_protocol::network::NetworkProblem;
 use loggos_storage::disk::FsDisk;
 
 use super::{Driver, Replica, clocks, config_text};
@@ -47,6 +48,11 @@ impl Driver {
                     self.health.current(replica).map(|health| health.members).unwrap_or_default();
                 let zoned = replica.config().members.iter().filter(|member| !member.zone.is_empty());
                 report.zones = zoned.map(|member| (member.id.raw(), member.zone.clone())).collect();
+                report.in_other_ensembles = self.listed_servers.in_other_ensembles(replica);
+                report.not_joined = self.listed_servers.not_joined(replica);
+                let problems = self.network.all(replica.identity.server).into_iter();
+                report.network_problems =
+                    problems.map(|(server, all)| (server, NetworkProblem::encode(&all))).collect();
                 report.voters = replica.config().voters().len();
                 report.following = self.following();
             }

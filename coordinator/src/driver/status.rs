@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use loggos_protocol::network::NetworkProblem;
 use loggos_protocol::registry::path::BROKER_SERVERS;
 use serde::Serialize;
 
@@ -71,6 +72,15 @@ pub struct EnsembleStatus {
     pub in_sync: bool,
     /// The leader's view of the members; `None` without a leader, or under one of an older version.
     pub health: Option<EnsembleHealth>,
+    /// The entries of this server's `--servers` that belong to another ensemble.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub in_other_ensembles: Vec<String>,
+    /// The other entries that have not joined.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_joined: Vec<String>,
+    /// The closed ports and slow lookups that members report, by the id of the one that reports.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub network_problems: BTreeMap<u16, Vec<NetworkProblem>>,
 }
 
 impl Driver {
@@ -130,6 +140,9 @@ impl Driver {
                     || (!self.storage.is_stateless() && replica.engine.is_changing())),
             in_sync: self.health.is_in_sync(replica),
             health: self.health.current(replica),
+            in_other_ensembles: self.listed_servers.in_other_ensembles(replica),
+            not_joined: self.listed_servers.not_joined(replica),
+            network_problems: self.network.all(replica.identity.server),
         }
     }
 }

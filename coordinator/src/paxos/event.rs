@@ -104,6 +104,8 @@ pub enum Event {
     /// The connection to this peer was refused or reset. It is only a hint, which may start an election
     /// early.
     Unreachable(ServerId),
+    /// A part of a large response from this peer has arrived. A catch-up times out only on silence.
+    Receiving(ServerId),
     /// The leader at `ballot` reports for how long each member has not responded (see `silences`).
     Silences { ballot: Ballot, silences: BTreeMap<ServerId, Duration> },
 }

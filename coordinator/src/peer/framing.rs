@@ -7,14 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use loggos_dial::Addresses;
 use loggos_protocol::frame::{FrameDecoder, make_room, put_frame};
 use loggos_trust::stream::Stream;
 use loggos_trust::{Credentials, any_server};
 use rustix::net::sockopt;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
-use super::WRITE_DEADLINE;
+use super::{DIAL_DEADLINE, WRITE_DEADLINE};
 
 /// The longest frame: a batch with one entry of a client's longest frame, or values for a server that lags.
 pub(super) const FRAME_LIMIT: usize = 64 << 20;
@@ -31,12 +33,23 @@ pub(super) struct FramedSocket {
 }
 
 impl FramedSocket {
-    /// Connects, with TLS if there are credentials. The name is resolved each time.
-    pub async fn dial(address: &str, credentials: Option<&Credentials>) -> io::Result<Self> {
-        let tcp = TcpStream::connect(address).await?;
+    /// Connects, with TLS if there are credentials.
+    pub async fn dial(
+        address: &str,
+        accepted: Addresses,
+        credentials: Option<&Credentials>,
+    ) -> io::Result<Self> {
+        // A remembered address may be a stranger's by now. Only TLS shows that before the first frame, which
+        // could stop a newly founded server there, or lead to a grant of the secret.
+        let accepted = if credentials.is_some() { accepted } else { Addresses::Current };
+        let tcp = loggos_dial::dial(address, accepted, DIAL_DEADLINE).await?.socket;
         configure(&tcp)?;
+
         let stream = match credentials {
-            Some(own) => Stream::connect(tcp, own.client_config(), any_server()).await?,
+            Some(own) => {
+                let connecting = Stream::connect(tcp, own.client_config(), any_server());
+                timeout(DIAL_DEADLINE, connecting).await.map_err(|_| silence("the TLS handshake"))??
+            }
             None => tcp.into(),
         };
         Ok(Self::new(Arc::new(stream), FRAME_LIMIT))
@@ -58,21 +71,52 @@ impl FramedSocket {
     }
 
     pub async fn frame(&mut self) -> io::Result<Bytes> {
+        self.frame_in_parts(|| {}).await
+    }
+
+    /// The next frame. `on_part` is called whenever a part of it has arrived, and more is to come.
+    pub async fn frame_in_parts(&mut self, mut on_part: impl FnMut()) -> io::Result<Bytes> {
         loop {
-            if let Some(frame) = self.decoder.decode(&mut self.buffer).map_err(io::Error::other)? {
+            if let Some(frame) = self.decode()? {
                 return Ok(frame);
             }
-            make_room(&mut self.buffer, 0, READ_CAPACITY);
-            if (&*self.stream).read_buf(&mut self.buffer).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+            if !self.buffer.is_empty() {
+                on_part();
             }
+            self.read().await?;
         }
+    }
+
+    /// The response to what was sent, however long it is, unless the peer is silent for `silence_max`.
+    pub async fn response(&mut self, silence_max: Duration) -> io::Result<Bytes> {
+        loop {
+            if let Some(frame) = self.decode()? {
+                return Ok(frame);
+            }
+            timeout(silence_max, self.read()).await.map_err(|_| silence("the request"))??;
+        }
+    }
+
+    fn decode(&mut self) -> io::Result<Option<Bytes>> {
+        self.decoder.decode(&mut self.buffer).map_err(io::Error::other)
+    }
+
+    async fn read(&mut self) -> io::Result<()> {
+        make_room(&mut self.buffer, 0, READ_CAPACITY);
+        if (&*self.stream).read_buf(&mut self.buffer).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(())
     }
 
     /// The socket, when the handshake is over and nothing more was read.
     pub fn into_stream(self) -> Arc<Stream> {
         self.stream
     }
+}
+
+fn silence(step: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("{step} got no response in time"))
 }
 
 pub(super) fn configure(tcp: &TcpStream) -> io::Result<()> {

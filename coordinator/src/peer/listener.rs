@@ -5,9 +5,10 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use loggos_dial::Addresses;
 use loggos_trust::{Mode, PeerTls, SecretOrigin, Subject, Trust};
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, TcpStream};
@@ -43,7 +44,9 @@ const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The longest frame of a connection that may send only public requests.
 const UNAUTHENTICATED_FRAME_LIMIT: usize = 16 << 10;
-/// The bytes of a seed in one response, which has a short deadline.
+/// The interval at which the driver is told that a large frame is still arriving.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+/// The bytes of a seed in one response.
 const SEED_CHUNK: usize = 256 << 10;
 /// The message for a server that lacks the secret.
 pub(crate) const NEEDS_SECRET: &str = "a server that joins a secured ensemble, or has lost its disk, needs the cluster \
@@ -221,7 +224,16 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
         return Err(io::Error::other("a server of another ensemble"));
     }
 
-    let mut envelope = next_envelope(&mut socket).await?;
+    let mut reported_at = Instant::now();
+    let mut on_part = || {
+        if hello.channel == Channel::Bulk && reported_at.elapsed() >= PROGRESS_INTERVAL {
+            reported_at = Instant::now();
+            // It is only a hint, which the next part repeats.
+            drop(frames.try_send(PeerEvent::Receiving(hello.from)));
+        }
+    };
+
+    let mut envelope = next_envelope(&mut socket, &mut on_part).await?;
     let connection = Arc::new(());
     let connected = PeerEvent::Connected { peer: hello.from, connection: Arc::downgrade(&connection) };
     // Only its first frame shows that the peer has stopped dropping messages for lack of a connection.
@@ -235,7 +247,7 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
         {
             return Ok(());
         }
-        envelope = next_envelope(&mut socket).await?;
+        envelope = next_envelope(&mut socket, &mut on_part).await?;
     }
 }
 
@@ -254,8 +266,8 @@ fn event_of(envelope: Envelope, hello: Hello, own: Identity) -> Option<PeerEvent
     Notice::from_envelope(&envelope).map(|notice| PeerEvent::Notice { from: hello.from, notice })
 }
 
-async fn next_envelope(socket: &mut FramedSocket) -> io::Result<Envelope> {
-    decode_envelope(socket.frame().await?).map_err(io::Error::other)
+async fn next_envelope(socket: &mut FramedSocket, on_part: impl FnMut()) -> io::Result<Envelope> {
+    decode_envelope(socket.frame_in_parts(on_part).await?).map_err(io::Error::other)
 }
 
 async fn handle(request: PeerRequest, caller: IpAddr, shared: &Shared) -> PeerResponse {
@@ -272,8 +284,13 @@ async fn handle(request: PeerRequest, caller: IpAddr, shared: &Shared) -> PeerRe
 }
 
 async fn resolve(host: &str, caller: IpAddr) -> Resolution {
-    let Ok(mut addresses) = tokio::net::lookup_host((host, 0)).await else { return Resolution::Nowhere };
-    if addresses.any(|address| address.ip() == caller) { Resolution::Caller } else { Resolution::Elsewhere }
+    let found = loggos_dial::lookup(host, 0, Addresses::Current, RESPONSE_DEADLINE).await;
+    let Ok(addresses) = found else { return Resolution::Nowhere };
+    if addresses.iter().any(|address| address.ip() == caller) {
+        Resolution::Caller
+    } else {
+        Resolution::Elsewhere
+    }
 }
 
 async fn forward_to_driver(request: PeerRequest, shared: &Shared) -> PeerResponse {

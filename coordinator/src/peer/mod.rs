@@ -13,7 +13,7 @@
 //!
 //! Each server opens two connections to each peer: the agreement channel, and a bulk channel so that catch-up
 //! can't delay it. Messages may be lost: a full queue and a broken connection both drop them. Host names are
-//! resolved at every connect. [`crate::paxos::traffic`] has the rules for narrow links.
+//! looked up at every connect. [`crate::paxos::traffic`] has the rules for narrow links.
 //!
 //! A server also keeps a link to every server of its ensemble that is connected to it. The caller may have
 //! joined while this server was down, or be a leader that is completing its own removal.
@@ -34,7 +34,9 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use loggos_dial::{Addresses, DialError, Step};
 use loggos_protocol::address;
+use loggos_protocol::network::{NetworkProblem, NetworkProblemKind};
 use loggos_trust::stream::Stream;
 use loggos_trust::{Credentials, PeerTls, Trust};
 use parking_lot::Mutex;
@@ -50,14 +52,12 @@ use crate::tls;
 use framing::FramedSocket;
 use handshake::{Channel, Hello, PeerRequest, PeerResponse, Welcome};
 use notice::{Introduction, Notice, PeerAddress, Position};
-use send_queue::SendQueue;
+use send_queue::{DialFailure, SendQueue};
 
-/// The deadline for connecting and for the welcome. After it the peer is dialled again.
+/// The deadline for each of connecting, TLS and the welcome. After it the peer is dialled again.
 const DIAL_DEADLINE: Duration = Duration::from_secs(2);
 /// A peer that reads nothing for this long is dialled again.
 const WRITE_DEADLINE: Duration = Duration::from_secs(5);
-/// The bytes that must be written within that deadline.
-const WRITE_BYTES: usize = 256 << 10;
 /// The first backoff between two dials. It doubles.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -81,6 +81,8 @@ pub(crate) enum PeerEvent {
     },
     /// A connection to a peer was refused or reset, so its process is or was down.
     Unreachable(ServerId),
+    /// A part of a large frame has arrived on a peer's bulk channel.
+    Receiving(ServerId),
     /// A member's address belongs to an ensemble that was recovered from this one.
     Superseded,
 }
@@ -281,6 +283,37 @@ impl Links {
         }
     }
 
+    /// Queues a notice for all members on each channel that is connected, so that one of them suffices.
+    pub fn broadcast_on_both_channels(&self, notice: &Notice) {
+        let envelope = notice.to_envelope(self.identity);
+        for link in self.members.keys().filter_map(|id| self.links.get(id)) {
+            for queue in [&link.agreement, &link.bulk].into_iter().filter(|queue| queue.is_connected()) {
+                queue.send(&envelope);
+            }
+        }
+    }
+
+    /// What keeps this server from connecting to the members that are up, now or at the next attempt.
+    pub fn problems(&self, is_up: impl Fn(ServerId) -> bool) -> Vec<NetworkProblem> {
+        let mut problems = Vec::new();
+        for id in self.members.keys().filter(|id| is_up(**id)) {
+            let Some(link) = self.links.get(id) else { continue };
+            let mut add = |kind, address, cause| {
+                problems.push(NetworkProblem { kind, target: id.raw().into(), address, cause });
+            };
+
+            let peer = &link.address.peer;
+            if let Some(trouble) = address::host_and_port(peer).and_then(|(host, _)| loggos_dial::watch(host))
+            {
+                add(NetworkProblemKind::SlowLookups, peer.clone(), trouble.to_string());
+            }
+            for failure in [link.agreement.dial_failure(), link.bulk.dial_failure()].into_iter().flatten() {
+                add(NetworkProblemKind::ClosedPort, failure.address, failure.cause);
+            }
+        }
+        problems
+    }
+
     /// For how long no command can have been lost on its way to `leader`, which may be this server.
     pub fn lossless_for(&self, leader: ServerId) -> Duration {
         if leader == self.identity.server {
@@ -338,6 +371,9 @@ impl Dialler {
                     // With new credentials the link is replaced at once.
                     let Some(error) = error else { continue };
                     tracing::debug!(peer = %self.to, address = self.address(), %error, "disconnected");
+                    if error.kind() == io::ErrorKind::TimedOut {
+                        self.queue.on_timed_out();
+                    }
                     self.hint(&error);
                 }
                 Err(error) => {
@@ -345,6 +381,7 @@ impl Dialler {
                         tracing::debug!(peer = %self.to, address = self.address(), %error, "can't connect");
                         logged = true;
                     }
+                    self.queue.on_dial_failed(self.dial_failure(&error));
                     self.hint(&error);
                 }
             }
@@ -376,38 +413,46 @@ impl Dialler {
         }
     }
 
-    async fn dial(&self, credentials: Option<&Credentials>) -> io::Result<Arc<Stream>> {
-        let dialling = async {
-            let dialled = FramedSocket::dial(&self.address(), credentials).await;
-            if credentials.is_some() && dialled.as_ref().is_err_and(is_handshake_failure) {
-                self.call_without_tls().await?;
-            }
-
-            let mut socket = dialled?;
-            socket.send(&self.hello.encode()).await?;
-            let welcome = Welcome::decode(socket.frame().await?).map_err(io::Error::other)?;
-            if welcome.ensemble.succeeds(self.hello.ensemble) {
-                // Sending fails only after the driver has ended.
-                drop(self.events.send(PeerEvent::Superseded).await);
-            }
-            if (welcome.ensemble, welcome.server) != (self.hello.ensemble, self.to) {
-                return Err(io::Error::other(format!(
-                    "server {} of ensemble {} listens there",
-                    welcome.server, welcome.ensemble
-                )));
-            }
-
-            self.bulk_port.store(welcome.bulk_port, Ordering::Relaxed);
-            Ok(socket.into_stream())
+    /// The failure as it is reported; `None` if the lookup failed, which is reported by itself.
+    fn dial_failure(&self, error: &io::Error) -> Option<DialFailure> {
+        let cause = match error.get_ref().and_then(|inner| inner.downcast_ref::<DialError>()) {
+            Some(DialError { step: Step::Lookup(_), .. }) => return None,
+            Some(DialError { step, .. }) => step.to_string(),
+            None => error.to_string(),
         };
-        timeout(DIAL_DEADLINE, dialling).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        Some(DialFailure { address: self.address(), cause })
+    }
+
+    async fn dial(&self, credentials: Option<&Credentials>) -> io::Result<Arc<Stream>> {
+        // The welcome shows which server responds.
+        let dialled = FramedSocket::dial(&self.address(), Addresses::Remembered, credentials).await;
+        if credentials.is_some() && dialled.as_ref().is_err_and(is_handshake_failure) {
+            self.call_without_tls().await?;
+        }
+
+        let mut socket = dialled?;
+        socket.send(&self.hello.encode()).await?;
+        let welcome = Welcome::decode(socket.response(DIAL_DEADLINE).await?).map_err(io::Error::other)?;
+        if welcome.ensemble.succeeds(self.hello.ensemble) {
+            // Sending fails only after the driver has ended.
+            drop(self.events.send(PeerEvent::Superseded).await);
+        }
+        if (welcome.ensemble, welcome.server) != (self.hello.ensemble, self.to) {
+            return Err(io::Error::other(format!(
+                "server {} of ensemble {} listens there",
+                welcome.server, welcome.ensemble
+            )));
+        }
+
+        self.bulk_port.store(welcome.bulk_port, Ordering::Relaxed);
+        Ok(socket.into_stream())
     }
 
     /// A member that has lost its disk has lost the secret too, and must still learn that it is
     /// [called](calls). Nothing is read from it.
     async fn call_without_tls(&self) -> io::Result<()> {
         if self.hello.channel == Channel::Agreement {
-            let mut socket = FramedSocket::dial(&self.peer, None).await?;
+            let mut socket = FramedSocket::dial(&self.peer, Addresses::Current, None).await?;
             socket.send(&self.hello.encode()).await?;
         }
         Ok(())
@@ -440,14 +485,18 @@ fn is_handshake_failure(error: &io::Error) -> bool {
 
 /// Writes `bytes`, for as long as the peer keeps reading. Even without any, it flushes what TLS has buffered.
 async fn write(stream: &Stream, mut bytes: &[u8]) -> io::Result<()> {
-    loop {
-        let (piece, rest) = bytes.split_at(bytes.len().min(WRITE_BYTES));
-        timeout(WRITE_DEADLINE, stream.send(piece)).await??;
-        if rest.is_empty() {
-            return Ok(());
+    while !bytes.is_empty() {
+        match stream.try_write(bytes) {
+            Ok(written) => bytes = &bytes[written..],
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                timeout(WRITE_DEADLINE, stream.writable()).await??;
+            }
+            Err(error) => return Err(error),
         }
-        bytes = rest;
+        // A fast peer must not keep this task from yielding.
+        tokio::task::coop::consume_budget().await;
     }
+    timeout(WRITE_DEADLINE, stream.send(&[])).await?
 }
 
 /// The credentials with which this server connects to its peers; `None` while it connects without TLS.
@@ -468,26 +517,24 @@ pub(crate) async fn send_request(
         _ => outgoing(trust),
     };
 
-    let exchange = async {
-        let mut socket = timeout(DIAL_DEADLINE, FramedSocket::dial(address, credentials.as_deref()))
-            .await
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
-        let local = socket.local_addr()?;
-        let hello = Hello {
-            channel: Channel::Request,
-            ensemble: identity.map(|own| own.ensemble).unwrap_or_default(),
-            from: identity.map(|own| own.server).unwrap_or_default(),
-            incarnation: identity.map(|own| own.incarnation).unwrap_or_default(),
-        };
-        socket.send(&hello.encode()).await?;
-        socket.send(&request.encode()).await?;
-        let response = PeerResponse::decode(socket.frame().await?).map_err(io::Error::other)?;
-        Ok((response, local))
-    };
+    // This request finds out who has a name now.
+    let accepted = if *request == PeerRequest::Info { Addresses::Current } else { Addresses::Remembered };
+    let mut socket = FramedSocket::dial(address, accepted, credentials.as_deref()).await?;
+    let local = socket.local_addr()?;
 
-    let deadline = match request {
+    let hello = Hello {
+        channel: Channel::Request,
+        ensemble: identity.map(|own| own.ensemble).unwrap_or_default(),
+        from: identity.map(|own| own.server).unwrap_or_default(),
+        incarnation: identity.map(|own| own.incarnation).unwrap_or_default(),
+    };
+    socket.send(&hello.encode()).await?;
+    timeout(WRITE_DEADLINE, socket.send(&request.encode())).await??;
+
+    let silence_max = match request {
         PeerRequest::Change(_) | PeerRequest::Transfer(_) | PeerRequest::Reconfig(_) => RESPONSE_DEADLINE,
         _ => DIAL_DEADLINE,
     };
-    timeout(deadline, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    let response = PeerResponse::decode(socket.response(silence_max).await?).map_err(io::Error::other)?;
+    Ok((response, local))
 }

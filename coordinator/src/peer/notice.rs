@@ -3,6 +3,7 @@
 //! Released versions close a connection on any unknown message or handshake, but skip an envelope for another
 //! server. So a notice is JSON in a `Forward` to no server. Unknown notices and fields are skipped too.
 
+use loggos_protocol::network::NetworkProblem;
 use serde::{Deserialize, Serialize};
 
 use crate::health::EnsembleHealth;
@@ -21,6 +22,8 @@ pub(crate) enum Notice {
     Refusal { boot: u64, conflict: Conflict },
     /// The periodic report of the leader at `ballot`.
     Health { ballot: u64, health: EnsembleHealth },
+    /// The sender's periodic report of its problems with other members.
+    Network { problems: Vec<NetworkProblem> },
 }
 
 /// Who a server is now, and how far it has come.

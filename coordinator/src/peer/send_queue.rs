@@ -20,6 +20,23 @@ use crate::paxos::traffic::Traffic;
 
 /// The most queued bytes. Further frames are dropped.
 const WAITING_MAX: usize = 32 << 20;
+/// After a connection has timed out, nothing overtakes its successors for this long. It outlasts their own
+/// timeout.
+const DISTRUST: Duration = Duration::from_secs(10);
+
+/// Why the last attempt to connect failed.
+#[derive(Clone, Debug)]
+pub(super) struct DialFailure {
+    pub address: String,
+    pub cause: String,
+}
+
+/// How the channel has fared, across its connections.
+#[derive(Debug, Default)]
+struct History {
+    dial_failure: Option<DialFailure>,
+    timed_out_at: Option<Instant>,
+}
 
 /// The queue for one peer. It drops all frames while there is no connection.
 #[derive(Debug)]
@@ -27,6 +44,7 @@ pub(super) struct SendQueue {
     /// The zero of the clock for [`Traffic`].
     created: Instant,
     state: Mutex<LinkBuffer>,
+    history: Mutex<History>,
     /// Wakes the link's task.
     rest: Notify,
 }
@@ -60,11 +78,18 @@ impl LinkBuffer {
 
 impl SendQueue {
     pub fn new() -> Self {
-        Self { created: Instant::now(), state: Mutex::default(), rest: Notify::new() }
+        Self {
+            created: Instant::now(),
+            state: Mutex::default(),
+            history: Mutex::default(),
+            rest: Notify::new(),
+        }
     }
 
     /// Sets the socket for later frames, and queues the one that must precede them all.
     pub fn on_connected(&self, stream: Arc<Stream>, first: &Envelope) {
+        self.history.lock().dial_failure = None;
+
         let mut state = self.state.lock();
         *state = LinkBuffer {
             stream: Some(stream),
@@ -82,6 +107,26 @@ impl SendQueue {
         *self.state.lock() = LinkBuffer { lost_commands_at: Some(Instant::now()), ..LinkBuffer::default() };
     }
 
+    pub fn on_dial_failed(&self, failure: Option<DialFailure>) {
+        self.history.lock().dial_failure = failure;
+    }
+
+    /// Why there is no connection, once an attempt has failed.
+    pub fn dial_failure(&self) -> Option<DialFailure> {
+        self.history.lock().dial_failure.clone()
+    }
+
+    /// The connection has ended because it delivered nothing.
+    pub fn on_timed_out(&self) {
+        self.history.lock().timed_out_at = Some(Instant::now());
+    }
+
+    /// Whether a backlog here is known to move. If only large packets vanish, heartbeats that overtake it
+    /// would keep a leader in office whose proposals never arrive.
+    fn delivers(&self) -> bool {
+        self.history.lock().timed_out_at.is_none_or(|at| at.elapsed() >= DISTRUST)
+    }
+
     /// Queues a frame for the next [`SendQueue::flush`], or drops it. Returns its
     /// [overtaking copy](Traffic::overtaking_copy), if it needs one.
     pub fn send(&self, envelope: &Envelope) -> Option<Envelope> {
@@ -94,7 +139,7 @@ impl SendQueue {
         } else if matches!(envelope.message, Message::Forward { .. }) {
             state.lost_commands_at = Some(Instant::now());
         }
-        copy
+        if copy.is_some() && self.delivers() { copy } else { None }
     }
 
     /// See [`Traffic::on_responses_lost`].

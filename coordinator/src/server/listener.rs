@@ -26,6 +26,7 @@ const DRAIN_DEADLINE: Duration = Duration::from_millis(500);
 /// Listens on `address`, which `option` names in an error.
 pub(crate) fn bind(option: &'static str, address: SocketAddr) -> Result<TcpListener, CoordinatorError> {
     let listen = || -> io::Result<TcpListener> {
+        loggos_platform::socket::check_not_listening(address)?;
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         // A restart must not wait for the old connections' TIME_WAIT. Two servers still can't share a port.
         socket.set_reuseaddr(true)?;

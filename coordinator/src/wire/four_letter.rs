@@ -125,6 +125,11 @@ pub(crate) struct Report {
     pub members: Vec<MemberHealth>,
     /// The members that have a zone, each with its name.
     pub zones: Vec<(u16, String)>,
+    /// The entries of `--servers` that belong to another ensemble, and the others that have not joined.
+    pub in_other_ensembles: Vec<String>,
+    pub not_joined: Vec<String>,
+    /// The members that report closed ports or slow lookups, each with its list as JSON.
+    pub network_problems: Vec<(u16, String)>,
     /// Only on a leader.
     pub following: Option<Following>,
 }
@@ -438,7 +443,17 @@ fn monitor(report: &Report) -> String {
         ]
     });
     let zones = report.zones.iter().map(|(server, zone)| format!("zk_loggos_server_{server}_zone\t{zone}"));
-    lines(pairs.into_iter().map(|(key, value)| format!("zk_{key}\t{value}")).chain(members).chain(zones))
+    let listed = [("in_other_ensembles", &report.in_other_ensembles), ("not_joined", &report.not_joined)]
+        .into_iter()
+        .filter(|(_, names)| !names.is_empty())
+        .map(|(key, names)| format!("zk_loggos_listed_{key}\t{}", names.join(",")));
+
+    let standard = pairs.into_iter().map(|(key, value)| format!("zk_{key}\t{value}"));
+    let problems = report
+        .network_problems
+        .iter()
+        .map(|(server, json)| format!("zk_loggos_server_{server}_network\t{json}"));
+    lines(standard.chain(members).chain(zones).chain(listed).chain(problems))
 }
 
 fn environment() -> String {

@@ -133,39 +133,39 @@ impl Unfit {
             Lack::Listener(name) => format!("Start broker {broker} with a listener named {name}."),
             Lack::Retention => "Settle the default with the command that `loggos doctor` prints.".to_owned(),
             Lack::Tier => format!("Start broker {broker} with the cluster's --tier."),
-            Lack::Disk => format!("Repair its disk and restart it, or run `loggos broker retire {broker}`."),
+            Lack::Disk => format!("Repair or replace the disk of broker {broker}, and restart it."),
             Lack::Progress => {
                 format!("See in its log why broker {broker} can't fetch from the others, and restart it.")
             }
+        }
+    }
+
+    /// What is wrong, with `broker` as the broker's name.
+    pub fn sentence(&self, broker: &str) -> String {
+        let lack = match &self.lack {
+            Lack::Listener(name) => {
+                format!("Broker {broker} lacks the listener {name}, and gets no topic that is served on it")
+            }
+            Lack::Tier => {
+                format!("Broker {broker} lacks the tier, so no tiered topic moves to it or from it")
+            }
+            Lack::Retention => format!("Broker {broker} gets no topic whose retention it would shorten"),
+            Lack::Disk => format!("Broker {broker} reports no working disk, and gets no replica"),
+            Lack::Progress => {
+                format!("A copy to broker {broker} has timed out, so it gets replicas only as a last resort")
+            }
+        };
+
+        match &self.example {
+            Some(topic) => format!("{lack}, such as {topic}."),
+            None => format!("{lack}."),
         }
     }
 }
 
 impl fmt::Display for Unfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let broker = self.broker;
-        match &self.lack {
-            Lack::Listener(name) => {
-                write!(
-                    f,
-                    "Broker {broker} lacks the listener {name}, and gets no topic that is served on it"
-                )?;
-            }
-            Lack::Tier => {
-                write!(f, "Broker {broker} lacks the tier, so no tiered topic moves to it or from it")?
-            }
-            Lack::Retention => write!(f, "Broker {broker} gets no topic whose retention it would shorten")?,
-            Lack::Disk => write!(f, "Broker {broker} reports no working disk, and gets no replica")?,
-            Lack::Progress => write!(
-                f,
-                "A copy to broker {broker} has timed out, so it gets replicas only as a last resort"
-            )?,
-        }
-
-        match &self.example {
-            Some(topic) => write!(f, ", such as {topic}."),
-            None => f.write_str("."),
-        }
+        f.write_str(&self.sentence(&self.broker.to_string()))
     }
 }
 
@@ -215,7 +215,13 @@ pub enum Wait {
     /// The set of brokers has changed less than `loggos.balance.delay.ms` ago.
     Delay { left_ms: u64 },
     /// The broker has been absent, or its replicas stalled, for less than `loggos.balance.broker.timeout.ms`.
-    Timeout { broker: BrokerId, left_ms: u64 },
+    Timeout {
+        broker: BrokerId,
+        left_ms: u64,
+        /// Whether some of its replicas could not be rebuilt after that time either.
+        #[serde(default)]
+        is_irreplaceable: bool,
+    },
 }
 
 impl fmt::Display for Wait {
@@ -237,7 +243,12 @@ impl fmt::Display for Wait {
                  --execute` begins now.",
                 left_ms.div_ceil(1000)
             ),
-            Self::Timeout { broker, left_ms } => write!(
+            Self::Timeout { broker, is_irreplaceable: true, .. } => write!(
+                f,
+                "Broker {broker} is absent or doesn't catch up, and the other brokers can't take over all of its \
+                 replicas. Start it again, or replace it."
+            ),
+            Self::Timeout { broker, left_ms, .. } => write!(
                 f,
                 "Broker {broker} is absent or doesn't catch up, and its replicas are rebuilt elsewhere in {} s. \
                  `loggos broker retire {broker}` begins now.",

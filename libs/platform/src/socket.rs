@@ -31,6 +31,10 @@ in_both_halves! { socket:
     /// A size of buffer that holds the next datagram whole.
     pub fn next_datagram_bytes(socket: BorrowedFd<'_>) -> io::Result<usize>;
 
+    /// Fails with `AddrInUse` if a listener has `address` through a wildcard, or the reverse. Call it before
+    /// binding a TCP listener with `SO_REUSEADDR`, which on macOS would take that listener's clients.
+    pub fn check_not_listening(address: std::net::SocketAddr) -> io::Result<()>;
+
     /// The address of a Unix socket in Linux's abstract namespace.
     pub fn abstract_address(name: &str) -> io::Result<SocketAddr>;
 }
@@ -109,6 +113,19 @@ mod tests {
         drop(client);
         portable::socket::wait_for_hang_up(&server).await.unwrap();
         wait_for_hang_up(&server).await.unwrap();
+    }
+
+    #[test]
+    fn a_listener_is_found_by_its_address_and_through_a_wildcard() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+
+        for host in ["127.0.0.1", "0.0.0.0", "[::]"] {
+            let check =
+                |port| portable::socket::check_not_listening(format!("{host}:{port}").parse().unwrap());
+            assert_eq!(check(port).unwrap_err().kind(), io::ErrorKind::AddrInUse, "{host}");
+            check(0).unwrap();
+        }
     }
 
     #[test]

@@ -4,9 +4,12 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_dial::Addresses;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
-use ureq::unversioned::resolver::DefaultResolver;
+use ureq::config::Config;
+use ureq::http::Uri;
+use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{
     Buffers, ConnectProxyConnector, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout,
     TcpConnector, Transport, TransportAdapter,
@@ -34,13 +37,44 @@ pub fn agent(roots: &[CertificateDer<'static>], timeout: Duration) -> ureq::Agen
         .timeout_global(Some(timeout))
         .http_status_as_error(false)
         .max_redirects(0);
-    ureq::Agent::with_parts(config.build(), connector, DefaultResolver::default())
+    ureq::Agent::with_parts(config.build(), connector, SharedLookups)
 }
 
 /// Whether a request failed because the server's certificate was rejected.
 pub(crate) fn is_untrusted(error: &ureq::Error) -> bool {
     let ureq::Error::Io(error) = error else { return false };
     matches!(crate::stream::tls_error(error), Some(rustls::Error::InvalidCertificate(_)))
+}
+
+/// Takes addresses from the lookups of this process. ureq tries them one after another.
+#[derive(Debug)]
+struct SharedLookups;
+
+impl Resolver for SharedLookups {
+    fn resolve(
+        &self,
+        uri: &Uri,
+        _: &Config,
+        timeout: NextTimeout,
+    ) -> Result<ResolvedSocketAddrs, ureq::Error> {
+        // Only TLS checks who responds at a remembered address.
+        let (default_port, accepted) = match uri.scheme_str() {
+            Some("https") => (443, Addresses::Remembered),
+            Some("http") => (80, Addresses::Current),
+            _ => return Err(ureq::Error::BadUri("it must begin with http:// or https://".to_owned())),
+        };
+        let host = uri.host().ok_or(ureq::Error::HostNotFound)?.trim_matches(['[', ']']);
+        let port = uri.port_u16().unwrap_or(default_port);
+        let found = loggos_dial::lookup_blocking(host, port, accepted, *timeout.after)
+            .map_err(std::io::Error::other)?;
+
+        // The list has room for 16 addresses, which is the most that a lookup returns.
+        let mut addresses = self.empty();
+        for address in found {
+            addresses.push(address);
+        }
+        Ok(addresses)
+    }
 }
 
 /// ureq's own TLS takes no certificate verifier.

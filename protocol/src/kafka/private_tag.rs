@@ -13,6 +13,8 @@ pub enum PrivateTag {
     ExtraFacts = 9650,
     /// DescribeCluster: the state of tiered storage. CreateTopics: the report of a fork.
     Tiering = 9660,
+    /// Metadata: the broker is cut off from its cluster, so the response may be stale.
+    CutOff = 10_013,
     /// DescribeLogDirs: how far a replica is compacted.
     CompactionStatus = 10_020,
     /// DescribeLogDirs: the health of the disk.
@@ -35,8 +37,18 @@ pub enum PrivateTag {
     Schemas = 10_065,
     /// ListPartitionReassignments: the balancer's status. AlterPartitionReassignments: a request to it.
     Balance = 10_072,
+    /// Metadata: empty in a request. The response then has the id of the broker that responds, as an int32.
+    Responder = 10_082,
+    /// ApiVersions: the padding with which brokers probe their links.
+    Padding = 10_083,
     /// DescribeLogDirs: the records that a broker has set aside. AlterReplicaLogDirs: drops them.
     Strays = 10_086,
+    /// DescribeQuorum: the servers in `--servers` that belong to another ensemble, separated by commas.
+    InOtherEnsembles = 10_091,
+    /// DescribeQuorum: the servers in `--servers` that have not joined, separated by commas.
+    NotJoined = 10_092,
     /// DescribeQuorum: a coordination server's zone, in UTF-8.
     Zone = 10_096,
+    /// DescribeQuorum: a coordination server's peer address and broker.
+    Server = 10_111,
 }

@@ -9,6 +9,7 @@
 //! /brokers/lives/<id>                                         its version counts a broker's registrations (ours)
 //! /brokers/topic_defaults                                     the defaults on which all brokers last agreed (ours)
 //! /brokers/servers/<id>                                       the name of the server that it runs in (ours)
+//! /brokers/declared_topics/<id>                   ephemeral   the topics that its --apply has yet to create (ours)
 //! /controller, /controller_epoch                  ephemeral, persistent
 //! /cluster/id
 //! /config/{topics,brokers,groups}/<name>, /config/changes/config_change_<n>
@@ -38,6 +39,8 @@ pub const TOPICS: &str = "/brokers/topics";
 pub const BROKER_LIVES: &str = "/brokers/lives";
 /// For each broker of a combined server, that server's name. Kafka has no such node.
 pub const BROKER_SERVERS: &str = "/brokers/servers";
+/// For each broker, the topics that its server has yet to create from a file. Kafka has no such node.
+pub const DECLARED_TOPICS: &str = "/brokers/declared_topics";
 /// The node whose version generates broker ids.
 pub const SEQID: &str = "/brokers/seqid";
 /// The node that names the controller.
@@ -102,6 +105,11 @@ pub fn broker(id: BrokerId) -> String {
 /// How often a broker has registered.
 pub fn lives(id: BrokerId) -> String {
     format!("{BROKER_LIVES}/{id}")
+}
+
+/// The topics that a broker's server has yet to create from its file, one on each line.
+pub fn declared_topics(id: BrokerId) -> String {
+    format!("{DECLARED_TOPICS}/{id}")
 }
 
 /// A broker's last clean stop.

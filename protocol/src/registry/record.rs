@@ -207,20 +207,27 @@ pub struct LifeRecord {
     features: Vec<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     topic_defaults: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    host: String,
 }
 
 impl LifeRecord {
     /// The record of the incarnation with that name.
     pub const fn new(life: String) -> Self {
-        Self { version: 1, life, features: Vec::new(), topic_defaults: BTreeMap::new() }
+        Self { version: 1, life, features: Vec::new(), topic_defaults: BTreeMap::new(), host: String::new() }
     }
 
-    /// Copies the features and the topic defaults of a registration, so that they are known while the broker
-    /// is down.
+    /// Copies the features, the topic defaults and the host of a registration, so that they are known while
+    /// the broker is down.
     #[must_use]
     pub fn with_features_of(self, broker: &BrokerRecord) -> Self {
         let features = broker.features().map(str::to_owned).collect();
-        Self { features, topic_defaults: broker.topic_defaults.clone(), ..self }
+        Self { features, topic_defaults: broker.topic_defaults.clone(), host: broker.host.clone(), ..self }
+    }
+
+    /// The host that it advertised; empty if its version didn't record that.
+    pub fn host(&self) -> &str {
+        &self.host
     }
 
     /// The topic defaults that it was started with, by topic config; none if its version didn't record them.

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use loggos_inspect::model::finding::Fix;
 use loggos_inspect::model::humanize;
-use loggos_inspect::{Finding, Severity};
+use loggos_inspect::{Finding, Kind, Severity};
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_search::encoding::{self, Encoded};
 use loggos_search::escapes;
@@ -96,8 +96,8 @@ pub fn badge(severity: Severity, text: &str) -> Markup {
 
 /// A finding's reason as a label. Only a critical `disk_full` means that the disk is full already.
 pub fn reason_badge(finding: &Finding) -> Markup {
-    let is_filling = finding.reason == "disk_full" && finding.severity != Severity::Critical;
-    badge(finding.severity, if is_filling { "disk filling" } else { finding.reason })
+    let is_filling = finding.kind == Kind::DiskFull && finding.severity != Severity::Critical;
+    badge(finding.severity, if is_filling { "disk filling" } else { finding.kind.name() })
 }
 
 const fn class(severity: Severity) -> &'static str {

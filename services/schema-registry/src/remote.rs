@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
 use axum::http::Uri;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -13,9 +12,6 @@ use loggos_trust::password::Password;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use tokio::net::TcpStream;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a schema registry is. It prints without its login.
 #[derive(Clone, Debug)]
@@ -91,19 +87,19 @@ impl Remote {
     }
 
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, RemoteError> {
-        let reason = match tokio::time::timeout(TIMEOUT, self.exchange(path)).await {
-            Ok(Ok(response)) => return parse_response(response),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "no response within 30 s".to_owned(),
-        };
-        Err(RemoteError::Unreachable { url: self.url.to_string(), reason })
+        match self.exchange(path).await {
+            Ok(response) => parse_response(response),
+            Err(error) => {
+                Err(RemoteError::Unreachable { url: self.url.to_string(), reason: error.to_string() })
+            }
+        }
     }
 
     #[boxed]
     async fn exchange(&self, path: &str) -> Result<Response, client::Error> {
         let Url { is_tls, host, address, login, .. } = &self.url;
         let connect = |security: Security| async move {
-            let socket = TcpStream::connect(address.as_str()).await.map_err(client::Error::Connect)?;
+            let socket = client::connect(address).await?;
             security.settings().wrap(socket, address).await.map_err(client::Error::Handshake)
         };
         let system = || {

@@ -1,13 +1,15 @@
 //! The 2011 paper's rule, seen through a real client: a record is exposed only after it was flushed, and when
-//! to flush is a count or a time.
+//! to flush is a count or a time, unless somebody waits for the flush.
 
-use std::time::Duration;
-
-use loggos_harness::{DEADLINE, Server, eventually, loggos_ok};
+use loggos_harness::brokers::Brokers;
+use loggos_harness::cluster::{Cluster, segments};
+use loggos_harness::{DEADLINE, Server, eventually};
 use rdkafka::consumer::Consumer;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 
 use crate::support::librdkafka;
+
+const LAST_HIDDEN: &str = "the 999th record";
 
 fn end_of(bootstrap: &str, topic: &str) -> i64 {
     let consumer = librdkafka::consumer(bootstrap, "x", "");
@@ -31,53 +33,68 @@ fn send(producer: &ThreadedProducer<DefaultProducerContext>, topic: &str, count:
 fn no_consumer_sees_record_999_until_the_1000th_arrives() {
     let server = Server::start(&[]);
     let bootstrap = server.bootstrap();
-    for acks in ["0", "all"] {
-        let topic = format!("counted-{acks}");
-        loggos_ok(&[
-            "topic",
-            "create",
-            &topic,
-            "--config",
-            "flush.messages=1000",
-            "--config",
-            "flush.ms=3600000",
-            "--bootstrap",
-            &bootstrap,
-        ]);
-        let producer = producer(&bootstrap, acks);
-        send(&producer, &topic, 999);
-        if acks == "0" {
-            producer.flush(DEADLINE).expect("sent");
-        } else {
-            let waiting = producer.flush(Duration::from_secs(2));
-            assert!(waiting.is_err(), "acks=all waits for the flush");
-        }
-        // The end offset that clients are shown is the high watermark: had a flush exposed anything, it would
-        // show.
-        assert_eq!(end_of(&bootstrap, &topic), 0, "nothing is exposed before the flush");
-        send(&producer, &topic, 1);
-        producer.flush(DEADLINE).expect("the thousandth record flushes them all");
-        eventually("all are exposed", || end_of(&bootstrap, &topic) == 1_000);
-    }
+    Brokers::new(&bootstrap).create("counted", 1, 1, &[("flush.messages", "1000"), ("flush.ms", "3600000")]);
+
+    let producer = producer(&bootstrap, "0");
+    send(&producer, "counted", 999);
+    producer.flush(DEADLINE).expect("sent");
+    // The end offset that clients are shown is the high watermark: had a flush exposed anything, it would
+    // show.
+    assert_eq!(end_of(&bootstrap, "counted"), 0, "nothing is exposed before the flush");
+
+    send(&producer, "counted", 1);
+    producer.flush(DEADLINE).expect("sent");
+    eventually("the thousandth record flushes them all", || end_of(&bootstrap, "counted") == 1_000);
 }
 
 #[test]
 fn with_flush_ms_a_record_appears_after_that_time() {
     let server = Server::start(&[]);
     let bootstrap = server.bootstrap();
-    loggos_ok(&[
-        "topic",
-        "create",
-        "timed",
-        "--config",
-        "flush.messages=1000000",
-        "--config",
-        "flush.ms=500",
-        "--bootstrap",
-        &bootstrap,
-    ]);
-    let producer = producer(&bootstrap, "all");
+    Brokers::new(&bootstrap).create("timed", 1, 1, &[("flush.messages", "1000000"), ("flush.ms", "500")]);
+
+    let producer = producer(&bootstrap, "0");
     send(&producer, "timed", 10);
-    producer.flush(DEADLINE).expect("flushed by time");
-    assert_eq!(end_of(&bootstrap, "timed"), 10);
+    producer.flush(DEADLINE).expect("sent");
+    eventually("the records are flushed by time", || end_of(&bootstrap, "timed") == 10);
+}
+
+#[test]
+fn three_replicas_flush_at_once_for_whoever_waits() {
+    let cluster = Cluster::combined(&[]);
+    let bootstrap = cluster.bootstrap();
+    let hourly = [("flush.messages", "1000"), ("flush.ms", "3600000")];
+    Brokers::new(&bootstrap).create("hourly", 1, 3, &hourly);
+    eventually("all replicas are in sync", || cluster.in_sync("hourly") == Some(3));
+
+    for (acks, end) in [("all", 1), ("1", 2)] {
+        let producer = producer(&bootstrap, acks);
+        send(&producer, "hourly", 1);
+        producer.flush(DEADLINE).expect("acknowledged long before the hour");
+        eventually("the followers have flushed too", || end_of(&bootstrap, "hourly") == end);
+    }
+
+    let transactional: ThreadedProducer<DefaultProducerContext> =
+        librdkafka::client(&bootstrap, "transactional.id=hourly");
+    transactional.init_transactions(DEADLINE).expect("a producer id");
+    transactional.begin_transaction().expect("begun");
+    send(&transactional, "hourly", 1);
+    transactional.commit_transaction(DEADLINE).expect("committed");
+    eventually("the record and its marker are exposed", || end_of(&bootstrap, "hourly") == 4);
+
+    let unacknowledged = producer(&bootstrap, "0");
+    send(&unacknowledged, "hourly", 998);
+    let last = BaseRecord::<(), _>::to("hourly").partition(0).payload(LAST_HIDDEN);
+    unacknowledged.send(last).expect("capacity in the queue");
+    let has_last = |server: &Server| {
+        let mut segments = segments(server, "hourly").into_iter();
+        segments.any(|(_, bytes)| String::from_utf8_lossy(&bytes).contains(LAST_HIDDEN))
+    };
+    eventually("all replicas have the records", || {
+        cluster.first.iter().chain(&cluster.brokers).all(has_last)
+    });
+    assert_eq!(end_of(&bootstrap, "hourly"), 4, "the followers' flushes expose nothing before the leader's");
+
+    send(&unacknowledged, "hourly", 1);
+    eventually("the count flushes them all", || end_of(&bootstrap, "hourly") == 1_004);
 }

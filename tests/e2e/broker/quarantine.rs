@@ -10,7 +10,7 @@ use loggos_protocol::kafka::messages::{HeartbeatRequest, JoinGroupRequest, Leave
 use super::panics::failure_of;
 use crate::groups::error_codes::{code, commit_of, committed, group, join, member};
 use crate::queues::fixture::{Queue, attempt};
-use crate::support::doctor::failed_checks;
+use crate::support::doctor::{Doctor, Kind, failed_checks};
 use crate::support::scratch::Scratch;
 use crate::transactions::raw::{COMMIT, OK, RawProducer, TOPIC};
 
@@ -97,7 +97,9 @@ fn a_group_is_reloaded_then_quarantined_and_can_be_deleted() {
     fixture.assert_quarantined("group billing");
     member(&mut client, "another");
 
+    let quarantined = Doctor::of(&fixture.server).finds(Kind::Quarantine);
     fixture.run(&["group", "delete", "billing"]);
+    quarantined.goes();
     member(&mut client, "billing");
     fixture.stop();
 }

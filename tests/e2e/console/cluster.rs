@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{Api, QUICK, column, standalone, start};
 use super::traffic::fill;
+use crate::support::doctor::Kind;
 
 const PAGES: [&str; 11] = [
     "now",
@@ -62,9 +63,9 @@ fn every_page_says_what_is_missing_when_one_of_three_servers_is_lost() {
     servers[2].kill();
     visit_all(&api, "just killed");
     let cause = format!("broker {victim} held its only replica and is down");
-    api.finding("now", "no_leader", &cause);
-    api.finding("now", "under_replicated", "safe-0, safe-1, safe-2");
-    api.finding("groups/readers", "no_leader", &cause);
+    api.finding("now", Kind::NoLeader, &cause);
+    api.finding("now", Kind::UnderReplicated, "safe-0, safe-1, safe-2");
+    api.finding("groups/readers", Kind::NoLeader, &cause);
     visit_all(&api, "deregistered");
     api.wait("topics/lone", |topic| {
         column(&topic["partitions"], "next").to_string().matches("null").count() == 1
@@ -124,7 +125,10 @@ fn replicas_and_leaders_are_moved_and_an_unclean_election_is_confirmed() {
     wait_for("isr", json!([2]));
     second.stop();
     third.restart();
-    assert_eq!(api.finding("now", "no_leader", "only in-sync replica")["fixes"][0]["fix"], "elect_unclean");
+    assert_eq!(
+        api.finding("now", Kind::NoLeader, "only in-sync replica")["fixes"][0]["fix"],
+        "elect_unclean"
+    );
     api.expect_status(409, "topics/t/elect-unclean", json!({}));
     api.post("topics/t/elect-unclean", json!({ "confirm": "t" }));
     wait_for("leader", json!(3));
@@ -164,7 +168,7 @@ fn the_standalone_console_has_the_brokers_facts() {
     let (_console, api) = standalone(server.bootstrap());
     api.topic("t", 1, 3);
     api.commit("g", "t", 1);
-    api.finding("now", "no_members", "2 records waiting");
+    api.finding("now", Kind::NoMembers, "2 records waiting");
     api.wait("groups/g", |group| group["history"]["lag"] != json!([]));
 
     // A standby's group gets a stall time of its own.

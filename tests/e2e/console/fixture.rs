@@ -8,6 +8,8 @@ use loggos_harness::{DEADLINE, Process, STEADY, Server, binary};
 use loggos_trust::keystore::TrustStore;
 use serde_json::{Value, json};
 
+use crate::support::doctor::Kind;
+
 /// Groups count as stuck after two seconds.
 pub const QUICK: [&str; 2] =
     ["--set", "loggos.group.stall.ms=2000;loggos.facts.interval.ms=1000;group.initial.rebalance.delay.ms=0"];
@@ -124,10 +126,11 @@ impl Api {
         parse(&self.wait_text(&format!("/api/{path}"), |body| condition(&parse(body))))
     }
 
-    /// Waits for a finding with this reason and these words.
+    /// Waits for a finding of this kind, with these words.
     #[track_caller]
-    pub fn finding(&self, path: &str, reason: &str, words: &str) -> Value {
-        let is_it = |one: &&Value| one["reason"] == reason && one["sentence"].to_string().contains(words);
+    pub fn finding(&self, path: &str, kind: Kind, words: &str) -> Value {
+        let is_it =
+            |one: &&Value| one["reason"] == kind.name() && one["sentence"].to_string().contains(words);
         let find = |model: &Value| model["findings"].as_array()?.iter().find(is_it).cloned();
         find(&self.wait(path, |model| find(model).is_some())).expect("it was found")
     }

@@ -15,6 +15,7 @@ use serde_json::json;
 use super::fixture::{Api, standalone, start};
 use super::traffic::Behaviour::{BlocksAt, Healthy};
 use super::{records, schemas, sending, settings, stuck_groups};
+use crate::support::doctor::Kind;
 
 fn java() -> Command {
     let mut java = Java::of("kafka-tools").lean().command();
@@ -39,7 +40,7 @@ fn interop_console_in_chromium() {
     api.topic(&"x".repeat(249), 1, 1);
     ["audit", "..", "a/b#c?<i>@%"].iter().for_each(|group| api.commit(group, "orders", 10));
     let _member = api.member("billing", BlocksAt(10), &[]);
-    api.finding("now", "not_committing", "Record 10");
+    api.finding("now", Kind::NotCommitting, "Record 10");
     let mut node = Command::new("node");
     node.arg(root().join("tests/interop/browser/console.js")).arg(&api.url);
     assert!(node.env("NODE_PATH", peer_path("browser/node_modules")).status().unwrap().success());
@@ -55,9 +56,9 @@ fn interop_console_explains_java_consumers_on_default_settings() {
     let mut consumers = Process::start(java().arg(program).arg(&api.bootstrap));
     api.wait("groups/sleeps", |group| group["lag"] == 20);
     let began = Instant::now();
-    api.finding("groups/sleeps", "not_fetching", "its poll loop is blocked");
-    api.finding("groups/throws", "not_committing", "Record 10 is the suspect");
-    api.finding("groups/dawdles", "members_leaving", "consumer poll timeout has expired");
+    api.finding("groups/sleeps", Kind::NotFetching, "its poll loop is blocked");
+    api.finding("groups/throws", Kind::NotCommitting, "Record 10 is the suspect");
+    api.finding("groups/dawdles", Kind::MembersLeaving, "consumer poll timeout has expired");
     eprintln!("all findings were there after {:?}", began.elapsed());
 
     let tool = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand";
@@ -73,7 +74,7 @@ fn interop_console_explains_java_consumers_on_default_settings() {
 
     consumers.kill();
     let _successor = api.member("sleeps", Healthy, &[]);
-    let finding = api.finding("groups/sleeps", "rebalance_blocked", "to rejoin");
+    let finding = api.finding("groups/sleeps", Kind::RebalanceBlocked, "to rejoin");
     api.post("groups/sleeps/remove-member", json!({ "member": finding["fixes"][0]["member"] }));
     api.wait("groups/sleeps", |group| group["lag"] == 0);
 }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::fixture::{Api, column, start};
 use super::traffic::Behaviour::{BlocksAt, Healthy, NeverCommits, Slow};
 use super::traffic::fill;
+use crate::support::doctor::Kind;
 
 #[track_caller]
 fn catches_up(api: &Api, group: &str) {
@@ -20,13 +21,13 @@ fn catches_up(api: &Api, group: &str) {
 pub fn skip_a_poison_record(api: &Api, while_stuck: impl FnOnce()) {
     api.topic("billing", 1, 30);
     let member = api.member("billing", BlocksAt(10), &[]);
-    api.finding("groups/billing", "not_committing", "Record 10 is the suspect");
+    api.finding("groups/billing", Kind::NotCommitting, "Record 10 is the suspect");
     api.wait_text("/ui/groups/billing", |page| page.contains("value-10"));
     while_stuck();
     let skip = json!({ "topic": "billing", "partition": 0, "offset": 10 });
     api.expect_status(409, "groups/billing/skip", skip.clone());
     drop(member);
-    api.finding("groups/billing", "no_members", "20 records waiting");
+    api.finding("groups/billing", Kind::NoMembers, "20 records waiting");
     api.post(
         "topics/billing/resend",
         json!({ "partition": 0, "offset": 10, "limit": 1, "to": "billing.dead" }),
@@ -43,7 +44,7 @@ pub fn skip_a_poison_record(api: &Api, while_stuck: impl FnOnce()) {
 fn a_poison_record_is_named_everywhere_and_skipped() {
     let (_server, api) = start(&[]);
     skip_a_poison_record(&api, || {
-        api.finding("now", "not_committing", "billing@127.0.0.1 has fetched billing-0 up to offset 30");
+        api.finding("now", Kind::NotCommitting, "billing@127.0.0.1 has fetched billing-0 up to offset 30");
         api.wait_text("/metrics", |text| {
             text.contains(r#"loggos_group_stuck{group="billing",reason="not_committing"} 1"#)
         });
@@ -66,9 +67,9 @@ fn a_member_that_blocks_a_rebalance_is_removed() {
     api.topic("sleepy", 1, 10);
     // librdkafka stops fetching when its queue is full.
     let _blocked = api.member("sleepy", BlocksAt(3), &[("queued.min.messages", "1")]);
-    api.finding("groups/sleepy", "not_fetching", "sleepy@127.0.0.1 holds sleepy-0");
+    api.finding("groups/sleepy", Kind::NotFetching, "sleepy@127.0.0.1 holds sleepy-0");
     let _second = api.member("sleepy", Healthy, &[("client.id", "second")]);
-    let finding = api.finding("groups/sleepy", "rebalance_blocked", "for sleepy@127.0.0.1 to rejoin");
+    let finding = api.finding("groups/sleepy", Kind::RebalanceBlocked, "for sleepy@127.0.0.1 to rejoin");
     api.post("groups/sleepy/remove-member", json!({ "member": finding["fixes"][0]["member"] }));
     catches_up(&api, "sleepy");
     assert_eq!(api.get("groups/sleepy")["departures"][0]["reason"], "removed in the console");
@@ -79,9 +80,9 @@ fn a_kip_848_member_that_keeps_its_partitions_is_removed() {
     let (_server, api) = start(&[]);
     api.topic("modern", 2, 10);
     let _blocked = api.member("modern", BlocksAt(3), &[("group.protocol", "consumer")]);
-    api.finding("groups/modern", "not_committing", "Record 3");
+    api.finding("groups/modern", Kind::NotCommitting, "Record 3");
     let _second = api.member("modern", Healthy, &[("group.protocol", "consumer"), ("client.id", "second")]);
-    let finding = api.finding("groups/modern", "rebalance_blocked", "to give up its revoked partitions");
+    let finding = api.finding("groups/modern", Kind::RebalanceBlocked, "to give up its revoked partitions");
     api.post("groups/modern/remove-member", json!({ "member": finding["fixes"][0]["member"] }));
     catches_up(&api, "modern");
 }
@@ -95,7 +96,7 @@ pub fn abort_an_open_transaction(api: &Api) {
     fill(&producer, "refunds", 3..6);
     let _member = api.member("refunds", Healthy, &[]);
     let finding =
-        api.finding("groups/refunds", "open_transaction", "at offset 3 of refunds-0; it times out in");
+        api.finding("groups/refunds", Kind::OpenTransaction, "at offset 3 of refunds-0; it times out in");
     assert_eq!(column(&api.get("topics/refunds/records?committed")["records"], "offset"), json!([2, 1, 0]));
     api.post("transactions/abort", json!({ "id": finding["fixes"][0]["transactional_id"] }));
     catches_up(api, "refunds");
@@ -115,7 +116,7 @@ fn offsets_outside_the_log_are_reset() {
     api.topic("short", 1, 20);
     api.commit("late", "short", 5);
     api.commit("ahead", "short", 500);
-    api.finding("groups/ahead", "offset_out_of_range", "beyond the partition's end, 20");
+    api.finding("groups/ahead", Kind::OffsetOutOfRange, "beyond the partition's end, 20");
     assert!(
         api.text("/metrics/kafka")
             .contains(r#"kafka_consumergroup_lag_sum{consumergroup="ahead",topic="short"} 0"#)
@@ -124,8 +125,9 @@ fn offsets_outside_the_log_are_reset() {
         api.post("groups/ahead/offsets", json!({ "to": to }));
         assert_eq!(api.get("groups/ahead")["partitions"][0]["committed"], offset, "{to}");
     }
+    catches_up(&api, "ahead");
     api.post("topics/short/configs", json!({ "name": "retention.ms", "value": 1 }));
-    let finding = api.finding("groups/late", "records_deleted", "Records 5–19 of short-0");
+    let finding = api.finding("groups/late", Kind::RecordsDeleted, "Records 5–19 of short-0");
     api.post("groups/late/offsets", json!({ "to": finding["fixes"][1]["offset"] }));
     catches_up(&api, "late");
 }
@@ -140,10 +142,10 @@ fn groups_that_are_not_stuck_get_a_remark() {
     let producer = api.producer(&[]);
     api.wait("groups/slow", |group| {
         fill(&producer, "slow", 0..20);
-        group["findings"][0]["reason"] == "falling_behind"
+        group["findings"][0]["reason"] == Kind::FallingBehind.name()
     });
-    api.finding("groups/flink", "never_commits", "up to offset 5");
-    let finding = api.finding("groups/crowd", "idle_members", "1 of 2 members");
+    api.finding("groups/flink", Kind::NeverCommits, "up to offset 5");
+    let finding = api.finding("groups/crowd", Kind::IdleMembers, "1 of 2 members");
     api.post("topics/crowd/partitions", json!({ "count": finding["fixes"][0]["count"] }));
     api.wait_text("/metrics", |text| {
         text.contains(r#"loggos_group_members{group="crowd"} 2"#) && !text.contains("group_stuck")

@@ -14,6 +14,7 @@ use loggos_trust::{ClusterSecret, ExchangeKey, Mode, Policy, Recipient, Trust};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::scratch::{Running, Scratch};
 use crate::support::secured::{Traffic, wait_until_ready};
 
@@ -256,12 +257,11 @@ fn a_server_with_the_secure_flag_says_that_its_cluster_is_open() {
         || matches!(readiness(&servers[1]), (200, body) if body.contains("loggos security required")),
     );
     assert!(!readiness(&servers[0]).1.contains("secur"));
-    eventually("the doctor says so on any server", || {
-        doctor(&servers[0]).contains("loggos security required")
-    });
+    let open = Doctor::of(&servers[0]).finds(Kind::Security);
 
     wait_until_ready(servers[0].data_dir(), 6);
-    scratch.ok(&format!("security required --yes {}", servers[0].as_server()));
+    let command = open.command("security").trim_start_matches("loggos ");
+    scratch.ok(&format!("{command} --yes {}", servers[0].as_server()));
     assert!(!readiness(&servers[1]).1.contains("secur") && !doctor(&servers[0]).contains("--secure"));
 }
 

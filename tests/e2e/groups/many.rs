@@ -1,10 +1,11 @@
 //! Many abandoned groups: they are unloaded, and evicted at the limit of offsets.
 
 use loggos_harness::wire::Client;
-use loggos_harness::{STEADY, Server, eventually, http_get, loggos, loggos_ok};
+use loggos_harness::{STEADY, Server, eventually, http_get, loggos_ok};
 use loggos_protocol::kafka::messages::*;
 
 use super::error_codes::{code, commit_of, committed, group, member};
+use crate::support::doctor::{Doctor, Kind};
 
 fn start(settings: &[&str]) -> (Server, Client) {
     let settings = settings.iter().flat_map(|setting| ["--set", setting]);
@@ -109,6 +110,9 @@ fn the_longest_empty_groups_make_room_and_those_in_use_stay() {
     assert_eq!(codes("standalone", &[0, 1]), [0, 0]);
     assert_eq!(listed(&mut client), ["__loggos_mirror", "job-2", "live", "standalone"]);
     server.logs(&["evicting", "job-1", "loggos.group.offsets.max"]);
-    let doctor = loggos(&["doctor", "--bootstrap", &server.bootstrap()]);
-    assert!(String::from_utf8_lossy(&doctor.stdout).contains("have 6 offsets; at 7"), "{doctor:?}");
+
+    let near = Doctor::of(&server).finds(Kind::GroupOffsets);
+    assert!(near.finding.contains("have 6 offsets; at 7"), "{}", near.finding);
+    loggos_ok(&["group", "delete", "job-2", "--bootstrap", &server.bootstrap()]);
+    near.goes();
 }

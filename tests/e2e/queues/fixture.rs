@@ -9,6 +9,8 @@ use loggos_harness::share::{Member, Progress, progress};
 use loggos_harness::{STEADY, Server, eventually, http_get, loggos_ok};
 use loggos_protocol::batch::Record;
 
+use crate::support::doctor::Kind;
+
 /// Options of a broker that allows locks of a second, and whose cleaner and retention start at once.
 pub const EAGER: [&str; 6] = [
     "--set",
@@ -98,6 +100,12 @@ impl Queue {
     /// Waits until `loggos group describe` prints `text`.
     pub fn wait_for_finding(&self, text: &str) {
         eventually(text, || self.cli(&format!("group describe {}", self.name)).contains(text));
+    }
+
+    /// Waits until `loggos group describe` has a finding of this kind, or has none.
+    pub fn wait_until_found(&self, kind: Kind, is_found: bool) {
+        let describe = format!("group describe {}", self.name);
+        eventually(kind.name(), || self.cli(&describe).contains(&format!("{kind}: ")) == is_found);
     }
 
     /// Produces one batch to partition 0, with the numbers as its values.

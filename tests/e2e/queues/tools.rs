@@ -1,10 +1,11 @@
 //! `loggos consume --share`, `loggos group`, the console and the metrics on share groups.
 
 use loggos_harness::share::{ACCEPT, REJECT, RELEASE, ack};
-use loggos_harness::{Server, eventually, http_get, loggos, until};
+use loggos_harness::{STEADY, Server, eventually, http_get, loggos, until};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordHeader, RecordView};
 
 use super::fixture::{Queue, attempt, values};
+use crate::support::doctor::Kind;
 
 /// Runs a command that must end with exit code 1, and returns its stderr.
 fn failure(queue: &Queue, line: &str) -> String {
@@ -137,7 +138,7 @@ fn a_letter_of_a_deleted_topic_reopens_nothing_in_its_successor() {
 #[test]
 fn describe_the_console_and_the_metrics_show_the_oldest_open_record_and_a_failing_target() {
     let settings = ["--set", "loggos.facts.interval.ms=1000"];
-    let server = Server::start(&[&loggos_harness::STEADY[..], &settings].concat());
+    let server = Server::start(&[&STEADY[..], &settings].concat());
     let queue =
         Queue::on(&server.bootstrap(), "open", 1, &[], &[("loggos.share.retry.backoff.ms", "600000")]);
     let target = queue.add_dead_letter_topic(1, true);
@@ -166,6 +167,36 @@ fn describe_the_console_and_the_metrics_show_the_oldest_open_record_and_a_failin
             |(name, value)| format!("loggos_{name}_records{{group=\"open\",topic=\"open\"}} {value}\n");
         gauges.into_iter().all(|gauge| metrics.contains(&line(gauge)))
     });
+}
+
+#[test]
+fn the_remedies_of_a_stuck_queue_end_its_findings() {
+    let configs = [("share.partition.max.record.locks", "100")];
+    let server = Server::start(&[STEADY, ["--set", "log.retention.check.interval.ms=3600000"]].concat());
+    let queue = Queue::on(&server.bootstrap(), "stuck", 1, &[], &configs);
+    let target = queue.add_dead_letter_topic(1, true);
+    queue.cli(&format!("topic delete {target}"));
+    queue.produce(0..100);
+    queue.produce(100..101);
+
+    let mut member = queue.join();
+    member.acquire(100);
+    queue.wait_until_found(Kind::WindowFull, true);
+    member.acknowledge(&[ack(0..=0, REJECT), ack(1..=99, ACCEPT)]);
+    queue.wait_until_found(Kind::WindowFull, false);
+
+    queue.wait_until_found(Kind::DeadLettersFailing, true);
+    queue.add_dead_letter_topic(1, true);
+    queue.wait_until_found(Kind::DeadLettersFailing, false);
+
+    queue.wait_until_found(Kind::DeadLetters, true);
+    queue.cli("group redrive stuck");
+    queue.wait_until_found(Kind::DeadLetters, false);
+
+    queue.cli("topic alter stuck --config retention.ms=1000");
+    queue.wait_until_found(Kind::RetentionNear, true);
+    queue.cli("topic alter stuck --config retention.ms=7d");
+    queue.wait_until_found(Kind::RetentionNear, false);
 }
 
 #[test]

@@ -4,13 +4,14 @@ use std::path::Path;
 
 use loggos_harness::cluster::{Cluster, segments};
 use loggos_harness::wire::{Client, batch, name};
-use loggos_harness::{DEADLINE, STEADY, Server, eventually, http_get, loggos, loggos_ok};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, http_get, loggos};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use rdkafka::Offset;
 use rdkafka::message::Message;
 
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::librdkafka;
 use crate::support::produce_load::{Plan, ProduceLoad};
 use crate::support::scratch::{Scratch, records};
@@ -225,9 +226,11 @@ fn a_lone_server_serves_what_is_intact_and_names_the_rest() {
     }
 
     assert!(Client::connect(&server).produce("lone", batch().to_bytes()).is_none());
-    let accept = "unclean.leader.election.enable=true";
-    loggos_ok(&["topic", "alter", "lone", "--config", accept, "--bootstrap", &server.bootstrap()]);
+    let corrupt = Doctor::of(&server).finds(Kind::Corruption);
+    corrupt.run("--config");
     server.logs(&["repaired a corrupt log"]);
+    corrupt.goes();
+    corrupt.run("--delete-config");
     let offsets: Vec<_> =
         records(&server.bootstrap(), "lone", 12).iter().map(|record| record["offset"].as_i64()).collect();
     assert_eq!(offsets, [0, 2, 3, 4, 5, 6, 7, 8, 9, 15, 16, 18].map(Some));

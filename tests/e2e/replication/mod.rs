@@ -1,5 +1,6 @@
 //! Several brokers: replicas in sync, leader changes, reassignment, repair.
 
+mod bad_links;
 #[cfg(feature = "librdkafka-tests")]
 mod balancer;
 #[cfg(feature = "librdkafka-tests")]
@@ -10,6 +11,7 @@ mod broker_identity;
 mod combined_servers;
 #[cfg(feature = "librdkafka-tests")]
 mod corruption;
+mod cut_off;
 mod elections;
 mod eligible_replicas;
 #[cfg(feature = "librdkafka-tests")]

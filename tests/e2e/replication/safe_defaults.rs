@@ -10,6 +10,7 @@ use loggos_protocol::kafka::messages::alter_configs_request::AlterConfigsResourc
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::metadata_check::{in_sync_at, metadata};
 
 const MIN_TWO: &str = "min.insync.replicas=2";
@@ -105,7 +106,8 @@ fn a_topic_created_while_a_server_is_down_gets_its_third_replica() {
     wait_for_brokers(&servers[0], 2);
     tool(&servers[0], "topic create t --if-not-exists --partitions 3");
     assert_eq!(shape(&servers[0], "t"), (2, vec![MIN_TWO, GROWS]));
-    assert!(doctor_says(&servers[0], "missing_replicas").contains(": t"));
+    let lacking = Doctor::of(&servers[0]).finds(Kind::MissingReplicas);
+    assert!(lacking.finding.ends_with(": t"), "{}", lacking.finding);
     eventually("the topic takes records", || {
         servers[..2]
             .iter()
@@ -114,6 +116,7 @@ fn a_topic_created_while_a_server_is_down_gets_its_third_replica() {
     servers[2].restart();
     eventually("it has grown", || shape(&servers[0], "t") == (3, vec![MIN_TWO]));
     eventually("all are in sync", || in_sync_at(&servers[0], "t") == Some(3));
+    lacking.goes();
 }
 
 #[test]

@@ -13,6 +13,7 @@ use loggos_protocol::kafka::messages::*;
 use tempfile::TempDir;
 
 use crate::support::disk_image::Image;
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::faulty_disk::{Fault, FaultyDisk};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 use crate::support::requests::written;
@@ -176,8 +177,15 @@ fn survives(faults: &[(Fault, &str, &str)], victim: impl Fn(&Cluster) -> usize) 
         cluster.has_left(at, &load, words);
         cluster.servers[at].logs(&["ERROR", &format!("the disk {words}")]);
         cluster.doctor_says(&format!("The disk of broker {} {}", at + 1, words.replace("is hung", "hangs")));
+        let kind = match fault {
+            Fault::Full => Kind::DiskFull,
+            Fault::Hung => Kind::DiskHung,
+            _ => Kind::LogDirOffline,
+        };
+        let sick = Doctor::with(&["--bootstrap", &cluster.bootstrap()]).finds(kind);
         cluster.disks[at].heal();
         cluster.is_back(at);
+        sick.goes();
     }
     check(&cluster.plan(), &load.end());
 }

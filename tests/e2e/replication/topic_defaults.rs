@@ -2,11 +2,11 @@
 
 use loggos_harness::cluster::brokers;
 use loggos_harness::wire::{Client, text};
-use loggos_harness::{STEADY, Server, eventually, loggos, until};
+use loggos_harness::{STEADY, Server, eventually, until};
 use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
-use serde_json::Value;
 
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::scratch::Scratch;
 
 const HOUR: &str = "3600000";
@@ -33,24 +33,12 @@ fn retention(server: &Server) -> String {
     })
 }
 
-/// The remedy of the check with this name, if `doctor` lists it.
-fn remedy(server: &Server, name: &str) -> Option<String> {
-    let output = loggos(&["doctor", "--json", "--bootstrap", &server.bootstrap()]);
-    let checks: Vec<Value> = serde_json::from_slice(&output.stdout).expect("JSON");
-    let check = checks.iter().find(|check| check["name"] == name)?;
-    Some(check["remedy"].as_str()?.to_owned())
-}
-
 /// Runs the commands that `doctor` gives for differing defaults, and waits for the finding to go.
 fn follow_doctor(server: &Server, expected: &str) {
-    let remedy = until("doctor names the difference", || remedy(server, "topic_defaults"));
-    let (_, commands) = remedy.split_once("run: ").expect("commands");
-    assert_eq!(commands, expected);
-
-    for command in commands.split(" && ") {
-        expect(server, command.trim_start_matches("loggos "), 0, &[]);
-    }
-    eventually("the difference is settled", || self::remedy(server, "topic_defaults").is_none());
+    let found = Doctor::of(server).finds(Kind::TopicDefaults);
+    assert_eq!(found.command("config set"), expected);
+    found.run("config set");
+    found.goes();
 }
 
 #[test]
@@ -82,7 +70,7 @@ fn a_lone_server_changes_a_default_at_once_and_a_second_one_does_not() {
 fn an_unknown_cordoned_directory_is_named_at_a_start_and_refused_later() {
     let server = Server::start(&first_broker_with("cordoned.log.dirs=/no/such/disk"));
     server.logs(&["cordoned.log.dirs", "/no/such/disk"]);
-    assert!(remedy(&server, "cordoned_log_dirs").is_some());
+    let found = Doctor::of(&server).finds(Kind::CordonedLogDirs);
 
     expect(&server, "config set cordoned.log.dirs=/another --broker 1", 1, &["no log directory"]);
     expect(
@@ -91,5 +79,5 @@ fn an_unknown_cordoned_directory_is_named_at_a_start_and_refused_later() {
         0,
         &[],
     );
-    eventually("the entry is a directory", || remedy(&server, "cordoned_log_dirs").is_none());
+    found.goes();
 }

@@ -37,9 +37,10 @@ fn records_flow_without_a_coordinator_and_stay_readable_without_a_follower() {
         code == ErrorCode::NOT_LEADER_OR_FOLLOWER
     });
     let bootstrap = cluster.brokers[0].bootstrap();
+    // A successor may have more records, so the leader gives no latest offset at which to stop.
     eventually("the committed records are read", || {
         let read =
-            loggos(&["consume", TOPIC, "--from", "beginning", "--stop-at-end", "--bootstrap", &bootstrap]);
+            loggos(&["consume", TOPIC, "--from", "beginning", "--max", "3", "--bootstrap", &bootstrap]);
         read.status.success() && String::from_utf8_lossy(&read.stdout).lines().count() == 3
     });
 

@@ -6,11 +6,11 @@ use loggos_harness::brokers::{Brokers, batch_of, now, produce_request};
 use loggos_harness::wire::Client;
 use loggos_harness::zookeeper::ZooKeeper;
 use loggos_harness::{Addresses, STEADY, Server, eventually, free_address, have, http_get, loggos, until};
-use loggos_protocol::kafka::messages::ProduceRequest;
+use loggos_protocol::kafka::messages::ApiVersionsRequest;
 use tempfile::TempDir;
 use zookeeper_client::{Acls, CreateMode};
 
-use crate::support::doctor::failed_checks;
+use crate::support::doctor::{Doctor, Kind, failed_checks};
 use crate::support::faketime;
 use crate::support::tree_client::{OPEN, connect, runtime};
 
@@ -186,6 +186,9 @@ fn a_secured_cluster_compares_its_clocks() {
     eventually("only that clock is reported", || {
         findings().iter().any(|finding| finding.ends_with("confirms their clocks: 2"))
     });
+    for kind in [Kind::Clocks, Kind::Expiry] {
+        assert!(Doctor::of(&machines[0].server).finds(kind).remedy.contains("NTP"));
+    }
     machines[1].set_clock(0);
     eventually("all clocks are confirmed", || findings().is_empty());
 }
@@ -206,10 +209,11 @@ fn a_single_server_rides_out_short_steps() {
     );
     brokers.create("sized", 1, 1, &[("retention.bytes", "0")]);
     let mut client = Client::connect(&machine.server);
-    client.send(9, &produce_request("shared", 0, batch_of(["waits"]))).expect("sent");
+    client.send(9, &produce_request("shared", 0, batch_of(["waits"])).with_acks(0)).expect("sent");
+    // Requests are served in order, so the record is appended when this one is.
+    client.call(3, &ApiVersionsRequest::default());
     machine.step(-DAY);
-    let response = client.receive::<ProduceRequest>(9).expect("a response");
-    assert_eq!(response.responses[0].partition_responses[0].error_code, 0, "the flush timer is monotonic");
+    eventually("the flush timer is monotonic", || brokers.list_offset("shared", 0, -1) == 1);
     machine.step(0);
     machine.step(DAY);
     await_retention_check(&brokers, "sized");

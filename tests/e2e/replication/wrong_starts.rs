@@ -9,7 +9,7 @@ use loggos_harness::{Server, eventually, http_get};
 use tempfile::TempDir;
 
 use crate::support::directories::copy;
-use crate::support::doctor::failed_checks;
+use crate::support::doctor::{Doctor, Kind};
 
 /// The exit code and the log of a start that fails.
 fn refusal(server: &mut Server) -> (Option<i32>, String) {
@@ -41,7 +41,7 @@ fn a_running_broker_joins_no_other_cluster_and_says_why() {
     first.move_to(&right.with_file_name("other"));
     first.restart();
     eventually("it says why", || http_get(second.addresses().http, "/readyz").1.contains("another cluster"));
-    assert!(failed_checks(&second, "name").1.contains(&"foreign_registry".to_owned()));
+    let foreign = Doctor::of(&second).finds(Kind::ForeignRegistry);
     let request = loggos_protocol::kafka::messages::MetadataRequest::default();
     assert_eq!(Client::connect(&first).call(12, &request).brokers.len(), 1);
 
@@ -49,6 +49,7 @@ fn a_running_broker_joins_no_other_cluster_and_says_why() {
     first.move_to(&right);
     first.restart();
     assert_eq!(records(&first), 1);
+    foreign.goes();
 }
 
 #[test]
@@ -116,13 +117,13 @@ fn a_running_broker_sets_aside_what_an_old_registry_lacks_and_takes_it_back() {
     first.restart();
     second.logs(&["the registry has gone back"]);
     second.logs(&["set aside", "t-0"]);
-    let is_reported = || failed_checks(&first, "name").1.contains(&"stray_registry_behind".to_owned());
-    eventually("doctor reports it", is_reported);
+    let set_aside = Doctor::of(&first).finds(Kind::StrayRegistryBehind);
 
     first.stop();
     first.move_to(&right);
     first.restart();
     assert_eq!(records(&first), 1);
+    set_aside.goes();
     assert_eq!(fs::read_dir(second.data_dir().join("broker/stray")).expect("a directory").count(), 0);
 }
 

@@ -1,5 +1,8 @@
 //! The agent, the mirror and the load, each with one client config and the permissions that the guide names.
 
+use std::fs::File;
+use std::io::Write;
+
 use loggos_harness::{STEADY, Server, eventually};
 
 use super::fixture::Fixture;
@@ -42,4 +45,41 @@ fn an_agent_keeps_its_records_until_it_is_let_in() {
     site.dir.ok("acl allow app write,create topic logs");
     let consumer = site.dir.start("consume logs --from beginning");
     eventually("the line arrives", || consumer.log().contains("kept"));
+}
+
+#[test]
+fn a_revoked_topic_waits_while_an_agents_other_topics_flow() {
+    let site = Fixture::start(Scratch::new(), "");
+    let dir = &site.dir;
+    dir.ok("user create agent --produce orders --produce debug");
+    let inputs =
+        ["orders", "debug"].map(|topic| format!("[[files]]\npaths = ['{topic}.log']\ntopic = '{topic}'\n"));
+    dir.write("agent.toml", format!("commit-ms = 50\nspool.after-ms = 100\n{}", inputs.concat()));
+    let append = |name: &str, line: &str| {
+        let mut file = File::options().create(true).append(true).open(dir.path(name)).expect("a file");
+        writeln!(file, "{line}").expect("writable");
+    };
+    let command = "agent --config agent.toml --http-listen 127.0.0.1:0 --client-config agent.properties";
+    dir.ok("topic create debug --partitions 1");
+    let debug = dir.start("consume debug --from beginning");
+    let orders = dir.start("consume orders --from beginning");
+    let agent = dir.start(command);
+    append("debug.log", "line 0.");
+    eventually("the first line arrives", || debug.log().contains("line 0."));
+
+    dir.ok("acl deny agent write topic debug");
+    let mut count = 0;
+    eventually("the lines are refused", || {
+        count += 1;
+        append("debug.log", &format!("line {count}."));
+        agent.log().contains("TOPIC_AUTHORIZATION_FAILED")
+    });
+    append("orders.log", "flows");
+    eventually("the other topic flows", || orders.log().contains("flows"));
+
+    dir.ok("acl delete deny agent write topic debug");
+    eventually("every line arrives", || {
+        let log = debug.log();
+        (0..=count).all(|number| log.contains(&format!("line {number}.")))
+    });
 }

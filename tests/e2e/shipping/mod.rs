@@ -7,6 +7,7 @@ mod agent_files;
 mod agent_inputs;
 mod agent_rotation;
 mod agent_soak;
+mod agent_topics;
 #[cfg(feature = "librdkafka-tests")]
 mod load;
 mod load_layouts;

@@ -66,11 +66,20 @@ impl Agent {
         serde_json::from_str(&text).expect("JSON")
     }
 
+    /// The numbers of `/status`.
     pub fn status(&self) -> BTreeMap<String, u64> {
+        self.fields().into_iter().filter_map(|(name, value)| Some((name, value.as_u64()?))).collect()
+    }
+
+    /// The reason of each current fault, by its subject.
+    pub fn faults(&self) -> BTreeMap<String, String> {
+        serde_json::from_value(self.fields()["faults"].clone()).expect("texts")
+    }
+
+    fn fields(&self) -> BTreeMap<String, serde_json::Value> {
         let (code, body) = http_get(self.addresses().http, "/status");
         assert_eq!(code, 200);
-        let fields: BTreeMap<String, serde_json::Value> = serde_json::from_str(&body).expect("JSON");
-        fields.into_iter().filter_map(|(name, value)| Some((name, value.as_u64()?))).collect()
+        serde_json::from_str(&body).expect("JSON")
     }
 }
 

@@ -1,16 +1,146 @@
-//! What `loggos doctor` finds in a cluster, apart from the machine that runs the test.
+//! What `loggos doctor` finds in a cluster, and its remedies, run as they are printed.
 
-use loggos_harness::{Server, loggos};
+use std::process::{Command, Stdio};
+
+use loggos_harness::{Server, binary, eventually, loggos, until};
+pub use loggos_inspect::Kind;
 use serde_json::Value;
+
+/// `loggos doctor` for one cluster.
+#[derive(Clone)]
+pub struct Doctor {
+    arguments: Vec<String>,
+    /// The variables by which the remedies' commands find that cluster.
+    variables: Vec<(&'static str, String)>,
+}
+
+/// A finding that `doctor` has printed.
+pub struct Found {
+    pub finding: String,
+    pub remedy: String,
+    /// The name of the finding that is shown in its place.
+    pub cause: Option<String>,
+    kind: Kind,
+    doctor: Doctor,
+}
+
+impl Doctor {
+    /// As on the machine of `server`.
+    pub fn of(server: &Server) -> Self {
+        let data_dir = server.data_dir().to_string_lossy().into_owned();
+        Self {
+            arguments: vec!["--data-dir".to_owned(), data_dir.clone()],
+            variables: vec![
+                ("LOGGOS_DATA_DIR", data_dir),
+                ("LOGGOS_BOOTSTRAP", server.bootstrap()),
+                ("LOGGOS_HTTP", server.addresses().http.to_string()),
+            ],
+        }
+    }
+
+    /// With these flags, each followed by its value.
+    pub fn with(arguments: &[&str]) -> Self {
+        let variable = |pair: &[&str]| {
+            let name = match pair[0] {
+                "--bootstrap" => "LOGGOS_BOOTSTRAP",
+                "--http" => "LOGGOS_HTTP",
+                "--client-config" => "LOGGOS_CLIENT_CONFIG",
+                "--data-dir" => "LOGGOS_DATA_DIR",
+                other => panic!("{other} has no variable"),
+            };
+            (name, pair[1].to_owned())
+        };
+        Self {
+            arguments: arguments.iter().map(|&argument| argument.to_owned()).collect(),
+            variables: arguments.chunks(2).map(variable).collect(),
+        }
+    }
+
+    fn checks(&self) -> (Option<i32>, Vec<Value>) {
+        let mut arguments = vec!["doctor", "--json"];
+        arguments.extend(self.arguments.iter().map(String::as_str));
+        let output = loggos(&arguments);
+        let checks = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON: {output:?}"));
+        (output.status.code(), checks)
+    }
+
+    /// The check of this kind that has failed.
+    fn failure(&self, kind: Kind) -> Option<Value> {
+        self.checks().1.into_iter().find(|check| check["name"] == kind.name() && check["status"] != "ok")
+    }
+
+    /// The names of the failed checks that people are shown, apart from those of this machine.
+    pub fn failed(&self) -> Vec<String> {
+        let shown = self.checks().1.into_iter().filter(|check| is_failed(check) && check["cause"].is_null());
+        shown.map(|check| text(&check["name"])).collect()
+    }
+
+    /// Waits for a warning or an error of this kind.
+    pub fn finds(&self, kind: Kind) -> Found {
+        let check = until(&format!("doctor finds {kind}"), || self.failure(kind));
+        Found {
+            finding: text(&check["finding"]),
+            remedy: text(&check["remedy"]),
+            cause: check["cause"].as_str().map(str::to_owned),
+            kind,
+            doctor: self.clone(),
+        }
+    }
+}
+
+impl Found {
+    /// The remedy's first command that has these words.
+    #[track_caller]
+    pub fn command(&self, words: &str) -> &str {
+        let mut commands = self.remedy.split('`').skip(1).step_by(2);
+        let command = commands.find(|command| command.contains(words));
+        command.unwrap_or_else(|| panic!("no command with {words:?} in: {}", self.remedy))
+    }
+
+    /// Runs that command in a shell.
+    #[track_caller]
+    pub fn run(&self, words: &str) {
+        self.run_with(words, "");
+    }
+
+    /// The same, with flags that the remedy names beside the command.
+    #[track_caller]
+    pub fn run_with(&self, words: &str, flags: &str) {
+        let command = self.command(words);
+        assert!(self.remedy.contains(flags), "no {flags} in: {}", self.remedy);
+
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(format!("loggos() {{ \"$BINARY\" \"$@\"; }}; {command} {flags}"));
+        shell.env("BINARY", binary()).envs(self.doctor.variables.clone()).stdin(Stdio::null());
+        let output = shell.output().expect("a shell");
+        assert!(output.status.success(), "`{command}` has failed: {output:?}");
+    }
+
+    /// Waits until `doctor` reaches the cluster, and no longer has a finding of this kind.
+    pub fn goes(&self) {
+        // A warning of a full disk may be about the machine that runs the test.
+        let is_tolerated = |check: &Value| self.kind == Kind::DiskFull && check["status"] == "warning";
+        let is_left = |check: &Value| {
+            let is_its = check["name"] == self.kind.name() || check["name"] == Kind::Cluster.name();
+            is_its && check["status"] != "ok" && !is_tolerated(check)
+        };
+        eventually(&format!("{} goes", self.kind), || !self.doctor.checks().1.iter().any(is_left));
+    }
+}
 
 /// The exit code, which also counts the machine's checks, and the `field` of each other check that failed.
 pub fn failed_checks(server: &Server, field: &str) -> (Option<i32>, Vec<String>) {
-    let output = loggos(&["doctor", "--json", "--data-dir", &server.data_dir().to_string_lossy()]);
-    let checks: Vec<Value> = serde_json::from_slice(&output.stdout).expect("JSON");
-    let is_local =
-        |name: &str| name.starts_with("disk_") || ["descriptors", "file_system", "memory"].contains(&name);
-    let failed = checks
-        .iter()
-        .filter(|check| check["status"] != "ok" && !check["name"].as_str().is_some_and(is_local));
-    (output.status.code(), failed.map(|check| check[field].as_str().expect("text").to_owned()).collect())
+    let (code, checks) = Doctor::of(server).checks();
+    (code, checks.iter().filter(|check| is_failed(check)).map(|check| text(&check[field])).collect())
+}
+
+/// Whether a check has failed that is not about the machine that runs the test.
+fn is_failed(check: &Value) -> bool {
+    let local = [Kind::Descriptors, Kind::DiskLatency, Kind::DiskSpace, Kind::FileSystem, Kind::Memory];
+    let of_its_disk = [Kind::DiskFilling, Kind::DiskFull, Kind::DiskHung];
+    check["status"] != "ok" && !local.iter().chain(&of_its_disk).any(|kind| check["name"] == kind.name())
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().expect("text").to_owned()
 }

@@ -13,6 +13,7 @@ use loggos_protocol::kafka::messages::create_topics_request::{CreatableTopic, Cr
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use super::fixture::{EARLIEST, LATEST, Tiered, files, value};
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::librdkafka;
 use crate::support::scratch::Scratch;
 
@@ -275,15 +276,12 @@ fn a_refused_fork_says_why_and_leaves_nothing() {
     fs::write(&parts, "no directory").expect("written");
     tiered.alter("a", "remote.log.copy.disable=false");
     refused("a b", "The last records of a-0 are not tiered: can't upload");
-    scratch.run(
-        &format!("doctor --bootstrap {}", tiered.bootstrap()),
-        1,
-        &["Tiered storage is stuck in a-0"],
-    );
+    let stuck = Doctor::of(&tiered.servers[0]).finds(Kind::TierObstacle);
+    assert!(stuck.finding.contains("Tiered storage is stuck in a-0"), "{}", stuck.finding);
     assert_eq!((tiered.cli("topic list").as_str(), heads(&tiered.servers[0])), ("a\nlocal\ntaken\n", 2));
 
     fs::remove_file(&parts).and_then(|()| fs::rename(&aside, &parts)).expect("moved back");
-    eventually("the upload goes on", || !tiered.cli("tier status").contains("stuck"));
+    stuck.goes();
     tiered.cli("topic fork a b");
     assert_eq!(read(&tiered, "b"), values(0..2));
 }

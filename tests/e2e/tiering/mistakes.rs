@@ -10,6 +10,7 @@ use tokio::runtime::Runtime;
 
 use super::fixture::{EARLIEST, EARLIEST_LOCAL, Tiered, files, value};
 use super::restore::{ON_REQUEST, restored, store, take_exact_snapshot};
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::scratch::Scratch;
 
 /// Snapshots only on request, each of which displaces the one before.
@@ -245,8 +246,10 @@ fn an_owner_takes_its_store_back_once_the_restored_cluster_has_stopped() {
     run(&production, "tier snapshot", 1, &["owns it now"]);
     production.produce("orders", 10);
     run(&production, "tier reset --execute", 1, &["stop it"]);
+    let refused = Doctor::of(&production.servers[0]).finds(Kind::TierRefused);
     drop(trial);
-    run(&production, "tier reset --execute", 0, &["The cluster owns"]);
+    refused.run_with("tier reset", "--execute");
+    refused.goes();
     production.wait_until_evicted("orders");
     wait_until_repaired(&production);
     production.servers[0].kill();

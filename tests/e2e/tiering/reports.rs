@@ -6,6 +6,7 @@ use loggos_harness::{Server, eventually, http_get, loggos};
 use serde_json::{Value, json};
 
 use super::fixture::{EVICTING, Tiered};
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::scratch::Scratch;
 
 fn parsed(text: &str) -> Value {
@@ -65,15 +66,20 @@ fn verify_names_each_lost_object_without_a_cluster_and_doctor_those_that_consume
     scratch.run(&format!("tier verify --all {at}"), 0, &["none is missing or corrupt"]);
 
     let (parts, pack) = (tiered.objects("parts"), tiered.objects("packs").pop().expect("a pack"));
-    fs::remove_file(&parts[0]).expect("removed");
+    let aside = scratch.path("aside");
+    fs::rename(&parts[0], &aside).expect("moved");
     let reader = scratch.start(&format!("consume a --from beginning {at}"));
     eventually("doctor names the part", || {
         let output = loggos(&["doctor", "--bootstrap", &tiered.bootstrap()]);
         output.status.code() == Some(2)
             && String::from_utf8_lossy(&output.stdout).contains("lacks tiered records of a-0")
     });
+    let lost = Doctor::of(&tiered.servers[0]).finds(Kind::TierLostObject);
+    fs::rename(&aside, &parts[0]).expect("put back");
+    lost.goes();
     drop(reader);
     tiered.servers[0].kill();
+    fs::remove_file(&parts[0]).expect("removed");
 
     let flip = |path: &std::path::Path, from_end: bool| {
         let mut content = fs::read(path).expect("an object");
@@ -94,7 +100,7 @@ fn verify_names_each_lost_object_without_a_cluster_and_doctor_those_that_consume
 
 #[test]
 fn a_server_without_the_option_has_no_tier_and_then_no_backup() {
-    let (server, scratch) = (Server::start(&[]), Scratch::new());
+    let (mut server, scratch) = (Server::start(&[]), Scratch::new());
     let at = format!("--bootstrap {}", server.bootstrap());
     scratch.run(&format!("tier status {at}"), 1, &["no broker reports a tier"]);
     scratch.run(&format!("tier snapshot {at}"), 1, &["no --tier and no tiered topic"]);
@@ -106,5 +112,10 @@ fn a_server_without_the_option_has_no_tier_and_then_no_backup() {
         loggos(&["tier", "status", "-b", &server.bootstrap()]).status.success()
     });
     scratch.run(&format!("tier status {at}"), 0, &["no backup"]);
-    scratch.run(&format!("doctor {at}"), 1, &["no backup"]);
+
+    let no_backup = Doctor::of(&server).finds(Kind::Tier);
+    server.stop();
+    fs::rename(server.data_dir().join("tier"), scratch.path("tier")).expect("moved");
+    server.restart_with(&["--tier", &scratch.path("tier").to_string_lossy()]);
+    no_backup.goes();
 }

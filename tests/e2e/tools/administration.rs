@@ -5,6 +5,7 @@ use loggos_harness::wire::Client;
 use loggos_harness::{STEADY, Server, eventually, loggos_ok};
 use serde_json::{Value, json};
 
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::scratch::Scratch;
 
 /// Runs a command on `server`, which must end with `code` and say each of `words`.
@@ -65,6 +66,41 @@ fn broker_configs_and_log_levels_are_set_for_all_brokers_or_for_one() {
     second.logs(&["changing a log level"]);
     assert_eq!(json_of(&first, "broker log-level --reset loggos_log"), level("info", json!([1, 2])));
     expect(&first, "broker log-level nobody=debug", 1, &["nobody does not exist"]);
+}
+
+#[test]
+fn topics_that_a_user_may_not_describe_are_not_taken_for_absent() {
+    let server = Server::start(&[&STEADY[..], &["--secure", "--broker-id", "1"]].concat());
+    let dir = Scratch::new();
+    let admin = format!("--data-dir {}", server.data_dir().display());
+    dir.ok(&format!("topic create orders {admin}"));
+    dir.ok(&format!("user create ops {admin}"));
+    dir.ok(&format!("acl allow ops all cluster {admin}"));
+
+    let as_ops = |line: &str, code: i32, words: &[&str]| {
+        dir.run(&format!("{line} --client-config ops.properties"), code, words);
+    };
+    let hidden = "topics that this user may not describe";
+    as_ops("broker drain 1", 1, &[hidden]);
+    as_ops("broker list", 0, &[hidden]);
+    as_ops("config set log.retention.ms=30", 2, &["nothing was changed", hidden]);
+    as_ops("config set log.retention.ms=30d", 0, &[]);
+
+    let doctor = Doctor::with(&["--client-config", &dir.path("ops.properties").to_string_lossy()]);
+    let unseen = doctor.finds(Kind::Rights);
+    assert!(unseen.finding.contains(hidden), "{}", unseen.finding);
+
+    dir.ok(&format!("acl allow ops all topic * {admin}"));
+    unseen.goes();
+    as_ops("broker drain 1 --dry-run", 0, &[]);
+}
+
+#[test]
+fn a_shorter_compaction_lag_is_reported_and_made() {
+    let server = Server::start(&STEADY);
+    expect(&server, "topic create t -c cleanup.policy=compact -c min.compaction.lag.ms=1h", 0, &[]);
+    Scratch::new().produce(&format!("t --key-separator : --bootstrap {}", server.bootstrap()), "a:1\n");
+    expect(&server, "topic alter t --delete-config min.compaction.lag.ms", 0, &["overwritten records"]);
 }
 
 #[test]

@@ -3,7 +3,11 @@
 use std::fs;
 
 use loggos_harness::combined::form_with;
+use loggos_harness::wire::Client;
 use loggos_harness::{STEADY, Server, eventually, loggos, loggos_ok, root};
+use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
+use loggos_protocol::kafka::messages::{MetadataRequest, TopicName};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use serde_json::{Value, json};
 
 use crate::support::scratch::Scratch;
@@ -33,6 +37,15 @@ fn output_of(line: &str) -> String {
     loggos_ok(&Vec::from_iter(line.split(' ')))
 }
 
+/// The error that a producer gets when it looks up `topic`.
+fn auto_create(server: &Server, topic: &'static str) -> ErrorCode {
+    let requested =
+        MetadataRequestTopic::default().with_name(Some(TopicName(StrBytes::from_static_str(topic))));
+    let request =
+        MetadataRequest::default().with_topics(Some(vec![requested])).with_allow_auto_topic_creation(true);
+    ErrorCode::new(Client::connect(server).call(9, &request).topics[0].error_code)
+}
+
 #[test]
 fn a_file_is_applied_once_and_its_edits_follow() {
     let server = Server::start(&[&STEADY[..], &["--secure"]].concat());
@@ -41,6 +54,7 @@ fn a_file_is_applied_once_and_its_edits_follow() {
     let apply = format!("apply {} {at}", dir.path("cluster.toml").display());
 
     dir.run(&format!("{apply} --check"), 3, &["+ topic orders: retention.ms = 2592000000", "+ user shop"]);
+    dir.run(&format!("{apply} --dry-run"), 0, &["+ user shop", "nothing was changed"]);
     assert_eq!(output_of(&format!("topic list {at}")), "");
     assert!(!output_of(&apply).contains(PASSWORD));
     assert_eq!(output_of(&apply).trim_end(), MATCHES);
@@ -80,7 +94,15 @@ fn a_file_is_applied_once_and_its_edits_follow() {
     dir.run("apply ci.toml --client-config ci.properties", 2, &["ci runs this command"]);
     let acl = "[[acls]]\nuser = 'ci'\noperations = 'all'\nresource = 'cluster'";
     dir.write("ci.toml", format!("[users.ci]\npassword-file = 'shop.password'\n{acl}"));
-    dir.run("apply ci.toml --client-config ci.properties", 0, &["~ user ci: password"]);
+    dir.run(
+        "apply ci.toml --client-config ci.properties",
+        0,
+        &["~ user ci: password", "not in the file", ": shop"],
+    );
+
+    dir.write("cluster.toml", "");
+    dir.run(&format!("{apply} --check"), 0, &["declares nothing", ": ci, shop"]);
+    assert!(!output_of(&apply).contains(MATCHES));
 }
 
 #[test]
@@ -166,9 +188,22 @@ fn a_server_is_not_ready_before_its_file_is_applied() {
     eventually("it says what it waits for", || String::from_utf8_lossy(&health().stderr).contains("--apply"));
     assert!(!dir.path("loggos-data/addresses.json").exists());
 
+    // The first broker has no file, and still leaves the declared topic to the second.
+    eventually("the topic is declared", || {
+        let data_dir = first.data_dir().display().to_string();
+        !loggos(&["registry", "ls", "/brokers/declared_topics", "--data-dir", &data_dir]).stdout.is_empty()
+    });
+    assert_eq!(auto_create(&first, "a"), ErrorCode::LEADER_NOT_AVAILABLE);
+    auto_create(&first, "b");
+    eventually("only the other is there", || {
+        output_of(&format!("topic list -b {}", first.bootstrap())) == "b\n"
+    });
+
     let _third = Server::start(&[&STEADY[..], &["--coordinator", &coordinator.to_string()]].concat());
     eventually("it is ready", || health().status.success());
-    eventually("the topic is there", || output_of(&format!("topic list -b {}", first.bootstrap())) == "a\n");
+    eventually("the topic is there", || {
+        output_of(&format!("topic list -b {}", first.bootstrap())) == "a\nb\n"
+    });
 }
 
 #[test]

@@ -7,7 +7,7 @@ use loggos_harness::{STEADY, Server, eventually, http_get, loggos, loggos_ok};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::doctor::failed_checks;
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::scratch::Scratch;
 
 const OFF: [&str; 2] = ["--set", "loggos.balance.mode=off"];
@@ -71,10 +71,12 @@ fn maintenance_moves_leaders_away_and_back_and_ends_no_other_state() {
     eventually("others lead", || !cluster.leaders("kept").contains("11"));
     expect(first, "broker list", 0, &["maintenance"]);
     expect(first, "broker retire 11 --cancel", 1, &["is in maintenance"]);
-    assert!(failed_checks(first, "name").1.contains(&"maintenance".to_owned()));
+    let found = Doctor::of(first).finds(Kind::Maintenance);
     assert!(http_get(first.addresses().http, "/ui/brokers").1.contains("maintenance"));
 
-    expect(first, "broker maintenance 11 --end", 0, &["has its leaders back"]);
+    let end = found.command("--end").trim_start_matches("loggos ");
+    expect(first, end, 0, &["has its leaders back"]);
+    found.goes();
     eventually("it leads again", || cluster.leaders("kept").contains("11"));
 
     expect(first, "broker drain 12", 0, &[]);

@@ -45,3 +45,29 @@ fn every_command_names_the_line_and_the_key_of_a_mistake() {
         dir.run(&format!("{command} --config c.toml"), 2, &[expected]);
     }
 }
+
+#[test]
+fn a_misspelt_variable_is_named_by_the_check_and_at_the_start() {
+    let scratch = Scratch::new();
+    let variables = [
+        ("LOGGOS_SECURED", "true"),
+        ("LOGGOS_BOOTSTRAP", "127.0.0.1:1"),
+        ("LOGGOS_SERVICE_HOST", "127.0.0.1"),
+        ("LOGGOS_PARTITIONS", "3"),
+    ];
+    let ports = "--listen 127.0.0.1:0 --coordinator-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 \
+                 --http-listen 127.0.0.1:0";
+
+    for (command, last_words) in [("config check", "are valid"), ("serve", "is up")] {
+        let line = format!("{command} {ports} --set num.partitions=env:LOGGOS_PARTITIONS");
+        let running = scratch.start_with_variables(&line, &variables);
+        loggos_harness::eventually("it has reported", || running.log().contains(last_words));
+
+        let log = running.log();
+        assert!(
+            log.contains("LOGGOS_SECURED is set") && log.contains("did you mean LOGGOS_SECURE?"),
+            "{log}"
+        );
+        assert!(variables[1..].iter().all(|(name, _)| !log.contains(name)), "{log}");
+    }
+}

@@ -7,7 +7,7 @@ use loggos_harness::wire::Client;
 use loggos_harness::{Server, binary, free_port, loggos, loggos_ok};
 use loggos_protocol::facts::Series;
 
-use crate::support::doctor::failed_checks;
+use crate::support::doctor::{Doctor, Kind, failed_checks};
 use crate::support::scratch::Scratch;
 
 /// The exit code, and each check that failed.
@@ -39,9 +39,10 @@ fn doctor_names_risky_topics_and_a_stopped_server() {
     );
 
     // The remedies, as they are printed.
-    scratch.ok(&format!("topic alter risky --config loggos.expose=flushed {at}"));
-    scratch.ok(&format!("topic reassign risky --replication-factor 2 {at}"));
-    assert_eq!(doctor(&first).1, [""; 0]);
+    for kind in [Kind::Unflushed, Kind::OneReplica] {
+        Doctor::of(&first).finds(kind).run("loggos topic");
+    }
+    loggos_harness::eventually("both risks are gone", || doctor(&first).1.is_empty());
     first.kill();
     assert_eq!(doctor(&first), (Some(2), vec!["cluster".to_owned()]));
 }

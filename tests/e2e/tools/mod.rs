@@ -14,6 +14,8 @@ mod monitoring;
 mod operations;
 mod perf;
 mod produce;
+mod reassign_log_dirs;
 mod records;
+mod remedies;
 mod service;
 mod strays;

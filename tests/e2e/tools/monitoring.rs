@@ -30,6 +30,13 @@ fn subscribe(client: &mut Client, configs: &[(&str, &str)]) -> ErrorCode {
     ErrorCode::new(response.responses[0].error_code)
 }
 
+#[test]
+fn every_alert_links_to_the_given_manual() {
+    let alerts = loggos_ok(&["generate", "alerts", "--manual", "https://wiki.invalid/loggos/"]);
+    let links = alerts.matches("runbook_url: 'https://wiki.invalid/loggos/guides/").count();
+    assert_eq!(links, alerts.matches("- alert: ").count());
+}
+
 mod with_peers {
     use super::*;
 

@@ -7,7 +7,7 @@ use loggos_harness::brokers::{Brokers, batch_of};
 use loggos_harness::{Server, eventually, http_get};
 
 use crate::support::directories::copy;
-use crate::support::doctor::failed_checks;
+use crate::support::doctor::{Doctor, Kind, failed_checks};
 use crate::support::scratch::Scratch;
 
 fn stray_bytes(server: &Server) -> Option<f64> {
@@ -31,16 +31,18 @@ fn a_stray_is_reported_until_the_printed_command_drops_it() {
     for directory in ["orders-0", "payments-0"] {
         copy(&other.data_dir().join("broker").join(directory), &strays.join(directory));
     }
+    copy(&strays.join("orders-0"), &strays.join("nameless-0"));
+    fs::write(strays.join("nameless-0/replica.json"), "corrupt").expect("written");
     server.restart();
 
     let is_reported = || failed_checks(&server, "finding").1.iter().any(|text| text.contains("set aside"));
-    eventually("doctor reports them", is_reported);
+    let found =
+        [Kind::StrayUnknownPartition, Kind::StrayUnidentified].map(|kind| Doctor::of(&server).finds(kind));
     eventually("the gauge counts them", || stray_bytes(&server).is_some_and(|bytes| bytes > 0.0));
 
-    let (code, remedies) = failed_checks(&server, "remedy");
-    assert_eq!(code, Some(2));
-    let mut quotes = remedies.iter().flat_map(|remedy| remedy.split('`'));
-    let printed = quotes.find(|quote| quote.contains("drop-strays")).expect("a command");
+    assert_eq!(failed_checks(&server, "name").0, Some(2));
+    let printed = found[0].command("drop-strays");
+    assert_eq!(found[1].command("drop-strays"), printed);
     assert!(http_get(server.addresses().http, "/ui/brokers/1").1.contains(printed));
 
     let scratch = Scratch::new();

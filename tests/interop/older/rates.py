@@ -1,6 +1,6 @@
 """Records per second in Produce 2 and Fetch 2, on Kafka 3.9 and on Loggos, both on their defaults.
 
-Each load runs twice on each broker, and the first run is a warm-up. SECONDS_EACH sets the length of a run.
+The brokers take turns, and a figure is the median of their rounds after a warm-up. SECONDS_EACH sets the length of a round.
 """
 
 import os
@@ -9,12 +9,14 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from random import Random
+from statistics import median
 
 from brokers import create_topic, start_kafka, start_loggos
 from machine import Machine
 from wire import Connection, fetch_body, gzipped, message, produce_body, request, whole_messages
 
-SECONDS = float(os.environ.get("SECONDS_EACH", "5"))
+SECONDS = float(os.environ.get("SECONDS_EACH", "2"))
+ROUNDS = 5
 CONNECTIONS = 4
 IN_FLIGHT = 5
 # Each load's records per request, and whether they are compressed.
@@ -62,15 +64,21 @@ def fetched_records(response: dict) -> int:
     return 1 + max(offset for offset, _ in whole_messages(response["Responses"][0]["Partitions"][0]["Records"]))
 
 
-def measure(machine: Machine, address: str, topic: str, count: int, records: bytes) -> dict[str, float]:
-    create_topic(machine, address, topic, CONNECTIONS)
-    for _ in range(2):
-        produced = rate(address, "Produce", lambda partition: produce_body(topic, records, partition, acks=1), lambda _: count)
-    for _ in range(2):
-        fetched = rate(address, "Fetch", lambda partition: fetch_body(topic, {partition: 0}), fetched_records)
+def medians(addresses: list[str], api: str, body: Callable[[int], dict], records_of: Callable[[dict], int]) -> list[float]:
+    rounds = [[rate(address, api, body, records_of) for address in addresses] for _ in range(1 + ROUNDS)]
+    return [median(of_broker) for of_broker in zip(*rounds[1:], strict=True)]
 
-    with closing(Connection(address)) as connection:
-        connection.call("DeleteTopics", 1, TopicNames=[topic], TimeoutMs=60_000)
+
+def measure(machine: Machine, addresses: list[str], topic: str, count: int, records: bytes) -> dict[str, list[float]]:
+    for address in addresses:
+        create_topic(machine, address, topic, CONNECTIONS)
+
+    produced = medians(addresses, "Produce", lambda partition: produce_body(topic, records, partition, acks=1), lambda _: count)
+    fetched = medians(addresses, "Fetch", lambda partition: fetch_body(topic, {partition: 0}), fetched_records)
+
+    for address in addresses:
+        with closing(Connection(address)) as connection:
+            connection.call("DeleteTopics", 1, TopicNames=[topic], TimeoutMs=60_000)
     return {"Produce": produced, "Fetch": fetched}
 
 
@@ -79,9 +87,8 @@ def run(machine: Machine) -> None:
     slower = []
     for number, (load, (count, is_compressed)) in enumerate(LOADS.items()):
         records = message_set(count, is_compressed)
-        theirs, ours = (measure(machine, address, f"load-{number}", count, records) for address in addresses)
-        for api in ours:
-            print(f"{api} 2, sets of {load}: Kafka {theirs[api]:,.0f} records/s, Loggos {ours[api]:,.0f}", flush=True)
-            if ours[api] < theirs[api]:
+        for api, (theirs, ours) in measure(machine, addresses, f"load-{number}", count, records).items():
+            print(f"{api} 2, sets of {load}: Kafka {theirs:,.0f} records/s, Loggos {ours:,.0f}", flush=True)
+            if ours < theirs:
                 slower.append(f"{api} of {load}")
     assert not slower, f"Loggos is slower in {slower}"

@@ -49,6 +49,10 @@ impl Layout {
         Self { first_listed: log_dirs.len(), log_dirs, journal_dir }
     }
 
+    pub fn of_one_disk() -> Self {
+        Self { log_dirs: vec![DEFAULT_LOG_DIR], first_listed: 1, journal_dir: None }
+    }
+
     /// Two log directories with their journals, and nothing else on their disks.
     pub fn of_two_disks() -> Self {
         Self { log_dirs: BELOW_MOUNTS[..2].to_vec(), first_listed: 2, journal_dir: None }

@@ -8,6 +8,7 @@
 //! | `plan`, `layout` | what a seed draws before the start |
 //! | `differences` | how the servers of a seed differ: zones, disks, defaults and listeners |
 //! | `mishap` | the plan of a seed with wrong parts, or with an accident of a disk |
+//! | `network_fault` | the plan of a seed with one long fault of the network |
 //! | `scenario` | the course of a run |
 //! | `cluster` | which machines are servers, and on which version |
 //! | `servers` | starts and stops the servers |
@@ -25,6 +26,7 @@ mod faults;
 mod kernel;
 mod layout;
 mod mishap;
+mod network_fault;
 mod oracle;
 mod plan;
 #[cfg(debug_assertions)]
@@ -39,7 +41,8 @@ mod system_tests {
 
     use crate::differences::{Differences, Oddity};
     use crate::mishap::{Flaw, Swap};
-    use crate::plan::{Change, Plan};
+    use crate::network_fault::{self, Kind};
+    use crate::plan::{Change, Fault, Plan};
     use crate::scenario;
     use crate::world::World;
 
@@ -82,6 +85,26 @@ mod system_tests {
         (0..).find(is_chosen).unwrap()
     }
 
+    /// The first seed with this kind of fault that is short and has one partition.
+    fn small_seed_with_network_fault(kind: Kind) -> u64 {
+        let is_chosen = |seed: &u64| {
+            let plan = World::with_network_fault(*seed, false).plan;
+            let fault = plan.network_fault.unwrap();
+            let is_short = fault.duration == network_fault::SHORTEST && !fault.ends_with_stop;
+            fault.kind == kind && is_short && plan.topics[0].partitions == 1
+        };
+        (0..).find(is_chosen).unwrap()
+    }
+
+    /// The first seed that tests the health checks with this fault alone.
+    fn small_seed_with_health_checks(fault: Fault) -> u64 {
+        let is_chosen = |seed: &u64| {
+            let plan = World::with_health_checks(*seed, false).plan;
+            plan.faults == [fault] && !plan.is_storm && !plan.layout.has_several_log_dirs()
+        };
+        (0..).find(is_chosen).unwrap()
+    }
+
     #[test]
     fn real_servers_keep_their_promises() {
         let seeds = Seeds::first(0);
@@ -117,6 +140,28 @@ mod system_tests {
         }
 
         seeds.run(chosen, |seed| scenario::run(&World::with_mishap(seed, seeds.is_replay())));
+    }
+
+    #[test]
+    fn real_servers_go_on_during_a_network_fault() {
+        let seeds = Seeds::first(0);
+        let mut chosen = Vec::from_iter(seeds.all());
+        if chosen.is_empty() {
+            chosen = [Kind::WrongMtu, Kind::SlowLookups].map(small_seed_with_network_fault).to_vec();
+        }
+
+        seeds.run(chosen, |seed| scenario::run(&World::with_network_fault(seed, seeds.is_replay())));
+    }
+
+    #[test]
+    fn real_servers_are_green_only_while_they_work() {
+        let seeds = Seeds::first(0);
+        let mut chosen = Vec::from_iter(seeds.all());
+        if chosen.is_empty() {
+            chosen = vec![small_seed_with_health_checks(Fault::CutLink)];
+        }
+
+        seeds.run(chosen, |seed| scenario::run(&World::with_health_checks(seed, seeds.is_replay())));
     }
 
     #[test]

@@ -1,15 +1,13 @@
 //! The plan of a seed in which one thing goes wrong with the servers' files: an operator's mistake, or an
 //! accident of a disk. Such a seed has a few small records and no other faults, so it is short.
 
-use std::time::Duration;
-
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 
 use crate::differences::Differences;
 use crate::kernel::agenda::Host;
 use crate::layout::{DEFAULT_LOG_DIR, Layout};
-use crate::plan::{Cleanup, Flush, Plan, REDUNDANT, TopicPlan};
+use crate::plan::{Plan, REDUNDANT, TopicPlan};
 
 #[derive(Debug)]
 pub struct Mishap {
@@ -129,28 +127,20 @@ pub fn draw_plan(rng: &mut SmallRng) -> Plan {
         layout,
         differences: Differences::default(),
         mishap: Some(Mishap { kind, victim, stop, laggard }),
+        network_fault: None,
+        tests_health_checks: false,
     }
 }
 
 /// Nothing but its deletion gives a server a reason to remove a record of this topic.
 fn draw_topic(rng: &mut SmallRng, founders: usize) -> TopicPlan {
     let is_redundant = founders >= REDUNDANT;
+    let plain = TopicPlan::plain(rng.random_range(1..=2));
     TopicPlan {
-        name: "topic-0".to_owned(),
-        partitions: rng.random_range(1..=2),
         replicas: is_redundant.then_some(REDUNDANT),
         min_in_sync: if is_redundant { 2 } else { 1 },
-        flush: Flush::EachAppend,
-        cleanup: Cleanup::Never,
-        retention: Duration::MAX,
-        has_transactions: false,
-        group: None,
-        is_queue: false,
-        has_dead_letters: false,
-        is_copy: false,
-        is_tiered: false,
-        value_bytes: 100,
         segment_bytes: *[1_200, 200_000].choose(rng).unwrap(),
+        ..plain
     }
 }
 

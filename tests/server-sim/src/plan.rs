@@ -10,6 +10,7 @@ use crate::differences::Differences;
 use crate::kernel::agenda::Host;
 use crate::layout::Layout;
 use crate::mishap::Mishap;
+use crate::network_fault::NetworkFault;
 
 pub const SERVERS_MAX: usize = 5;
 /// From so many servers on, a cluster survives the loss of one, and its topics have as many replicas.
@@ -63,6 +64,21 @@ impl Fault {
         Self::SlowDisk,
         Self::HungDisk,
         Self::Isolation,
+        Self::CutLink,
+    ];
+
+    /// These last for as long as the simulation likes.
+    const LASTING: [Self; 11] = [
+        Self::Stop,
+        Self::Kill,
+        Self::PowerCut,
+        Self::Pause,
+        Self::FullDisk,
+        Self::FailedDisk,
+        Self::SlowDisk,
+        Self::HungDisk,
+        Self::Isolation,
+        Self::CutLink,
         Self::CutLink,
     ];
 
@@ -240,6 +256,27 @@ impl TopicPlan {
         }
     }
 
+    /// A topic with three replicas, small records and no cleanup.
+    pub fn plain(partitions: i32) -> Self {
+        Self {
+            name: "topic-0".to_owned(),
+            partitions,
+            replicas: Some(REDUNDANT),
+            min_in_sync: 2,
+            flush: Flush::EachAppend,
+            cleanup: Cleanup::Never,
+            retention: Duration::MAX,
+            has_transactions: false,
+            group: None,
+            is_queue: false,
+            has_dead_letters: false,
+            is_copy: false,
+            is_tiered: false,
+            value_bytes: 100,
+            segment_bytes: 200_000,
+        }
+    }
+
     /// The topic of a bulk load. Nobody reads it meanwhile, so its appends may avoid the page cache.
     pub fn of_load(&self) -> Self {
         Self {
@@ -317,6 +354,10 @@ pub struct Plan {
     pub planted_bug: Option<&'static str>,
     /// A seed with a mishap has no life, no faults and no clients but those of the mishap.
     pub mishap: Option<Mishap>,
+    /// A seed with such a fault has no other, and only the steady clients.
+    pub network_fault: Option<NetworkFault>,
+    /// Whether each fault lasts until the health checks must know of it.
+    pub tests_health_checks: bool,
 }
 
 impl Plan {
@@ -356,6 +397,8 @@ impl Plan {
             commits_offsets: rng.random_ratio(1, 3),
             planted_bug: None,
             mishap: None,
+            network_fault: None,
+            tests_health_checks: false,
             differences: Differences::default(),
             layout: Layout::draw(rng),
             moves_between_log_dirs: rng.random_ratio(2, 3),
@@ -364,6 +407,46 @@ impl Plan {
         plan.add_faults_of_layout(rng, largest);
         plan.add_dead_letters_and_copies(rng);
         plan
+    }
+
+    /// Three equal servers with one topic, and no fault yet.
+    pub fn of_three_servers(topic: TopicPlan) -> Self {
+        Self {
+            founders: REDUNDANT,
+            lists_founders: true,
+            life: Vec::new(),
+            load: None,
+            layout: Layout::of_one_disk(),
+            differences: Differences::default(),
+            topics: vec![topic],
+            faults: Vec::new(),
+            is_storm: false,
+            has_tier: false,
+            moves_replicas: false,
+            moves_between_log_dirs: false,
+            commits_offsets: false,
+            planted_bug: None,
+            mishap: None,
+            network_fault: None,
+            tests_health_checks: false,
+        }
+    }
+
+    pub fn draw_for_health_checks(rng: &mut SmallRng) -> Self {
+        let count: usize = rng.random_range(1..=3);
+        Self {
+            faults: (0..count).map(|_| *Fault::LASTING.choose(rng).unwrap()).collect(),
+            is_storm: rng.random_ratio(1, 3),
+            layout: Layout::draw_small(rng),
+            tests_health_checks: true,
+            ..Self::of_three_servers(TopicPlan::plain(rng.random_range(1..=3)))
+        }
+    }
+
+    /// Whether the seed tests a promise that names a time. Its servers then have the current binary, and no
+    /// drawn configs.
+    pub const fn has_default_timeouts(&self) -> bool {
+        self.network_fault.is_some() || self.tests_health_checks
     }
 
     /// The machine on which the operator runs commands. All before it may become servers.

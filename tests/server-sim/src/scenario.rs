@@ -1,7 +1,7 @@
 //! The course of a run: servers start, clients work through the faults, and then everything is read back.
 
 use futures::FutureExt;
-use futures::future::{LocalBoxFuture, select};
+use futures::future::LocalBoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use crate::differences::Oddity;
@@ -12,7 +12,7 @@ use crate::workload::{
     admin, checks, consumer, dead_letters, forks, groups, load, log_dirs, offsets, producer, queue,
     transactions, wide_producer,
 };
-use crate::world::{LIVENESS_TIMEOUT, World};
+use crate::world::{LIVENESS_TIMEOUT, World, beside};
 
 type Tasks<'a> = FuturesUnordered<LocalBoxFuture<'a, ()>>;
 
@@ -26,12 +26,28 @@ pub fn run(world: &World) -> u64 {
 
     let supervisors =
         (0..world.plan.operator_host()).map(|host| servers::supervise(world, host).boxed_local());
-    world.run(beside(supervisors.collect(), course(world)))
+    let supervisors: Tasks<'_> = supervisors.collect();
+    if world.plan.has_default_timeouts() {
+        world.run(beside(supervisors.count(), course_on_default_timeouts(world).boxed_local()))
+    } else {
+        world.run(beside(supervisors.count(), course(world).boxed_local()))
+    }
 }
 
-/// Runs endless tasks for as long as `main` takes.
-async fn beside(tasks: Tasks<'_>, main: impl Future<Output = ()>) {
-    select(main.boxed_local(), tasks.count()).await;
+async fn course_on_default_timeouts(world: &World) {
+    let faults = Faults::new(world);
+    faults.found().await;
+    checks::await_recovery(world).await;
+    create_topics(world).await;
+    checks::await_recovery(world).await;
+
+    match world.plan.network_fault {
+        Some(fault) => faults.live_through_network_fault(fault).await,
+        None => faults.test_health_checks().await,
+    }
+
+    checks::await_recovery(world).await;
+    checks::read_everything(world).await;
 }
 
 async fn course(world: &World) {
@@ -44,7 +60,7 @@ async fn course(world: &World) {
         faults.run().await;
         checks::await_recovery(world).await;
     };
-    beside(clients(world), suffer).await;
+    beside(clients(world).count(), suffer).await;
     assert!(world.cluster().is_upgraded());
 
     checks::await_moves(world).await;

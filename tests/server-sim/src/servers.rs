@@ -50,12 +50,13 @@ const CONFIGS: [(&str, &[&str]); 21] = [
 ];
 
 /// Each log directory has a journal, so only a single one gets the large sizes, which are slow to simulate.
-/// A seed with a mishap never does.
+/// A seed with a mishap or with default timeouts never does.
 const JOURNAL_MEBIBYTES: [usize; 5] = [8, 8, 12, 32, 256];
 
 fn storage_arguments(world: &World, host: Host, journal_dir: Option<&str>) -> String {
     let log_dirs = world.log_dirs(host);
-    let may_be_large = log_dirs.len() == 1 && world.plan.mishap.is_none();
+    let may_be_large =
+        log_dirs.len() == 1 && world.plan.mishap.is_none() && !world.plan.has_default_timeouts();
     let sizes = match world.cluster().servers[host].oddity {
         Some(Oddity::SmallDisk) => &JOURNAL_MEBIBYTES[..1],
         _ if may_be_large => &JOURNAL_MEBIBYTES[..],
@@ -137,7 +138,8 @@ fn released_binary() -> Option<PathBuf> {
 /// Lets a new server begin on the last release, or not.
 pub fn draw_version(world: &World, host: Host) {
     // A release has no planted bugs.
-    if released_binary().is_some() && world.plan.planted_bug.is_none() && !world.one_in(3) {
+    let needs_current = world.plan.planted_bug.is_some() || world.plan.has_default_timeouts();
+    if released_binary().is_some() && !needs_current && !world.one_in(3) {
         world.cluster().servers[host].version = Version::Released;
     }
 }
@@ -180,8 +182,10 @@ pub fn start_with_journal(world: &World, host: Host, journal_dir: Option<&str>) 
     }
     arguments += &storage_arguments(world, host, journal_dir);
     arguments += &differing_arguments(world, host);
-    for (name, values) in CONFIGS {
-        arguments += &format!(" --set {name}={}", world.pick(values));
+    if !world.plan.has_default_timeouts() {
+        for (name, values) in CONFIGS {
+            arguments += &format!(" --set {name}={}", world.pick(values));
+        }
     }
     let version = world.cluster().servers[host].version;
     world.note(format_args!("server-{host} starts on the {version:?} binary: {arguments}"));

@@ -23,6 +23,7 @@ use crate::kernel::agenda::{Event, Host};
 use crate::kernel::disk::Disk;
 use crate::kernel::{self, Exit, Kernel};
 use crate::mishap;
+use crate::network_fault;
 use crate::oracle::Oracle;
 use crate::plan::Plan;
 
@@ -64,6 +65,15 @@ impl World {
 
     pub fn with_mishap(seed: u64, prints_trace: bool) -> Self {
         Self::draw_with(seed, prints_trace, mishap::draw_plan)
+    }
+
+    pub fn with_network_fault(seed: u64, prints_trace: bool) -> Self {
+        let kind = network_fault::Kind::of_seed(seed);
+        Self::draw_with(seed, prints_trace, |rng| network_fault::draw_plan(rng, kind))
+    }
+
+    pub fn with_health_checks(seed: u64, prints_trace: bool) -> Self {
+        Self::draw_with(seed, prints_trace, Plan::draw_for_health_checks)
     }
 
     fn draw_with(seed: u64, prints_trace: bool, draw_plan: impl FnOnce(&mut SmallRng) -> Plan) -> Self {
@@ -242,4 +252,9 @@ impl World {
             self.sleep(Duration::from_millis(10)).await;
         }
     }
+}
+
+/// Runs an endless task for as long as `main` takes.
+pub async fn beside<T>(endless: impl Future<Output = T>, main: impl Future<Output = ()>) {
+    select(Box::pin(main), Box::pin(endless)).await;
 }

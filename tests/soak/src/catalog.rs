@@ -84,6 +84,8 @@ pub const SOAK: &[Entry] = &[
     simulation("servers", 30, SERVERS, "system_tests::real_servers_keep_their_promises"),
     simulation("servers-twice", 1, SERVERS, "system_tests::real_servers_make_the_same_calls_twice"),
     simulation("servers-mishaps", 1, SERVERS, "system_tests::real_servers_lose_no_record_in_a_mishap"),
+    simulation("servers-networks", 8, SERVERS, "system_tests::real_servers_go_on_during_a_network_fault"),
+    simulation("servers-health", 4, SERVERS, "system_tests::real_servers_are_green_only_while_they_work"),
     simulation("cluster", 60, CLUSTER, "drawn_configs_and_faults_lose_nothing_with_many_seeds"),
     simulation("cluster-twice", 4, CLUSTER, "a_seed_gives_the_same_trace_twice"),
     simulation("queues", 12, CLUSTER, "queue::every_record_of_a_queue_is_accounted_for"),

@@ -7,6 +7,7 @@ use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::{BrokerAdmin, ConfigOwner};
 use loggos_planner::messages::{self, Status};
+use loggos_protocol::address;
 use loggos_protocol::facts::{ClientFacts, Points, Query, Series};
 use loggos_protocol::ids::{BrokerId, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
@@ -38,6 +39,10 @@ impl Inspector {
             {
                 address.clone_from(advertised);
             }
+            broker.host = match &broker.address {
+                Some(advertised) => Some(address::host(advertised).to_owned()),
+                None => self.extra.values().find_map(|extra| extra.absent_hosts.get(&broker.broker).cloned()),
+            };
 
             if let Some(dirs) = dirs.get(&broker.broker) {
                 broker.bytes = Some(dirs.replicas.iter().map(|(_, size)| size).sum());

@@ -13,6 +13,7 @@ use loggos_boxed::boxed;
 use loggos_client::admin::{Admin, BrokerAdmin, ConfigOwner, Results};
 use loggos_client::metadata::{Metadata, Node};
 use loggos_client::{ClientError, Cluster, Isolation, Lane};
+use loggos_dial::Addresses;
 use loggos_planner::messages::Status;
 use loggos_protocol::facts::{self, Commit, ExtraFacts, Facts, Points, Query, Series};
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicPartition};
@@ -24,6 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::model::blind_spot::BlindSpot;
 use crate::model::config::Config;
 use crate::model::log_dir::LogDirs;
 
@@ -31,6 +33,8 @@ use crate::model::log_dir::LogDirs;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a command waits for a slow broker, or for an election to end.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a command waits for the brokers' names: the time that a resolver takes for two dead name servers.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(11);
 /// The pause between a command's attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -55,7 +59,7 @@ pub struct Inspector {
     pub(super) seen: SeenCommits,
     /// The balancer's status, once a model has needed it.
     pub(super) balance: OnceCell<Option<Status>>,
-    missing: Mutex<BTreeSet<String>>,
+    blind_spots: Mutex<BTreeSet<BlindSpot>>,
 }
 
 impl Inspector {
@@ -73,7 +77,7 @@ impl Inspector {
             advertised: BTreeMap::new(),
             seen,
             balance: OnceCell::new(),
-            missing: Mutex::default(),
+            blind_spots: Mutex::default(),
         };
 
         // As tasks, so that a slow connection is there for the next inspection.
@@ -91,14 +95,30 @@ impl Inspector {
         for node in
             inspector.metadata.brokers.values().filter(|node| !inspector.responsive.contains_key(&node.id))
         {
-            inspector.note_missing(format!("broker {} doesn't respond at {}", node.id, node.address()));
+            inspector.note(BlindSpot::SilentBroker { broker: node.id, address: node.address() });
         }
         if inspector.lacks_quorum() {
-            let message =
-                "the coordination servers have no quorum, so leaders and replicas are as last known";
-            inspector.note_missing(message.to_owned());
+            inspector.note(BlindSpot::NoQuorum);
         }
         Ok(inspector)
+    }
+
+    /// Looks up the brokers' names before a command's first inspection, which would otherwise take a slow
+    /// lookup for a silent broker.
+    #[boxed]
+    pub async fn await_lookups(cluster: &Cluster) -> Result<(), ClientError> {
+        let mut metadata = cluster.known();
+        if metadata.brokers.is_empty() {
+            metadata = cluster.refresh_now(&[]).await?;
+        }
+
+        // A name that isn't found shows in the inspection, as a broker that doesn't respond.
+        let mut lookups = Vec::new();
+        for node in metadata.brokers.values() {
+            lookups.push(loggos_dial::lookup(&node.host, 0, Addresses::Remembered, LOOKUP_TIMEOUT));
+        }
+        join_all(lookups).await;
+        Ok(())
     }
 
     /// Collects a model for a command, again for a few seconds while a part of it is missing.
@@ -106,6 +126,8 @@ impl Inspector {
         cluster: &Cluster,
         collect: impl AsyncFn(&Self) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
+        Self::await_lookups(cluster).await?;
+
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             let inspector = Self::begin(cluster, RETRY_TIMEOUT, SeenCommits::default()).await?;
@@ -135,27 +157,42 @@ impl Inspector {
         }
     }
 
+    /// The failures so far, which a later inspection may not have. [`Self::blind_spots()`] adds the denials.
     pub fn missing(&self) -> Vec<String> {
-        self.missing.lock().iter().cloned().collect()
+        self.blind_spots.lock().iter().filter(|spot| !spot.is_denial()).map(ToString::to_string).collect()
+    }
+
+    pub(super) fn noted(&self) -> Vec<BlindSpot> {
+        self.blind_spots.lock().iter().cloned().collect()
+    }
+
+    pub(super) fn note(&self, spot: BlindSpot) {
+        self.blind_spots.lock().insert(spot);
     }
 
     pub(super) fn note_missing(&self, message: String) {
-        self.missing.lock().insert(message);
+        self.note(BlindSpot::Failed(message));
     }
 
-    /// Whether `code` is a success. A failure is noted, unless the user just may not see the thing.
-    pub(super) fn is_ok(&self, code: ErrorCode, what: &str) -> bool {
-        if !code.is_none() && !code.name().is_some_and(|name| name.ends_with("AUTHORIZATION_FAILED")) {
-            self.note_missing(format!(
-                "some {what} are unknown: {}",
-                loggos_client::error::explain(code, None)
-            ));
+    /// Whether `code` is a success. A failure or a denial is noted.
+    pub(super) fn is_ok(&self, code: ErrorCode, what: &'static str) -> bool {
+        if code.is_none() {
+            return true;
         }
-        code.is_none()
+
+        if code == ErrorCode::GROUP_AUTHORIZATION_FAILED && what == "groups" {
+            self.note(BlindSpot::HiddenGroups);
+        } else if code.name().is_some_and(|name| name.ends_with("AUTHORIZATION_FAILED")) {
+            self.note(BlindSpot::Denied(what));
+        } else {
+            let reason = loggos_client::error::explain(code, None);
+            self.note_missing(format!("some {what} are unknown: {reason}"));
+        }
+        false
     }
 
     /// The value of a result. A rejection is noted as by [`is_ok`](Self::is_ok).
-    pub(super) fn accept<T>(&self, result: Result<T, ClientError>, what: &str) -> Option<T> {
+    pub(super) fn accept<T>(&self, result: Result<T, ClientError>, what: &'static str) -> Option<T> {
         if let Err(error) = &result
             && let Some(code) = error.code()
         {
@@ -165,7 +202,7 @@ impl Inspector {
     }
 
     /// The successful items of a batched call.
-    pub(super) fn accept_all<K, V>(&self, results: Option<Results<K, V>>, what: &str) -> Vec<(K, V)> {
+    pub(super) fn accept_all<K, V>(&self, results: Option<Results<K, V>>, what: &'static str) -> Vec<(K, V)> {
         let results = results.into_iter().flatten();
         results.filter_map(|(key, result)| Some((key, self.accept(result, what)?))).collect()
     }
@@ -218,13 +255,17 @@ impl Inspector {
         }
     }
 
-    /// As [`try_call`](Self::try_call), where a rejection of the whole request needs no note.
+    /// As [`try_call`](Self::try_call), where a rejection of the whole request is noted too.
     pub(super) async fn call<'a, T, F: Future<Output = Result<T, ClientError>>>(
         &'a self,
         broker: BrokerId,
         call: impl FnOnce(BrokerAdmin<'a>) -> F,
     ) -> Option<T> {
-        self.try_call(broker, call).await?.ok()
+        match self.try_call(broker, call).await? {
+            // Apache Kafka and older brokers lack some requests, and so what those would report.
+            Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => None,
+            result => self.accept(result, "details"),
+        }
     }
 
     /// Sends a request to a broker, unless it doesn't respond.
@@ -258,9 +299,7 @@ impl Inspector {
             return None;
         }
 
-        let request =
-            DescribeClusterRequest::default().with_unknown_tagged_field(facts::EXTRA_TAG, query.to_bytes());
-        extra_facts_of(&self.send(broker, &request).await?)
+        extra_facts_of(&self.send(broker, &extra_facts_request(query)).await?)
     }
 
     pub(super) async fn all_facts(&self, query: Query) -> BTreeMap<BrokerId, Facts> {
@@ -388,6 +427,10 @@ fn facts_of(response: &DescribeClusterResponse) -> Option<Facts> {
     Facts::from_bytes(response.unknown_tagged_fields.get(&facts::TAG)?)
 }
 
-fn extra_facts_of(response: &DescribeClusterResponse) -> Option<ExtraFacts> {
+pub(super) fn extra_facts_request(query: &Query) -> DescribeClusterRequest {
+    DescribeClusterRequest::default().with_unknown_tagged_field(facts::EXTRA_TAG, query.to_bytes())
+}
+
+pub(super) fn extra_facts_of(response: &DescribeClusterResponse) -> Option<ExtraFacts> {
     ExtraFacts::from_bytes(response.unknown_tagged_fields.get(&facts::EXTRA_TAG)?)
 }

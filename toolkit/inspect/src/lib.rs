@@ -6,9 +6,11 @@
 //! | file | job |
 //! |---|---|
 //! | `inspector` | queries the brokers that respond, and notes what is missing |
+//! | `blind_spots` | what could not be seen, and the evidence of topics that ACLs hide |
 //! | `topics`, `groups`, `shares`, `brokers`, `tier`, `quorum`, `overview` | collect the models |
 //! | `probes` | the records and transactions at which groups stand |
 //! | `previews` | what a change would delete, skip or replay |
+//! | `losses` | the guard against changes of configs that delete stored records sooner |
 //! | `model` | the models, and the rules that find problems in them (pure) |
 //! | `reset` | the plan of an offset reset |
 //! | `forecasts` | the rates and retention from which a full disk is predicted |
@@ -16,11 +18,13 @@
 //! | `layout`, `reassignment` | the planner's input; the plans of `reassign` and `drain` |
 
 mod balancer;
+mod blind_spots;
 mod brokers;
 mod forecasts;
 mod groups;
 mod inspector;
 mod layout;
+mod losses;
 pub mod model;
 mod overview;
 mod previews;
@@ -33,9 +37,13 @@ mod tier;
 mod topics;
 
 pub use balancer::Balancer;
+pub use blind_spots::{HiddenReplicas, warn_of_hidden_topics};
 pub use groups::Scope;
 pub use inspector::{Inspector, SeenCommits, wire_text};
 pub use layout::Layout;
 pub use loggos_client::admin::{EARLIEST, LATEST};
+pub use losses::decides_deletion;
+pub use model::blind_spot::BlindSpot;
 pub use model::finding::{Finding, Severity};
+pub use model::kind::Kind;
 pub use previews::{ConfigPreview, OffsetRange};

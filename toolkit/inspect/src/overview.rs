@@ -10,11 +10,15 @@ use loggos_protocol::tiering::TierQuery;
 
 use crate::groups::Scope;
 use crate::inspector::Inspector;
+use crate::model::broker::BrokerSummary;
 use crate::model::finding::{Finding, Fix, Severity};
 use crate::model::group::GroupSummary;
 use crate::model::health::{self, Overview};
+use crate::model::hosts::Hosts;
 use crate::model::humanize::some_of;
-use crate::model::{balance, quorum, refused, strays, stuck};
+use crate::model::kind::Kind;
+use crate::model::{balance, causes, links, listed_servers, network, quorum, refused, replacement, strays};
+use crate::quorum::UNKNOWN_VOTERS;
 
 /// The most lagging groups that the overview lists.
 const LAGGING_MAX: usize = 8;
@@ -32,25 +36,27 @@ impl Inspector {
             self.quorum()
         );
 
-        let responding = self.responsive.keys().copied().collect();
-        let mismatch =
-            self.extra.iter().find_map(|(id, facts)| Some((*id, facts.cluster_mismatch.as_ref()?)));
-        let mut findings = Vec::from_iter(match mismatch {
-            Some((broker, mismatch)) => Some(health::mismatch_finding(broker, mismatch)),
-            None => health::quorum_finding(&self.metadata, &responding, &self.cut_off()),
-        });
-        findings.extend(health::outage_findings(
-            &health::outages(&self.metadata, &self.leaderless_since()),
-            self.now,
-        ));
-        findings.extend(brokers.iter().filter_map(|broker| health::broker_finding(broker, self.now)));
+        let balance = self.balance().await;
+        self.note_if_unreported(ensemble.is_some(), balance.is_some());
+        let hosts = Hosts::new(&brokers, ensemble.as_ref());
+
+        let mut findings = Vec::from_iter(self.coordinator_finding(&hosts));
+        findings.extend(self.broker_findings(&brokers, ensemble.as_ref()));
         findings.extend(brokers.iter().flat_map(|broker| strays::findings(broker, self.now)));
-        findings.extend(health::replication_findings(&self.metadata, &min_isr, &moving));
+        // A broker without a quorum knows the links only as they were.
+        let current = self.extra.values().filter(|one| !one.lacks_quorum);
+        findings.extend(links::findings(current.flat_map(|one| &one.bad_links), &hosts));
+        let outages = health::outages(&self.metadata, &self.leaderless_since());
+        findings.extend(health::outage_findings(&outages, &hosts, self.now));
+        findings.extend(health::replication_findings(&self.metadata, &min_isr, &moving, &hosts));
         findings.extend(ensemble.iter().flat_map(quorum::Quorum::findings));
-        findings.extend(tiering.findings(self.now));
+        findings.extend(ensemble.iter().flat_map(listed_servers::findings));
+        findings.extend(network::findings(ensemble.as_ref(), &self.extra, &hosts));
+        findings.extend(tiering.findings(&hosts, self.now));
         findings
             .extend(refused::findings(self.extra.values().flat_map(|one| &one.refused_clients), self.now));
-        findings.extend(self.balance().await.into_iter().flat_map(balance::findings));
+        findings.extend(balance.into_iter().flat_map(|status| balance::findings(status, &hosts)));
+        causes::attribute(&mut findings);
 
         let mut groups: Vec<_> = groups.into_iter().map(|group| group.summary).collect();
         // A group that runs and is stuck matters more than one that was abandoned long ago.
@@ -58,7 +64,7 @@ impl Inspector {
         findings.extend(group_findings(&groups));
         findings.sort_by_key(Finding::rank);
         let unsure =
-            groups.iter().flat_map(|group| &group.findings).filter(|one| one.reason == stuck::UNSURE);
+            groups.iter().flat_map(|group| &group.findings).filter(|one| one.kind == Kind::MaybeStuck);
 
         let topics = self.metadata.topics.values().filter(|topic| !topic.internal);
         Overview {
@@ -75,8 +81,70 @@ impl Inspector {
                 .sum(),
             lagging: groups.into_iter().filter(|group| group.lag > Some(0)).take(LAGGING_MAX).collect(),
             brokers,
+            spares: ensemble.iter().flat_map(|ensemble| ensemble.spares.clone()).collect(),
             voters: ensemble.map(|ensemble| ensemble.voters),
+            hosts,
         }
+    }
+
+    /// The coordinator's address, if no broker that responds runs one of its servers.
+    pub fn external_coordinator(&self) -> Option<&str> {
+        let addresses: Option<Vec<&str>> =
+            self.extra.values().map(|extra| extra.external_coordinator.as_deref()).collect();
+        addresses?.first().copied()
+    }
+
+    /// Notes the reports that are missing although brokers with a quorum owe them to this user.
+    /// An external coordinator may keep its state to itself.
+    fn note_if_unreported(&self, has_voters: bool, has_balance: bool) {
+        // Brokers tell of hidden replicas since 0.5.0. Their process takes the same right as the reports.
+        let is_recent = self.extra.values().any(|extra| extra.hidden_replicas.is_some());
+        let is_owed = is_recent && self.responsive.values().flatten().any(|facts| facts.broker.is_some());
+        if !is_owed || self.lacks_quorum() {
+            return;
+        }
+
+        if !has_voters && self.external_coordinator().is_none() {
+            self.note_missing(UNKNOWN_VOTERS.to_owned());
+        }
+        if !has_balance {
+            self.note_missing("the state of the balancer is unknown".to_owned());
+        }
+    }
+
+    /// The finding about brokers that have no session with this cluster's coordinator.
+    fn coordinator_finding(&self, hosts: &Hosts) -> Option<Finding> {
+        let mismatch =
+            self.extra.iter().find_map(|(id, facts)| Some((*id, facts.cluster_mismatch.as_ref()?)));
+        if let Some((broker, mismatch)) = mismatch {
+            return Some(health::mismatch_finding(broker, mismatch, hosts));
+        }
+
+        let responding = self.responsive.keys().copied().collect();
+        health::quorum_finding(
+            &self.metadata,
+            &responding,
+            &self.cut_off(),
+            self.external_coordinator(),
+            hosts,
+        )
+    }
+
+    /// Each broker's worst problem. That of a broker that is down has the ways out that this cluster allows.
+    fn broker_findings(&self, brokers: &[BrokerSummary], ensemble: Option<&quorum::Quorum>) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for broker in brokers {
+            let Some(mut finding) = health::broker_finding(broker, self.now) else { continue };
+            // Without a quorum, no server can join or retire.
+            if finding.kind == Kind::BrokerDown && !self.lacks_quorum() {
+                let mut hidden = self.extra.values().filter_map(|extra| extra.hidden_replicas.as_ref());
+                let has_hidden = hidden.any(|holders| holders.contains(&broker.broker));
+                let ways_out = replacement::ways_out(broker, brokers, &self.metadata, ensemble, has_hidden);
+                finding.remedy += &format!(" {ways_out}");
+            }
+            findings.push(finding);
+        }
+        findings
     }
 
     /// The reassignments in progress, if any replica is out of sync.
@@ -104,7 +172,7 @@ impl Inspector {
 /// The worst finding of each group. A partition without a leader and a transaction are listed once, not for
 /// each group that they hold up.
 fn group_findings(groups: &[GroupSummary]) -> Vec<Finding> {
-    let is_listed = |one: &&Finding| one.severity != Severity::Info && one.reason != "no_leader";
+    let is_listed = |one: &&Finding| one.severity != Severity::Info && one.kind != Kind::NoLeader;
     let mut listed: Vec<(Finding, Vec<&GroupId>)> = Vec::new();
     for finding in groups.iter().filter_map(|group| group.findings.iter().find(is_listed)) {
         let is_transaction = matches!(finding.fixes[..], [Fix::AbortTransaction { .. }]);

@@ -20,6 +20,7 @@ use tokio::time::sleep;
 
 use crate::balancer::Balancer;
 pub use crate::balancer::Moves;
+use crate::blind_spots::HiddenReplicas;
 use crate::inspector::Inspector;
 use crate::layout::Layout;
 
@@ -214,6 +215,21 @@ async fn draw(bar: &ProgressBar, admin: &Admin) {
     bar.set_message(format!("({} moving)", moves.partitions));
 }
 
+/// Refuses to drain brokers unless the user sees all their replicas. A plan would leave the others behind.
+#[boxed]
+pub async fn require_visible_replicas(admin: &Admin, brokers: &[BrokerId]) -> Result<(), Failure> {
+    if brokers.is_empty() {
+        return Ok(());
+    }
+
+    let hidden = HiddenReplicas::of(admin.cluster()).await?;
+    let Some(doubt) = brokers.iter().find_map(|id| hidden.doubt(Some(*id))) else { return Ok(()) };
+    Err(Failure::Failed(format!(
+        "can't drain: {doubt}. Run it as a user who may describe all topics, or use `loggos broker \
+         maintenance` or `loggos broker retire`, which need no rights on topics"
+    )))
+}
+
 /// The reassignments and elections that drain brokers.
 pub struct DrainPlan {
     pub moves: Moves,
@@ -231,6 +247,7 @@ impl DrainPlan {
     #[boxed]
     pub async fn new(admin: &Admin, id: BrokerId, with_replicas: bool) -> Result<Self, Failure> {
         let layout = Layout::read(admin).await?;
+        require_visible_replicas(admin, &[id]).await?;
         if !layout.cluster.brokers.contains_key(&id) {
             return Err(Failure::Failed(format!("broker {id} is not there, and holds no replica")));
         }
@@ -242,7 +259,8 @@ impl DrainPlan {
         Ok(Self::of_moves(&layout, &[id], planned, false))
     }
 
-    /// Plans to move all replicas off `brokers`, which may be absent.
+    /// Plans to move all replicas off `brokers`, which may be absent. Check
+    /// [`require_visible_replicas`] first.
     pub fn emptying(layout: &Layout, brokers: &[BrokerId]) -> Result<Self, Failure> {
         match loggos_planner::drain_replicas(&layout.cluster, brokers) {
             Ok(planned) => Ok(Self::of_moves(layout, brokers, planned, true)),

@@ -52,6 +52,13 @@ impl Credentials {
         self.data_dir.clone().or_else(|| default_data_dirs().find(|directory| directory.is_dir()))
     }
 
+    /// The `--coordinator` with which the server of the data directory last started, if it had one.
+    pub fn external_coordinator(&self) -> Option<String> {
+        let bytes = std::fs::read(self.data_dir()?.join(data_dir::ADDRESSES_FILE)).ok()?;
+        let addresses: Value = serde_json::from_slice(&bytes).ok()?;
+        addresses["external_coordinator"].as_str().map(str::to_owned)
+    }
+
     /// For a command that declares `--data-dir` itself.
     pub const fn of_data_dir(data_dir: Option<PathBuf>) -> Self {
         Self { source: Source::NONE, data_dir }

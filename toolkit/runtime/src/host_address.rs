@@ -2,6 +2,13 @@
 //! or the platform's default address. No packet is sent.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use loggos_dial::Addresses;
+use loggos_protocol::address::host_and_port;
+
+/// How long a server's name may take. It has usually been looked up for a session just before.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// This machine's address for other machines to dial; `ensemble` is `host:port,…[/chroot]`, or empty.
 pub fn address(ensemble: &str) -> Option<IpAddr> {
@@ -25,7 +32,10 @@ pub fn towards(ensemble: &str) -> Option<IpAddr> {
 
 /// The source address of the route to `server`; `None` if it is local.
 fn source_address_for(server: &str) -> Option<IpAddr> {
-    let at: SocketAddr = std::net::ToSocketAddrs::to_socket_addrs(server).ok()?.next()?;
+    let (host, port) = host_and_port(server.trim())?;
+    // Nothing is sent there, so a remembered address is safe.
+    let at =
+        *loggos_dial::lookup_blocking(host, port, Addresses::Remembered, LOOKUP_TIMEOUT).ok()?.first()?;
     let any: IpAddr = if at.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     // Connecting a datagram socket only consults the routing table.

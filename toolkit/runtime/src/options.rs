@@ -60,6 +60,11 @@ impl Bootstrap {
         &self.credentials
     }
 
+    /// Whether the user has named the brokers.
+    pub fn is_given(&self) -> bool {
+        !self.bootstrap.is_empty()
+    }
+
     /// Connects to the cluster, and fails if no broker responds.
     #[boxed]
     pub async fn cluster(&self) -> Result<Cluster, Failure> {

@@ -332,7 +332,7 @@ fn revocation_checks_of_the_jvm_need_lists() {
 }
 
 #[test]
-fn what_kafka_ignores_or_would_stall_producers_is_not_applied() {
+fn what_kafka_ignores_or_would_hide_records_is_not_applied() {
     let text = "sasl.enabled.mechanisms=GSSAPI\nsasl.kerberos.service.name=k\nssl.enabled.mechanisms=PLAIN\n\
                 log.flush.interval.ms=60000\nlog.flush.interval.messages=9\nzookeeper.connect=localhost:2181/kafka";
     assert_eq!(applied(&server(text), ""), ["listeners=PLAINTEXT://:9092"]);

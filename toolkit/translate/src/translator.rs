@@ -274,7 +274,7 @@ pub(crate) fn system_properties(options: &str) -> impl Iterator<Item = (&str, &s
 }
 
 /// Whether Kubernetes or a container link has set this variable, for a service whose name begins alike.
-pub(crate) fn is_service_link(name: &str, value: &str) -> bool {
+pub fn is_service_link(name: &str, value: &str) -> bool {
     let words: Vec<&str> = name.split('_').collect();
     let is_transport = |word: &str| ["TCP", "UDP", "SCTP"].contains(&word.to_ascii_uppercase().as_str());
 

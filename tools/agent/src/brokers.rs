@@ -2,6 +2,7 @@
 //! for the network. Reports why records are not delivered.
 
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use loggos_client::{ClientError, Cluster};
@@ -27,10 +28,6 @@ const DELIVERY: &str = "delivery";
 pub struct Brokers {
     cluster: Cluster,
     status: Arc<Status>,
-    /// At most one lookup runs at a time.
-    lookup: JoinSet<Option<(TopicName, ClientError)>>,
-    /// The topic whose last lookup failed, and why.
-    missing: Option<(TopicName, ClientError)>,
     _probe: JoinSet<()>,
 }
 
@@ -47,87 +44,111 @@ impl Brokers {
                 sleep(PROBE_INTERVAL).await;
             }
         });
-        Self { cluster, status, lookup: JoinSet::new(), missing: None, _probe: task }
+        Self { cluster, status, _probe: task }
     }
 
     pub async fn probe(&self) {
         probe(&self.cluster, &self.status).await;
     }
 
-    /// Whether records for `topic` can be queued without waiting. If not, a lookup starts, which may create
-    /// it.
-    pub fn is_ready(&mut self, topic: &TopicName) -> bool {
-        if self.cluster.known().topics.get(topic).is_some_and(|known| known.error.is_none()) {
+    /// Whether no broker responded to the last probe.
+    pub fn are_unreachable(&self) -> bool {
+        self.status.faults.current().contains_key(BROKERS)
+    }
+
+    /// Reports the topics whose delivery has stalled, each with its cause, or that there are none.
+    pub fn report_stalls(&self, stalls: &[String]) {
+        if stalls.is_empty() {
+            self.status.faults.clear(DELIVERY);
+            return;
+        }
+
+        let bootstrap = self.cluster.config().bootstrap.join(",");
+        let topics = stalls.join(", ");
+        let reason = format!("the brokers at {bootstrap} acknowledge nothing for {topics}; records wait");
+        self.status.faults.report(DELIVERY, reason);
+    }
+}
+
+/// Finds out whether one topic can be written to.
+#[derive(Debug)]
+pub struct Lookup {
+    topic: TopicName,
+    status: Arc<Status>,
+    /// At most one lookup runs at a time.
+    running: JoinSet<Option<ClientError>>,
+    /// Why the last lookup failed.
+    error: Option<ClientError>,
+}
+
+impl Lookup {
+    pub fn new(topic: TopicName, status: Arc<Status>) -> Self {
+        Self { topic, status, running: JoinSet::new(), error: None }
+    }
+
+    /// Why the last lookup failed. If the error has a code, it is reported as the topic's fault.
+    pub const fn error(&self) -> Option<&ClientError> {
+        self.error.as_ref()
+    }
+
+    /// Whether records can be queued without waiting. If not, a lookup starts, which may create the topic.
+    pub fn is_ready(&mut self, cluster: &Cluster) -> bool {
+        if cluster.known().topics.get(&self.topic).is_some_and(|known| known.error.is_none()) {
+            // Another request may have found the topic first.
+            if self.error.is_some() {
+                self.record(None);
+            }
             return true;
         }
 
-        if self.lookup.is_empty() {
-            let cluster = self.cluster.clone();
-            let topic = topic.clone();
-            let again = self.missing.is_some();
-            self.lookup.spawn(async move {
-                if again {
+        if self.running.is_empty() {
+            let cluster = cluster.clone();
+            let topic = self.topic.clone();
+            let is_repeated = self.error.is_some();
+            self.running.spawn(async move {
+                if is_repeated {
                     sleep(LOOKUP_BACKOFF).await;
                 }
-                let found = cluster.topic_until(&topic, Instant::now() + LOOKUP_DEADLINE).await;
-                found.err().map(|error| (topic, error))
+                cluster.topic_until(&topic, Instant::now() + LOOKUP_DEADLINE).await.err()
             });
         }
         false
     }
 
-    /// Waits until a lookup ends; forever if none runs.
-    pub async fn lookup_done(&mut self) {
-        let Some(outcome) = self.lookup.join_next().await else { return std::future::pending().await };
-        let missing = outcome.ok().flatten();
-        if let Some((before, _)) = self.missing.take()
-            && missing.as_ref().is_none_or(|(topic, _)| *topic != before)
-        {
-            self.status.faults.clear(&subject(&before));
-        }
-
-        if let Some((topic, ClientError::Refused { code, .. })) = &missing {
-            let reason = match *code {
-                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => format!(
-                    "it does not exist and the brokers do not create it ({code}); records wait until you run \
-                     `loggos topic create {topic}`"
-                ),
-                ErrorCode::TOPIC_AUTHORIZATION_FAILED => format!(
-                    "this user may not write or create it ({code}); records wait until you run \
-                     `loggos acl allow USER write,create topic {topic}`"
-                ),
-                _ => format!("the brokers can't create or serve it ({code}); records wait"),
-            };
-            self.status.faults.report(&subject(topic), reason);
-        }
-        self.missing = missing;
+    /// Records the result of a lookup when it ends. Stays pending if none runs.
+    pub fn poll_done(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some(outcome) = ready!(self.running.poll_join_next(context)) else { return Poll::Pending };
+        self.record(outcome.ok().flatten());
+        Poll::Ready(())
     }
 
-    /// Reports stalled delivery, unless another fault explains it. Returns whether a cause is known.
-    pub fn report_stall(&self, cause: Option<String>) -> bool {
-        let lookup_error = self.missing.as_ref().map(|(_, error)| error);
-        if lookup_error.is_some_and(|error| error.code().is_some())
-            || self.status.faults.current().contains_key(BROKERS)
-        {
-            return true;
+    fn record(&mut self, error: Option<ClientError>) {
+        let topic = &self.topic;
+        let subject = format!("topic {topic}");
+        match &error {
+            None => self.status.faults.clear(&subject),
+            Some(ClientError::Refused { code, .. }) => {
+                self.status.faults.report(&subject, remedy(topic, *code))
+            }
+            Some(_) => {}
         }
-
-        let cause = cause.or_else(|| lookup_error.map(ToString::to_string));
-        let bootstrap = self.cluster.config().bootstrap.join(",");
-        let why = cause.as_deref().unwrap_or("no response");
-        let reason = format!("the brokers at {bootstrap} acknowledge nothing ({why}); records wait");
-        self.status.faults.report(DELIVERY, reason);
-        cause.is_some()
-    }
-
-    /// Ends what `report_stall` reported.
-    pub fn clear_stall(&self) {
-        self.status.faults.clear(DELIVERY);
+        self.error = error;
     }
 }
 
-fn subject(topic: &TopicName) -> String {
-    format!("topic {topic}")
+/// What to tell the user about a topic that the brokers refuse.
+fn remedy(topic: &TopicName, code: ErrorCode) -> String {
+    match code {
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => format!(
+            "it does not exist and the brokers do not create it ({code}); records wait until you run \
+             `loggos topic create {topic}`"
+        ),
+        ErrorCode::TOPIC_AUTHORIZATION_FAILED => format!(
+            "this user may not write or create it ({code}); records wait until you run \
+             `loggos acl allow USER write,create topic {topic}`"
+        ),
+        _ => format!("the brokers can't create or serve it ({code}); records wait"),
+    }
 }
 
 async fn probe(cluster: &Cluster, status: &Status) {

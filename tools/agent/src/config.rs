@@ -1,5 +1,6 @@
 //! The agent's TOML file: each key with its default and unit.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -69,7 +70,7 @@ pub struct Config {
     pub linger_ms: u64,
     /// Size at which a batch is full.
     pub batch_bytes: usize,
-    /// The limit on unacknowledged bytes.
+    /// The limit on each topic's unacknowledged bytes.
     pub window_bytes: usize,
     /// The longest record value; longer text is split.
     pub max_record_bytes: usize,
@@ -131,7 +132,7 @@ impl Default for Config {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Spool {
-    /// The size limit.
+    /// The size limit of all topics' spools together.
     pub max_bytes: u64,
     /// The policy at that limit.
     pub when_full: WhenFull,
@@ -414,6 +415,18 @@ impl Config {
         TopicName::new(own.unwrap_or(&self.topic).as_str())
     }
 
+    /// The topics of all inputs.
+    pub fn topics(&self) -> BTreeSet<TopicName> {
+        let files = self.files.iter().map(|input| &input.topic);
+        let stdin = self.stdin.iter().map(|input| &input.topic);
+        let sockets = self.lines.iter().chain(&self.syslog).map(|input| &input.topic);
+        let journals = self.journal.iter().map(|input| &input.topic);
+        let metrics = self.metrics.iter().map(|input| &input.topic);
+
+        let all = files.chain(stdin).chain(sockets).chain(journals).chain(metrics);
+        all.map(|topic| self.topic_of(topic.as_ref())).collect()
+    }
+
     fn compression(&self) -> Result<Compression, ConfigError> {
         Compression::from_name(&self.compression.to_ascii_lowercase())
             .ok_or_else(|| ConfigError::Compression(self.compression.clone()))
@@ -432,7 +445,8 @@ impl Config {
             linger: Duration::from_millis(self.linger_ms),
             batch_bytes: self.batch_bytes,
             max_request_bytes: (self.max_record_bytes + RECORD_OVERHEAD).max(1024 * 1024),
-            buffer_bytes: self.window_bytes * 4,
+            // Each topic's window bounds the buffer. A common limit would let refused topics use it up.
+            buffer_bytes: usize::MAX,
             max_block: MAX_BLOCK,
             delivery_timeout: FOREVER,
             ..ProducerConfig::default()

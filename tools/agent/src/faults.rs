@@ -2,7 +2,7 @@
 //! the disk.
 //!
 //! A fault is logged when it begins and when it ends, is listed in `/status` in between, and makes `--once`
-//! fail. Subjects come from the configuration, so their number is bounded.
+//! fail. Subjects come from the configuration and the spools, so their number is bounded.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,5 +1,5 @@
 //! The thread that follows files. It notifies the [`Tail`] of changed paths, and turns its output into
-//! batches for a bounded channel; when that is full, reading waits.
+//! batches for each topic. While a topic takes none, its files wait.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,7 +8,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use loggos_runtime::options;
-use tokio::sync::mpsc;
 
 use crate::checkpoints::{Checkpoint, ReadProgress, Restored, last_written};
 use crate::config::Config;
@@ -17,9 +16,10 @@ use crate::discovery::Discovery;
 use crate::error::AgentError;
 use crate::file_system::FileSystem;
 use crate::input::{self, Input};
-use crate::item::{Item, ItemBatch, Origin, Stamp};
+use crate::item::{Origin, Stamp};
+use crate::outbox::{Outbox, Stopped};
 use crate::status::{Status, add, set};
-use crate::tail::{Output, Tail};
+use crate::tail::{Output, Save, Tail};
 use crate::text::{Record, Records};
 use crate::unread::Reason;
 
@@ -29,9 +29,6 @@ const WATCHED_SWEEP_RATE: usize = 500;
 const UNWATCHED_SWEEP_RATE: u64 = 10_000;
 /// How often the positions of deleted files are expired.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
-/// A batch is sent when it has this many items, or this many bytes were read for it.
-const BATCH_ITEMS: usize = 512;
-const BATCH_BYTES: u64 = 32 * 1024;
 /// `--once` waits at most so long for files that keep moving or lines without an end.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Truncations and long lines are each logged at most once in this time.
@@ -48,17 +45,12 @@ pub struct Run {
     pub descriptors: usize,
 }
 
-/// The receiver of batches is gone, or the agent is stopping.
-struct Stopped;
-
 pub struct Follower {
     tail: Tail<FileSystem>,
     discovery: Discovery,
     /// Changed paths that the tail has not seen yet.
     changed: VecDeque<Arc<str>>,
-    batch: ItemBatch,
-    batch_bytes: u64,
-    batches: mpsc::Sender<ItemBatch>,
+    outbox: Outbox,
     version: u64,
     host: String,
     status: Arc<Status>,
@@ -99,7 +91,7 @@ impl Follower {
         config: &Config,
         host: &str,
         restored: Restored,
-        batches: mpsc::Sender<ItemBatch>,
+        outbox: Outbox,
         status: Arc<Status>,
         run: Run,
     ) -> Result<Self, AgentError> {
@@ -115,9 +107,7 @@ impl Follower {
             tail,
             discovery,
             changed: VecDeque::new(),
-            batch: ItemBatch::new(),
-            batch_bytes: 0,
-            batches,
+            outbox,
             version: restored.version,
             host: host.to_owned(),
             status,
@@ -158,16 +148,16 @@ impl Follower {
             // it is saved, `from = "end"` still applies to the files without a cursor.
             if self.changed.is_empty() && self.tail.is_first_scan {
                 self.tail.is_first_scan = false;
-                self.checkpoint(Arc::default(), &ReadProgress::Scanned);
+                self.checkpoint(Arc::default(), &ReadProgress::Scanned, Save::AtOnce);
             }
 
-            if !is_busy && self.run.once {
+            if !is_busy && self.run.once && self.tail.is_idle() {
                 let since = *caught_up_at.get_or_insert(self.started.elapsed());
                 if !self.tail.is_waiting(since) || self.started.elapsed() > since + ONCE_TIMEOUT {
                     self.tail.expire_deleted();
                     self.tail.flush_records();
                     self.collect_output()?;
-                    return self.send();
+                    return self.send_rest();
                 }
             }
 
@@ -179,6 +169,16 @@ impl Follower {
                 self.poll()?;
             }
         }
+    }
+
+    /// Waits until every topic has taken its last batch.
+    fn send_rest(&mut self) -> Result<(), Stopped> {
+        self.send()?;
+        while self.outbox.topics().any(|(_, is_paused)| is_paused) {
+            std::thread::sleep(self.polls.period);
+            self.send()?;
+        }
+        Ok(())
     }
 
     fn poll(&mut self) -> Result<(), Stopped> {
@@ -221,8 +221,12 @@ impl Follower {
                 Output::Records { path, input, records, bytes } => {
                     self.add_records(&path, &input, records, bytes)
                 }
-                Output::Cursor(path, cursor) => self.checkpoint(path, &ReadProgress::Cursor(cursor)),
-                Output::Archive(path, archive) => self.checkpoint(path, &ReadProgress::Archive(archive)),
+                Output::Cursor(path, cursor, save) => {
+                    self.checkpoint(path, &ReadProgress::Cursor(cursor), save)
+                }
+                Output::Archive(path, archive, save) => {
+                    self.checkpoint(path, &ReadProgress::Archive(archive), save)
+                }
                 Output::Unread(path, reason, detail) => {
                     self.status.unread.resolve(&path, Some(reason));
                     self.status.unread.report(&path, reason, &detail);
@@ -248,7 +252,7 @@ impl Follower {
             }
         }
 
-        if self.batch.len() >= BATCH_ITEMS || self.batch_bytes >= BATCH_BYTES {
+        if self.outbox.is_due() {
             self.send()?;
         }
         self.tail.set_time(self.started.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default());
@@ -270,9 +274,7 @@ impl Follower {
 
         let stamp = Stamp::new(input.topic.clone(), &self.host, path, input.key);
         let time = options::now();
-        self.batch_bytes += bytes;
-        self.batch.reserve(records.list.len() + 1);
-        self.batch.extend(records.list.into_iter().map(|Record { text, offset, flag, envelope }| {
+        let items = records.list.into_iter().map(|Record { text, offset, flag, envelope }| {
             let flag = flag.map(|flag| (flag.header(), Bytes::from_static(b"1")));
             match envelope {
                 None => stamp.item(text, offset, time, flag, Origin::None),
@@ -280,18 +282,13 @@ impl Follower {
                     stamp.item(text, offset, time, envelope.headers().chain(flag), Origin::None)
                 }
             }
-        }));
+        });
+        self.outbox.add_records(&input.topic, items, bytes);
     }
 
-    /// Queues a checkpoint behind the records read so far, so that it is saved only once they are delivered
-    /// or spooled.
-    fn checkpoint(&mut self, path: Arc<str>, state: &ReadProgress) {
+    fn checkpoint(&mut self, path: Arc<str>, state: &ReadProgress, save: Save) {
         self.version += 1;
-        let origin = Origin::File(Box::new(Checkpoint::new(self.version, path, state)));
-        match self.batch.last_mut() {
-            Some(last) if matches!(last.origin, Origin::None) => last.origin = origin,
-            _ => self.batch.push(Item { record: None, origin, in_spool: false }),
-        }
+        self.outbox.add_checkpoint(Checkpoint::new(self.version, path, state), save);
     }
 
     fn send(&mut self) -> Result<(), Stopped> {
@@ -301,10 +298,10 @@ impl Follower {
         set(&self.status.files_followed, self.tail.log_count() as u64);
         set(&self.status.open_files, self.tail.disk.open_count() as u64);
 
-        self.batch_bytes = 0;
-        if self.batch.is_empty() {
-            return Ok(());
+        self.outbox.send()?;
+        for (topic, is_paused) in self.outbox.topics() {
+            self.tail.set_paused(topic, is_paused);
         }
-        self.batches.blocking_send(std::mem::take(&mut self.batch)).map_err(|_| Stopped)
+        Ok(())
     }
 }

@@ -1,8 +1,10 @@
-//! The records in flight, in order, and their outcomes. An acknowledgement counts when all earlier records
-//! have theirs, and failed records are retried before anything else.
+//! A topic's records in flight, in order, and their outcomes. An acknowledgement counts when all earlier
+//! records have theirs, and failed records are retried before anything else.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use loggos_client::{ClientError, Delivery, RecordMeta};
@@ -11,7 +13,7 @@ use loggos_protocol::kafka::ErrorCode;
 use tokio::time::Instant;
 
 use crate::item::{Item, Origin};
-use crate::status::{Status, add, set};
+use crate::status::{Status, add};
 use crate::timestamps::{Choice, Fallbacks};
 
 #[derive(Debug)]
@@ -64,12 +66,17 @@ impl InFlight {
         self.sent.is_empty() && !self.has_failed()
     }
 
+    /// How many entries wait for their outcome.
+    pub fn waiting_count(&self) -> usize {
+        self.sent.len()
+    }
+
     pub fn is_waiting(&self) -> bool {
         !self.sent.is_empty()
     }
 
     /// Whether records must be retried before anything else is sent.
-    pub fn has_failed(&self) -> bool {
+    fn has_failed(&self) -> bool {
         !self.failed.is_empty() || !self.unsent.is_empty()
     }
 
@@ -123,9 +130,10 @@ impl InFlight {
         self.sent.push_back(Sent { delivery: None, item, bytes: 0, timestamp: Choice::Original });
     }
 
-    /// The records in flight that aren't spooled, in order, for the caller to spool.
+    /// The undelivered records that aren't spooled, in order, for the caller to spool.
     pub fn unspooled(&mut self) -> impl Iterator<Item = &mut Item> {
-        self.sent.iter_mut().map(|sent| &mut sent.item).filter(|item| !item.in_spool)
+        let sent = self.sent.iter_mut().map(|sent| &mut sent.item);
+        self.failed.iter_mut().chain(sent).chain(&mut self.unsent).filter(|item| !item.in_spool)
     }
 
     /// The records to retry, in order; none while others are in flight.
@@ -145,16 +153,15 @@ impl InFlight {
         }
     }
 
-    /// Waits for the oldest outcome; forever if none is pending.
-    pub async fn next(&mut self) {
-        match self.sent.front_mut().map(|sent| sent.delivery.as_mut()) {
-            None => std::future::pending().await,
-            Some(None) => self.complete_oldest(None),
-            Some(Some(delivery)) => {
-                let outcome = delivery.await;
-                self.complete_oldest(Some(outcome));
-            }
-        }
+    /// Handles the oldest outcome when it arrives. Stays pending if none is expected.
+    pub fn poll_outcome(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some(oldest) = self.sent.front_mut() else { return Poll::Pending };
+        let outcome = match &mut oldest.delivery {
+            Some(delivery) => Some(ready!(Pin::new(delivery).poll(context))),
+            None => None,
+        };
+        self.complete_oldest(outcome);
+        Poll::Ready(())
     }
 
     /// Handles the available outcomes. Returns the positions that are delivered with everything before them.
@@ -176,7 +183,6 @@ impl InFlight {
         if !self.has_failed() {
             self.fallbacks.expire(self.started.elapsed());
         }
-        set(&self.status.in_flight_records, self.sent.len() as u64);
         std::mem::take(&mut self.delivered)
     }
 
@@ -214,7 +220,7 @@ impl InFlight {
     fn may_retry(&mut self, topic: &TopicName, tried: Choice, error: &ClientError) -> bool {
         if error.code() != Some(ErrorCode::INVALID_TIMESTAMP) {
             if self.last_error.is_none() && !is_invalid_record(error) {
-                tracing::warn!(%error, "records were not acknowledged and are sent again");
+                tracing::warn!(%error, %topic, "records were not acknowledged and are sent again");
             }
             return !is_invalid_record(error);
         }

@@ -39,6 +39,15 @@ pub enum Selection {
     Unmatched,
 }
 
+impl Selection {
+    pub fn input(self) -> Option<Arc<Input>> {
+        match self {
+            Self::By(input) => Some(input),
+            Self::Excluded | Self::Unmatched => None,
+        }
+    }
+}
+
 pub fn compile(config: &Config) -> Result<Vec<Arc<Input>>, AgentError> {
     config.files.iter().map(|files| Input::new(config, files).map(Arc::new)).collect()
 }

@@ -239,7 +239,7 @@ impl Follower {
         entry_headers.extend(
             text("PRIORITY").map(|severity| ("severity", Bytes::copy_from_slice(severity.as_bytes()))),
         );
-        let sequence = text("__SEQNUM").and_then(|text| text.parse().ok()).unwrap_or(0);
+        let sequence = sequence_number(entry_cursor).unwrap_or(0);
         let origin = Origin::Journal { input: Arc::clone(&self.cursor_key), cursor: entry_cursor.into() };
 
         add(&self.status.bytes_read, line.len() as u64);
@@ -254,8 +254,26 @@ impl Follower {
     }
 }
 
+/// The entry's number in a cursor such as `s=…;i=1f;b=…`. Only recent versions of `journalctl` also print it
+/// as `__SEQNUM`.
+fn sequence_number(cursor: &str) -> Option<u64> {
+    let hexadecimal = cursor.split(';').find_map(|part| part.strip_prefix("i="))?;
+    u64::from_str_radix(hexadecimal, 16).ok()
+}
+
 /// Whether a cursor, such as `s=…;i=…;b=BOOT;…`, names an entry of the running kernel.
 fn is_of_this_boot(cursor: &str) -> bool {
     loggos_platform::machine::boot_id()
         .is_some_and(|id| cursor.contains(&format!("b={}", id.replace('-', ""))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_has_the_number_in_its_cursor() {
+        assert_eq!(sequence_number("s=739ad4;i=1f;b=a1a1;m=3e8;t=63f1;x=9c"), Some(31));
+        assert_eq!(sequence_number("s=739ad4;b=a1a1"), None);
+    }
 }

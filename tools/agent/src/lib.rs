@@ -11,9 +11,11 @@
 //! | `lines` (pure) | the bytes of streams into records |
 //! | `framing`, `syslog` (pure) | messages on a stream, and what their headers say |
 //! | `files`, `file_system`, `sockets`, `journal`, `host_metrics` | the inputs |
+//! | `outbox` | the files' batches for each topic, and which topics are paused |
 //! | `item` | a record, and the position that its delivery advances |
 //! | `pipeline` | the inputs and the sender of one configuration |
-//! | `sender`, `error` | the send loop; the errors that end the agent |
+//! | `sender`, `topic_sender` | the send loop; what it keeps apart for each topic |
+//! | `error` | the errors that end the agent |
 //! | `in_flight`, `spooler` | unacknowledged records; records that go through the spool |
 //! | `listener` | binds sockets |
 //! | `brokers`, `faults` | whether brokers and topics are there; what keeps the agent from shipping |
@@ -41,6 +43,7 @@ mod item;
 mod journal;
 mod lines;
 mod listener;
+mod outbox;
 mod pattern;
 mod pipeline;
 mod position;
@@ -53,6 +56,7 @@ mod syslog;
 mod tail;
 mod text;
 mod timestamps;
+mod topic_sender;
 mod unread;
 
 use std::fs::File;

@@ -1,34 +1,34 @@
-//! The inputs, the spool and the sender of one configuration.
+//! The inputs, the spools and the sender of one configuration.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use loggos_client::{Producer, Security};
+use loggos_protocol::ids::TopicName;
 use loggos_runtime::options;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::config::{Config, Key};
 use crate::error::AgentError;
-use crate::item::{ItemBatch, Origin, Stamp};
+use crate::item::{Origin, Stamp};
 use crate::listener::{self, Format};
+use crate::outbox::Outbox;
 use crate::position::Positions;
-use crate::sender::{Inputs, Sender};
+use crate::sender::Sender;
 use crate::sockets::{self, Outlet};
-use crate::spool::Spool;
+use crate::spool::topics::Spools;
 use crate::status::{self, Status};
+use crate::topic_sender::{Inlets, Link, QUEUED_BATCHES, TopicSender};
 use crate::{file_system, files, host_metrics, journal};
-
-/// Batches between an input and the sender.
-const QUEUED_BATCHES: usize = 4;
 
 pub struct Pipeline {
     pub status: Arc<Status>,
     /// The addresses of its sockets.
     pub listeners: Vec<String>,
     sender: Sender,
-    inputs: Inputs,
     once: bool,
     halt: Halt,
 }
@@ -59,22 +59,31 @@ impl Pipeline {
             .map_err(|error| AgentError::OpenPositions(config.state_dir.clone(), error))?;
         positions.import_numbered_journals(&config.journal);
         status::set(&status.unclean_start, u64::from(!clean));
-        let spool = &config.spool;
-        let spool =
-            Spool::open(&config.state_dir.join("spool"), spool.max_bytes, spool.when_full, positions.spool())
-                .map_err(|error| AgentError::OpenSpool(config.state_dir.clone(), error))?;
+        let Spools { spools, budget } = Spools::open(&config, &positions)
+            .map_err(|error| AgentError::OpenSpool(config.state_dir.clone(), error))?;
 
-        let (files_to, files) = mpsc::channel(QUEUED_BATCHES);
-        let (live_to, live) = mpsc::channel(QUEUED_BATCHES);
+        let mut topics = Vec::new();
+        let mut inlets = BTreeMap::new();
+        for (topic, spool) in spools {
+            let (sender, to) = TopicSender::new(topic.clone(), spool, &status);
+            topics.push(sender);
+            inlets.insert(topic, to);
+        }
+
+        let (checkpoints_to, checkpoints) = mpsc::channel(QUEUED_BATCHES);
         let host = if config.host.is_empty() { machine_name() } else { config.host.clone() };
-        let mut inputs = InputStarter { config: &config, host: &host, once, status: &status, tasks };
+        let mut inputs =
+            InputStarter { config: &config, host: &host, once, status: &status, inlets: &inlets, tasks };
         let descriptors = file_system::descriptor_budget();
         if !config.files.is_empty() {
             let follower = files::Follower::new(
                 &config,
                 &host,
                 positions.take_restored(),
-                files_to.clone(),
+                Outbox::new(
+                    inlets.iter().map(|(topic, to)| (topic.clone(), to.files.clone())),
+                    checkpoints_to,
+                ),
                 Arc::clone(&status),
                 files::Run { once, stop: Arc::clone(&halt.0), descriptors },
             )?;
@@ -84,18 +93,18 @@ impl Pipeline {
                 .map_err(AgentError::Thread)?;
         }
 
-        inputs.journals(&positions, &files_to);
-        let listeners = inputs.live(&live_to).await?;
-        drop((files_to, live_to));
+        inputs.journals(&positions);
+        let listeners = inputs.live().await?;
         let producer = Producer::with_security(config.producer()?, security);
 
-        let sender = Sender::new(config, producer, spool, positions, Arc::clone(&status), once);
-        Ok(Self { status, listeners, sender, inputs: Inputs { files, live }, once, halt })
+        let link = Link::new(config, producer, Arc::clone(&status));
+        let sender = Sender::new(link, topics, budget, positions, checkpoints, once);
+        Ok(Self { status, listeners, sender, once, halt })
     }
 
     /// Ships until `--once` is done or `stop` is set.
     pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), AgentError> {
-        self.sender.run(self.inputs, stop).await?;
+        self.sender.run(stop).await?;
         drop(self.halt);
         if self.once { self.status.unread.check() } else { Ok(()) }
     }
@@ -106,30 +115,36 @@ struct InputStarter<'a> {
     host: &'a str,
     once: bool,
     status: &'a Arc<Status>,
+    /// Has the topic of every input.
+    inlets: &'a BTreeMap<TopicName, Inlets>,
     tasks: &'a mut JoinSet<()>,
 }
 
 impl InputStarter<'_> {
-    fn outlet(&self, topic: Option<&String>, path: &str, key: Key, to: &mpsc::Sender<ItemBatch>) -> Outlet {
+    fn outlet(&self, topic: Option<&String>, path: &str, key: Key) -> Outlet {
+        let topic = self.config.topic_of(topic);
+        let inlets = &self.inlets[&topic];
         Outlet {
-            stamp: Arc::new(Stamp::new(self.config.topic_of(topic), self.host, path, key)),
-            batches: to.clone(),
+            stamp: Arc::new(Stamp::new(topic, self.host, path, key)),
+            batches: inlets.live.clone(),
+            is_spool_full: Arc::clone(&inlets.is_spool_full),
             status: Arc::clone(self.status),
             limit: self.config.max_record_bytes,
         }
     }
 
-    fn journals(&mut self, positions: &Positions, to: &mpsc::Sender<ItemBatch>) {
+    fn journals(&mut self, positions: &Positions) {
         for (index, options) in self.config.journal.iter().enumerate() {
             let cursor_key = options.cursor_key();
             let cursor = positions.journal(&cursor_key).map(str::to_owned);
+            let topic = self.config.topic_of(options.topic.as_ref());
             let follower = journal::Follower {
                 options: options.clone(),
                 input: format!("journal-{index}").into(),
                 cursor_key: cursor_key.into(),
-                topic: self.config.topic_of(options.topic.as_ref()),
+                batches: self.inlets[&topic].files.clone(),
+                topic,
                 host: self.host.to_owned(),
-                batches: to.clone(),
                 status: Arc::clone(self.status),
                 limit: self.config.max_record_bytes,
             };
@@ -138,10 +153,10 @@ impl InputStarter<'_> {
     }
 
     /// Starts the inputs that can't be read twice. Returns the listeners' addresses.
-    async fn live(&mut self, to: &mpsc::Sender<ItemBatch>) -> Result<Vec<String>, AgentError> {
+    async fn live(&mut self) -> Result<Vec<String>, AgentError> {
         let mut addresses = Vec::new();
         if let Some(stdin) = &self.config.stdin {
-            let outlet = self.outlet(stdin.topic.as_ref(), "stdin", stdin.key, to);
+            let outlet = self.outlet(stdin.topic.as_ref(), "stdin", stdin.key);
             std::thread::spawn(move || {
                 if let Err(error) = sockets::read_stdin(&outlet) {
                     outlet.status.faults.report("stdin", format!("it can't be read any further: {error}"));
@@ -158,12 +173,12 @@ impl InputStarter<'_> {
             }
             let socket = listener::bind(&listener.listen, listener.mode, format).await?;
             addresses.push(socket.address());
-            let outlet = self.outlet(listener.topic.as_ref(), &listener.listen, listener.key, to);
+            let outlet = self.outlet(listener.topic.as_ref(), &listener.listen, listener.key);
             self.tasks.spawn(sockets::serve(socket, format, outlet));
         }
 
         if let Some(metrics) = &self.config.metrics {
-            let outlet = self.outlet(metrics.topic.as_ref(), "metrics", metrics.key, to);
+            let outlet = self.outlet(metrics.topic.as_ref(), "metrics", metrics.key);
             let interval = Duration::from_millis(metrics.interval_ms.max(100));
             self.tasks.spawn(ship_metrics(outlet, interval, self.once));
         }

@@ -1,4 +1,4 @@
-//! How far each input is delivered. The positions of journals and the spool are kept in a file that is
+//! How far each input is delivered. The positions of journals and spools are kept in a file that is
 //! replaced atomically; those of followed files in `checkpoints`.
 //!
 //! A restart reads on from the saved positions, so none may pass a record that could still be lost. The
@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use loggos_protocol::ids::TopicName;
 use loggos_storage::disk::{Disk, FsDisk};
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,10 @@ struct Saved {
     /// Only the first release has written any.
     files: Vec<LegacyFile>,
     journals: BTreeMap<String, String>,
+    /// The position in the one spool that all topics shared up to 0.4.0. Those releases require the key.
     spool: Cursor,
+    #[serde(default)]
+    spools: BTreeMap<TopicName, Cursor>,
 }
 
 /// The position of a file as the first release saved it.
@@ -54,7 +58,8 @@ pub struct Positions {
     files: Checkpoints,
     restored: Restored,
     journals: BTreeMap<String, String>,
-    spool: Cursor,
+    shared_spool: Cursor,
+    spools: BTreeMap<TopicName, Cursor>,
     dirty: bool,
 }
 
@@ -73,9 +78,12 @@ impl Positions {
 
         let (mut files, mut restored) = Checkpoints::open(dir)?;
         import(saved.files, &mut files, &mut restored);
-        let Saved { clean, journals, spool, .. } = saved;
+        let Saved { clean, journals, spool: shared_spool, spools, .. } = saved;
         // Starting dirty makes the first save clear `clean` on disk, so that a later crash is noticed.
-        Ok((Self { dir: dir.to_owned(), files, restored, journals, spool, dirty: true }, clean))
+        Ok((
+            Self { dir: dir.to_owned(), files, restored, journals, shared_spool, spools, dirty: true },
+            clean,
+        ))
     }
 
     /// Takes the state of files that earlier runs saved.
@@ -99,17 +107,27 @@ impl Positions {
         self.journals.get(input).map(String::as_str)
     }
 
-    /// How far the spool's records are delivered.
-    pub const fn spool(&self) -> Cursor {
-        self.spool
+    /// How far the records in a topic's spool are delivered.
+    pub fn spool(&self, topic: &TopicName) -> Cursor {
+        self.spools.get(topic).copied().unwrap_or_default()
+    }
+
+    /// How far an earlier release has delivered the spool that all topics shared.
+    pub const fn shared_spool(&self) -> Cursor {
+        self.shared_spool
     }
 
     pub fn is_dirty(&self) -> bool {
         self.dirty || self.files.is_dirty()
     }
 
-    /// Advances the position of a delivered record.
-    pub fn delivered(&mut self, origin: Origin) {
+    /// Adds a checkpoint that has passed no undelivered record.
+    pub fn add_checkpoint(&mut self, checkpoint: Checkpoint) {
+        self.files.add(checkpoint);
+    }
+
+    /// Advances the position of a record that was delivered to `topic`.
+    pub fn delivered(&mut self, topic: &TopicName, origin: Origin) {
         match origin {
             Origin::None => {}
             Origin::File(checkpoint) => self.files.add(*checkpoint),
@@ -120,7 +138,7 @@ impl Positions {
                 self.dirty = true;
             }
             Origin::Spool(cursor) => {
-                self.spool = self.spool.max(cursor);
+                self.spools.insert(topic.clone(), cursor.max(self.spool(topic)));
                 self.dirty = true;
             }
         }
@@ -133,7 +151,13 @@ impl Positions {
             return Ok(());
         }
 
-        let saved = Saved { clean, files: Vec::new(), journals: self.journals.clone(), spool: self.spool };
+        let saved = Saved {
+            clean,
+            files: Vec::new(),
+            journals: self.journals.clone(),
+            spool: self.shared_spool,
+            spools: self.spools.clone(),
+        };
         FsDisk.replace(&self.dir.join(FILE), &serde_json::to_vec(&saved).map_err(io::Error::other)?)?;
         self.dirty = false;
         Ok(())

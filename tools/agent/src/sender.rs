@@ -1,39 +1,28 @@
-//! The send loop: what is sent when, what goes to the spool instead, and what counts as delivered.
-//!
-//! Files are their own buffer: while brokers acknowledge nothing, reading waits, and after `spool.after-ms`
-//! what was read goes to the spool so that rotation can't remove it. Input that can't be read twice (sockets,
-//! stdin) goes through the spool at once, so that killing the agent doesn't lose it. An input's records stay
-//! in order: what is in the spool is sent before what came later. A position advances when the brokers have
-//! acknowledged its record, or when the spool has it on disk.
+//! The send loop: gives each topic its turns, saves the positions, reports what all topics share, and decides
+//! when `--once` ends.
 
-use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use loggos_client::{Message, Producer};
-use loggos_limits::TokenBucket;
-use loggos_protocol::ids::Timestamp;
-use loggos_runtime::options;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::brokers::Brokers;
-use crate::config::Config;
+use crate::checkpoints::Checkpoint;
 use crate::error::AgentError;
-use crate::in_flight::{InFlight, is_invalid_record};
-use crate::item::{Item, ItemBatch, weight};
 use crate::position::Positions;
-use crate::spool::Spool;
-use crate::spooler::{Spooler, is_exhaustion};
-use crate::status::{Status, add, set};
+use crate::spool::topics::Budget;
+use crate::spooler::is_exhaustion;
+use crate::status::set;
+use crate::topic_sender::{Link, TopicSender};
 
-/// Records that are handed to the producer in one turn of the loop.
-const RECORDS_PER_TURN: usize = 512;
-const BACKOFF: Duration = Duration::from_millis(500);
 /// How long a shutdown waits for records in flight.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// With `--once`, the run ends when brokers neither acknowledge records nor report an error for this long.
+/// With `--once`, a topic is given up when brokers neither acknowledge its records nor report an error for
+/// this long.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Records that wait this long beyond `linger-ms` are reported as a fault.
 const STALL_AFTER: Duration = Duration::from_secs(5);
@@ -41,352 +30,277 @@ const STALL_AFTER: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_secs(1);
 /// The subject of the fault when the state directory can't be written.
 const STATE_DIR: &str = "state-dir";
-
-#[derive(Debug)]
-pub struct Inputs {
-    /// Inputs that can be read again: files, the journal.
-    pub files: mpsc::Receiver<ItemBatch>,
-    /// Everything else.
-    pub live: mpsc::Receiver<ItemBatch>,
-}
+/// The subject of the fault when a spool is full.
+const SPOOL: &str = "spool";
 
 #[derive(Debug)]
 pub struct Sender {
-    config: Arc<Config>,
-    producer: Producer,
+    link: Link,
     brokers: Brokers,
+    topics: Vec<TopicSender>,
+    budget: Budget,
     positions: Positions,
-    status: Arc<Status>,
+    /// The checkpoints of files that wait for no record.
+    checkpoints: mpsc::Receiver<Vec<Checkpoint>>,
     once: bool,
-    in_flight: InFlight,
-    spooler: Spooler,
-    /// Taken from files and not sent.
-    waiting: VecDeque<Item>,
-    rate_limit: Option<TokenBucket>,
-    not_before: Instant,
     next_commit: Instant,
 }
 
 impl Sender {
     /// Must be called within a runtime.
     pub fn new(
-        config: Arc<Config>,
-        producer: Producer,
-        spool: Spool,
+        link: Link,
+        topics: Vec<TopicSender>,
+        budget: Budget,
         positions: Positions,
-        status: Arc<Status>,
+        checkpoints: mpsc::Receiver<Vec<Checkpoint>>,
         once: bool,
     ) -> Self {
-        let now = Instant::now();
-        Self {
-            brokers: Brokers::new(producer.cluster().clone(), Arc::clone(&status)),
-            producer,
-            positions,
-            once,
-            in_flight: InFlight::new(Arc::clone(&status)),
-            spooler: Spooler::new(spool, Arc::clone(&status)),
-            status,
-            waiting: VecDeque::new(),
-            rate_limit: (config.rate_limit > 0)
-                .then(|| TokenBucket::paced(config.rate_limit as f64, now.into_std())),
-            not_before: now,
-            next_commit: now + Duration::from_millis(config.commit_ms),
-            config,
-        }
+        let brokers = Brokers::new(link.producer.cluster().clone(), Arc::clone(&link.status));
+        let next_commit = Instant::now() + Duration::from_millis(link.config.commit_ms);
+        Self { link, brokers, topics, budget, positions, checkpoints, once, next_commit }
     }
 
     /// Runs until the inputs have ended and everything is delivered, or until `stop` is set.
-    pub async fn run(
-        mut self,
-        mut inputs: Inputs,
-        mut stop: watch::Receiver<bool>,
-    ) -> Result<(), AgentError> {
+    pub async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<(), AgentError> {
         // From now on, the next start can tell a crash from a clean shutdown.
         let saved = self.positions.save(false);
         self.tolerate_full_disk(saved).map_err(AgentError::Positions)?;
 
-        let mut files_open = true;
-        let mut live_open = true;
         loop {
-            self.advance_positions();
-            let more = self.send_some().await.map_err(AgentError::Spool)?;
-            self.spool_if_unavailable().map_err(AgentError::Spool)?;
+            let turn_start = Instant::now();
+            let has_more = self.give_turns().await.map_err(AgentError::Spool)?;
+            self.update_gauges();
             if Instant::now() >= self.next_commit {
                 self.commit(false).map_err(AgentError::Positions)?;
             }
 
-            let timed_out = self.check_progress();
-            if self.once && !files_open && !live_open && self.is_empty() {
+            let is_given_up = self.check_progress();
+            if self.once && self.is_done() {
                 self.commit(true).map_err(AgentError::Positions)?;
                 // A wrong address must show even if there was nothing to ship.
                 self.brokers.probe().await;
-                return self.status.faults.check();
+                return self.link.status.faults.check();
             }
-            if self.once && timed_out {
+            if self.once && is_given_up {
                 self.commit(false).map_err(AgentError::Positions)?;
-                self.status.faults.check()?;
-                return Err(AgentError::Undeliverable { bootstrap: self.config.bootstrap.clone() });
+                self.link.status.faults.check()?;
+                return Err(AgentError::Undeliverable { bootstrap: self.link.config.bootstrap.clone() });
             }
 
-            set(&self.status.spool_full, u64::from(self.spooler.is_stalled()));
-            // With the window full, sending resumes at the next outcome.
-            let now = Instant::now();
-            let wake = match (more, self.not_before > now) {
-                (true, _) => now,
-                (false, true) => self.next_commit.min(self.not_before),
-                (false, false) => self.next_commit,
+            let wake = if has_more { Instant::now() } else { self.next_timer(turn_start) };
+            let is_stopped = tokio::select! {
+                () = poll_fn(|context| self.poll_events(context)) => false,
+                () = sleep_until(wake) => false,
+                _ = stop.wait_for(|stop| *stop) => true,
             };
-            let takes_files = self.waiting.is_empty() && files_open && !self.in_flight.has_failed();
-            let takes_live = !self.spooler.is_stalled() && live_open;
-            tokio::select! {
-                () = self.in_flight.next() => {}
-                batch = inputs.files.recv(), if takes_files => match batch {
-                    Some(batch) => self.waiting.extend(batch),
-                    None => files_open = false,
-                },
-                batch = inputs.live.recv(), if takes_live => match batch {
-                    Some(batch) => self.spooler.take(batch).map_err(AgentError::Spool)?,
-                    None => live_open = false,
-                },
-                () = sleep_until(wake.min(now + TICK)) => {}
-                () = self.brokers.lookup_done() => {}
-                _ = stop.wait_for(|stop| *stop) => return self.stop(inputs).await,
+            if is_stopped {
+                return self.stop().await;
             }
         }
     }
 
-    /// Reports stalled delivery. Returns whether `--once` has waited long enough.
+    /// Lets each topic send or spool some records. Returns whether one may have more.
+    async fn give_turns(&mut self) -> io::Result<bool> {
+        // The topic that has waited longest gets the rate limit's next tokens.
+        if self.link.rate_limit.is_some() {
+            self.topics.sort_by_key(|topic| topic.last_sent);
+        }
+
+        let budget = self.budget;
+        let mut claims: u64 = self.topics.iter().map(|topic| budget.claim(topic.spooler.bytes())).sum();
+        let mut has_more = false;
+        for topic in &mut self.topics {
+            let other_claims = claims - budget.claim(topic.spooler.bytes());
+            topic.spooler.set_limit(budget.limit(other_claims));
+
+            topic.advance_positions(&mut self.positions);
+            has_more |= topic.send_some(&mut self.link).await?;
+            if !self.once {
+                topic.spool_if_unavailable(&self.link.config)?;
+            }
+
+            claims = other_claims + budget.claim(topic.spooler.bytes());
+        }
+        Ok(has_more)
+    }
+
+    /// Takes what has arrived from the inputs and the brokers.
+    fn poll_events(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let mut has_event = false;
+        if let Poll::Ready(Some(checkpoints)) = self.checkpoints.poll_recv(context) {
+            self.add_checkpoints(checkpoints);
+            has_event = true;
+        }
+
+        for topic in &mut self.topics {
+            has_event |= topic.poll_events(context);
+        }
+        if has_event { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    fn add_checkpoints(&mut self, checkpoints: Vec<Checkpoint>) {
+        for checkpoint in checkpoints {
+            self.positions.add_checkpoint(checkpoint);
+        }
+    }
+
+    /// When the loop must run even without an event. A wait that ended before `turn_start` held nothing back.
+    fn next_timer(&self, turn_start: Instant) -> Instant {
+        let backoffs = self.topics.iter().map(|topic| topic.not_before).chain([self.link.next_token]);
+        backoffs.filter(|end| *end > turn_start).fold(self.next_commit.min(turn_start + TICK), Instant::min)
+    }
+
+    fn update_gauges(&self) {
+        let Link { config, status, .. } = &self.link;
+        let topics = || self.topics.iter();
+        set(&status.spool_full, u64::from(topics().any(|topic| topic.spooler.is_stalled())));
+        set(&status.brokers_away, u64::from(topics().any(|topic| topic.is_unavailable(config))));
+        set(&status.in_flight_records, topics().map(|topic| topic.in_flight.waiting_count() as u64).sum());
+    }
+
+    /// Whether all inputs have ended, and all their records are delivered.
+    fn is_done(&self) -> bool {
+        self.topics.iter().all(|topic| topic.is_empty() && !topic.has_files() && !topic.has_live_inputs())
+    }
+
+    /// Reports stalled delivery. Returns whether `--once` has waited long enough for some topics, and the
+    /// others have nothing left to send.
     fn check_progress(&self) -> bool {
-        let stalled_for =
-            self.in_flight.stalled_for().saturating_sub(Duration::from_millis(self.config.linger_ms));
-        let retry = Duration::from_millis(self.config.once_retry_ms);
-        if stalled_for < STALL_AFTER || self.is_empty() {
-            self.brokers.clear_stall();
-            return false;
-        }
+        let config = &self.link.config;
+        let mut stalls = Vec::new();
+        let mut has_timed_out = false;
+        let mut has_work = false;
+        for topic in &self.topics {
+            if topic.is_empty() {
+                // The thread that reads files doesn't end while a topic is paused, so only silence shows that
+                // it has read this topic's files.
+                let may_get_lines = topic.has_files() && topic.last_sent.elapsed() < STALL_AFTER;
+                has_work |= may_get_lines || topic.has_live_inputs();
+                continue;
+            }
 
-        let cause =
-            self.producer.last_error().or_else(|| self.in_flight.last_error().map(ToString::to_string));
-        let has_cause = self.brokers.report_stall(cause);
-        stalled_for >= retry && (has_cause || stalled_for >= ONCE_TIMEOUT)
-    }
+            let stalled_for =
+                topic.in_flight.stalled_for().saturating_sub(Duration::from_millis(config.linger_ms));
+            if stalled_for < STALL_AFTER {
+                has_work = true;
+                continue;
+            }
 
-    fn is_empty(&self) -> bool {
-        self.in_flight.is_empty() && self.waiting.is_empty() && self.spooler.is_empty()
-    }
-
-    fn advance_positions(&mut self) {
-        for origin in self.in_flight.take_delivered() {
-            self.positions.delivered(origin);
-        }
-    }
-
-    /// Hands the producer what may be sent now. Returns whether there may be more.
-    async fn send_some(&mut self) -> io::Result<bool> {
-        // An empty batch retries the records that wait for space in the spool.
-        self.spooler.take(ItemBatch::new())?;
-        if Instant::now() < self.not_before {
-            return Ok(false);
-        }
-
-        let now = options::now();
-        if self.in_flight.is_recovering() {
-            self.retry(now).await;
-            return Ok(false);
-        }
-
-        for _ in 0..RECORDS_PER_TURN {
-            if let Some(item) = self.spooler.next()? {
-                if let Some(item) = self.send(item, now).await {
-                    self.spooler.put_back(item);
-                    return Ok(false);
-                }
-            } else if let Some(item) = self.waiting.pop_front() {
-                if let Some(item) = self.send(item, now).await {
-                    self.waiting.push_front(item);
-                    return Ok(false);
-                }
+            let has_cause = self.explain_stall(topic, &mut stalls);
+            let has_retried = stalled_for >= Duration::from_millis(config.once_retry_ms);
+            if has_retried && (has_cause || stalled_for >= ONCE_TIMEOUT) {
+                has_timed_out = true;
             } else {
-                if self.in_flight.is_empty() {
-                    self.in_flight.reset_stall();
-                }
-                return Ok(false);
+                has_work = true;
             }
         }
-        Ok(true)
+
+        self.brokers.report_stalls(&stalls);
+        has_timed_out && !has_work
     }
 
-    /// Retries failed records: after everything in flight, and before new records.
-    async fn retry(&mut self, now: Timestamp) {
-        let mut failed = self.in_flight.take_failed();
-        if !failed.is_empty() {
-            self.not_before = Instant::now() + BACKOFF;
-        }
-        while let Some(item) = failed.pop_front() {
-            if let Some(item) = self.send(item, now).await {
-                failed.push_front(item);
-                break;
-            }
-        }
-        self.in_flight.put_back(failed);
-    }
-
-    /// Hands an item to the producer, or returns it if it can't be sent now.
-    async fn send(&mut self, item: Item, now: Timestamp) -> Option<Item> {
-        let Some((topic, message)) = &item.record else {
-            self.in_flight.pass(item.origin);
-            return None;
-        };
-        let bytes = weight(message);
-        if !self.in_flight.has_capacity(bytes, self.config.window_bytes)
-            || !self.brokers.is_ready(topic)
-            || !self.may_send()
-        {
-            return Some(item);
+    /// Adds a stalled topic to `stalls`, unless another fault explains it. Returns whether a cause is known.
+    fn explain_stall(&self, topic: &TopicSender, stalls: &mut Vec<String>) -> bool {
+        let lookup_error = topic.lookup.error();
+        if lookup_error.is_some_and(|error| error.code().is_some()) || self.brokers.are_unreachable() {
+            return true;
         }
 
-        let choice = self.in_flight.timestamp_choice(topic);
-        let restamped = choice.replacement(message.timestamp, now).map(|timestamp| {
-            add(&self.status.timestamps_replaced, 1);
-            Message { timestamp: Some(timestamp), ..message.clone() }
-        });
-        match self.producer.queue(topic, None, restamped.as_ref().unwrap_or(message)).await {
-            Ok(delivery) => self.in_flight.push(item, bytes, choice, delivery),
-            Err(error) if is_invalid_record(&error) => {
-                self.in_flight.drop_record(topic, &error);
-                self.in_flight.pass(item.origin);
-            }
-            Err(error) => {
-                tracing::debug!(%error, %topic, "not sent");
-                self.not_before = Instant::now() + BACKOFF;
-                return Some(item);
-            }
-        }
-        None
-    }
-
-    fn may_send(&mut self) -> bool {
-        let Some(rate_limit) = &mut self.rate_limit else { return true };
-        let now = Instant::now();
-        match rate_limit.try_take(now.into_std()) {
-            Ok(()) => true,
-            Err(wait) => {
-                self.not_before = now + wait;
-                // Waiting for the user's own limit is not waiting for brokers.
-                self.in_flight.reset_stall();
-                false
-            }
-        }
-    }
-
-    /// While brokers are unavailable, spools the records of files, after copies of those in flight.
-    fn spool_if_unavailable(&mut self) -> io::Result<()> {
-        let unavailable = self.in_flight.stalled_for() >= Duration::from_millis(self.config.spool.after_ms);
-        set(&self.status.brokers_away, u64::from(unavailable));
-        // Records that failed are in no spool, so no position may move past them.
-        if !unavailable || self.in_flight.has_failed() || self.waiting.is_empty() || self.once {
-            return Ok(());
-        }
-
-        // A spooled record advances its input's position past all earlier records. So the waiting ones are
-        // spooled only if all those in flight are.
-        let has_copied_all = self.spooler.copy(self.in_flight.unspooled().collect())?;
-        if has_copied_all {
-            let waiting = self.waiting.drain(..).collect();
-            self.waiting = self.spooler.append(waiting)?.into();
-        }
-        Ok(())
+        // The producer's error may be another topic's, so it comes last.
+        let own_error = topic.in_flight.last_error().or(lookup_error).map(ToString::to_string);
+        let cause = own_error.or_else(|| self.link.producer.last_error());
+        stalls.push(format!("{} ({})", topic.topic, cause.as_deref().unwrap_or("no response")));
+        cause.is_some()
     }
 
     /// Makes the positions of delivered and spooled records durable. `clean` marks a shutdown after which
     /// the positions count all that was shipped.
     fn commit(&mut self, clean: bool) -> io::Result<()> {
-        self.next_commit = Instant::now() + Duration::from_millis(self.config.commit_ms);
+        self.next_commit = Instant::now() + Duration::from_millis(self.link.config.commit_ms);
+        while let Ok(checkpoints) = self.checkpoints.try_recv() {
+            self.add_checkpoints(checkpoints);
+        }
 
-        // A spooled record's position advances only after the sync, so that a restart finds the record.
-        let synced = match self.spooler.sync() {
-            Ok(origins) => {
-                for origin in origins {
-                    self.positions.delivered(origin);
-                }
-                Ok(())
-            }
-            Err(error) => Err(error),
-        };
+        // A spool that can't be synced advances no position, so the others' positions are still saved.
+        let mut spooled = Ok(());
+        for topic in &mut self.topics {
+            let synced = topic.sync_spool(&mut self.positions);
 
-        // Delivered records leave the spool first: that may be the space which the positions need.
-        self.spooler.release(self.positions.spool())?;
-        let saved = synced.and_then(|()| {
-            if self.positions.is_dirty() || clean { self.positions.save(clean) } else { Ok(()) }
-        });
-        let appended = self.spooler.take_disk_error().map_or(Ok(()), Err);
-        self.tolerate_full_disk(saved.and(appended))?;
-        self.status.record();
+            // Delivered records leave the spool first: that may be the space which the positions need.
+            topic.spooler.release(self.positions.spool(&topic.topic))?;
+            let appended = topic.spooler.take_disk_error().map_or(Ok(()), Err);
+            spooled = spooled.and(synced).and(appended);
+        }
+        self.report_spools();
+
+        let saved = if self.positions.is_dirty() || clean { self.positions.save(clean) } else { Ok(()) };
+        self.tolerate_full_disk(saved.and(spooled))?;
+        self.link.status.record();
         Ok(())
+    }
+
+    fn report_spools(&self) {
+        let status = &self.link.status;
+        set(&status.spool_bytes, self.topics.iter().map(|topic| topic.spooler.bytes()).sum());
+
+        let faults: Vec<String> = self
+            .topics
+            .iter()
+            .filter_map(|topic| Some(format!("it is full for {}: {}", topic.topic, topic.spooler.fault()?)))
+            .collect();
+        if faults.is_empty() {
+            status.faults.clear(SPOOL);
+        } else {
+            status.faults.report(SPOOL, faults.join("; "));
+        }
     }
 
     /// Reports a full disk as a fault and passes other errors on. The next commit tries again.
     fn tolerate_full_disk(&self, outcome: io::Result<()>) -> io::Result<()> {
-        set(&self.status.disk_full, u64::from(outcome.is_err()));
+        let Link { config, status, .. } = &self.link;
+        set(&status.disk_full, u64::from(outcome.is_err()));
         match outcome {
-            Ok(()) => self.status.faults.clear(STATE_DIR),
+            Ok(()) => status.faults.clear(STATE_DIR),
             Err(error) if is_exhaustion(&error) => {
                 let reason = format!(
                     "{} can't be written: {error}; shipping goes on, but a restart will send records again",
-                    self.config.state_dir.display()
+                    config.state_dir.display()
                 );
-                self.status.faults.report(STATE_DIR, reason);
+                status.faults.report(STATE_DIR, reason);
             }
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    async fn stop(mut self, mut inputs: Inputs) -> Result<(), AgentError> {
+    async fn stop(mut self) -> Result<(), AgentError> {
         let deadline = Instant::now() + STOP_TIMEOUT;
-        // Spool the records that listeners have already received.
-        inputs.live.close();
-        while let Some(batch) = inputs.live.recv().await {
-            self.spooler.take(batch).map_err(AgentError::Spool)?;
-        }
-        drop(inputs);
-
-        // Records that found no space in the spool survive only if they are sent now.
-        if self.spooler.unsaved() > 0 {
-            while self.send_some().await.map_err(AgentError::Spool)? {}
+        self.link.rate_limit = None;
+        self.checkpoints.close();
+        for topic in &mut self.topics {
+            topic.close_inputs(&mut self.link).await.map_err(AgentError::Spool)?;
         }
 
-        // The spool's position moves only with whole batches. So the batch that was begun is finished, or
-        // the next run would send its first records again.
-        self.rate_limit = None;
         loop {
-            self.advance_positions();
-            while !self.in_flight.is_recovering()
-                && let Some(item) = self.spooler.next_of_batch()
-            {
-                if let Some(item) = self.send(item, options::now()).await {
-                    self.spooler.put_back(item);
-                    break;
-                }
+            for topic in &mut self.topics {
+                topic.advance_positions(&mut self.positions);
+                topic.finish_batch(&mut self.link).await;
             }
-            if !self.in_flight.is_waiting() || timeout_at(deadline, self.in_flight.next()).await.is_err() {
+
+            let is_waiting = self.topics.iter().any(|topic| topic.in_flight.is_waiting());
+            if !is_waiting
+                || timeout_at(deadline, poll_fn(|context| self.poll_events(context))).await.is_err()
+            {
                 break;
             }
         }
 
-        if self.in_flight.is_empty() {
-            // A file's position moves with the last record of a chunk, so the next run sends the rest from
-            // the spool.
-            self.spooler.append(self.waiting.drain(..).collect()).map_err(AgentError::Spool)?;
-        }
-        if self.spooler.unsaved() > 0 {
-            tracing::error!(
-                records = self.spooler.unsaved(),
-                "records are lost: the spool was full at shutdown"
-            );
+        for topic in &mut self.topics {
+            topic.spool_rest().map_err(AgentError::Spool)?;
         }
 
-        let clean = self.in_flight.is_empty();
+        let clean = self.topics.iter().all(|topic| topic.in_flight.is_empty());
         self.commit(clean).map_err(AgentError::Positions)
     }
 }

@@ -1,13 +1,13 @@
 //! Reads the inputs that other programs write to: stdin, and sockets for lines and for syslog.
 //!
-//! Records go into a bounded channel. While the spool is full, senders on streams wait; datagrams are read,
-//! dropped and counted, because an unread `/dev/log` would block every program that calls `syslog(3)`.
+//! Records go into a bounded channel. While their topic's spool is full, senders on streams wait; datagrams
+//! are read, dropped and counted, because an unread `/dev/log` would block every caller of `syslog(3)`.
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,6 +45,8 @@ pub struct Outlet {
     /// The source of the records.
     pub stamp: Arc<Stamp>,
     pub batches: mpsc::Sender<ItemBatch>,
+    /// Whether the topic's records wait for space in its spool.
+    pub is_spool_full: Arc<AtomicBool>,
     pub status: Arc<Status>,
     /// The longest text.
     pub limit: usize,
@@ -63,7 +65,7 @@ impl Outlet {
     /// Hands datagrams to the sender, or drops them if the spool is full. Returns whether the sender still
     /// runs.
     async fn send_or_drop(&self, items: ItemBatch) -> bool {
-        while self.batches.capacity() > 0 || self.status.spool_full.load(Ordering::Relaxed) == 0 {
+        while self.batches.capacity() > 0 || !self.is_spool_full.load(Ordering::Relaxed) {
             if let Ok(permit) = tokio::time::timeout(FULL_CHECK, self.batches.reserve()).await {
                 let Ok(permit) = permit else { return false };
                 permit.send(items);

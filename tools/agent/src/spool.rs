@@ -1,8 +1,11 @@
-//! The disk buffer for records that can't be sent now: a bounded queue of segment files.
+//! The disk buffer for a topic's records that can't be sent now: a bounded queue of segment files. `topics`
+//! opens the spools of all topics, and divides the space among them.
 //!
 //! A file holds frames: length (4 bytes, big-endian), length of the topic's name (2), the name, and a v2
 //! record batch, whose CRC shows whether it is intact. A corrupt frame is skipped; a corrupt length ends its
 //! file. Searching on for a frame could mistake a record's content for one.
+
+pub mod topics;
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -55,15 +58,16 @@ pub struct Spool {
     /// Whether a sync of them has failed. Linux then marks their pages clean, so they must be written again.
     sync_failed: bool,
     dropped: u64,
+    /// The size of the frame that the last append had no room for; 0 if it had.
+    refused_bytes: u64,
 }
 
 impl Spool {
-    /// Opens or creates the spool. Everything before `delivered` was delivered by an earlier run.
+    /// Opens the spool, whose directory the first append creates. Everything before `delivered` was delivered
+    /// by an earlier run.
     pub fn open(dir: &Path, max_bytes: u64, when_full: WhenFull, delivered: Cursor) -> io::Result<Self> {
-        fs::create_dir_all(dir)?;
-        let mut numbers: Vec<u64> = fs::read_dir(dir)?
-            .filter_map(|entry| entry.ok()?.file_name().to_str()?.strip_suffix(".spool")?.parse().ok())
-            .collect();
+        let mut numbers: Vec<u64> =
+            names_in(dir)?.iter().filter_map(|name| name.strip_suffix(".spool")?.parse().ok()).collect();
         numbers.sort_unstable();
 
         let mut spool = Self {
@@ -78,6 +82,7 @@ impl Spool {
             unsynced: 0,
             sync_failed: false,
             dropped: 0,
+            refused_bytes: 0,
         };
 
         for number in numbers {
@@ -136,6 +141,21 @@ impl Spool {
         self.segments.iter().map(|segment| segment.len).sum()
     }
 
+    /// Sets the size that appends may not exceed.
+    pub const fn set_limit(&mut self, max_bytes: u64) {
+        self.max_bytes = max_bytes;
+    }
+
+    /// Whether the last append had no room, and still has none.
+    pub fn is_full(&self) -> bool {
+        self.refused_bytes > 0 && !self.has_room(self.refused_bytes)
+    }
+
+    /// An empty spool has room for any frame.
+    fn has_room(&self, frame_bytes: u64) -> bool {
+        self.bytes() == 0 || self.bytes() + frame_bytes <= self.max_bytes
+    }
+
     /// Records that were dropped for newer ones since the start.
     pub const fn dropped(&self) -> u64 {
         self.dropped
@@ -149,12 +169,14 @@ impl Spool {
 
         let frame = encode(topic, messages);
         let bytes = frame.len() as u64;
-        while self.bytes() > 0 && self.bytes() + bytes > self.max_bytes {
+        while !self.has_room(bytes) {
             if self.when_full == WhenFull::Block {
+                self.refused_bytes = bytes;
                 return Ok(false);
             }
             self.drop_oldest()?;
         }
+        self.refused_bytes = 0;
 
         if self.segments.back().is_none_or(|last| last.len >= self.file_bytes) {
             self.roll()?;
@@ -174,6 +196,10 @@ impl Spool {
         // Earlier files must be durable before a new one begins.
         self.sync()?;
 
+        if self.segments.is_empty() {
+            self.create_directory()?;
+        }
+
         let number = self.next_number;
         let file =
             OpenOptions::new().read(true).append(true).create_new(true).mode(MODE).open(self.path(number))?;
@@ -183,6 +209,15 @@ impl Spool {
         }
         self.next_number += 1;
         self.segments.push_back(Segment { number, len: 0, file });
+        Ok(())
+    }
+
+    /// Creates the spool's directory and the one above it, and makes both names durable.
+    fn create_directory(&self) -> io::Result<()> {
+        fs::create_dir_all(&self.dir)?;
+        for above in ["..", "../.."] {
+            File::open(self.dir.join(above))?.sync_all()?;
+        }
         Ok(())
     }
 
@@ -267,8 +302,8 @@ impl Spool {
         while let Some(oldest) = self.segments.front() {
             let is_delivered = oldest.number < delivered.file
                 || (oldest.number == delivered.file && delivered.at >= oldest.len);
-            // The newest is kept while it may grow.
-            if !is_delivered || (self.segments.len() == 1 && oldest.len < self.file_bytes) {
+            let may_grow = self.segments.len() == 1 && oldest.len < self.file_bytes && !self.is_full();
+            if !is_delivered || may_grow {
                 break;
             }
 
@@ -277,6 +312,15 @@ impl Spool {
             fs::remove_file(self.path(number))?;
         }
         Ok(())
+    }
+}
+
+/// The names in a directory; none if it doesn't exist.
+fn names_in(dir: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(dir) {
+        Ok(entries) => entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
     }
 }
 
@@ -418,6 +462,22 @@ mod tests {
         let end = spool.read();
         spool.release(end).expect("removable");
         assert!(open(end).next().expect("readable").is_none());
+    }
+
+    #[test]
+    fn delivered_records_make_room_even_in_a_segment_that_could_grow() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut spool =
+            Spool::open(dir.path(), 1 << 20, WhenFull::Block, Cursor::default()).expect("a spool");
+        fill(&mut spool, 0..1);
+        spool.set_limit(spool.bytes());
+        assert_eq!(fill(&mut spool, 1..2), 0);
+        assert!(spool.is_full());
+
+        drain(&mut spool);
+        spool.release(spool.read()).expect("removable");
+        assert_eq!(fill(&mut spool, 1..2), 1);
+        assert_eq!(drain(&mut spool), [message(1)]);
     }
 
     #[test]

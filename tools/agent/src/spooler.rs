@@ -1,5 +1,5 @@
-//! Routes records through the spool: those of live inputs at once, those of files while brokers are
-//! unavailable. Both are sent from there, in order. While the disk is full, live records bypass the spool.
+//! Routes a topic's records through its spool: those of live inputs at once, those of files while the topic
+//! is unavailable. Both are sent from there, in order. While the disk is full, live records bypass the spool.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,10 +10,7 @@ use rustix::io::Errno;
 
 use crate::item::{Item, ItemBatch, Origin};
 use crate::spool::{Cursor, Spool};
-use crate::status::{Status, add, set};
-
-/// The subject of the fault when the spool is full.
-const SPOOL: &str = "spool";
+use crate::status::{Status, add};
 
 /// The spool, and the queues into and out of it.
 #[derive(Debug)]
@@ -22,7 +19,7 @@ pub struct Spooler {
     status: Arc<Status>,
     /// Read from the spool and not sent.
     read: VecDeque<Item>,
-    /// Taken from live inputs while the spool was full.
+    /// Taken from live inputs, and not yet in the spool.
     stalled: ItemBatch,
     /// The positions that advance when the spool is synced.
     written: Vec<Origin>,
@@ -34,6 +31,8 @@ pub struct Spooler {
     full: bool,
     /// The spool's count of dropped records, as far as the status has it.
     dropped: u64,
+    /// What the spool's lack of space does to the inputs, until it is empty again.
+    fault: Option<String>,
 }
 
 /// Whether an error ends by itself when space or descriptors are freed.
@@ -54,6 +53,7 @@ impl Spooler {
             disk_error: None,
             full: false,
             dropped: 0,
+            fault: None,
         }
     }
 
@@ -62,7 +62,25 @@ impl Spooler {
         self.read.is_empty() && self.stalled.is_empty() && !self.spool.has_more()
     }
 
-    /// Whether records wait for space.
+    pub fn bytes(&self) -> u64 {
+        self.spool.bytes()
+    }
+
+    /// Sets the size that the spool may not exceed.
+    pub const fn set_limit(&mut self, max_bytes: u64) {
+        self.spool.set_limit(max_bytes);
+    }
+
+    /// Whether the spool is at its limit, so that an append would only cost time.
+    pub fn is_full(&self) -> bool {
+        self.spool.is_full()
+    }
+
+    pub fn fault(&self) -> Option<&str> {
+        self.fault.as_deref()
+    }
+
+    /// Whether records of live inputs wait to be appended.
     pub const fn is_stalled(&self) -> bool {
         !self.stalled.is_empty()
     }
@@ -72,10 +90,18 @@ impl Spooler {
         self.stalled.len() + self.read.iter().filter(|item| !item.in_spool).count()
     }
 
-    /// Appends a live input's batch. What doesn't fit waits, and the caller must take no more input
-    /// meanwhile.
-    pub fn take(&mut self, batch: ItemBatch) -> io::Result<()> {
+    /// Takes a live input's batch, for `append_taken`.
+    pub fn take(&mut self, batch: ItemBatch) {
         self.stalled.extend(batch);
+    }
+
+    /// Appends the records of live inputs. What doesn't fit waits, and the caller must take no more input
+    /// meanwhile.
+    pub fn append_taken(&mut self) -> io::Result<()> {
+        if self.is_full() {
+            return Ok(());
+        }
+
         let stalled = std::mem::take(&mut self.stalled);
         self.stalled = self.append(stalled)?;
         Ok(())
@@ -197,27 +223,23 @@ impl Spooler {
         Ok(std::mem::take(&mut self.written))
     }
 
-    /// Deletes what is delivered, and updates the status.
+    /// Deletes what is delivered, and updates the fault.
     pub fn release(&mut self, delivered: Cursor) -> io::Result<()> {
         self.spool.release(delivered)?;
-        set(&self.status.spool_bytes, self.spool.bytes());
         let dropped = self.spool.dropped() - self.dropped;
         self.dropped = self.spool.dropped();
         add(&self.status.records_dropped, dropped);
 
         if dropped > 0 {
-            self.status
-                .faults
-                .report(SPOOL, "it is full; the oldest records are dropped (see records_dropped)");
+            self.fault = Some("the oldest records are dropped (see records_dropped)".to_owned());
         } else if self.is_empty() {
             self.full = false;
-            self.status.faults.clear(SPOOL);
+            self.fault = None;
         } else if self.full {
             let cause =
                 self.disk_error.as_ref().map_or_else(|| "spool.max-bytes".to_owned(), ToString::to_string);
-            let reason =
-                format!("it is full ({cause}); inputs wait, and datagrams are dropped (see records_dropped)");
-            self.status.faults.report(SPOOL, reason);
+            self.fault =
+                Some(format!("its inputs wait ({cause}), and datagrams are dropped (see records_dropped)"));
         }
         Ok(())
     }
@@ -246,7 +268,8 @@ mod tests {
         let spool = Spool::open(directory.path(), 1 << 20, WhenFull::Block, Cursor::default()).unwrap();
         let mut spooler = Spooler::new(spool, Arc::default());
 
-        spooler.take(vec![item("from a socket")]).unwrap();
+        spooler.take(vec![item("from a socket")]);
+        spooler.append_taken().unwrap();
         let mut in_flight = item("from a file");
         assert!(spooler.copy(vec![&mut in_flight]).unwrap());
         assert!(in_flight.in_spool);

@@ -57,7 +57,7 @@ numbers! {
     spool_full: Gauge(Number) = "1 while records of sockets or stdin wait for space in the spool";
     disk_full: Gauge(Number) = "1 while the state directory has no space";
     in_flight_records: Gauge(Count) = "Records sent and not yet acknowledged";
-    spool_bytes: Gauge(Bytes) = "Bytes in the spool";
+    spool_bytes: Gauge(Bytes) = "Bytes in the spools";
     open_files: Gauge(Count) = "Files that are open";
     files_followed: Gauge(Count) = "Paths that have a position";
     files_failing: Gauge(Count) = "Paths and patterns that should be read and can't be";
@@ -65,7 +65,7 @@ numbers! {
     lines_too_long: Counter(Count) = "Lines of files that were longer than max-record-bytes";
     files_lost: Counter(Count) = "Files that disappeared before they were read to the end";
     files_truncated: Counter(Count) = "Files that were truncated while they were read";
-    brokers_away: Gauge(Number) = "1 while brokers acknowledge nothing";
+    brokers_away: Gauge(Number) = "1 while brokers acknowledge nothing for some topic";
     unclean_start: Gauge(Number) = "1 when the run before this one was killed";
 }
 

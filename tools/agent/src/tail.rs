@@ -26,6 +26,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_protocol::ids::TopicName;
+
 pub use self::log::{Archived, Cursor, Saved};
 use self::log::{FileState, Log};
 use self::reading::{Outcome, Turn};
@@ -37,15 +39,24 @@ use crate::unread::Reason;
 /// Bytes read from one log before the next has its turn.
 const CHUNK: usize = 64 * 1024;
 
+/// When a log's state may be saved.
+#[derive(Clone, Debug)]
+pub enum Save {
+    /// Now, since it has passed no record.
+    AtOnce,
+    /// When the earlier records of this topic are delivered.
+    After(TopicName),
+}
+
 /// Results for the caller to send, save or report, in this order.
 #[derive(Debug)]
 pub enum Output {
     /// Records of a log, and the bytes that were read for them.
     Records { path: Arc<str>, input: Arc<Input>, records: Records, bytes: u64 },
-    /// A log's cursor, to be saved when the records before it are delivered; `None` if the log was removed.
-    Cursor(Arc<str>, Option<Cursor>),
-    /// A log's archive, to be saved when the records before it are delivered.
-    Archive(Arc<str>, Vec<Archived>),
+    /// A log's cursor; `None` if the log was removed.
+    Cursor(Arc<str>, Option<Cursor>, Save),
+    /// A log's archive.
+    Archive(Arc<str>, Vec<Archived>, Save),
     /// A path isn't read, with the reason and details.
     Unread(Arc<str>, Reason, String),
     /// A path that couldn't be read is readable again.
@@ -82,6 +93,8 @@ pub struct Tail<D> {
     departed: BTreeSet<(Span, Arc<str>)>,
     /// Logs that have more to read, each at most once.
     queue: VecDeque<Arc<str>>,
+    /// The topics whose logs aren't read, each with the logs that return to `queue` when it resumes.
+    paused: BTreeMap<TopicName, Vec<Arc<str>>>,
     /// Logs that get a turn at the next poll.
     polled: BTreeSet<Arc<str>>,
     /// Paths that may hold a copy of a log, and since when.
@@ -112,6 +125,7 @@ impl<D: Disk> Tail<D> {
             links: BTreeSet::new(),
             departed: BTreeSet::new(),
             queue: VecDeque::new(),
+            paused: BTreeMap::new(),
             polled: BTreeSet::new(),
             held: BTreeMap::new(),
             changes: BTreeMap::new(),
@@ -122,10 +136,7 @@ impl<D: Disk> Tail<D> {
         };
 
         for (path, saved) in saved {
-            let input = match select(&tail.inputs, &path) {
-                Selection::By(input) => Some(input),
-                _ => None,
-            };
+            let input = select(&tail.inputs, &path).input();
             tail.logs.insert(Arc::clone(&path), Box::new(Log::new(Arc::clone(&path), input, saved)));
             tail.index(&path, true);
             tail.enqueue(&path);
@@ -202,6 +213,21 @@ impl<D: Disk> Tail<D> {
         true
     }
 
+    /// Stops or resumes reading the logs of a topic. Their rotations meanwhile are worked out afterwards, as
+    /// after a restart.
+    pub fn set_paused(&mut self, topic: &TopicName, is_paused: bool) {
+        if is_paused {
+            self.paused.entry(topic.clone()).or_default();
+        } else if let Some(waiting) = self.paused.remove(topic) {
+            self.queue.extend(waiting);
+        }
+    }
+
+    /// Whether no log waits for its turn, and no topic is paused.
+    pub fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.paused.is_empty()
+    }
+
     pub fn follows(&self, path: &str) -> bool {
         self.logs.contains_key(path)
     }
@@ -240,22 +266,39 @@ impl<D: Disk> Tail<D> {
     /// comes after all the records that it has passed.
     pub fn take_output(&mut self) -> Vec<Output> {
         for (path, change) in std::mem::take(&mut self.changes) {
-            let log = self.logs.get(&path);
-            if change == Change::Archive {
-                let archive = log.map(|log| log.archive.clone()).unwrap_or_default();
-                self.output.push(Output::Archive(Arc::clone(&path), archive));
-            }
-            self.output.push(Output::Cursor(path, log.map(|log| log.cursor.clone())));
+            // A removed log has no input any more, but its last records may still wait.
+            let input = match self.logs.get(&path) {
+                Some(log) => log.input.clone(),
+                None => select(&self.inputs, &path).input(),
+            };
+            let save = input.map_or(Save::AtOnce, |input| Save::After(input.topic.clone()));
+            self.output_state(path, change, save);
         }
         std::mem::take(&mut self.output)
     }
 
+    fn output_state(&mut self, path: Arc<str>, change: Change, save: Save) {
+        let log = self.logs.get(&path);
+        if change == Change::Archive {
+            let archive = log.map(|log| log.archive.clone()).unwrap_or_default();
+            self.output.push(Output::Archive(Arc::clone(&path), archive, save.clone()));
+        }
+        self.output.push(Output::Cursor(path, log.map(|log| log.cursor.clone()), save));
+    }
+
     /// Locates a log's files if they may have moved, and reads one chunk.
     fn turn(&mut self, path: &Arc<str>) {
-        let Some(log) = self.logs.get_mut(path) else { return };
+        if let Some(input) = self.locate_if_moved(path) {
+            self.read_on(path, input);
+        }
+    }
+
+    /// Returns the log's input, unless there is no such log or no input selects it.
+    fn locate_if_moved(&mut self, path: &Arc<str>) -> Option<Arc<Input>> {
+        let log = self.logs.get_mut(path)?;
         let Some(input) = log.input.clone() else {
             self.polled.remove(path);
-            return;
+            return None;
         };
 
         let is_unmoved = match (self.disk.stat(path), log.cursor.files.last_mut()) {
@@ -275,6 +318,20 @@ impl<D: Disk> Tail<D> {
         if !is_unmoved || log.is_searching() || log.has_failed {
             self.locate(path);
         }
+        Some(input)
+    }
+
+    /// Reads one chunk of a log whose files are located, unless its topic is paused.
+    fn read_on(&mut self, path: &Arc<str>, input: Arc<Input>) {
+        if let Some(waiting) = self.paused.get_mut(&input.topic) {
+            // A queued log gets no further turn, so a pause costs no time.
+            if let Some(log) = self.logs.get_mut(path).filter(|log| !log.is_queued) {
+                log.is_queued = true;
+                waiting.push(Arc::clone(&log.path));
+            }
+            return;
+        }
+
         if self.logs.get(path).is_some_and(|log| !log.is_stale && !log.has_failed) {
             self.read(path, input);
         }

@@ -296,11 +296,11 @@ impl Agent {
                     self.tail.disk.trace.push(format!("  {lines:?}"));
                     self.delivered.extend(lines);
                 }
-                Output::Cursor(path, cursor) => {
+                Output::Cursor(path, cursor, _) => {
                     let json = serde_json::to_string(&cursor).unwrap();
                     self.state.entry(path).or_default().cursor = serde_json::from_str(&json).unwrap();
                 }
-                Output::Archive(path, archive) => self.state.entry(path).or_default().archive = archive,
+                Output::Archive(path, archive, _) => self.state.entry(path).or_default().archive = archive,
                 _ => {}
             }
         }
@@ -318,6 +318,14 @@ impl Agent {
 
 /// Plays one history. Returns its trace if it fails.
 fn play(seed: u64) -> Option<String> {
+    play_with_pauses(seed, 0.0)
+}
+
+/// Plays one history, in which the topic pauses or resumes before each event with `probability`.
+fn play_with_pauses(seed: u64, probability: f64) -> Option<String> {
+    let topic = Config::default().topic_of(None);
+    // The pauses have their own generator, so that a seed has the same history with and without them.
+    let mut pauses = StdRng::seed_from_u64(seed.rotate_left(32));
     let mut random = StdRng::seed_from_u64(seed);
     let setup = Setup {
         mode: [Mode::Rename, Mode::RenameAndCreate, Mode::CopyTruncate, Mode::CopyTruncateWithHole]
@@ -333,6 +341,12 @@ fn play(seed: u64) -> Option<String> {
     agent.poll(0, 1);
     let mut committed = (agent.state.clone(), 0);
     for _ in 0..random.random_range(1..60) {
+        if pauses.random_bool(probability) {
+            let is_paused = pauses.random();
+            agent.tail.disk.trace.push(format!("paused: {is_paused}"));
+            agent.tail.set_paused(&topic, is_paused);
+        }
+
         let disk = &mut agent.tail.disk;
         match random.random_range(0..20) {
             0..4 => disk.steps.push_back(Step::Write(random.random_range(1..7))),
@@ -359,6 +373,7 @@ fn play(seed: u64) -> Option<String> {
             }
         }
     }
+    agent.tail.set_paused(&topic, false);
     agent.tail.disk.advance(usize::MAX);
     (0..5).for_each(|_| agent.poll(4_000, 1_000));
     let disk = &agent.tail.disk;
@@ -387,6 +402,29 @@ fn every_line_arrives_once_and_in_order_whatever_rotation_does() {
             panic!("{failure}");
         }
     });
+}
+
+#[test]
+fn a_pause_loses_and_reorders_nothing() {
+    let seeds = loggos_seeds::Seeds::first(SEEDS);
+    seeds.run(seeds.all(), |seed| {
+        if let Some(failure) = play_with_pauses(seed, 0.2) {
+            panic!("{failure}");
+        }
+    });
+}
+
+#[test]
+fn a_paused_log_is_not_read_but_its_beginning_is_saved_at_once() {
+    let mut disk = agent_before_banner().tail.disk;
+    disk.perform(Step::Write(1));
+    let mut tail = Agent::start(disk, BTreeMap::new(), Vec::new()).tail;
+    tail.set_paused(&Config::default().topic_of(None), true);
+
+    tail.notice(&LOG.into());
+    assert!(!tail.step());
+    assert!(matches!(tail.take_output()[..], [Output::Cursor(_, Some(_), Save::AtOnce)]));
+    assert!(!tail.is_idle());
 }
 
 #[test]

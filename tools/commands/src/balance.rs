@@ -5,6 +5,7 @@ use std::io::Write;
 use clap::{Args, Subcommand, ValueEnum};
 use loggos_client::Cluster;
 use loggos_inspect::model::balance::{change, explanations, findings, mode_name, time_left};
+use loggos_inspect::model::hosts::Hosts;
 use loggos_inspect::model::humanize::{self, count};
 use loggos_inspect::{Balancer, wire_text};
 use loggos_planner::messages::{Query, Status, WholePlan};
@@ -42,6 +43,10 @@ pub struct Options {
     /// Run the plan now, whatever the mode, and wait until it has completed
     #[arg(long)]
     execute: bool,
+
+    /// Only show the plan, which is the default
+    #[arg(long, conflicts_with = "execute")]
+    dry_run: bool,
 
     /// Print JSON, for scripts; with --execute, the plan and the status afterwards
     #[arg(long)]
@@ -228,7 +233,7 @@ async fn show_status(cluster: &Cluster, json: bool) -> Result<(), Failure> {
     for sentence in explanations(&status) {
         writeln!(out, "{sentence}")?;
     }
-    for finding in findings(&status) {
+    for finding in findings(&status, &Hosts::default()) {
         writeln!(out, "{}", finding.message)?;
     }
     Ok(out.flush()?)

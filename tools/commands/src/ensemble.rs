@@ -250,14 +250,22 @@ fn show_members(status: &Value) -> String {
     shown
 }
 
+/// The failure for a response that is not JSON. A broker with `--coordinator` lacks these routes.
+fn no_coordination_server(status: u16) -> Failure {
+    Failure::Failed(match status {
+        404 => {
+            "--http: that server runs no coordinator, as a broker with --coordinator doesn't. Name a server \
+                of Loggos' coordinator with --http, or use ZooKeeper's tools for an external ZooKeeper"
+                .to_owned()
+        }
+        _ => format!("--http: the response is not that of a coordination server (status {status})"),
+    })
+}
+
 /// Sends one command, and returns the JSON response or its error.
 pub(crate) async fn call(server: &Server, method: &str, path: &str) -> Result<Value, Failure> {
     let Response { status, body } = server.request(method, &format!("/commands/{path}")).await?;
-    let response: Value = serde_json::from_str(&body).map_err(|_| {
-        Failure::Failed(format!(
-            "--http: the response is not that of a coordination server (status {status})"
-        ))
-    })?;
+    let response: Value = serde_json::from_str(&body).map_err(|_| no_coordination_server(status))?;
     match &response["error"] {
         Value::Null => Ok(response),
         error => Err(Failure::Failed(text(error))),

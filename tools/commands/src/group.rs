@@ -118,7 +118,7 @@ fn long_row(group: &Group) -> [String; 7] {
         summary.member_count.to_string(),
         summary.lag.map_or_else(absent, |lag| lag.to_string()),
         summary.lag_seconds.map_or_else(absent, |seconds| humanize::duration(seconds.saturating_mul(1000))),
-        summary.findings.first().map_or("-".to_owned(), |finding| finding.reason.to_string()),
+        summary.findings.first().map_or("-".to_owned(), |finding| finding.kind.to_string()),
     ]
 }
 
@@ -144,7 +144,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     writeln!(out, "members {}{without}", group.members.len())?;
 
     for finding in &summary.findings {
-        writeln!(out, "{}: {}", finding.reason, finding.message)?;
+        writeln!(out, "{}: {}", finding.kind, finding.message)?;
         writeln!(out, "  {}", finding.remedy)?;
     }
 

@@ -9,7 +9,7 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::http::CANNOT_STOP_YET;
 use loggos_runtime::{host_address, terminal};
 use loggos_trust::listen_address;
-use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use crate::http;
 
@@ -46,8 +46,10 @@ pub struct Options {
 pub async fn run(options: &Options) -> Result<(), Failure> {
     let address = dialable(&options.http);
     let failed = |why: &dyn Display| Failure::Failed(format!("{address} does not answer: {why}"));
+    let timeout = Duration::from_millis(options.timeout_ms);
+    let began = Instant::now();
+    let socket = loggos_dial::connect(&address, timeout).await.map_err(|error| failed(&error.step))?;
     let request = async {
-        let socket = TcpStream::connect(&address).await.map_err(|error| failed(&error))?;
         let path = match options {
             Options { live: true, .. } => "/healthz",
             Options { in_sync: true, .. } => "/readyz/in-sync",
@@ -64,8 +66,8 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         })
     };
 
-    let timeout = Duration::from_millis(options.timeout_ms);
-    let response = tokio::time::timeout(timeout, request).await.map_err(|elapsed| failed(&elapsed))??;
+    let remaining = timeout.saturating_sub(began.elapsed());
+    let response = tokio::time::timeout(remaining, request).await.map_err(|elapsed| failed(&elapsed))??;
 
     if options.can_stop && response.status == 404 {
         return Err(Failure::Failed(

@@ -1,18 +1,14 @@
 //! Requests to a server's HTTP port, with the TLS and the login that the tool would use for Kafka's.
 
-use std::time::Duration;
-
 use clap::Args;
 use loggos_runtime::credentials::{Access, Credentials};
+use loggos_runtime::http::client::connect;
 pub use loggos_runtime::http::client::{Error, Request, Response, send};
 use loggos_trust::stream::Stream;
-use tokio::net::TcpStream;
 
 use crate::Failure;
 
 pub const DEFAULT_PORT: u16 = 9644;
-/// Long enough for a membership change; other requests complete at once.
-const DEADLINE: Duration = Duration::from_secs(40);
 
 /// The server to contact.
 #[derive(Args)]
@@ -40,10 +36,8 @@ impl Server {
     pub async fn send(&self, request: Request<'_>) -> Result<Response, Failure> {
         let access = self.credentials.resolve()?;
         let failed = |why: String| Failure::Failed(format!("--http: {} {why}", self.address(&access)));
-        let response = tokio::time::timeout(DEADLINE, self.exchange(&access, request))
-            .await
-            .map_err(|_| failed(format!("didn't respond within {} s", DEADLINE.as_secs())))?
-            .map_err(|error| failed(format!("can't be reached: {error}")))?;
+        let response = self.exchange(&access, request).await;
+        let response = response.map_err(|error| failed(format!("can't be reached: {error}")))?;
 
         match response.status {
             // The schema registry's own errors name the missing right.
@@ -65,7 +59,7 @@ impl Server {
 
     async fn connect(&self, access: &Access) -> Result<Stream, Error> {
         let address = self.address(access);
-        let socket = TcpStream::connect(&address).await.map_err(Error::Connect)?;
+        let socket = connect(&address).await?;
         access.file.security.settings().wrap(socket, &address).await.map_err(Error::Handshake)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! | file | command |
 //! |---|---|
-//! | `topic`, `reassign`, `topic_elect`, `topic_records`, `topic_tier` | `loggos topic create, list, describe, alter, delete, fork, reassign, elect-leaders, delete-records` |
+//! | `topic`, `reassign`, `reassign_log_dirs`, `topic_elect`, `topic_records`, `topic_tier` | `loggos topic create, list, describe, alter, delete, fork, reassign, elect-leaders, delete-records` |
 //! | `apply` | `loggos apply`, and what `serve --apply` and `kubernetes apply` share with it |
 //! | `broker` | `loggos broker list, describe, drain, maintenance, retire, drop-strays, log-level`; `loggos config describe, set, reset` |
 //! | `balance`, `follower` | `loggos balance`; the progress of the controller's moves |
@@ -52,6 +52,7 @@ mod perf;
 mod preview;
 mod produce;
 mod reassign;
+mod reassign_log_dirs;
 mod recover;
 mod registry;
 mod registry_user;

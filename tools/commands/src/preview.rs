@@ -33,11 +33,21 @@ impl Execution {
     }
 }
 
+/// Ends a command that has shown its effects, and lacks `--yes`. That is a failure, unless a dry run was
+/// requested.
+pub fn unconfirmed(is_dry_run: bool) -> Result<(), Failure> {
+    if is_dry_run {
+        return report(&[], Some("replace --dry-run by --yes"));
+    }
+    Err(Failure::failed("nothing is changed; repeat with --yes"))
+}
+
 /// The sentences that `describe` finds. Call it before the change.
 pub async fn effects(
     admin: &Admin,
     describe: impl AsyncFnOnce(&Inspector) -> Vec<String>,
 ) -> Result<Vec<String>, ClientError> {
+    Inspector::await_lookups(admin.cluster()).await?;
     let inspector = Inspector::begin(admin.cluster(), BROKER_TIMEOUT, SeenCommits::default()).await?;
     Ok(describe(&inspector).await)
 }

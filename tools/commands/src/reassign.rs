@@ -6,18 +6,18 @@ use clap::Args;
 use loggos_client::Admin;
 use loggos_inspect::model::balance::replica_list;
 use loggos_inspect::reassignment::{ReassignPlan, cancel};
-use loggos_protocol::ids::TopicName;
+use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_runtime::options::{Bootstrap, topic_name};
 use loggos_runtime::{size, terminal};
 
-use crate::Failure;
+use crate::{Failure, reassign_log_dirs};
 
 /// Options of `reassign`.
 #[derive(Args)]
 pub struct Options {
     /// The topic
-    #[arg(value_name = "NAME", value_parser = topic_name)]
-    topic: TopicName,
+    #[arg(value_name = "NAME", value_parser = topic_name, required_unless_present = "from_dir")]
+    topic: Option<TopicName>,
 
     /// The target brokers, where the balancer then leaves the topic; by default all live ones
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
@@ -41,12 +41,26 @@ pub struct Options {
 
     #[command(flatten)]
     bootstrap: Bootstrap,
+
+    #[command(flatten)]
+    log_dirs: reassign_log_dirs::Options,
 }
 
 /// Reassigns the topic, and waits until that has completed.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let admin = options.bootstrap.admin().await?;
-    let topic = &options.topic;
+    if let Some(broker) = options.log_dirs.on_broker {
+        let command = reassign_log_dirs::Command {
+            options: &options.log_dirs,
+            broker: BrokerId::new(broker),
+            topic: options.topic.as_ref(),
+            cancels: options.cancel,
+            is_dry_run: options.dry_run,
+        };
+        return command.run(&admin).await;
+    }
+
+    let topic = options.topic.as_ref().ok_or_else(|| Failure::usage("name a topic"))?;
     if options.cancel {
         admin.describe_topic(topic).await?;
         let moving = if options.dry_run {

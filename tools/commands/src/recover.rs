@@ -12,7 +12,7 @@ use loggos_runtime::terminal;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::{Trust, TrustOptions};
 
-use crate::Failure;
+use crate::{Failure, preview};
 
 const CONSEQUENCES: &str = "
 Whatever the ensemble decided after this server's last entry is lost: topics, configs, ACLs, users, committed
@@ -31,9 +31,13 @@ pub struct Options {
     /// Recover; without this, only show what may be lost
     #[arg(long)]
     yes: bool,
+
+    /// Only show what may be lost, and exit with 0 if --yes would recover
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
 }
 
-pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
+pub async fn run(Options { data_dir, yes, dry_run }: Options) -> Result<(), Failure> {
     let invalid = |why: &dyn std::fmt::Display| Failure::Usage(format!("--data-dir: {why}"));
     let disk: Arc<dyn Disk> = Arc::new(FsDisk);
     let dir = data_dir.join("coordinator");
@@ -79,13 +83,15 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
         Some("the ensemble still has a majority; start this server again".to_owned())
     } else if any(PeerState::Running) || any(PeerState::WithoutVote) {
         Some("stop the other servers of the ensemble first".to_owned())
-    } else if !yes {
-        Some("repeat with --yes".to_owned())
     } else {
         None
     };
     if let Some(obstacle) = obstacle {
         return Err(Failure::Failed(format!("nothing is changed; {obstacle}")));
+    }
+
+    if !yes {
+        return preview::unconfirmed(dry_run);
     }
 
     let ensemble =

@@ -37,7 +37,8 @@ pub struct Named {
     #[arg(value_name = "PATH", value_parser = path)]
     path: String,
 
-    /// The ensemble, Loggos' or ZooKeeper's; by default $LOGGOS_COORDINATOR, or 127.0.0.1:2181
+    /// The ensemble, Loggos' or ZooKeeper's; by default $LOGGOS_COORDINATOR, that of the data directory, or
+    /// 127.0.0.1:2181
     #[arg(long, env = "LOGGOS_REGISTRY", value_name = "HOST:PORT,…[/CHROOT]")]
     coordinator: Option<String>,
 
@@ -59,6 +60,7 @@ impl Named {
             .clone()
             .or_else(of_broker)
             .or_else(|| access.local_address("coordinator"))
+            .or_else(|| Credentials::of_data_dir(self.data_dir.clone()).external_coordinator())
             .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned())
     }
 }

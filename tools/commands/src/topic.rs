@@ -9,9 +9,9 @@ use clap::{Args, Subcommand};
 use loggos_client::ClientError;
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_client::metadata::TopicMetadata;
-use loggos_inspect::Inspector;
 use loggos_inspect::model::humanize;
-use loggos_inspect::model::topic::{RETENTION_KEYS, Topic, TopicSummary};
+use loggos_inspect::model::topic::{Topic, TopicSummary};
+use loggos_inspect::{Inspector, decides_deletion};
 use loggos_protocol::ids::{BrokerId, Offset, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::options::{Bootstrap, pair, time, topic_name};
@@ -19,7 +19,7 @@ use loggos_runtime::terminal;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::configs::with_units;
+use crate::configs::{key_and_value, with_units};
 use crate::json::{self, Shown};
 use crate::{Failure, compaction, preview, reassign, table, topic_elect, topic_records, topic_tier};
 
@@ -46,7 +46,7 @@ pub enum Command {
     /// Show which records lie before an offset or a time, and delete them with --execute
     #[command(alias = "trim-prefix")]
     DeleteRecords(topic_records::Options),
-    /// Move a topic's replicas to other brokers, or change its replication factor
+    /// Move a topic's replicas to other brokers or disks, or change its replication factor
     Reassign(reassign::Options),
     /// Give partitions their preferred leaders back, or with --unclean give them any leader
     #[command(after_help = topic_elect::EXAMPLES)]
@@ -402,20 +402,11 @@ async fn alter(options: Alter) -> Result<(), Failure> {
     let name = options.named.topic;
     let owner = ConfigOwner::Topic(name.clone());
 
-    let settings = changes.iter().map(|change| match change {
-        ConfigChange::Set(key, value) => (key.as_str(), Some(value.as_str())),
-        ConfigChange::Delete(key) => (key.as_str(), None),
-    });
     // Other changes may be repairs, which must not wait for brokers that are down.
-    let previewed =
-        Vec::from_iter(settings.filter(|(key, _)| options.dry_run || RETENTION_KEYS.contains(key)));
-    let describe = async |inspector: &Inspector| {
-        let mut sentences = Vec::new();
-        for &(key, value) in &previewed {
-            sentences.extend(inspector.preview_config(&owner, key, value).await.sentences);
-        }
-        sentences
-    };
+    let settings = changes.iter().map(key_and_value);
+    let previewed = Vec::from_iter(settings.filter(|(key, _)| options.dry_run || decides_deletion(key)));
+    let describe =
+        async |inspector: &Inspector| inspector.preview_configs(&owner, &previewed).await.sentences;
     let effects = if previewed.is_empty() { Vec::new() } else { preview::effects(&admin, describe).await? };
 
     if options.dry_run {

@@ -9,6 +9,7 @@ use loggos_client::admin::{Admin, Election, Reassignment};
 use loggos_client::error::explain;
 use loggos_client::metadata::{Metadata, PartitionMetadata};
 use loggos_inspect::model::humanize::count;
+use loggos_inspect::warn_of_hidden_topics;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_runtime::options::{Bootstrap, partition, topic_name};
 use loggos_runtime::telemetry::complain;
@@ -74,6 +75,9 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
     let admin = options.bootstrap.admin().await?;
     for name in &options.topics {
         admin.describe_topic(name).await?;
+    }
+    if options.topics.is_empty() {
+        warn_of_hidden_topics(admin.cluster(), None, "they get no election").await;
     }
     let metadata = admin.cluster().refresh_all().await?;
 

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
 use loggos_client::admin::{ActiveProducer, Admin, TransactionListing, UNFINISHED_STATES};
+use loggos_inspect::warn_of_hidden_topics;
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
@@ -214,6 +215,7 @@ async fn abort_hanging(
 async fn find_hanging(Shown { mut options, json }: Shown<FindHanging>) -> Result<(), Failure> {
     let admin = options.bootstrap.admin().await?;
     if options.topics.is_empty() {
+        warn_of_hidden_topics(admin.cluster(), None, "they are not searched").await;
         options.topics = admin.cluster().refresh_all().await?.topics.keys().cloned().collect();
     }
 

@@ -55,6 +55,9 @@ pub enum Step {
         /// Copy what is there now, then exit
         #[arg(long)]
         once: bool,
+        /// Only show what would be copied, as `plan` does
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Show each topic's phase and lag; writes nothing
     Status(Options),
@@ -72,6 +75,9 @@ pub enum Step {
         /// Accept the loss of all that was not copied
         #[arg(long)]
         yes: bool,
+        /// Only show what the copies lack, and exit with 0
+        #[arg(long, conflicts_with = "yes")]
+        dry_run: bool,
     },
     /// Go back: copy what was written since the promotion to the old cluster, verify, and close the topics in
     /// the new one
@@ -124,8 +130,11 @@ async fn perform(step: &Step, options: &MigrationOptions) -> Result<(), MigrateE
         _ => Migration::new(options)?.connect().await?,
     };
     match step {
-        Step::Failover { yes, .. } => failover::failover(&migration, *yes).await,
-        Step::Plan(_) => plan::plan(&migration).await,
+        Step::Failover { yes, dry_run, .. } => match failover::failover(&migration, *yes).await {
+            Err(MigrateError::Unconfirmed) if *dry_run => Ok(()),
+            outcome => outcome,
+        },
+        Step::Plan(_) | Step::Start { dry_run: true, .. } => plan::plan(&migration).await,
         Step::Status(_) => plan::status(&migration).await,
         Step::Start { once, .. } => start::start(&migration, *once).await,
         Step::Promote { cutover, .. } => cutover::promote(&migration, cutover).await,

@@ -55,7 +55,7 @@ configs! {
         /// Number of records that triggers a flush. Above 1 it needs flush.ms or loggos.expose=appended.
         flush_messages: u64 = ("flush.messages", Long(at_least(1)), "1")
             broker("log.flush.interval.messages");
-        /// How long a record may wait for others before it is flushed, and so exposed.
+        /// How long a record that no producer waits for may stay unflushed, and so hidden.
         flush_ms: i64 = ("flush.ms", Long(at_least(0)), "9223372036854775807").with_synonyms(FLUSH_MS);
         /// Followers that are throttled while they catch up: PARTITION:BROKER,… or *.
         follower_replication_throttled_replicas: ThrottledReplicas =

@@ -106,10 +106,31 @@ fn timeouts(inputs: Inputs<'_>, cluster: &Cluster) -> Vec<Wait> {
         if let Some(left) = ends.into_iter().flatten().min()
             && !left.is_zero()
         {
-            waits.push(Wait::Timeout { broker, left_ms: milliseconds(left) });
+            let is_irreplaceable = !can_rebuild(cluster, broker);
+            waits.push(Wait::Timeout { broker, left_ms: milliseconds(left), is_irreplaceable });
         }
     }
     waits
+}
+
+/// Whether each replica of `broker` has a leader to copy from, and a live broker to go to.
+fn can_rebuild(cluster: &Cluster, broker: BrokerId) -> bool {
+    let takes_replicas = |known: &Broker| {
+        known.presence == Presence::Live
+            && !known.is_sick
+            && !matches!(known.state, BrokerState::Retiring | BrokerState::Maintenance)
+    };
+    let targets: Vec<BrokerId> =
+        cluster.brokers.iter().filter(|(_, known)| takes_replicas(known)).map(|(id, _)| *id).collect();
+
+    cluster.topics.iter().all(|topic| {
+        let mut held = topic.partitions.iter().filter(|partition| partition.replicas.contains(&broker));
+        held.all(|partition| {
+            let staying = partition.origin();
+            let is_successor = |target: &BrokerId| !staying.contains(target) && !topic.unfit.contains(target);
+            partition.leader.is_some() && targets.iter().any(is_successor)
+        })
+    })
 }
 
 fn timeout_left(inputs: Inputs<'_>, broker: BrokerId) -> Option<Duration> {

@@ -51,6 +51,12 @@ impl Controller {
     pub async fn run(self) {
         let mut views = self.metadata.changes();
         loop {
+            // A controller behind a bad link may not get its elections to the registry.
+            let is_closed = views.wait_for(|view| !view.yields_coordination(self.me)).await.is_err();
+            if is_closed {
+                return;
+            }
+
             match self.registry.elect(self.me, clock::now().raw()).await {
                 Ok(Some(fence)) => {
                     tracing::info!(broker = %self.me, epoch = fence.epoch, "this broker is the controller");

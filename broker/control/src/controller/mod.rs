@@ -6,6 +6,7 @@
 //! | `mod` | [`Admin`]: requests on topics and producer ids |
 //! | `configs` | Changes of configs, and the checks across their keys |
 //! | `moves` | Requested elections, reassignments and controlled shutdown |
+//! | `declared_topics` | The topics that wait for a server's `--apply` file, and aren't auto-created |
 //! | `defaults` | A new topic's defaults |
 //! | `tiering` | Which topics may be tiered, and which are by default |
 //! | `upgrade` | What waits until all brokers support it |
@@ -18,6 +19,7 @@
 mod active;
 mod balance;
 mod configs;
+mod declared_topics;
 mod defaults;
 mod durability;
 pub mod election;
@@ -56,6 +58,7 @@ use tiering::check_tier_store;
 
 pub use active::Controller;
 pub use configs::Entity;
+pub use declared_topics::DeclaredTopics;
 pub use durability::REPLICAS;
 pub use moves::{Target, Terms, TopicPartition};
 pub use upgrade::FeatureError;
@@ -161,6 +164,7 @@ pub struct Admin {
     started: Instant,
     /// One bit for each feature that is known to be finalized.
     finalized: Arc<AtomicU32>,
+    declared_topics: DeclaredTopics,
 }
 
 impl Admin {
@@ -176,6 +180,7 @@ impl Admin {
             start,
             started,
             finalized: Arc::default(),
+            declared_topics: DeclaredTopics::default(),
         }
     }
 
@@ -277,7 +282,7 @@ impl Admin {
     ) -> Result<Option<Arc<TopicView>>, AdminError> {
         let exists = |view: &View| view.topics.contains_key(&spec.name);
         if !exists(&self.metadata.view()) {
-            let checked = self.check_topic(spec).await?;
+            let checked = self.check_auto_created_topic(spec).await?;
             self.create_topic(&checked).await?;
         }
 

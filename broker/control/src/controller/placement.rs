@@ -43,7 +43,7 @@ impl Placer {
         let mut brokers = view.live_brokers_for_planner();
         brokers.retain(|id, broker| candidates.contains(id) && broker.state != BrokerState::Retiring);
         // Like a drained broker, an unfit one is the last resort, and leads nothing.
-        for id in Fitness::new(view).unfit_for_new_topics() {
+        for id in Fitness::new(view).unfit_to_lead_new_partitions() {
             brokers.entry(id).and_modify(|broker| broker.state = BrokerState::Drained);
         }
 

@@ -95,6 +95,7 @@ pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
         settled.brokers == view.brokers
             && settled.offline == view.offline
             && settled.broker_states == view.broker_states
+            && settled.links.verdict == view.links.verdict
             && settled.broker_configs == view.broker_configs
             && settled.topic_defaults.agreed == view.topic_defaults.agreed
     });
@@ -178,14 +179,43 @@ fn needs_election(view: &View, topic: TopicId, id: PartitionId, partition: &Part
         || partition.removing.contains(&partition.leader)
 }
 
-/// Replaces a working leader that is in maintenance, or that a reassignment is ready to remove.
+/// Replaces a leader that stands aside and reaches none of its followers, as if it were dead. No successor
+/// could catch up with it, so records that it alone has acknowledged are set aside, as in a failover. The
+/// election is clean: a replica in the ISR or the ELR has every committed record.
+///
+/// The leader stays unless the others can do better, for which it takes two of them, and
+/// `min.insync.replicas`.
+fn cut_off_election(
+    view: &View,
+    topic: &TopicView,
+    id: PartitionId,
+    partition: &PartitionView,
+) -> Option<Elected> {
+    if !view.is_aside(partition.leader) {
+        return None;
+    }
+
+    let can_take_over = |broker: BrokerId| view.is_online(broker, topic.id, id) && !view.is_aside(broker);
+    let others = Vec::from_iter(partition.replicas.iter().copied().filter(|broker| can_take_over(*broker)));
+    let needed = view.min_in_sync(topic).min(partition.replication_factor()).max(2);
+    if others.len() < needed || !others.iter().all(|other| view.is_cut(partition.leader, *other)) {
+        return None;
+    }
+
+    election::elect(partition, can_take_over, false, false).filter(|elected| elected.leader != BrokerId::NONE)
+}
+
+/// Replaces a working leader that is in maintenance or stands aside, or that a reassignment is ready to
+/// remove.
 fn planned_election(
     view: &View,
     topic: &TopicView,
     id: PartitionId,
     partition: &PartitionView,
 ) -> Option<Elected> {
-    if partition.successor.is_some() {
+    // A successor has to catch up, which it can't do over a bad link.
+    let is_reached = |broker: BrokerId| !view.is_cut(partition.leader, broker);
+    if partition.successor.is_some_and(is_reached) {
         // A handover is under way.
         return None;
     }
@@ -198,13 +228,13 @@ fn planned_election(
         return None;
     }
 
-    let elected = election::hand_over(partition, is_fit);
+    let elected = election::hand_over(partition, |broker| is_fit(broker) && is_reached(broker));
     if elected.is_some() || stays(partition.leader) {
         return elected;
     }
 
     // The reassignment doesn't wait for the end of its target's maintenance.
-    election::hand_over(partition, |broker| stays(broker) && is_online(broker))
+    election::hand_over(partition, |broker| stays(broker) && is_online(broker) && is_reached(broker))
 }
 
 fn elect(
@@ -215,7 +245,9 @@ fn elect(
     unclean: bool,
 ) -> Option<(Elected, Vec<Op>)> {
     if has_working_leader(view, topic.id, id, partition) {
-        return Some((planned_election(view, topic, id, partition)?, Vec::new()));
+        let elected = cut_off_election(view, topic, id, partition)
+            .or_else(|| planned_election(view, topic, id, partition));
+        return Some((elected?, Vec::new()));
     }
 
     // An offline replica neither appends nor fetches, so it is treated exactly like one on a dead broker.
@@ -237,7 +269,12 @@ fn elect(
     // An older broker does not leave the eligible replicas when its data directory is replaced.
     let elr = partition.elr.filtered(|broker| !view.lacks(*broker, features::ELR));
     let trusted = PartitionView { elr, ..election::rejoined(partition, &returned) };
-    if let Some(elected) = election::elect(&trusted, is_alive, has_restarted, unclean) {
+    if let Some(mut elected) = election::elect(&trusted, is_alive, has_restarted, unclean) {
+        // Any replica of the new ISR has every committed record, so a broker that stands aside comes last.
+        if view.is_aside(elected.leader) {
+            let other = elected.isr.iter().copied().find(|broker| !view.is_aside(*broker));
+            elected.leader = other.unwrap_or(elected.leader);
+        }
         return Some((elected, checks));
     }
 
@@ -258,6 +295,7 @@ mod tests {
     use loggos_protocol::ids::{LeaderEpoch, TopicName, Zxid};
 
     use super::*;
+    use crate::metadata::links::tests::{A, B, C, cluster, set_aside};
     use crate::registry_races::broker_with;
 
     const OLD: BrokerId = BrokerId::new(1);
@@ -322,6 +360,62 @@ mod tests {
         topic.partitions[&ONLY].successor = Some(NEW);
         view.brokers.remove(&OLD);
         assert_eq!(due(&view, &topic), Some((NEW, None)));
+    }
+
+    /// A partition that B leads, with `min.insync.replicas=2`.
+    fn led_by_b(replicas: &[BrokerId], isr: &[BrokerId]) -> TopicView {
+        let (_, mut topic) = ready_move(&[]);
+        topic.configs.insert("min.insync.replicas".to_owned(), "2".to_owned());
+        topic.partitions[&ONLY] = PartitionView {
+            replicas: replicas.to_vec(),
+            leader: B,
+            isr: isr.to_vec(),
+            state_version: Some(0),
+            state_written: Zxid::new(9),
+            ..PartitionView::default()
+        };
+        topic
+    }
+
+    #[test]
+    fn a_leader_that_stands_aside_hands_over_to_a_follower_that_it_reaches() {
+        let mut view = cluster(3);
+        set_aside(&mut view, &[C]);
+        let mut topic = led_by_b(&[B, C, A], &[B, C, A]);
+        assert_eq!(due(&view, &topic), Some((B, Some(A))));
+
+        topic.partitions[&ONLY].successor = Some(C);
+        assert_eq!(due(&view, &topic), Some((B, Some(A))), "C would never catch up");
+        assert_eq!(due(&view, &led_by_b(&[B, C, A], &[B, C])), None, "A is about to catch up");
+    }
+
+    #[test]
+    fn a_leader_that_reaches_no_follower_is_replaced_only_by_enough_complete_ones() {
+        let mut view = cluster(3);
+        set_aside(&mut view, &[A, C]);
+        assert_eq!(due(&view, &led_by_b(&[B, C, A], &[B, A])), Some((A, None)));
+        assert_eq!(due(&view, &led_by_b(&[B, C], &[B, C])), None, "C would be as alone");
+
+        let mut alone = led_by_b(&[B, C, A], &[B]);
+        assert_eq!(due(&view, &alone), None, "it has the only complete replica");
+        alone.partitions[&ONLY].elr = Elr::NONE.joined_by([A], |_| true);
+        assert_eq!(due(&view, &alone), Some((A, None)));
+    }
+
+    #[test]
+    fn a_follower_that_stands_aside_is_elected_last_and_shunned_only_where_it_can_be_spared() {
+        let mut view = cluster(3);
+        set_aside(&mut view, &[C]);
+        let mut topic = led_by_b(&[A, B, C], &[A, B, C]);
+        for (leader, is_shunned) in [(C, true), (A, false)] {
+            topic.partitions[&ONLY].leader = leader;
+            assert_eq!(view.shuns(&topic, ONLY, B), is_shunned);
+        }
+
+        view.brokers.remove(&A);
+        assert_eq!(due(&view, &topic), Some((C, None)));
+        topic.partitions[&ONLY].leader = C;
+        assert!(!view.shuns(&topic, ONLY, B), "min.insync.replicas");
     }
 
     #[test]

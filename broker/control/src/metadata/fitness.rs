@@ -98,6 +98,14 @@ impl<'a> Fitness<'a> {
         if established.is_subset(&unfit) { &unfit - &established } else { unfit }
     }
 
+    /// The brokers that should lead no new partition: those that are unfit for new topics, and those that
+    /// stand aside for a bad link.
+    pub fn unfit_to_lead_new_partitions(&self) -> BTreeSet<BrokerId> {
+        let mut unfit = self.unfit_for_new_topics();
+        unfit.extend(self.view.brokers.keys().filter(|id| self.view.is_aside(**id)));
+        unfit
+    }
+
     /// The live brokers that can't read a tiered topic's history.
     pub const fn without_tier(&self) -> &BTreeSet<BrokerId> {
         &self.without_tier

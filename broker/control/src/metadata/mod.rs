@@ -4,6 +4,7 @@
 mod broker_states;
 mod deleted_topics;
 mod fitness;
+pub(crate) mod links;
 mod offline;
 mod partition;
 #[cfg(test)]
@@ -28,6 +29,7 @@ pub use broker_states::BrokerStates;
 pub(crate) use deleted_topics::complete_deletion;
 pub use deleted_topics::deleted_among;
 pub use fitness::Fitness;
+pub use links::{Link, LinkFailure, LinkReport, LinkVerdict, Links};
 pub use offline::OfflineReplicas;
 pub use partition::PartitionView;
 pub use topic_defaults::TopicDefaults;
@@ -224,10 +226,15 @@ async fn read(
                 view.brokers = brokers.collect();
 
                 let live = view.brokers.keys().copied().collect();
-                let (offline, states) =
-                    tokio::try_join!(offline::read(registry, live), BrokerStates::read(registry))?;
+                let epochs = view.brokers.iter().map(|(id, broker)| (*id, broker.epoch)).collect();
+                let (offline, states, links) = tokio::try_join!(
+                    offline::read(registry, live),
+                    BrokerStates::read(registry),
+                    Links::read(registry, epochs),
+                )?;
                 view.offline = offline;
                 view.broker_states = states;
+                view.links = links;
             }
             Subject::Topics => {
                 let names: BTreeSet<TopicName> = registry.topic_names().await?.into_iter().collect();
@@ -350,6 +357,7 @@ impl Watcher {
                 None if path.starts_with(offline::ROOT) || path == broker_states::NODE => {
                     subjects.insert(Subject::Brokers)
                 }
+                None if path.starts_with(links::ROOT) => subjects.insert(Subject::Brokers),
                 None if path == topic_defaults::NODE => subjects.insert(Subject::BrokerConfigs),
                 None => subjects.insert(path::subject(&path)),
             };

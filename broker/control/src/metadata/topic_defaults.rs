@@ -71,6 +71,8 @@ pub struct TopicDefaults {
     /// The default `min.insync.replicas`. Before an agreement it is the lowest of the brokers', below which
     /// no leader commits.
     pub min_in_sync: Option<usize>,
+    /// The last host of each broker that is live or holds replicas. Its node also has its defaults.
+    pub hosts: BTreeMap<BrokerId, String>,
     /// The defaults of each broker that is live or holds replicas.
     proposals: BTreeMap<BrokerId, Proposal>,
     recorded: Recorded,
@@ -88,7 +90,7 @@ impl TopicDefaults {
                 known.map(|value| count(&value)).min()
             }
         };
-        Self { agreed, min_in_sync, proposals, recorded }
+        Self { agreed, min_in_sync, hosts: BTreeMap::new(), proposals, recorded }
     }
 
     /// The defaults for which a broker has another value than the other brokers, or than the one in effect.
@@ -241,12 +243,16 @@ pub(super) async fn read(registry: &Registry, view: &View) -> Result<TopicDefaul
     let recorded = Recorded::of(nodes.pop().flatten());
 
     let mut proposals = BTreeMap::new();
+    let mut hosts = BTreeMap::new();
     for (id, node) in brokers.into_iter().zip(nodes) {
-        let published = life_in(node).map(|life| life.topic_defaults().clone()).unwrap_or_default();
+        let life = life_in(node);
+        hosts.extend(life.as_ref().map(|life| (id, life.host().to_owned())));
+
+        let published = life.map(|life| life.topic_defaults().clone()).unwrap_or_default();
         let proposal = Proposal::new(published, view.dynamic_configs(Some(id)), view.dynamic_configs(None));
         proposals.insert(id, proposal);
     }
-    Ok(TopicDefaults::new(recorded, proposals))
+    Ok(TopicDefaults { hosts, ..TopicDefaults::new(recorded, proposals) })
 }
 
 #[cfg(test)]

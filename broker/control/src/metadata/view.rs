@@ -13,7 +13,7 @@ use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::placement::PlacementNotes;
 use loggos_registry::{StoredState, StoredTopic};
 
-use super::{BrokerStates, OfflineReplicas, PartitionView, TopicDefaults};
+use super::{BrokerStates, Links, OfflineReplicas, PartitionView, TopicDefaults};
 
 const MIN_IN_SYNC: &str = loggos_config::keys::topic::min_insync_replicas.name;
 
@@ -80,6 +80,8 @@ pub struct View {
     /// The replicas that live brokers can't serve; see [`View::is_online`].
     pub offline: BTreeMap<BrokerId, Arc<OfflineReplicas>>,
     pub broker_states: BrokerStates,
+    /// The bad links between brokers; see [`View::is_aside`].
+    pub links: Links,
     pub topics: imbl::OrdMap<TopicName, Arc<TopicView>>,
     pub names: imbl::OrdMap<TopicId, TopicName>,
     /// The brokers that hold replicas, live or not.
@@ -149,7 +151,9 @@ impl View {
 
     /// Whether a replica may be chosen as the leader of a partition that has a working one.
     pub fn may_lead(&self, broker: BrokerId, topic: TopicId, partition: PartitionId) -> bool {
-        self.is_online(broker, topic, partition) && self.broker_states.of(broker) != BrokerState::Maintenance
+        self.is_online(broker, topic, partition)
+            && self.broker_states.of(broker) != BrokerState::Maintenance
+            && !self.is_aside(broker)
     }
 
     pub fn is_retiring(&self, broker: BrokerId) -> bool {

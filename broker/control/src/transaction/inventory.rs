@@ -93,8 +93,10 @@ impl OpenTransaction {
     }
 }
 
+/// The epochs of the brokers that coordinate transactions. Buckets move only when these change.
 fn broker_epochs(view: &View) -> Vec<BrokerEpoch> {
-    view.brokers.values().map(|broker| broker.epoch).collect()
+    let coordinators = view.transaction_coordinators();
+    coordinators.iter().filter_map(|id| view.brokers.get(id)).map(|broker| broker.epoch).collect()
 }
 
 impl Transactions {
@@ -143,7 +145,7 @@ impl Transactions {
 
     fn share_of_ids(&self) -> usize {
         let limit = (self.groups.configs)().loggos_transaction_ids_max;
-        limit.div_ceil(self.metadata.view().brokers.len().max(1))
+        limit.div_ceil(self.metadata.view().transaction_coordinators().len().max(1))
     }
 
     /// Counts this broker's ids, hands the unfinished transactions to the driver, and evicts the ids that

@@ -14,11 +14,13 @@ use loggos_protocol::registry::transaction::Participant;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::dialer::Dialer;
+use crate::dialer::{Dialer, Symptom};
 use crate::metadata::{Metadata, TopicView, View};
 
-/// How long a call may take, connecting included.
-const CALL_DEADLINE: Duration = Duration::from_secs(3);
+/// How long connecting may take, and for how long the connection may then be silent.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// A call that takes so long has the link probed.
+const SUSPECT_AFTER: Duration = Duration::from_millis(750);
 
 const PRODUCE_VERSION: i16 = 9;
 /// The time for a Produce response to arrive after the leader's own timeout.
@@ -46,14 +48,15 @@ impl Peers {
         Self { dialer, metadata, idle: Mutex::default() }
     }
 
-    /// Sends a request; `None` if that fails. Gives up as soon as the broker loses its registration.
+    /// Sends a request; `None` if that fails. Gives up as soon as the broker loses its registration, or its
+    /// link is found to be bad.
     pub async fn call<T: KafkaRequest>(
         &self,
         broker: BrokerId,
         request: &T,
         version: i16,
     ) -> Option<T::Response> {
-        let result = self.call_within(broker, request, version, CALL_DEADLINE).await;
+        let result = self.call_within(broker, request, version, CALL_TIMEOUT).await;
         result
             .inspect_err(|error| tracing::debug!(%broker, %error, "a request to another broker failed"))
             .ok()
@@ -86,20 +89,33 @@ impl Peers {
     ) -> Result<T::Response, PeerError> {
         let epoch_in = |view: &View| view.brokers.get(&broker).map(|known| known.epoch);
         let epoch = epoch_in(&self.metadata.view()).ok_or(PeerError::NoResponse)?;
+        // A link that was bad before the call may still carry it, as a wrong MTU does a small one.
+        let is_cut = |view: &View| view.is_cut(self.dialer.me(), broker);
+        let was_cut = is_cut(&self.metadata.view());
+        let is_lost = |view: &View| epoch_in(view) != Some(epoch) || (is_cut(view) && !was_cut);
 
         let call = async {
             let idle = self.idle.lock().get_mut(&broker).and_then(Vec::pop);
             let connection = match idle.filter(|connection| !connection.is_broken()) {
                 Some(connection) => connection,
-                None => self.dialer.connect(broker, Instant::now() + timeout).await?,
+                None => {
+                    let opened = self.dialer.connect(broker, Instant::now() + timeout).await;
+                    opened.inspect_err(|_| self.dialer.suspect(broker, Symptom::NoConnection))?
+                }
             };
             let response = connection.call_at(request, version, timeout).await?;
             self.idle.lock().entry(broker).or_default().push(connection);
             Ok(response)
         };
+        let giving_up = async {
+            if self.metadata.wait_for(SUSPECT_AFTER, is_lost).await.is_none() {
+                self.dialer.suspect(broker, Symptom::Silence);
+                self.metadata.wait_for(Duration::MAX, is_lost).await;
+            }
+        };
         let result = tokio::select! {
             result = call => result,
-            _ = self.metadata.wait_for(timeout, |view| epoch_in(view) != Some(epoch)) => Err(PeerError::NoResponse),
+            () = giving_up => Err(PeerError::NoResponse),
         };
 
         if result.is_err() {

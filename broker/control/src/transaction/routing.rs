@@ -8,9 +8,9 @@ use crate::features::TRANSACTION_VERSION;
 use crate::group::ownership::routing::coordinator_of;
 use crate::metadata::View;
 
-/// The live brokers that support transactions.
+/// The brokers that coordinate transactions, and support them.
 pub(super) fn candidates(view: &View) -> impl Iterator<Item = BrokerId> {
-    view.brokers.iter().filter(|(_, broker)| broker.features.contains(TRANSACTION_VERSION)).map(|(id, _)| *id)
+    view.transaction_coordinators().into_iter().filter(move |id| !view.lacks(*id, TRANSACTION_VERSION))
 }
 
 /// The coordinator of all ids in a bucket, by rendezvous hashing.
@@ -25,7 +25,7 @@ pub(super) fn coordinator_of_bucket(view: &View, bucket: &str) -> Option<BrokerI
 pub(super) fn destination(view: &View, participant: &Participant) -> Option<Destination> {
     match participant {
         Participant::Group(group) => {
-            coordinator_of(view.brokers.keys().copied(), group.as_str()).map(Destination::GroupCoordinator)
+            coordinator_of(view.group_coordinators(), group.as_str()).map(Destination::GroupCoordinator)
         }
         Participant::Partition(topic, id) => {
             match view.topics.get(topic).and_then(|topic| topic.partitions.get(id)) {

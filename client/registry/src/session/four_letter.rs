@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use loggos_dial::Addresses;
+use loggos_protocol::address;
 use loggos_trust::stream::Stream;
 use loggos_trust::{Trust, any_server};
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 
 use super::security::RegistrySecurity;
 
@@ -17,7 +18,9 @@ impl RegistrySecurity {
     /// A server's response; empty if there is none.
     pub(crate) async fn four_letter_word(&self, host: &str, port: u16, word: &str) -> String {
         let exchange = async {
-            let tcp = TcpStream::connect((host, port)).await.ok()?;
+            // A word only reads figures, and they are needed most while lookups fail.
+            let address = address::join(host, port);
+            let tcp = loggos_dial::dial(&address, Addresses::Remembered, DEADLINE).await.ok()?.socket;
             let stream = match self.server.as_ref().and_then(Trust::credentials) {
                 Some(own) => Stream::connect(tcp, own.client_config(), any_server()).await.ok()?,
                 None => tcp.into(),

@@ -100,6 +100,11 @@ impl RegistrySecurity {
         self.certificates.is_some()
     }
 
+    /// Whether a password is sent to a server that no certificate has vouched for.
+    pub(super) const fn exposes_password(&self) -> bool {
+        self.digest.is_some() && (!self.has_tls() || self.is_tls_optional)
+    }
+
     /// Connects to `host:port,…[/chroot]`.
     pub(super) async fn connect(
         &self,

@@ -4,12 +4,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use loggos_dial::Addresses;
 use loggos_protocol::address::{host_and_port, without_brackets};
 
 use super::security::RegistrySecurity;
 
 const DEFAULT_PORT: u16 = 2181;
-/// The time allowed for resolving names. Slower names are resolved when connecting.
+/// The time allowed for resolving names. A slower lookup serves the next attempt.
 const RESOLVE_DEADLINE: Duration = Duration::from_secs(1);
 
 /// An ensemble's servers and chroot.
@@ -86,18 +87,42 @@ impl Servers {
         Some(self.chroot.as_str()).filter(|chroot| !chroot.is_empty())
     }
 
-    /// The server list for the client library, without the chroot. The library always tries a name's first
-    /// address, so a dead one would hide the others; each address is therefore listed too. The name stays,
-    /// because its addresses may change.
+    /// The server list for the client library, without the chroot.
     pub async fn hosts(&self) -> String {
-        let resolved = join_all(self.hosts.iter().map(|host| addresses(host))).await;
-        let mut all = self.hosts.clone();
-        for address in resolved.into_iter().flatten() {
-            if !all.contains(&address) {
-                all.push(address);
+        let entries = join_all(self.hosts.iter().map(|server| self.entries(server))).await;
+        let mut all = Vec::new();
+        for entry in entries.into_iter().flatten() {
+            if !all.contains(&entry) {
+                all.push(entry);
             }
         }
         all.join(",")
+    }
+
+    /// What the library's list has for one server. The library takes no resolver: it looks a name up for each
+    /// connection, within a fraction of the session timeout, and tries only the first address.
+    async fn entries(&self, server: &str) -> Vec<String> {
+        let name = vec![server.to_owned()];
+        let Some((host, port)) = split(server).filter(|(host, _)| host.parse::<IpAddr>().is_err()) else {
+            return name;
+        };
+        // Each new session checks whose registry it has reached, but only after its login.
+        let accepted =
+            if self.security.exposes_password() { Addresses::Current } else { Addresses::Remembered };
+        let Ok(found) = loggos_dial::lookup(host, port, accepted, RESOLVE_DEADLINE).await else {
+            return name;
+        };
+
+        let addresses: Vec<String> = found.iter().map(ToString::to_string).collect();
+        let is_troubled = loggos_dial::watch(host).is_some();
+        if is_troubled && !self.security.has_tls() {
+            addresses
+        } else if is_troubled || addresses.len() > 1 {
+            // The name stays, because its addresses may change, and a certificate may list none of them.
+            [name, addresses].concat()
+        } else {
+            name
+        }
     }
 
     /// The server list for the client library, followed by the chroot.
@@ -113,21 +138,6 @@ fn split(server: &str) -> Option<(&str, u16)> {
         return host_and_port(server).filter(|(_, port)| *port > 0);
     }
     Some((without_brackets(server), DEFAULT_PORT)).filter(|(host, _)| !host.is_empty())
-}
-
-/// The addresses of a server's name, if it has several.
-async fn addresses(server: &str) -> Vec<String> {
-    let Some((host, port)) = split(server).filter(|(host, _)| host.parse::<IpAddr>().is_err()) else {
-        return Vec::new();
-    };
-    match tokio::time::timeout(RESOLVE_DEADLINE, tokio::net::lookup_host((host, port))).await {
-        Ok(Ok(found)) => {
-            let found: Vec<String> = found.map(|address| address.to_string()).collect();
-            if found.len() > 1 { found } else { Vec::new() }
-        }
-        // Connecting reports the error.
-        Ok(Err(_)) | Err(_) => Vec::new(),
-    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! A server that lacks chosen values fetches them from another, in ranges.
 
+use std::time::Duration;
+
 use super::{Engine, Outcome, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Record;
@@ -12,6 +14,8 @@ use crate::paxos::value::Value;
 const RESPONSE_BYTES: usize = 1 << 20;
 /// The fetch timeout in multiples of `Options::resend`. After it another server is tried.
 const TIMEOUT_RESENDS: u32 = 4;
+/// A source that has begun a large response may pause for this long, as TCP does on a slow link with losses.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// After this many failed attempts, the fetch waits for the leader's next message.
 const TRIES_LIMIT: u32 = 6;
 
@@ -204,6 +208,17 @@ impl Engine {
         }
     }
 
+    /// A part of a large response has arrived from `source`.
+    pub(super) fn on_receiving(&mut self, step: &Step<'_>, source: ServerId) {
+        self.receiving = Some((source, step.at().after(SILENCE_MAX)));
+    }
+
+    /// Until when more of a large response is expected. Another request would only compete with it for the
+    /// link.
+    pub(super) fn receiving_until(&self) -> Moment {
+        self.receiving.map_or(Moment::ZERO, |(_, until)| until)
+    }
+
     /// Retries an overdue fetch: the response may be lost, or its sender dead.
     pub(super) fn retry_fetch(&mut self, step: &mut Step<'_>) {
         if self.fetch_deadline() > step.at() {
@@ -226,8 +241,8 @@ impl Engine {
     }
 
     pub(super) fn fetch_deadline(&self) -> Moment {
-        self.fetch
-            .as_ref()
-            .map_or(Moment::NEVER, |fetch| fetch.sent.after(self.options.resend * TIMEOUT_RESENDS))
+        self.fetch.as_ref().map_or(Moment::NEVER, |fetch| {
+            fetch.sent.after(self.options.resend * TIMEOUT_RESENDS).max(self.receiving_until())
+        })
     }
 }

@@ -128,13 +128,16 @@ impl Engine {
 
         if self.is_eligible() {
             self.canvass(step);
-        } else {
+        } else if self.receiving_until() <= step.at() {
+            // During a catch-up, each member would send the same values again.
             self.probe_all(step);
         }
     }
 
     /// The connection to a peer broke. If it is the leader, the election is advanced to the end of its lease.
     pub(super) fn unreachable(&mut self, step: &mut Step<'_>, server: ServerId) {
+        self.receiving.take_if(|(source, _)| *source == server);
+
         let following = matches!(self.state, Phase::Follower);
         if following && self.view.leader == server && self.is_eligible() {
             let jitter = self.rng.span(Duration::ZERO, self.options.heartbeat);

@@ -158,6 +158,8 @@ pub struct Engine {
     /// The servers that have sent a message, and have let no fetch time out since.
     responsive: BTreeSet<ServerId>,
     download: Option<Download>,
+    /// The server that last sent a part of a large response, and until when more is expected.
+    receiving: Option<(ServerId, Moment)>,
     stored: Stored,
     repair: Option<Repair>,
     digests: Digests,
@@ -212,6 +214,7 @@ impl Engine {
             fetch: None,
             responsive: BTreeSet::new(),
             download: None,
+            receiving: None,
             stored: Stored::new(recovered.snapshot),
             repair: None,
             digests: Digests::default(),
@@ -384,6 +387,7 @@ impl Engine {
             Event::Stalled(span) => self.stalled(step, span),
             Event::Transfer(target) => self.transfer(step, target),
             Event::Unreachable(server) => self.unreachable(step, server),
+            Event::Receiving(server) => self.on_receiving(step, server),
             Event::Silences { ballot, silences } => self.on_silences(ballot, silences),
         }
         Ok(())

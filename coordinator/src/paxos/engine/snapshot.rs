@@ -225,7 +225,9 @@ impl Engine {
 
     pub(super) fn download_deadline(&self) -> Moment {
         match &self.download {
-            Some(download) if !download.storing => download.sent.after(self.options.resend * TIMEOUT_RESENDS),
+            Some(download) if !download.storing => {
+                download.sent.after(self.options.resend * TIMEOUT_RESENDS).max(self.receiving_until())
+            }
             _ => Moment::NEVER,
         }
     }

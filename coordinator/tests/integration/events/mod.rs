@@ -8,6 +8,7 @@ mod persisted;
 mod propose;
 mod read;
 mod received;
+mod receiving;
 mod reconfigure;
 mod snapshot_broken;
 mod snapshot_chunk_stored;

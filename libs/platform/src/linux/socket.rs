@@ -68,6 +68,11 @@ pub fn next_datagram_bytes(socket: BorrowedFd<'_>) -> io::Result<usize> {
     Ok(rustix::net::recv(socket, &mut [0_u8; 0], RecvFlags::PEEK | RecvFlags::TRUNC)?.1)
 }
 
+/// The kernel refuses such a bind.
+pub const fn check_not_listening(_address: std::net::SocketAddr) -> io::Result<()> {
+    Ok(())
+}
+
 pub fn abstract_address(name: &str) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(name)
 }

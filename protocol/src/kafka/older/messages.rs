@@ -39,6 +39,9 @@ impl MessageSet {
     /// Adds the records from the offset `from` on that fit. If `stored` has no such record, returns the
     /// offset at which to look for one. After an error, the set has the records before it.
     pub fn fill(&mut self, stored: Bytes, from: Offset) -> Result<Option<Offset>, BatchError> {
+        // Messages are larger than their records. Growing step by step would copy them twice.
+        self.bytes.reserve(self.max_bytes.min(self.share).min(2 * stored.len()));
+
         let mut next = from;
         for batch in split(stored) {
             let batch = batch?;

@@ -22,6 +22,8 @@ const THROTTLE_TIME: i16 = 1;
 const APPEND_TIME: i16 = 2;
 /// A compressed set counts as at least so many bytes, because starting a codec takes time too.
 const SET_COST_BYTES: usize = 4 << 10;
+/// Three to seven times as fast as gzip's default level, for up to a third more bytes.
+const FASTEST_GZIP_LEVEL: i32 = 1;
 
 /// How many bytes the compressed message sets of a Produce request may expand to.
 #[derive(Clone, Copy, Debug)]
@@ -83,8 +85,9 @@ fn to_batch(mut set: &[u8], now: Timestamp, limits: &mut DecompressionLimits) ->
         return Err(BatchError::Bomb { limit: limits.set_bytes });
     }
 
+    let options = BatchOptions { compression, ..BatchOptions::default() };
     if compression == Compression::None {
-        return build(whole, first.magic, compression, now);
+        return build(whole, first.magic, options, now);
     }
     // Zstandard came with format 2 (KIP-110).
     if compression == Compression::Zstd || !set.is_empty() {
@@ -95,17 +98,22 @@ fn to_batch(mut set: &[u8], now: Timestamp, limits: &mut DecompressionLimits) ->
     let decompressed = first.decompress(limits.set_bytes.min(limits.request_bytes), &mut plain);
     limits.request_bytes = limits.request_bytes.saturating_sub(plain.len().max(SET_COST_BYTES));
     decompressed?;
-    build(&plain, first.magic, compression, now)
+
+    if compression == Compression::Gzip {
+        // Records are smaller than messages, which usually makes up for the level. A batch that outgrows its
+        // set gets the default level, so that the speed costs no producer its `max.message.bytes`.
+        let fastest = BatchOptions { level: Some(FASTEST_GZIP_LEVEL), ..options };
+        let batch = build(&plain, first.magic, fastest, now)?;
+        if batch.payload.len() <= whole.len() {
+            return Ok(batch);
+        }
+    }
+
+    build(&plain, first.magic, options, now)
 }
 
 /// A producer's offsets mean nothing, so the records are numbered in their order.
-fn build(
-    mut messages: &[u8],
-    magic: u8,
-    compression: Compression,
-    now: Timestamp,
-) -> Result<Batch, BatchError> {
-    let options = BatchOptions { compression, ..BatchOptions::default() };
+fn build(mut messages: &[u8], magic: u8, options: BatchOptions, now: Timestamp) -> Result<Batch, BatchError> {
     let mut builder = BatchBuilder::with_capacity(options, messages.len());
     while !messages.is_empty() {
         let invalid = BatchError::Record { index: builder.count() };

@@ -82,7 +82,7 @@ pub async fn set_config(request: &Request, owner: ConfigOwner) -> Result<Plan> {
         .ok_or_else(|| Error::not_found(format_args!("there is no config {name} that you may see")))?;
     require(!current.sensitive, "the console doesn't set secrets, because it logs each change")?;
 
-    let preview = inspector.preview_config(&owner, name, value.as_deref()).await;
+    let preview = inspector.preview_configs(&owner, &[(name, value.as_deref())]).await;
     let (after, change) = match value {
         Some(value) => (format!("\"{value}\""), ConfigChange::Set(name.to_owned(), value)),
         None => ("its default".to_owned(), ConfigChange::Delete(name.to_owned())),

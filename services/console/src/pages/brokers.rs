@@ -56,7 +56,14 @@ pub async fn list(request: &Request) -> Result<Response> {
 }
 
 fn findings(broker: &BrokerSummary, now: Timestamp) -> Vec<Finding> {
-    health::broker_finding(broker, now).into_iter().chain(strays::findings(broker, now)).collect()
+    let mut findings = Vec::from_iter(health::broker_finding(broker, now));
+    findings.extend(strays::findings(broker, now));
+
+    // Their only fix leads to the broker's page.
+    for finding in &mut findings {
+        finding.fixes.clear();
+    }
+    findings
 }
 
 fn row(broker: &BrokerSummary, now: Timestamp) -> Markup {
@@ -126,7 +133,7 @@ pub async fn show(request: &Request, id: BrokerId) -> Result<Response> {
     let body = html! {
         (heading(request, id))
         @for finding in findings(summary, inspector.now) {
-            (widgets::finding(request, &Finding { fixes: Vec::new(), ..finding }, html! {}))
+            (widgets::finding(request, &finding, html! {}))
         }
         .actions {
             (button(request, &drain, "Move leadership away"))

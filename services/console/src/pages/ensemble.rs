@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::response::Response;
 use futures::future::join_all;
 use loggos_coordinator::{EnsembleStatus, MemberHealth};
+use loggos_dial::Addresses;
 use loggos_inspect::Severity;
 use loggos_inspect::model::humanize::joined;
 use loggos_registry::Znode;
@@ -14,7 +15,6 @@ use maud::{Markup, html};
 use serde::Serialize;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::record;
 use crate::link::Link;
@@ -45,7 +45,9 @@ struct Server {
 impl Server {
     async fn query(mut self, word: &[u8; 4]) -> Self {
         let srvr = async {
-            let mut socket = TcpStream::connect(&self.address).await.ok()?;
+            // A word only reads figures, and they are needed most while lookups fail.
+            let dialled = loggos_dial::dial(&self.address, Addresses::Remembered, SERVER_TIMEOUT).await;
+            let mut socket = dialled.ok()?.socket;
             let mut text = String::new();
             socket.write_all(word).await.ok()?;
             socket.take(RESPONSE_MAX).read_to_string(&mut text).await.ok()?;

@@ -75,7 +75,7 @@ pub fn table(request: &Request, groups: &[GroupSummary]) -> Markup {
             tr {
                 td.name {
                     a href=(Link::group(&group.group)) { (group.group) } " "
-                    @if let Some(worst) = group.findings.first() { (badge(worst.severity, worst.reason)) }
+                    @if let Some(worst) = group.findings.first() { (badge(worst.severity, worst.kind.name())) }
                 }
                 td.n { (number(group.lag)) }
                 td.n { (seconds(group.lag_seconds)) }

@@ -23,8 +23,9 @@ const UNSURE_MAX: usize = 3;
 pub async fn show(request: &Request) -> Result<Response> {
     let inspector = request.inspect().await?;
     let history = inspector.history([Series::BytesIn(None), Series::BytesOut(None)], request.hours()?);
-    let (overview, [bytes_in, bytes_out]) = tokio::join!(inspector.overview(), history);
-    let missing = inspector.missing();
+    let (mut overview, [bytes_in, bytes_out]) = tokio::join!(inspector.overview(), history);
+    // Other pages show what the user may see. This one judges the cluster, so a denial counts too.
+    let missing = Vec::from_iter(inspector.blind_spots().await.iter().map(ToString::to_string));
 
     if request.is_api {
         let mut model = json!(overview);
@@ -32,6 +33,7 @@ pub async fn show(request: &Request) -> Result<Response> {
         return Ok(layout::api(request, model, &missing));
     }
 
+    overview.findings.retain(|finding| finding.cause.is_none());
     let findings = overview.findings.len();
     let problems = overview.findings.iter().filter(|finding| finding.severity != Severity::Info).count();
     let is_partial = overview.brokers.iter().any(|broker| broker.address.is_some() && !broker.responds);

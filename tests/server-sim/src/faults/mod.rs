@@ -7,14 +7,18 @@
 //! | `mounting` | a server starts with its disks missing, swapped or added |
 //! | `data_loss` | one server loses flushed records or votes |
 //! | `life` | servers join, die for good, are replaced, retire, go into maintenance and upgrade |
+//! | `networks` | the seeds with one long fault of a link or of lookups |
+//! | `health` | the seeds that compare the health checks with what clients get |
 //! | `calm` | none: tells the oracle when the promises count that a fault suspends |
 //! | `mishaps` | the seeds in which an operator starts servers on wrong parts, or a disk has an accident |
 
 mod calm;
 mod data_loss;
+mod health;
 mod life;
 mod mishaps;
 mod mounting;
+mod networks;
 mod sick_disks;
 
 use std::cell::{RefCell, RefMut};
@@ -30,6 +34,7 @@ use crate::cluster::Standing;
 use crate::kernel::agenda::Host;
 use crate::kernel::disk::DiskFaults;
 use crate::kernel::hardware::{EPOCH, Hardware};
+use crate::kernel::links::LinkFault;
 use crate::kernel::mounts::Mounts;
 use crate::plan::{Fault, REDUNDANT};
 use crate::servers;
@@ -181,7 +186,11 @@ impl<'a> Faults<'a> {
             }
             Fault::CutLink => {
                 let links = Vec::from_iter(self.pick_other(host).map(|other| (host, other)));
-                self.cut(links, world.pause(200..5_000)).await;
+                if world.plan.tests_health_checks {
+                    self.cut(links, self.endure()).await;
+                } else {
+                    self.cut(links, world.pause(200..5_000)).await;
+                }
             }
             Fault::ResetConnections => world.kernel().network.reset_connections(host),
             Fault::FullDisk => self.fill_disk(host).await,
@@ -233,6 +242,12 @@ impl<'a> Faults<'a> {
     /// Lets a fault last. If it is a cluster's only one, it sometimes lasts until the others take writes.
     async fn endure(&self) {
         let world = self.world;
+        if world.plan.tests_health_checks {
+            // The box keeps this large future out of each fault's own.
+            Box::pin(self.endure_under_checks()).await;
+            return;
+        }
+
         world.pause(0..world.pick(&[100, 1_500, 3_000])).await;
 
         if world.members().len() >= REDUNDANT && !world.plan.is_storm && world.one_in(2) {
@@ -296,8 +311,8 @@ impl<'a> Faults<'a> {
     }
 
     async fn cut(&self, links: Vec<(Host, Host)>, meanwhile: impl Future<Output = ()>) {
-        self.world.kernel().network.cut_links.extend(&links);
+        self.world.kernel().network.break_links(&links, LinkFault::Cut);
         meanwhile.await;
-        self.world.kernel().network.cut_links.retain(|link| !links.contains(link));
+        self.world.kernel().network.repair_links(&links);
     }
 }

@@ -12,6 +12,13 @@ pub const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 /// The monotonic clock at the start of a run.
 pub const UPTIME: Duration = Duration::from_secs(100_000);
 
+/// How a machine's lookups of other hosts' names go.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Lookups {
+    pub delay: Duration,
+    pub fails: bool,
+}
+
 pub struct Hardware {
     pub mounts: Mounts,
     pub cores: usize,
@@ -23,6 +30,7 @@ pub struct Hardware {
     pub epoch: Duration,
     /// No thread runs, as in a virtual machine that is being migrated.
     pub is_paused: bool,
+    pub lookups: Lookups,
     /// The mean time of a sync.
     pub sync_time: Duration,
     /// How likely a range of a file, or a path, is missing from the kernel's caches.
@@ -41,6 +49,7 @@ impl Hardware {
             direct_writes: 0,
             epoch: EPOCH,
             is_paused: false,
+            lookups: Lookups::default(),
             sync_time: Duration::from_micros(*[100, 1_000, 6_000].choose(rng).unwrap()),
             cache_miss_chance: *[0.0, 0.0, 0.3].choose(rng).unwrap(),
             stalls_one_in: *[500, 5_000, u32::MAX].choose(rng).unwrap(),

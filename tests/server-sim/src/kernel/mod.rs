@@ -11,7 +11,7 @@
 //! | `hardware` | a machine's drawn speeds, and its clock |
 //! | `mounts` | a machine's disks |
 //! | `disk`, `entries`, `inode` | names and bytes, and what a power cut leaves of them |
-//! | `network` | TCP |
+//! | `network`, `links` | TCP, and how its links fail |
 
 pub mod agenda;
 mod calls;
@@ -19,6 +19,7 @@ pub mod disk;
 mod entries;
 pub mod hardware;
 mod inode;
+pub mod links;
 pub mod mounts;
 pub mod network;
 mod process;

@@ -1,4 +1,4 @@
-//! TCP between the hosts: ordered bytes with a latency and a window, on links that can be cut.
+//! TCP between the hosts: ordered bytes with a latency and a window, on links that can fail.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -10,6 +10,7 @@ use rand::rngs::SmallRng;
 use rustix::io::{Errno, Result};
 
 use super::agenda::{Agenda, Event, Host, SocketId};
+use super::links::{FaultyLink, LinkFault, SEGMENT_BYTES};
 
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 const LOOPBACK_LATENCY: Duration = Duration::from_micros(10);
@@ -39,6 +40,15 @@ enum Packet {
     Reset,
 }
 
+impl Packet {
+    const fn payload_bytes(&self) -> usize {
+        match self {
+            Self::Bytes(bytes) => bytes.len(),
+            _ => 0,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum State {
     #[default]
@@ -58,13 +68,20 @@ pub struct Socket {
     pub edges: u64,
     /// The task of the workload that waits for it.
     pub waker: Option<Waker>,
+    /// It fails once its packets have been lost for so long.
+    pub user_timeout: Option<Duration>,
+    lost_since: Option<Duration>,
     host: Host,
     remote_host: Host,
     peer: Option<SocketId>,
+    /// Whether its peer has opened the connection.
+    is_accepted: bool,
     state: State,
     backlog: VecDeque<SocketId>,
     /// What it has sent, with the times of arrival.
     in_flight: VecDeque<(Duration, Packet)>,
+    /// How many of those bytes a slow link has carried already.
+    carried: usize,
     /// The bytes that it has sent and its peer has not read.
     unread: usize,
     received: bytes::BytesMut,
@@ -79,17 +96,30 @@ impl Socket {
             _ => None,
         }
     }
+
+    /// Takes the oldest packet in flight, or as much of it as a slow link has carried.
+    fn take_arrived(&mut self) -> Packet {
+        let (arrival, mut packet) = self.in_flight.pop_front().unwrap();
+        if let Packet::Bytes(bytes) = &mut packet
+            && (1..bytes.len()).contains(&self.carried)
+        {
+            self.in_flight.push_front((arrival, Packet::Bytes(bytes.split_off(self.carried))));
+        }
+
+        self.carried = self.carried.saturating_sub(packet.payload_bytes());
+        packet
+    }
 }
 
 pub struct Network {
     pub sockets: Vec<Socket>,
-    /// No packet gets from the first host to the second.
-    pub cut_links: BTreeSet<(Host, Host)>,
     /// Hosts without power, which don't even refuse a connection.
     pub dark_hosts: BTreeSet<Host>,
     /// Hosts whose polling threads must look again.
     pub stirred_hosts: BTreeSet<Host>,
     pub latency: Duration,
+    /// From the first host to the second.
+    faulty_links: BTreeMap<(Host, Host), FaultyLink>,
     window: usize,
     listeners: BTreeMap<(Host, u16), SocketId>,
     rng: SmallRng,
@@ -99,10 +129,10 @@ impl Network {
     pub fn draw(rng: &mut SmallRng) -> Self {
         Self {
             sockets: Vec::new(),
-            cut_links: BTreeSet::new(),
             dark_hosts: BTreeSet::new(),
             stirred_hosts: BTreeSet::new(),
             latency: Duration::from_micros(*[50, 300, 2_000].choose(rng).unwrap()),
+            faulty_links: BTreeMap::new(),
             window: *[32 << 10, 256 << 10, 4 << 20].choose(rng).unwrap(),
             listeners: BTreeMap::new(),
             rng: SmallRng::from_rng(rng),
@@ -251,6 +281,18 @@ impl Network {
         self.transmit(agenda, id, if has_unread_bytes { Packet::Reset } else { Packet::End });
     }
 
+    pub fn break_links(&mut self, links: &[(Host, Host)], fault: LinkFault) {
+        self.faulty_links.extend(links.iter().map(|link| (*link, FaultyLink::new(fault))));
+    }
+
+    pub fn repair_links(&mut self, links: &[(Host, Host)]) {
+        self.faulty_links.retain(|link, _| !links.contains(link));
+    }
+
+    pub fn repair_all_links(&mut self) {
+        self.faulty_links.clear();
+    }
+
     /// Drops what a host has sent. Its peers notice nothing until it is back and resets their connections.
     pub fn cut_power(&mut self, host: Host) {
         self.dark_hosts.insert(host);
@@ -299,20 +341,63 @@ impl Network {
         socket.in_flight.push_back((arrival, packet));
     }
 
+    fn is_lost(&self, sender: &Socket, packet: &Packet) -> bool {
+        let fault_of = |link: (Host, Host)| self.faulty_links.get(&link).map(|link| link.fault);
+        let outbound = (sender.host, sender.remote_host);
+        let dialled = if sender.is_accepted { (sender.remote_host, sender.host) } else { outbound };
+        let is_large = packet.payload_bytes() > SEGMENT_BYTES;
+
+        self.dark_hosts.contains(&sender.remote_host)
+            || fault_of(outbound) == Some(LinkFault::Cut)
+            || fault_of(dialled) == Some(LinkFault::Firewall)
+            || (is_large && fault_of(outbound) == Some(LinkFault::DropsLargePackets))
+    }
+
+    fn retransmit(&mut self, agenda: &mut Agenda, id: SocketId) {
+        let now = agenda.now();
+        let socket = &mut self.sockets[id];
+        let lost_for = now - *socket.lost_since.get_or_insert(now);
+
+        if socket.user_timeout.is_some_and(|timeout| lost_for >= timeout) {
+            self.fail(id, Errno::TIMEDOUT);
+        } else {
+            agenda.schedule(now + RETRANSMISSION, Event::Delivery(id));
+        }
+    }
+
+    /// If a socket's oldest bytes have yet to cross a slow link, queues a segment of them there, and returns
+    /// the time of its arrival. Small writes share a segment, as in TCP.
+    fn enqueue_segment(&mut self, now: Duration, id: SocketId) -> Option<Duration> {
+        let socket = &mut self.sockets[id];
+        let link = self.faulty_links.get_mut(&(socket.host, socket.remote_host))?;
+        if socket.carried > 0 || socket.in_flight.front()?.1.payload_bytes() == 0 {
+            return None;
+        }
+
+        let waiting: usize = socket.in_flight.iter().map(|(_, packet)| packet.payload_bytes()).sum();
+        let segment = waiting.min(SEGMENT_BYTES);
+        let arrival = link.enqueue(now, segment)?;
+        socket.carried = segment;
+        Some(arrival)
+    }
+
     /// Delivers the oldest packet that a socket has sent.
     pub fn deliver(&mut self, agenda: &mut Agenda, id: SocketId) {
+        let socket = &self.sockets[id];
+        let Some((_, oldest)) = socket.in_flight.front() else { return };
+        if self.is_lost(socket, oldest) {
+            self.retransmit(agenda, id);
+            return;
+        }
+
+        self.sockets[id].lost_since = None;
+        if let Some(arrival) = self.enqueue_segment(agenda.now(), id) {
+            agenda.schedule(arrival, Event::Delivery(id));
+            return;
+        }
+
         let socket = &mut self.sockets[id];
-        if socket.in_flight.is_empty() {
-            return;
-        }
-
-        let link = (socket.host, socket.remote_host);
-        if self.cut_links.contains(&link) || self.dark_hosts.contains(&socket.remote_host) {
-            agenda.schedule(agenda.now() + RETRANSMISSION, Event::Delivery(id));
-            return;
-        }
-
-        let (_, packet) = socket.in_flight.pop_front().unwrap();
+        let packet = socket.take_arrived();
         if let Some((arrival, _)) = socket.in_flight.front() {
             agenda.schedule(*arrival, Event::Delivery(id));
         }
@@ -354,6 +439,7 @@ impl Network {
             local: remote,
             remote: local,
             peer: Some(client),
+            is_accepted: true,
             state: State::Open,
             ..Socket::default()
         };

@@ -33,7 +33,7 @@ const PRIVATE_CALLS: [c_long; 15] = [
 ];
 
 /// These tune or advise, and change no result. They return 0 without a stop, and Linux never sees them.
-const IGNORED_CALLS: [c_long; 2] = [libc::SYS_setsockopt, libc::SYS_fadvise64];
+const IGNORED_CALLS: [c_long; 1] = [libc::SYS_fadvise64];
 
 const RDTSC: [u8; 2] = [0x0f, 0x31];
 

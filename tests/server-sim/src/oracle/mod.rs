@@ -2,6 +2,7 @@
 //! reached which disk, but no format and no state of a server.
 
 mod compaction;
+mod gaps;
 mod group;
 mod history;
 mod record;
@@ -15,6 +16,7 @@ use uuid::Uuid;
 use crate::kernel::agenda::Host;
 use crate::plan::{Flush, TopicPlan};
 pub use compaction::Table;
+pub use gaps::{GAP_MAX, Gaps, Operation};
 pub use group::{Commit, GroupPartition, MemberNumber, NO_OFFSET};
 pub use history::History;
 pub use record::{RecordId, Sent, ids_in};

@@ -26,6 +26,23 @@ pub async fn write_everywhere(world: &World) {
     join_all(partitions(world).iter().map(|(topic, id)| producer::write_one(world, topic, *id))).await;
 }
 
+/// Returns once every partition has taken a record, and has served all its records.
+pub async fn write_and_read_everywhere(world: &World) {
+    join_all(partitions(world).iter().map(|(topic, id)| write_and_read(world, topic, *id))).await;
+}
+
+async fn write_and_read(world: &World, topic: &TopicPlan, partition: PartitionId) {
+    producer::write_one(world, topic, partition).await;
+
+    // A fault may delete a topic of its own meanwhile.
+    while world.oracle().histories.contains_key(&partition) {
+        if consumer::read_from_leader(world, topic, partition).await.is_some() {
+            return;
+        }
+        world.pause(20..250).await;
+    }
+}
+
 /// Requires that every partition takes a record, and that all replicas are in sync.
 pub async fn await_recovery(world: &World) {
     // A log directory without replicas could stay offline unnoticed.

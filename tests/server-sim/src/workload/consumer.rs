@@ -17,8 +17,8 @@ use crate::world::World;
 
 /// The replica id of Kafka's debugging tools, which a follower serves too.
 const ANY_REPLICA: i32 = -2;
-const NO_SESSION: i32 = -1;
-const VERSION: i16 = 13;
+pub const NO_SESSION: i32 = -1;
+pub const VERSION: i16 = 13;
 /// So many fetches in a row may bring no record that is due. An open transaction's timeout is shorter.
 const IDLE_FETCHES_MAX: u32 = 50;
 
@@ -78,6 +78,24 @@ pub async fn read_back(world: &World, partitions: &[(TopicPlan, PartitionId)], b
     }
 
     Consumer::new(world, Connection::open(world, broker), cursors).read_up_to(world, &ends).await
+}
+
+/// Has a result if a partition's leader serves all committed records. A fault may be under way.
+pub async fn read_from_leader(world: &World, topic: &TopicPlan, partition: PartitionId) -> Option<()> {
+    let end = world.oracle().histories[&partition].end();
+    let (cursor, leader) = seek(world, topic, partition, EARLIEST).await?;
+    let mut consumer = Consumer::new(world, leader, vec![cursor]);
+    consumer.request.max_bytes = 1 << 20;
+    consumer.partition_max_bytes = 1 << 20;
+
+    while consumer.cursors[0].position < end {
+        let before = consumer.cursors[0].position;
+        consumer.fetch().await?;
+        if consumer.cursors[0].position == before {
+            return None;
+        }
+    }
+    Some(())
 }
 
 /// Reads a whole replica with `read_committed`. No fault may be under way.

@@ -17,7 +17,9 @@ pub mod operator;
 pub mod placement;
 pub mod producer;
 pub mod queue;
-mod routing;
+pub mod routing;
+mod session;
+pub mod steady;
 pub mod transactions;
 pub mod wide_producer;
 

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetFetchRequest};
+use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest};
 
 use super::connection::Connection;
 use super::routing::{self, Coordinator};
+use super::session::{Session, Target};
 use super::text;
 use crate::oracle::NO_OFFSET;
 use crate::plan::TopicPlan;
@@ -38,6 +40,24 @@ pub async fn run(world: &World, topic: &TopicPlan) {
             world.pause(0..400).await;
         }
     }
+}
+
+/// Commits offsets with the longest metadata, which add 600 kB to the coordinator's ledger.
+pub async fn commit_ballast(world: &World, topic: &TopicPlan) {
+    let mut session = Session::new(world, topic.name.clone());
+    let mut request = commit_request(&topic.name, topic, 0, 0);
+    request.topics[0].partitions[0].committed_metadata = Some(text(&"x".repeat(4_000)));
+
+    for offset in 0..150 {
+        request.topics[0].partitions[0].committed_offset = offset;
+        let response = session
+            .call(Target::Coordinator(Coordinator::Group), 8, &request, |response, _| commit_error(response));
+        assert_eq!(response.await.err(), None);
+    }
+}
+
+pub fn commit_error(response: &OffsetCommitResponse) -> ErrorCode {
+    ErrorCode::new(response.topics[0].partitions[0].error_code)
 }
 
 /// A group's offset for each of a topic's partitions.

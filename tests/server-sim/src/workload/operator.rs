@@ -100,6 +100,11 @@ pub async fn is_ready(world: &World, host: Host) -> bool {
     get(world, host, "/readyz").await.is_some()
 }
 
+/// Whether `loggos health --in-sync` would pass on this server.
+pub async fn is_in_sync(world: &World, host: Host) -> bool {
+    get(world, host, "/readyz/in-sync").await.is_some()
+}
+
 /// Has a result if `loggos health --can-stop` would pass on this server.
 pub async fn can_stop(world: &World, host: Host) -> Option<()> {
     get(world, host, "/readyz/can-stop").await.map(drop)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{BrokerId, FindCoordinatorRequest, MetadataRequest};
 use uuid::Uuid;
 
@@ -12,7 +13,7 @@ use crate::kernel::network::host_at;
 use crate::oracle::PartitionId;
 use crate::world::World;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Coordinator {
     Group = 0,
     Transaction = 1,
@@ -49,8 +50,11 @@ impl Partition {
 }
 
 pub async fn metadata(world: &World, broker: Host) -> Option<Metadata> {
-    let response =
-        Connection::open(world, broker).call(12, &MetadataRequest::default().with_topics(None)).await?;
+    request_metadata(world, &mut Connection::open(world, broker)).await
+}
+
+pub async fn request_metadata(world: &World, connection: &mut Connection<'_>) -> Option<Metadata> {
+    let response = connection.call(12, &MetadataRequest::default().with_topics(None)).await?;
     let brokers: BTreeMap<i32, Host> =
         response.brokers.iter().map(|broker| (broker.node_id.0, host_at(&broker.host))).collect();
     for (id, host) in &brokers {
@@ -87,11 +91,17 @@ pub async fn leader(world: &World, id: PartitionId) -> Option<(Connection<'_>, i
 }
 
 pub async fn coordinator<'a>(world: &'a World, kind: Coordinator, key: &str) -> Option<Connection<'a>> {
-    let request = FindCoordinatorRequest::default().with_key(text(key)).with_key_type(kind as i8);
-    let response = Connection::to_any(world).call(3, &request).await?;
-    if response.error_code != 0 {
-        return None;
-    }
+    let broker = request_coordinator(&mut Connection::to_any(world), kind, key).await?.ok()?;
+    Some(Connection::open(world, broker))
+}
 
-    Some(Connection::open(world, host_at(&response.host)))
+/// Has no result if the connection has failed.
+pub async fn request_coordinator(
+    connection: &mut Connection<'_>,
+    kind: Coordinator,
+    key: &str,
+) -> Option<Result<Host, ErrorCode>> {
+    let request = FindCoordinatorRequest::default().with_key(text(key)).with_key_type(kind as i8);
+    let response = connection.call(3, &request).await?;
+    Some(ErrorCode::new(response.error_code).ok().map(|()| host_at(&response.host)))
 }

@@ -11,7 +11,7 @@ use loggos_protocol::kafka::messages::txn_offset_commit_request::{
 };
 use loggos_protocol::kafka::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
-    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 
 use super::batches::Identity;
@@ -121,6 +121,36 @@ pub async fn check_offsets(world: &World, topic: &TopicPlan) -> Option<()> {
     Some(())
 }
 
+/// Commits a transaction's number as the group's offset of each partition.
+pub fn offsets_request(
+    transactional_id: &str,
+    group: &str,
+    topic: &TopicPlan,
+    (producer_id, epoch): Identity,
+    id: TransactionId,
+) -> TxnOffsetCommitRequest {
+    let partitions = (0..topic.partitions).map(|number| {
+        TxnOffsetCommitRequestPartition::default()
+            .with_partition_index(number)
+            .with_committed_offset(id as i64)
+    });
+    let offsets = TxnOffsetCommitRequestTopic::default()
+        .with_name(text(&topic.name))
+        .with_partitions(partitions.collect());
+
+    TxnOffsetCommitRequest::default()
+        .with_transactional_id(text(transactional_id))
+        .with_group_id(text(group))
+        .with_producer_id(producer_id.into())
+        .with_producer_epoch(epoch)
+        .with_topics(vec![offsets])
+}
+
+pub fn first_error(response: &TxnOffsetCommitResponse) -> ErrorCode {
+    let mut errors = response.topics[0].partitions.iter().map(|result| ErrorCode::new(result.error_code));
+    errors.find(|error| !error.is_none()).unwrap_or(ErrorCode::NONE)
+}
+
 impl Transactor<'_> {
     fn begin(&self) -> TransactionId {
         let Self { world, protocol, identity, .. } = *self;
@@ -201,20 +231,7 @@ impl Transactor<'_> {
             ErrorCode::new(response.error_code).ok().ok()?;
         }
 
-        let partitions = (0..topic.partitions).map(|number| {
-            TxnOffsetCommitRequestPartition::default()
-                .with_partition_index(number)
-                .with_committed_offset(id as i64)
-        });
-        let offsets = TxnOffsetCommitRequestTopic::default()
-            .with_name(text(&topic.name))
-            .with_partitions(partitions.collect());
-        let request = TxnOffsetCommitRequest::default()
-            .with_transactional_id(text(&topic.name))
-            .with_group_id(text(&group))
-            .with_producer_id(producer_id.into())
-            .with_producer_epoch(epoch)
-            .with_topics(vec![offsets]);
+        let request = offsets_request(&topic.name, &group, topic, self.identity, id);
         let version = if self.protocol == Protocol::Version1 { 3 } else { 5 };
 
         world.oracle().offset_groups.insert(id, group.clone());
@@ -223,9 +240,7 @@ impl Transactor<'_> {
                 .await?
                 .call(version, &request)
                 .await?;
-            let mut errors =
-                response.topics[0].partitions.iter().map(|result| ErrorCode::new(result.error_code));
-            Some(errors.find(|error| !error.is_none()).unwrap_or(ErrorCode::NONE))
+            Some(first_error(&response))
         })
         .await
     }

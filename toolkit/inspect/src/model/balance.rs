@@ -1,11 +1,13 @@
 //! The balancer's status in words, and the findings about it.
 
-use loggos_planner::messages::{Progress, Status};
-use loggos_planner::{BrokerState, Move, Scope};
+use loggos_planner::messages::{Lack, Progress, Status};
+use loggos_planner::{BrokerState, Move, Presence, Scope};
 use loggos_protocol::ids::BrokerId;
 
-use super::finding::{Finding, Fix, Severity};
+use super::finding::{Finding, Fix, Part, Severity};
+use super::hosts::Hosts;
 use super::humanize::duration;
+use super::kind::Kind;
 
 /// Moves or repairs that make no progress for longer have stalled.
 pub const STALL_MS: u64 = 600_000;
@@ -41,7 +43,7 @@ pub fn explanations(status: &Status) -> Vec<String> {
     waits.chain(obstacles).chain(unfit).collect()
 }
 
-pub fn findings(status: &Status) -> Vec<Finding> {
+pub fn findings(status: &Status, hosts: &Hosts) -> Vec<Finding> {
     let mut findings = Vec::new();
 
     if status.stalled_ms > STALL_MS {
@@ -50,43 +52,51 @@ pub fn findings(status: &Status) -> Vec<Finding> {
             duration(signed(status.stalled_ms))
         )];
         sentences.extend(explanations(status));
-        let remedy = "loggos balance status shows the moves. Check their brokers, and any throttle.";
-        findings.push(Finding::new(Severity::Warning, "balance_stalled", sentences.join(" "), remedy));
+        let remedy = "`loggos balance status` shows the moves. Check their brokers, and any throttle.";
+        let absent = status.brokers.iter().filter(|(_, known)| known.broker.presence != Presence::Live);
+        let finding = Finding::new(Severity::Warning, Kind::BalanceStalled, sentences.join(" "), remedy);
+        findings.push(finding.due_to(absent.map(|(id, _)| Part::Replicas(*id))));
     }
 
     for (&broker, known) in &status.brokers {
         if known.broker.state == BrokerState::Maintenance {
             let message = format!(
-                "Broker {broker} is in maintenance: nothing is evened out, and its replicas are not rebuilt if it is \
-                 lost."
+                "Broker {} is in maintenance: nothing is evened out, and its replicas are not rebuilt if it is \
+                 lost.",
+                hosts.broker(broker)
             );
-            let remedy = format!("When the work is done: loggos broker maintenance {broker} --end");
-            let finding = Finding::new(Severity::Warning, "maintenance", message, &remedy);
+            let remedy = format!("When the work is done: `loggos broker maintenance {broker} --end`.");
+            let finding = Finding::new(Severity::Warning, Kind::Maintenance, message, &remedy);
             findings.push(finding.with([Fix::ShowBroker { broker }]));
         }
     }
 
     for unfit in &status.unfit {
-        let finding = Finding::new(Severity::Warning, "unfit_broker", unfit.to_string(), &unfit.remedy());
-        findings.push(finding.with([Fix::ShowBroker { broker: unfit.broker }]));
+        let broker = unfit.broker;
+        let message = unfit.sentence(&hosts.broker(broker));
+        let is_a_fault = matches!(unfit.lack, Lack::Disk | Lack::Progress);
+        let finding = Finding::new(Severity::Warning, Kind::UnfitBroker, message, &unfit.remedy())
+            .due_to(is_a_fault.then_some(Part::Replicas(broker)));
+        findings.push(finding.with([Fix::ShowBroker { broker }]));
     }
 
     if !status.unabsorbed.is_empty() {
-        let brokers = Vec::from_iter(status.unabsorbed.iter().map(ToString::to_string)).join(" or ");
+        let brokers = Vec::from_iter(status.unabsorbed.iter().map(|id| hosts.broker(*id))).join(" or ");
         let message = format!(
             "The disks can't absorb the loss of broker {brokers}: rebuilding its replicas would fill others past \
              80 %, so some partitions would stay short of a replica."
         );
         let remedy = "Add a broker, enlarge the disks, or shorten a retention.";
-        findings.push(Finding::new(Severity::Warning, "no_room_for_repair", message, remedy));
+        findings.push(Finding::new(Severity::Warning, Kind::NoRoomForRepair, message, remedy));
     }
 
     if status.is_off_by_default && status.brokers.len() > 1 {
         let message = "The balancer is off, because the cluster was upgraded or imported. With \
                        loggos.balance.mode=balance it replaces lost replicas and fills new brokers: run `loggos \
                        balance mode balance`.";
-        let remedy = "loggos balance shows what would move. Setting any mode ends this remark.";
-        findings.push(Finding::new(Severity::Info, "balancer_off", message.to_owned(), remedy));
+        let remedy = "`loggos balance` shows what would move, and `loggos balance mode balance` turns it on. Setting \
+                      any mode ends this remark.";
+        findings.push(Finding::new(Severity::Info, Kind::BalancerOff, message.to_owned(), remedy));
     }
     findings
 }
@@ -114,7 +124,10 @@ mod tests {
     }
 
     fn found(status: &Status) -> Vec<(&'static str, Severity)> {
-        findings(status).iter().map(|finding| (finding.reason, finding.severity)).collect()
+        findings(status, &Hosts::default())
+            .iter()
+            .map(|finding| (finding.kind.name(), finding.severity))
+            .collect()
     }
 
     #[test]

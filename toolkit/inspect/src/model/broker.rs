@@ -11,6 +11,7 @@ use loggos_protocol::kafka::strays::StraySummary;
 use serde::Serialize;
 
 use super::forecast::{Forecast, Growth};
+use super::host_name::on_host;
 use super::humanize::elapsed_ms;
 use super::log_dir::{Disk, LogDir};
 
@@ -19,6 +20,8 @@ pub struct BrokerSummary {
     pub broker: BrokerId,
     /// `None` if it isn't in the cluster now.
     pub address: Option<String>,
+    /// The host that it advertises, or last did.
+    pub host: Option<String>,
     pub rack: Option<String>,
     pub controller: bool,
     pub responds: bool,
@@ -44,6 +47,11 @@ pub struct BrokerSummary {
 }
 
 impl BrokerSummary {
+    /// `1003 on cedar`.
+    pub fn name(&self) -> String {
+        on_host(self.broker, self.host.as_deref())
+    }
+
     pub fn set_forecast(&mut self, forecast: Forecast, now: Timestamp) {
         let Some(disk) = &mut self.disk else { return };
         let left_ms = (forecast.seconds_left * 1000.0).round() as i64;

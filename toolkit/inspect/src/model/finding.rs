@@ -3,6 +3,8 @@
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicName, TopicPartition};
 use serde::Serialize;
 
+use super::kind::Kind;
+
 /// How urgent a finding is; the most urgent sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -15,11 +17,24 @@ pub enum Severity {
     Info,
 }
 
+/// A part of the cluster whose fault one finding explains, and from which another follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// A broker's process, or the network to it.
+    Broker(BrokerId),
+    /// The replicas on a broker.
+    Replicas(BrokerId),
+    /// The replicas that lag on a broker, for a cause that is not known.
+    Lag(BrokerId),
+    /// A coordination server's vote.
+    Vote(i32),
+}
+
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
     pub severity: Severity,
-    /// Its kind, for scripts and metric labels.
-    pub reason: &'static str,
+    #[serde(rename = "reason")]
+    pub kind: Kind,
     /// What is wrong.
     #[serde(rename = "sentence")]
     pub message: String,
@@ -28,6 +43,18 @@ pub struct Finding {
     pub group: Option<GroupId>,
     /// What the console offers for it.
     pub fixes: Vec<Fix>,
+    /// The kind of the finding that explains this one, and is shown in its place.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Kind>,
+    /// The parts whose faults follow from this finding.
+    #[serde(skip)]
+    pub(super) explains: Vec<Part>,
+    /// The parts from whose fault this finding may follow.
+    #[serde(skip)]
+    pub(super) due_to: Vec<Part>,
+    /// The end of `remedy`, if that loses records.
+    #[serde(skip)]
+    pub(super) last_resort: Option<String>,
 }
 
 /// A step that the console offers as a button.
@@ -70,17 +97,28 @@ pub enum Fix {
 }
 
 impl Finding {
-    pub fn new(severity: Severity, reason: &'static str, message: String, remedy: &str) -> Self {
-        Self { severity, reason, message, remedy: remedy.to_owned(), group: None, fixes: Vec::new() }
+    pub fn new(severity: Severity, kind: Kind, message: String, remedy: &str) -> Self {
+        Self {
+            severity,
+            kind,
+            message,
+            remedy: remedy.to_owned(),
+            group: None,
+            fixes: Vec::new(),
+            cause: None,
+            explains: Vec::new(),
+            due_to: Vec::new(),
+            last_resort: None,
+        }
     }
 
     /// Orders findings by their harm, worst first.
     pub fn rank(&self) -> (Severity, u8) {
-        let order = match self.reason {
-            "no_quorum" | "foreign_registry" => 0,
-            "no_leader" => 1,
-            "under_min_isr" => 2,
-            "falling_behind" => 5,
+        let order = match self.kind {
+            Kind::NoQuorum | Kind::ForeignRegistry => 0,
+            Kind::NoLeader => 1,
+            Kind::UnderMinIsr => 2,
+            Kind::FallingBehind => 5,
             _ if self.group.is_none() || self.severity == Severity::Info => 3,
             _ => 4,
         };
@@ -89,6 +127,34 @@ impl Finding {
 
     pub fn with(mut self, fixes: impl IntoIterator<Item = Fix>) -> Self {
         self.fixes.extend(fixes);
+        self
+    }
+
+    /// Declares that the replicas of these brokers are out of sync or offline because of this finding.
+    pub fn causing(self, brokers: impl IntoIterator<Item = BrokerId>) -> Self {
+        self.explaining(brokers.into_iter().map(Part::Replicas))
+    }
+
+    /// Declares that these coordination servers are out of sync because of this finding.
+    pub fn silencing(self, servers: impl IntoIterator<Item = i32>) -> Self {
+        self.explaining(servers.into_iter().map(Part::Vote))
+    }
+
+    pub fn explaining(mut self, parts: impl IntoIterator<Item = Part>) -> Self {
+        self.explains.extend(parts);
+        self
+    }
+
+    /// Makes this an effect of any finding that explains one of the parts.
+    pub fn due_to(mut self, parts: impl IntoIterator<Item = Part>) -> Self {
+        self.due_to.extend(parts);
+        self
+    }
+
+    /// Ends the remedy with a step that loses records.
+    pub fn or_at_a_loss(mut self, step: String) -> Self {
+        self.remedy += &format!(" {step}");
+        self.last_resort = Some(step);
         self
     }
 }

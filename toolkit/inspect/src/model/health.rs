@@ -7,13 +7,16 @@ use loggos_client::metadata::{Metadata, PartitionMetadata};
 use loggos_protocol::facts::Rates;
 use loggos_protocol::ids::{BrokerId, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
+use loggos_protocol::printable::shell_word;
 use serde::Serialize;
 
 use super::broker::BrokerSummary;
 use super::finding::Severity::{Critical, Info, Warning};
-use super::finding::{Finding, Fix};
+use super::finding::{Finding, Fix, Part};
 use super::group::{GroupSummary, Outage};
+use super::hosts::Hosts;
 use super::humanize::{self, count, elapsed, elapsed_ms, some_of};
+use super::kind::Kind;
 use super::log_dir::Disk;
 use super::quorum::Voter;
 
@@ -32,13 +35,17 @@ const ELECTIONS_MAX: usize = 3;
 #[derive(Clone, Debug, Serialize)]
 pub struct Overview {
     pub cluster_id: Option<String>,
-    /// Worst first.
+    /// Worst first. One with a `cause` is for scripts: the finding of that cause tells people of it.
     pub findings: Vec<Finding>,
     /// Groups that stand still, and may or may not be stuck.
     pub unsure: Vec<Finding>,
     pub brokers: Vec<BrokerSummary>,
     /// The voters of the ensemble.
     pub voters: Option<Vec<Voter>>,
+    #[serde(skip)]
+    pub spares: Vec<Voter>,
+    #[serde(skip)]
+    pub hosts: Hosts,
     pub topics: usize,
     pub partitions: usize,
     pub groups: Option<usize>,
@@ -59,10 +66,13 @@ pub fn is_under_replicated(partition: &PartitionMetadata) -> bool {
 }
 
 /// The finding about the brokers that reach no quorum of the coordination servers, among those `responding`.
+/// `external` is the coordinator's address, if none of them runs a coordination server itself.
 pub fn quorum_finding(
     metadata: &Metadata,
     responding: &BTreeSet<BrokerId>,
     cut_off: &[BrokerId],
+    external: Option<&str>,
+    hosts: &Hosts,
 ) -> Option<Finding> {
     if cut_off.is_empty() {
         return None;
@@ -70,9 +80,12 @@ pub fn quorum_finding(
     if cut_off.len() < responding.len() {
         let message = format!(
             "Broker {} can't reach a quorum of the coordination servers, although other brokers can.",
-            some_of(cut_off)
+            hosts.brokers(cut_off)
         );
-        return Some(Finding::new(Warning, "broker_cut_off", message, "Check its network and its log."));
+        let remedy = "Restore its network to the coordinator's ports. Its log names the address that fails.";
+        return Some(
+            Finding::new(Warning, Kind::BrokerCutOff, message, remedy).causing(cut_off.iter().copied()),
+        );
     }
 
     // Without a quorum no ISR can shrink, so a single lost replica stops a partition.
@@ -92,18 +105,42 @@ pub fn quorum_finding(
         "No broker that responds reaches a quorum of the coordination servers. {writes}. Groups can't join or \
          commit, and no leader can be elected."
     );
-    let remedy = "Start a majority of the coordination servers, or restore the network to them. If most are lost \
-                  for good, see loggos coordinator recover --help.";
-    Some(Finding::new(Critical, "no_quorum", message, remedy))
+
+    // An external coordinator may be a ZooKeeper, and its outage doesn't explain a broker that is down.
+    if let Some(address) = external {
+        let remedy = format!(
+            "Start a majority of the coordinator's servers at {address}, on the data that they last had, or \
+             restore the network to them. If most are lost for good, see No quorum in \
+             docs/guides/troubleshooting.md."
+        );
+        return Some(Finding::new(Critical, Kind::NoQuorum, message, &remedy));
+    }
+
+    let holders = partitions(metadata).flat_map(|(_, partition)| partition.replicas.iter().copied());
+    let known: BTreeSet<BrokerId> = metadata.brokers.keys().copied().chain(holders).collect();
+    let silent: Vec<BrokerId> = known.difference(responding).copied().collect();
+    let servers = match &silent[..] {
+        [] => "a majority of the coordination servers".to_owned(),
+        silent => format!("the stopped servers (broker {})", hosts.brokers(silent)),
+    };
+    let remedy = format!(
+        "Start {servers}, or restore the network to them. Only if most voters are lost for good, see `loggos \
+         coordinator recover --help`."
+    );
+    Some(
+        Finding::new(Critical, Kind::NoQuorum, message, &remedy)
+            .explaining(silent.into_iter().map(Part::Broker)),
+    )
 }
 
 /// The finding about a broker that has no session because of the registry's cluster id.
-pub fn mismatch_finding(broker: BrokerId, mismatch: &str) -> Finding {
+pub fn mismatch_finding(broker: BrokerId, mismatch: &str, hosts: &Hosts) -> Finding {
+    let broker = hosts.broker(broker);
     let message = format!(
         "The coordinator has lost this cluster's registry, or serves another cluster. Broker {broker} says: {mismatch}."
     );
     let remedy = "Start the coordinator on this cluster's data. The brokers keep their records, and return by themselves.";
-    Finding::new(Critical, "foreign_registry", message, remedy)
+    Finding::new(Critical, Kind::ForeignRegistry, message, remedy)
 }
 
 /// The partitions without a leader.
@@ -126,140 +163,158 @@ pub fn outages(
 }
 
 /// One finding for all partitions that have the same outage.
-pub fn outage_findings(outages: &BTreeMap<TopicPartition, Outage>, now: Timestamp) -> Vec<Finding> {
+pub fn outage_findings(
+    outages: &BTreeMap<TopicPartition, Outage>,
+    hosts: &Hosts,
+    now: Timestamp,
+) -> Vec<Finding> {
     let mut alike: BTreeMap<&Outage, Vec<&TopicPartition>> = BTreeMap::new();
     for (id, outage) in outages {
         alike.entry(outage).or_default().push(id);
     }
-    alike.into_iter().map(|(outage, ids)| no_leader(&ids, outage, now)).collect()
+    alike.into_iter().map(|(outage, ids)| no_leader(&ids, outage, hosts, now)).collect()
 }
 
 /// The finding about partitions without a leader.
-pub fn no_leader(ids: &[&TopicPartition], outage: &Outage, now: Timestamp) -> Finding {
+pub fn no_leader(ids: &[&TopicPartition], outage: &Outage, hosts: &Hosts, now: Timestamp) -> Finding {
     let (has, its) = if ids.len() == 1 { ("has", "its") } else { ("have", "their") };
     let state = outage
         .since
         .map_or("no leader".to_owned(), |since| format!("had no leader for {}", elapsed(since, now)));
     let replica = if outage.has_live_replica { "in-sync replica" } else { "replica" };
 
-    let (cause, mut remedy) = match &outage.down[..] {
+    let (cause, remedy) = match &outage.down[..] {
         _ if !outage.offline.is_empty() => (
-            format!("{its} {replica} on broker {} is offline", some_of(&outage.offline)),
+            format!("{its} {replica} on broker {} is offline", hosts.brokers(&outage.offline)),
             "That broker's log names the directory that it can't open, and it retries by itself.".to_owned(),
         ),
-        [] => ("no live replica is in sync".to_owned(), "See the controller's log.".to_owned()),
+        [] => (
+            "no live replica is in sync".to_owned(),
+            "If a broker was started on another data directory, start it on its own.".to_owned(),
+        ),
         [one] => (
-            format!("broker {one} held {its} only {replica} and is down"),
-            format!("Start broker {one} again."),
+            format!("broker {} held {its} only {replica} and is down", hosts.broker(*one)),
+            format!("Start broker {} again.", hosts.broker(*one)),
         ),
         all => (
-            format!("brokers {} held {its} {replica}s and are down", some_of(all)),
+            format!("brokers {} held {its} {replica}s and are down", hosts.brokers(all)),
             "Start them again.".to_owned(),
         ),
     };
 
-    let mut topics = BTreeSet::new();
-    if outage.has_live_replica {
-        remedy +=
-            " An unclean election restores service now, and loses the records that the new leader lacks.";
-        topics.extend(ids.iter().map(|id| id.topic.clone()));
+    let holders = if outage.offline.is_empty() { &outage.down } else { &outage.offline };
+    let finding =
+        Finding::new(Critical, Kind::NoLeader, format!("{} {has} {state}: {cause}.", some_of(ids)), &remedy)
+            .due_to(holders.iter().copied().map(Part::Replicas));
+
+    // A running broker with an offline replica still has the records that an unclean election would lose.
+    if !outage.has_live_replica || !outage.offline.is_empty() {
+        return finding;
     }
 
-    Finding::new(Critical, "no_leader", format!("{} {has} {state}: {cause}.", some_of(ids)), &remedy)
-        .with(topics.into_iter().take(ELECTIONS_MAX).map(|topic| Fix::ElectUnclean { topic }))
+    let topics: BTreeSet<&TopicName> = ids.iter().map(|id| &id.topic).collect();
+    let topics: Vec<&TopicName> = topics.into_iter().take(ELECTIONS_MAX).collect();
+    let names = Vec::from_iter(topics.iter().map(|topic| shell_word(topic.as_str()))).join(" ");
+    let election = format!(
+        "Only if no disk with an in-sync replica can come back, hold an unclean election, which loses the \
+         records that the new leader lacks: `loggos topic elect-leaders --unclean {names}` shows it, and \
+         --execute holds it."
+    );
+    finding
+        .or_at_a_loss(election)
+        .with(topics.into_iter().map(|topic| Fix::ElectUnclean { topic: topic.clone() }))
 }
 
-/// The findings about replicas that are out of sync. One that a reassignment is adding has never been in
-/// sync, and nothing relies on it yet.
+/// The findings about each broker's replicas that are out of sync. One that a reassignment is adding has
+/// never been in sync, and nothing relies on it yet.
 pub fn replication_findings(
     metadata: &Metadata,
     min_isr: &BTreeMap<TopicName, usize>,
     moving: &BTreeMap<TopicPartition, Reassignment>,
+    hosts: &Hosts,
 ) -> Vec<Finding> {
-    let mut below_min_isr = Vec::new();
-    let mut degraded = Vec::new();
-    let mut out_of_sync = BTreeSet::new();
+    let mut lagging: BTreeMap<(BrokerId, Kind), Vec<TopicPartition>> = BTreeMap::new();
     for (id, partition) in partitions(metadata).filter(|(_, partition)| is_under_replicated(partition)) {
         let adding = moving.get(&id).map_or(&[][..], |reassignment| &reassignment.adding);
-        let is_lagging = |broker: &&BrokerId| !partition.isr.contains(broker) && !adding.contains(broker);
-        let lagging: Vec<BrokerId> = partition.replicas.iter().filter(is_lagging).copied().collect();
-        if lagging.is_empty() {
-            continue;
-        }
-
-        out_of_sync.extend(lagging);
         let is_below_min_isr = min_isr.get(&id.topic).is_some_and(|min| partition.isr.len() < *min);
-        if is_below_min_isr {
-            below_min_isr.push(id);
-        } else {
-            degraded.push(id);
+        let kind = if is_below_min_isr { Kind::UnderMinIsr } else { Kind::UnderReplicated };
+
+        for broker in &partition.replicas {
+            if !partition.isr.contains(broker) && !adding.contains(broker) {
+                lagging.entry((*broker, kind)).or_default().push(id.clone());
+            }
         }
     }
 
-    let remedy = format!(
-        "Check broker {}, or let it catch up after a restart.",
-        some_of(&Vec::from_iter(out_of_sync))
-    );
-    let kinds = [
-        (below_min_isr, Critical, "under_min_isr", "Too few replicas are in sync for writes with acks=all"),
-        (degraded, Warning, "under_replicated", "Replicas are out of sync"),
-    ];
-    let findings =
-        kinds.into_iter().filter(|(ids, ..)| !ids.is_empty()).map(|(ids, severity, reason, what)| {
-            Finding::new(
-                severity,
-                reason,
-                format!("{what} in {}: {}.", count(ids.len(), "partition"), some_of(&ids)),
-                &remedy,
-            )
+    let mut findings = Vec::new();
+    for ((broker, kind), ids) in lagging {
+        let (severity, what) = match kind {
+            Kind::UnderMinIsr => (Critical, "Too few replicas are in sync for writes with acks=all"),
+            _ => (Warning, "Replicas are out of sync"),
+        };
+        let message = format!("{what} in {}: {}.", count(ids.len(), "partition"), some_of(&ids));
+        let remedy = format!("Check broker {}, or let it catch up after a restart.", hosts.broker(broker));
+        let finding = Finding::new(severity, kind, message, &remedy).due_to([Part::Replicas(broker)]);
+
+        // If nothing else explains a broker that lags, its worse finding stands for both.
+        findings.push(match kind {
+            Kind::UnderMinIsr => finding.explaining([Part::Lag(broker)]),
+            _ => finding.due_to([Part::Lag(broker)]),
         });
-    findings.collect()
+    }
+    findings
 }
 
 /// The finding about a broker with an unhealthy disk.
 fn unhealthy_disk(broker: &BrokerSummary) -> Finding {
     let DiskHealth { state, cause } = &broker.disk_health;
-    let (reason, what, remedy) = match state {
-        DiskState::Full => ("disk_full", "is full", "Delete records or topics, or add space"),
-        DiskState::Hung => ("disk_hung", "hangs", "Check the disk and the kernel's log"),
-        _ => ("log_dir_offline", "has failed", "Check the disk and the kernel's log"),
+    let (kind, what, remedy) = match state {
+        DiskState::Full => (Kind::DiskFull, "is full", "Add space, or else delete old records or topics"),
+        DiskState::Hung => (Kind::DiskHung, "hangs", "Check the disk and the kernel's log"),
+        _ => (Kind::LogDirOffline, "has failed", "Check the disk and the kernel's log"),
     };
 
-    let mut message = format!("The disk of broker {} {what}: {cause}.", broker.broker);
+    let mut message = format!("The disk of broker {} {what}: {cause}.", broker.name());
     if broker.log_dirs.len() > 1 {
         let sick = broker.log_dirs.iter().filter(|dir| dir.health.state.is_sick());
         let paths: Vec<String> = sick.map(|dir| dir.path.clone()).collect();
         message = format!(
             "A disk of broker {} {what}: {cause}. Out of service: {}.",
-            broker.broker,
+            broker.name(),
             some_of(&paths)
         );
     }
-    Finding::new(Critical, reason, message, &format!("{remedy}. A Loggos broker comes back by itself."))
+    Finding::new(Critical, kind, message, &format!("{remedy}. A Loggos broker comes back by itself."))
+}
+
+/// The finding about a broker that is down, doesn't respond, or has a sick disk.
+fn out_of_service(broker: &BrokerSummary) -> Option<Finding> {
+    let name = broker.name();
+    let finding = match &broker.address {
+        None => {
+            let message = format!("Broker {name} is down; it holds {}.", count(broker.keeps, "replica"));
+            Finding::new(Warning, Kind::BrokerDown, message, "Start it again.")
+        }
+        Some(address) if !broker.responds => {
+            let message = format!("Broker {name} is registered, but doesn't respond.");
+            let remedy = format!(
+                "Check its process, and that this machine reaches {address}. If that address is wrong, start it \
+                 with another --advertise."
+            );
+            Finding::new(Warning, Kind::BrokerUnresponsive, message, &remedy)
+        }
+        Some(_) if broker.disk_health.state.is_sick() => return Some(unhealthy_disk(broker)),
+        Some(_) => return None,
+    };
+    Some(finding.due_to([Part::Broker(broker.broker)]))
 }
 
 /// A broker's worst problem.
 pub fn broker_finding(broker: &BrokerSummary, now: Timestamp) -> Option<Finding> {
     let id = broker.broker;
-    let finding = if broker.address.is_none() {
-        let message = format!("Broker {id} is down; it holds {}.", count(broker.keeps, "replica"));
-        let remedy = match broker.state {
-            Some(_) => format!("Start it again. If it is gone for good: loggos broker retire {id}"),
-            None => format!("Start it again, or replace its replicas: loggos broker drain {id} --replicas"),
-        };
-        Finding::new(Warning, "broker_down", message, &remedy)
-    } else if !broker.responds {
-        let message = format!("Broker {id} is registered, but doesn't respond.");
-        Finding::new(
-            Warning,
-            "broker_unresponsive",
-            message,
-            "Check its process, and that its address can be reached.",
-        )
-    } else if broker.disk_health.state.is_sick() {
-        unhealthy_disk(broker)
-    } else {
-        filling_disk(broker, broker.disk?, now)?
+    let finding = match out_of_service(broker) {
+        Some(finding) => finding.causing([id]).explaining([Part::Broker(id)]),
+        None => filling_disk(broker, broker.disk?, now)?,
     };
     Some(finding.with([Fix::ShowBroker { broker: id }]))
 }
@@ -267,10 +322,10 @@ pub fn broker_finding(broker: &BrokerSummary, now: Timestamp) -> Option<Finding>
 /// The finding about a disk that is nearly full, or will be full.
 fn filling_disk(broker: &BrokerSummary, disk: Disk, now: Timestamp) -> Option<Finding> {
     let left_ms = disk.full_at.map(|at| elapsed_ms(now, at));
-    let (severity, reason) = match (disk.percent(), left_ms) {
-        (DISK_CRITICAL_PERCENT.., _) => (Critical, "disk_full"),
-        (DISK_WARNING_PERCENT.., _) | (_, Some(..DISK_WARNING_MS)) => (Warning, "disk_full"),
-        (_, Some(..DISK_REMARK_MS)) => (Info, "disk_filling"),
+    let (severity, kind) = match (disk.percent(), left_ms) {
+        (DISK_CRITICAL_PERCENT.., _) => (Critical, Kind::DiskFull),
+        (DISK_WARNING_PERCENT.., _) | (_, Some(..DISK_WARNING_MS)) => (Warning, Kind::DiskFull),
+        (_, Some(..DISK_REMARK_MS)) => (Info, Kind::DiskFilling),
         _ => return None,
     };
 
@@ -278,8 +333,8 @@ fn filling_disk(broker: &BrokerSummary, disk: Disk, now: Timestamp) -> Option<Fi
     let (fullest, first) =
         if broker.log_dirs.len() > 1 { ("fullest disk", "one of its disks") } else { ("disk", "it") };
     let mut message =
-        format!("The {fullest} of broker {} is {} % full with {free} free.", broker.broker, disk.percent());
-    let mut remedy = "Lower the retention of the largest topics, or add space.";
+        format!("The {fullest} of broker {} is {} % full with {free} free.", broker.name(), disk.percent());
+    let mut remedy = "Add space, or else lower the retention of the largest topics.";
     if let Some(left_ms) = left_ms {
         let left = humanize::duration(left_ms);
         message += &format!(" At the present traffic and retention {first} will be full in {left}.");
@@ -290,10 +345,9 @@ fn filling_disk(broker: &BrokerSummary, disk: Disk, now: Timestamp) -> Option<Fi
         causes.map(|cause| format!("{} by {}", cause.topic, humanize::bytes(cause.bytes as f64))).collect();
     if !causes.is_empty() {
         message += &format!(" These topics grow most until then: {}.", some_of(&causes));
-        remedy =
-            "Lower their retention, add space, or add a broker. Nothing is deleted ahead of its retention.";
+        remedy = "Add space or a broker, or else lower their retention. Nothing is deleted ahead of its retention.";
     }
-    Some(Finding::new(severity, reason, message, remedy))
+    Some(Finding::new(severity, kind, message, remedy))
 }
 
 #[cfg(test)]

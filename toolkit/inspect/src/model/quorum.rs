@@ -3,27 +3,51 @@
 
 use std::collections::BTreeSet;
 
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::network::NetworkProblem;
 use serde::Serialize;
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Part, Severity};
+use super::host_name::on_host;
 use super::humanize::{count, duration};
+use super::kind::Kind;
 
 /// A voter that is silent or behind for less may only be restarting.
 const OUT_OF_SYNC_MS: i64 = 5000;
 /// With fewer zones, or fewer voters, one zone always has half of the votes or more.
 const ZONES_MIN: usize = 3;
+/// Fewer voters survive no failure, so no voter retires and leaves fewer.
+const SAFE_VOTERS_MIN: usize = 3;
 
 /// The servers of the ensemble.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Quorum {
     pub voters: Vec<Voter>,
     pub spares: Vec<Voter>,
+    /// The entries of any member's `--servers` that belong to another ensemble.
+    pub in_other_ensembles: BTreeSet<String>,
+    /// The entries that have not joined.
+    pub not_joined: BTreeSet<String>,
 }
 
 /// A voter, or a spare that may become one, as the ensemble's leader sees it.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Voter {
     pub server: i32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The address that `--join` takes.
+    #[serde(skip)]
+    pub peer: Option<String>,
+    /// The broker that runs in the same process.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub broker: Option<BrokerId>,
+    /// Whether it is a ZooKeeper, which Loggos' commands can't change.
+    #[serde(skip)]
+    pub is_zookeeper: bool,
+    /// The closed ports and slow lookups that it reports.
+    #[serde(skip)]
+    pub network_problems: Vec<NetworkProblem>,
     /// `None` if it is a zone of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
@@ -34,19 +58,71 @@ pub struct Voter {
 }
 
 impl Voter {
+    pub fn is_in_sync(&self) -> bool {
+        self.problem().is_none()
+    }
+
     fn problem(&self) -> Option<String> {
+        let name = on_host(self.server, self.host.as_deref());
+        // ZooKeeper's leader reports no times, so a server has one only if it has just responded.
+        if self.is_zookeeper {
+            return self.silent_ms.is_none().then(|| format!("ZooKeeper server {name} doesn't respond."));
+        }
+
         let (state, ms) = match (self.silent_ms, self.behind_ms) {
             (Some(ms @ OUT_OF_SYNC_MS..), _) => ("silent", ms),
             (_, Some(ms @ OUT_OF_SYNC_MS..)) => ("behind", ms),
             _ => return None,
         };
-        Some(format!("Coordination server {} has been {state} for {}.", self.server, duration(ms)))
+        Some(format!("Coordination server {name} has been {state} for {}.", duration(ms)))
     }
 }
 
 impl Quorum {
     pub fn findings(&self) -> Vec<Finding> {
-        voter_finding(&self.voters).into_iter().chain(self.zone_finding()).collect()
+        self.voters.iter().filter_map(|voter| self.voter_finding(voter)).chain(self.zone_finding()).collect()
+    }
+
+    pub fn servers(&self) -> impl Iterator<Item = &Voter> {
+        self.voters.iter().chain(&self.spares)
+    }
+
+    /// The server in whose process `broker` runs.
+    pub fn server_of(&self, broker: BrokerId) -> Option<&Voter> {
+        self.servers().find(|server| server.broker == Some(broker))
+    }
+
+    /// The address at which a new server can join: that of the voter that has responded last.
+    pub fn live_peer(&self) -> Option<&str> {
+        let heard = self.voters.iter().filter_map(|voter| Some((voter.silent_ms?, voter.peer.as_deref()?)));
+        heard.min().map(|(_, peer)| peer)
+    }
+
+    /// Whether `loggos broker retire` can take `server` out of the ensemble.
+    pub fn can_spare(&self, server: &Voter) -> bool {
+        let votes = self.voters.iter().any(|voter| voter.server == server.server);
+        !votes || self.spares.iter().any(Voter::is_in_sync) || self.voters.len() > SAFE_VOTERS_MIN
+    }
+
+    /// The finding about a voter that is silent or behind.
+    fn voter_finding(&self, voter: &Voter) -> Option<Finding> {
+        let problem = voter.problem()?;
+        let in_sync = count(self.voters.iter().filter(|other| other.is_in_sync()).count(), "voter");
+        let needed = self.voters.len() / 2 + 1;
+        let message = format!("{problem} The quorum has {in_sync} in sync, and needs {needed}.");
+
+        let remedy = if voter.is_zookeeper {
+            "Start that ZooKeeper, or restore the brokers' network to it.".to_owned()
+        } else {
+            let join = self.live_peer().unwrap_or("HOST");
+            format!(
+                "Start it, or restore its network. If it is gone for good, replace it: start a machine with its \
+                 name, its options and an empty data directory, and add `--join {join}` unless it has --servers \
+                 or --join. Before you stop another server, run `loggos health --can-stop` there."
+            )
+        };
+        let parts = voter.broker.map(Part::Broker).into_iter().chain([Part::Vote(voter.server)]);
+        Some(Finding::new(Severity::Warning, Kind::VoterOutOfSync, message, &remedy).due_to(parts))
     }
 
     /// The voters in the zone of `server`.
@@ -56,9 +132,8 @@ impl Quorum {
 
     /// The finding about a zone with the majority of the votes, if there are enough zones to avoid that.
     fn zone_finding(&self) -> Option<Finding> {
-        let servers = || self.voters.iter().chain(&self.spares);
-        let named: BTreeSet<&str> = servers().filter_map(|server| server.zone.as_deref()).collect();
-        if named.len() + servers().filter(|server| server.zone.is_none()).count() < ZONES_MIN {
+        let named: BTreeSet<&str> = self.servers().filter_map(|server| server.zone.as_deref()).collect();
+        if named.len() + self.servers().filter(|server| server.zone.is_none()).count() < ZONES_MIN {
             return None;
         }
 
@@ -71,7 +146,7 @@ impl Quorum {
             count(self.voters.len(), "vote"),
         );
         let remedy = self.next_step(&crowded)?;
-        Some(Finding::new(Severity::Warning, "zone_has_majority", message, &remedy))
+        Some(Finding::new(Severity::Warning, Kind::ZoneHasMajority, message, &remedy))
     }
 
     /// The command that lessens the share of the `crowded` zone's voters, and gives no other zone a majority.
@@ -89,7 +164,7 @@ impl Quorum {
         if votes < ZONES_MIN {
             let added: Vec<String> =
                 spares.iter().take(ZONES_MIN - votes).map(|spare| spare.server.to_string()).collect();
-            return Some(format!("Give other zones a vote: loggos coordinator add {}", added.join(" ")));
+            return Some(format!("Give other zones a vote: `loggos coordinator add {}`.", added.join(" ")));
         }
 
         let command = match spares.first() {
@@ -101,24 +176,9 @@ impl Quorum {
             }
         };
         Some(format!(
-            "Take votes from that zone, and restart the servers that lose theirs: loggos coordinator {command}"
+            "Take votes from that zone, and restart the servers that lose theirs: `loggos coordinator {command}`."
         ))
     }
-}
-
-/// The finding about the voters that are silent or behind.
-fn voter_finding(voters: &[Voter]) -> Option<Finding> {
-    let problems: Vec<String> = voters.iter().filter_map(Voter::problem).collect();
-    if problems.is_empty() {
-        return None;
-    }
-
-    let in_sync = count(voters.len() - problems.len(), "voter");
-    let needed = voters.len() / 2 + 1;
-    let message = format!("{} The quorum has {in_sync} in sync, and needs {needed}.", problems.join(" "));
-    let remedy = "Start or replace a silent server; loggos coordinator members shows its address. Before you stop \
-                  another, run loggos health --can-stop there.";
-    Some(Finding::new(Severity::Warning, "voter_out_of_sync", message, remedy))
 }
 
 #[cfg(test)]
@@ -128,8 +188,8 @@ mod tests {
     #[test]
     fn only_a_voter_that_is_known_to_be_out_of_sync_for_long_is_a_finding() {
         let message = |silent_ms, behind_ms| {
-            voter_finding(&[Voter { server: 3, zone: None, silent_ms, behind_ms }])
-                .map(|finding| finding.message)
+            let voters = vec![Voter { server: 3, silent_ms, behind_ms, ..Voter::default() }];
+            Quorum { voters, ..Quorum::default() }.findings().pop().map(|finding| finding.message)
         };
         assert_eq!(message(None, None), None);
         assert_eq!(message(Some(900), Some(900)), None);
@@ -138,17 +198,33 @@ mod tests {
     }
 
     #[test]
+    fn a_zookeeper_that_does_not_respond_gets_no_remedy_of_loggos() {
+        let server = |server, silent_ms| Voter {
+            server,
+            host: Some(format!("zk{server}")),
+            is_zookeeper: true,
+            silent_ms,
+            ..Voter::default()
+        };
+        let voters = vec![server(1, Some(0)), server(2, None), server(3, Some(0))];
+
+        let findings = Quorum { voters, ..Quorum::default() }.findings();
+        assert_eq!(findings.len(), 1);
+        assert!(findings[0].message.starts_with("ZooKeeper server 2 on zk2 doesn't respond"), "{findings:?}");
+        assert!(!findings[0].remedy.contains("loggos"), "{findings:?}");
+    }
+
+    #[test]
     fn a_zone_with_the_majority_is_named_where_three_zones_have_servers() {
         let finding = |voting: &str, spare: &str| {
             let servers = (1..).zip(voting.chars().chain(spare.chars())).map(|(server, zone)| Voter {
                 server,
                 zone: (zone != '-').then(|| zone.to_string()),
-                silent_ms: None,
-                behind_ms: None,
+                ..Voter::default()
             });
             let mut voters: Vec<Voter> = servers.collect();
             let spares = voters.split_off(voting.len());
-            Quorum { voters, spares }.findings().pop()
+            Quorum { voters, spares, ..Quorum::default() }.findings().pop()
         };
 
         for (voting, spare) in [("abc", "aa"), ("aab", "b"), ("aabbc", ""), ("---", "-"), ("-", "--")] {
@@ -164,7 +240,10 @@ mod tests {
             ("aab", "-", "replace 2 4"),
             ("a", "abbc", "add 3 5"),
         ] {
-            assert!(finding(voting, spare).unwrap().remedy.ends_with(command), "{voting} {spare}");
+            assert!(
+                finding(voting, spare).unwrap().remedy.ends_with(&format!("{command}`.")),
+                "{voting} {spare}"
+            );
         }
     }
 }

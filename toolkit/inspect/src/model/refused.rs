@@ -7,9 +7,10 @@ use loggos_protocol::ids::Timestamp;
 
 use super::finding::{Finding, Severity};
 use super::humanize::elapsed;
+use super::kind::Kind;
 
 const REMEDY: &str = "Change the client's version setting, or the client. docs/reference/api-versions.md lists \
-                      what is served.";
+                      what is served. This finding goes 15 minutes after the last refusal.";
 
 /// One finding for each client, with its last refusal by any broker.
 pub fn findings<'a>(refusals: impl Iterator<Item = &'a RefusedClient>, now: Timestamp) -> Vec<Finding> {
@@ -22,7 +23,7 @@ pub fn findings<'a>(refusals: impl Iterator<Item = &'a RefusedClient>, now: Time
         // The client chooses its id, so it is quoted and escaped.
         let message =
             format!("Client {:?} at {} was refused {ago} ago, as {reason}.", name.client_id, name.host);
-        Finding::new(Severity::Warning, "refused_client", message, REMEDY)
+        Finding::new(Severity::Warning, Kind::RefusedClient, message, REMEDY)
     };
     last.into_values().map(finding).collect()
 }

@@ -3,11 +3,13 @@
 use loggos_protocol::facts::ClientName;
 use loggos_protocol::ids::Timestamp;
 use loggos_protocol::kafka::redrive;
+use loggos_protocol::printable::shell_word;
 
 use super::finding::Severity::{Info, Warning};
 use super::finding::{Finding, Fix};
 use super::group::{Group, PartitionLag};
 use super::humanize::{count, duration, elapsed_ms};
+use super::kind::Kind;
 use super::progress::stall_ms;
 
 /// The part of `retention.ms` at which an unfinished record is in danger.
@@ -42,7 +44,7 @@ fn target_failing(row: &PartitionLag) -> Option<Finding> {
     let message = format!("The dead-letter topic doesn't take {records} of {}: {error}.", row.id);
     let remedy =
         "Create or repair that topic. The letters are retried, but retention may delete their records first.";
-    Some(Finding::new(Warning, "dead_letters_failing", message, remedy))
+    Some(Finding::new(Warning, Kind::DeadLettersFailing, message, remedy))
 }
 
 fn retention_near(row: &PartitionLag) -> Option<Finding> {
@@ -61,7 +63,7 @@ fn retention_near(row: &PartitionLag) -> Option<Finding> {
     );
     let remedy = "Retention also deletes unfinished records. Raise or hold it, or add members.";
     let fix = Fix::ChangeConfig { topic: row.id.topic.clone(), name: "retention" };
-    Some(Finding::new(Warning, "retention_near", message, remedy).with([fix]))
+    Some(Finding::new(Warning, Kind::RetentionNear, message, remedy).with([fix]))
 }
 
 fn bound_reached(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Finding> {
@@ -76,7 +78,7 @@ fn bound_reached(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Fi
         }
         return Some(Finding::new(
             Warning,
-            "too_many_waiting",
+            Kind::TooManyWaiting,
             message,
             "See in the members' logs why they fail.",
         ));
@@ -94,7 +96,7 @@ fn bound_reached(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Fi
 
     // A busy group fills its window too, so it is stuck only if a record stays open.
     let is_stuck = oldest_open_seconds(row, now).is_some_and(|seconds| seconds * 1000 >= stall_ms(group));
-    Some(Finding::new(if is_stuck { Warning } else { Info }, "window_full", message, remedy))
+    Some(Finding::new(if is_stuck { Warning } else { Info }, Kind::WindowFull, message, remedy))
 }
 
 /// The group whose redrives this one keeps the progress of. It never has members.
@@ -109,7 +111,8 @@ pub(super) fn dead_letters(group: &Group) -> Option<Finding> {
     };
     let message =
         format!("Group {owner} has {} that no redrive has returned.", count(letters, "dead letter"));
-    (letters > 0).then(|| Finding::new(Info, "dead_letters", message, "`loggos group redrive` returns them."))
+    let remedy = format!("`loggos group redrive {}` returns them.", shell_word(owner));
+    (letters > 0).then(|| Finding::new(Info, Kind::DeadLetters, message, &remedy))
 }
 
 #[cfg(test)]

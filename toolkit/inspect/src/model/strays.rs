@@ -1,6 +1,6 @@
 //! The findings about strays: records that a broker has set aside, and can't delete without evidence.
 
-use loggos_protocol::ids::{BrokerId, Timestamp};
+use loggos_protocol::ids::Timestamp;
 use loggos_protocol::kafka::strays::{StrayCause, StraySummary};
 use loggos_protocol::printable::shell_word;
 
@@ -8,6 +8,7 @@ use super::broker::BrokerSummary;
 use super::finding::Severity::{Critical, Warning};
 use super::finding::{Finding, Fix};
 use super::humanize::{self, count, elapsed_ms, joined};
+use super::kind::Kind;
 
 /// How long a broker may take to compare a new stray with its partition's leader, or with the deleted topics.
 const COMPARISON_MS: u64 = 15_000;
@@ -15,7 +16,7 @@ const COMPARISON_MS: u64 = 15_000;
 /// One finding for each cause of a broker's strays.
 pub fn findings(broker: &BrokerSummary, now: Timestamp) -> Vec<Finding> {
     let due = broker.strays.iter().filter(|strays| !awaits_comparison(strays, now));
-    due.map(|strays| finding(broker.broker, strays)).collect()
+    due.map(|strays| finding(broker, strays)).collect()
 }
 
 /// A time far in the future is due to a wrong clock, and hides nothing.
@@ -24,44 +25,45 @@ fn awaits_comparison(strays: &StraySummary, now: Timestamp) -> bool {
     may_get_evidence && elapsed_ms(strays.since, now).unsigned_abs() < COMPARISON_MS
 }
 
-fn finding(broker: BrokerId, strays: &StraySummary) -> Finding {
+fn finding(summary: &BrokerSummary, strays: &StraySummary) -> Finding {
+    let broker = summary.broker;
     let restore =
         "If the registry is an old copy, put the right one back, and the records return by themselves.";
-    let (severity, reason, why, first_remedy) = match strays.cause {
+    let (severity, kind, why, first_remedy) = match strays.cause {
         StrayCause::RegistryBehind => (
             Critical,
-            "stray_registry_behind",
+            Kind::StrayRegistryBehind,
             "The registry was older than the logs then. If clients have written since, two histories exist.",
             restore,
         ),
         StrayCause::UnknownPartition => (
             Critical,
-            "stray_unknown_partition",
+            Kind::StrayUnknownPartition,
             "The registry doesn't know their topic id or partition, and has no record of a deletion.",
             restore,
         ),
         StrayCause::Unidentified => (
             Critical,
-            "stray_unidentified",
+            Kind::StrayUnidentified,
             "Their partition is unknown, because replica.json can't be read.",
             "Check the disk, and the permissions of that file.",
         ),
         StrayCause::Unverified => (
             Warning,
-            "stray_unverified",
+            Kind::StrayUnverified,
             "Their partitions live on, but no leader is shown to hold the same records.",
             "The broker deletes them once a leader is, so start any broker that is down.",
         ),
-        _ => (Critical, "stray", "This version doesn't know why.", "See the broker's log."),
+        _ => (Critical, Kind::Stray, "This version doesn't know why.", "See the broker's log."),
     };
 
-    let message = format!("Broker {broker} has set aside {}. {why}", extent(strays));
+    let message = format!("Broker {} has set aside {}. {why}", summary.name(), extent(strays));
     let remedy = format!(
         "{first_remedy} To read them on that machine: `loggos dump-log --records {}/*.log`. To give them up for \
          good: `loggos broker drop-strays {broker}`, which previews first.",
         shell_word(&strays.largest_directory)
     );
-    Finding::new(severity, reason, message, &remedy).with([Fix::ShowBroker { broker }])
+    Finding::new(severity, kind, message, &remedy).with([Fix::ShowBroker { broker }])
 }
 
 /// `12.4 MB of records of orders, payments in /data/broker/stray/1000/orders-0 and 2 other directories`.
@@ -83,7 +85,7 @@ fn extent(strays: &StraySummary) -> String {
 
 #[cfg(test)]
 mod tests {
-    use loggos_protocol::ids::{PartitionId, TopicPartition};
+    use loggos_protocol::ids::{BrokerId, PartitionId, TopicPartition};
     use loggos_protocol::kafka::strays::StrayFacts;
 
     use super::*;

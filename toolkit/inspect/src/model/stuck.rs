@@ -11,15 +11,15 @@ use super::broker::slope;
 use super::finding::Severity::{Info, Warning};
 use super::finding::{Finding, Fix};
 use super::group::{Group, PartitionLag};
+use super::hosts::Hosts;
 use super::humanize::{count, duration, elapsed, elapsed_ms, number, some_of};
+use super::kind::Kind;
 use super::progress::{self, CHURN_DEPARTURES, Standstill, Verdict, churn, stall_ms};
 use super::suspects::{self, Suspects};
 use super::{health, share};
 
-/// The reason of a standstill that may be harmless.
-pub const UNSURE: &str = "maybe_stuck";
 /// The reasons that are about a member, however many of its partitions show them.
-const OF_MEMBER: [&str; 2] = ["not_committing", "not_fetching"];
+const OF_MEMBER: [Kind; 2] = [Kind::NotCommitting, Kind::NotFetching];
 /// Ends the remedies of standstills that may be intended.
 const RAISE_STALL: &str = "raise the group config loggos.group.stall.ms.";
 /// Partitions that get a finding of their own for the same reason.
@@ -43,12 +43,12 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
     let mut stalled = Stalled { queued: Vec::new(), halted: Vec::new() };
     let mut reasons = Vec::new();
     // Each transaction has one finding, however many partitions it holds back.
-    let mut by_cause: BTreeMap<(&str, Option<i64>), Vec<_>> = BTreeMap::new();
+    let mut by_cause: BTreeMap<(Kind, Option<i64>), Vec<_>> = BTreeMap::new();
     for (row, standstill) in group.partitions.iter().zip(standstills) {
         let is_queued = standstill.is_some_and(|one| one.verdict == Verdict::Queued);
         let mut found = Vec::from_iter(explain(group, row, standstill, &suspects, now));
         found.extend(share::findings(group, row, now));
-        reasons.push(found.first().map(|finding| finding.reason).or(is_queued.then_some("queued")));
+        reasons.push(found.first().map(|finding| finding.kind.name()).or(is_queued.then_some("queued")));
 
         if is_queued {
             stalled.queued.push(row);
@@ -58,9 +58,9 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
 
         for finding in found {
             let transaction =
-                if finding.reason == "open_transaction" { row.transaction.as_ref() } else { None };
+                if finding.kind == Kind::OpenTransaction { row.transaction.as_ref() } else { None };
             by_cause
-                .entry((finding.reason, transaction.map(|open| open.producer)))
+                .entry((finding.kind, transaction.map(|open| open.producer)))
                 .or_default()
                 .push((row, finding));
         }
@@ -85,7 +85,7 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
         alike.sort_by_key(|(row, finding)| (finding.severity, Reverse(row.lag)));
         let is_reported_once = group.is_share()
             || transaction.is_some()
-            || reason == UNSURE
+            || reason == Kind::MaybeStuck
             || alike.len() > FINDINGS_PER_REASON;
         if alike.len() > 1 && is_reported_once {
             let others = Vec::from_iter(alike.drain(1..).map(|(row, _)| &row.id));
@@ -114,7 +114,7 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
 /// The reasons for which a diagnosed group is stuck. One that is merely slow isn't.
 pub fn reasons(group: &Group) -> BTreeSet<&'static str> {
     let serious = group.summary.findings.iter().filter(|finding| finding.severity != Info);
-    serious.map(|finding| finding.reason).filter(|reason| *reason != "falling_behind").collect()
+    serious.map(|finding| finding.kind).filter(|kind| *kind != Kind::FallingBehind).map(Kind::name).collect()
 }
 
 fn explain(
@@ -125,7 +125,7 @@ fn explain(
     now: Timestamp,
 ) -> Option<Finding> {
     if let Some(outage) = &row.outage {
-        return Some(health::no_leader(&[&row.id], outage, now));
+        return Some(health::no_leader(&[&row.id], outage, &Hosts::default(), now));
     }
 
     if let Some(finding) = records_deleted(group, row).or_else(|| beyond_the_end(row)) {
@@ -180,7 +180,7 @@ fn records_deleted(group: &Group, row: &PartitionLag) -> Option<Finding> {
     };
 
     let remedy = "Nothing brings them back. Raise the retention so that it doesn't happen again.";
-    Some(Finding::new(severity, "records_deleted", message, remedy).with([
+    Some(Finding::new(severity, Kind::RecordsDeleted, message, remedy).with([
         Fix::ChangeConfig { topic: id.topic.clone(), name: "retention" },
         Fix::SetOffset { partition: id.clone(), offset: first },
     ]))
@@ -198,7 +198,7 @@ fn beyond_the_end(row: &PartitionLag) -> Option<Finding> {
     let remedy =
         "The log was truncated, or the offset is from another cluster. Reset it, or records will be skipped.";
     let fix = Fix::SetOffset { partition: row.id.clone(), offset: end };
-    Some(Finding::new(Warning, "offset_out_of_range", message, remedy).with([fix]))
+    Some(Finding::new(Warning, Kind::OffsetOutOfRange, message, remedy).with([fix]))
 }
 
 fn unassigned(group: &Group, row: &PartitionLag) -> Option<Finding> {
@@ -210,7 +210,7 @@ fn unassigned(group: &Group, row: &PartitionLag) -> Option<Finding> {
     let message = format!("No member is assigned {}, which has {} waiting.", row.id, count(lag, "record"));
     Some(Finding::new(
         Info,
-        "unassigned",
+        Kind::Unassigned,
         message,
         "If the group should read this topic, check its subscription.",
     ))
@@ -242,7 +242,7 @@ fn open_transaction(row: &PartitionLag, now: Timestamp) -> Option<Finding> {
     );
 
     let fix = open.id.clone().map(|transactional_id| Fix::AbortTransaction { transactional_id });
-    Some(Finding::new(Warning, "open_transaction", message, "Check its producer, or abort it.").with(fix))
+    Some(Finding::new(Warning, Kind::OpenTransaction, message, "Check its producer, or abort it.").with(fix))
 }
 
 fn not_fetching(group: &Group, row: &PartitionLag, candidates: &[&PartitionLag]) -> Option<Finding> {
@@ -257,7 +257,7 @@ fn not_fetching(group: &Group, row: &PartitionLag, candidates: &[&PartitionLag])
             row.id
         );
         let remedy = "See their logs, and restart them.";
-        return (idle >= stall_ms(group)).then(|| Finding::new(Warning, "not_fetching", message, remedy));
+        return (idle >= stall_ms(group)).then(|| Finding::new(Warning, Kind::NotFetching, message, remedy));
     }
 
     let mut message = format!(
@@ -276,7 +276,7 @@ fn not_fetching(group: &Group, row: &PartitionLag, candidates: &[&PartitionLag])
     );
     let remove = Fix::RemoveMember { member: row.member.clone()? };
     Some(
-        Finding::new(Warning, "not_fetching", message, &remedy)
+        Finding::new(Warning, Kind::NotFetching, message, &remedy)
             .with([remove])
             .with(suspects::skips(candidates)),
     )
@@ -296,7 +296,7 @@ fn never_commits(row: &PartitionLag) -> Option<Finding> {
     let message = format!("{}, and has never committed in that topic.", activity(row)?);
     let remedy = "It may be slow or blocked, use the topic as a changelog, keep its offsets elsewhere as Flink and \
                   Spark do, or forget to commit.";
-    Some(Finding::new(Info, "never_commits", message, remedy))
+    Some(Finding::new(Info, Kind::NeverCommits, message, remedy))
 }
 
 fn unsure(row: &PartitionLag, waited_ms: i64) -> Option<Finding> {
@@ -307,7 +307,7 @@ fn unsure(row: &PartitionLag, waited_ms: i64) -> Option<Finding> {
         duration(waited_ms)
     );
     let remedy = "One that is slow, pauses or commits in batches looks the same. See its log.";
-    Some(Finding::new(Info, UNSURE, message, remedy))
+    Some(Finding::new(Info, Kind::MaybeStuck, message, remedy))
 }
 
 fn not_committing(row: &PartitionLag, waited_ms: i64, candidates: &[&PartitionLag]) -> Option<Finding> {
@@ -326,7 +326,7 @@ fn not_committing(row: &PartitionLag, waited_ms: i64, candidates: &[&PartitionLa
          on a later record. To skip a record, stop the group's members first. If it waits by design, as for a \
          delayed retry, {RAISE_STALL}"
     );
-    Some(Finding::new(Warning, "not_committing", message, &remedy).with(suspects::skips(candidates)))
+    Some(Finding::new(Warning, Kind::NotCommitting, message, &remedy).with(suspects::skips(candidates)))
 }
 
 fn no_members(
@@ -351,7 +351,7 @@ fn no_members(
         "Start the consumer, or delete the group if it is no longer used. If a mirror keeps its offsets on a \
          standby cluster, {RAISE_STALL}"
     );
-    Some(Finding::new(Warning, "no_members", message, &remedy).with(skips).with([Fix::DeleteGroup]))
+    Some(Finding::new(Warning, Kind::NoMembers, message, &remedy).with(skips).with([Fix::DeleteGroup]))
 }
 
 fn rebalance_blocked(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
@@ -364,7 +364,7 @@ fn rebalance_blocked(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Op
         let message = format!("The group is rebalancing ({state}), and commits nothing.");
         return Some(Finding::new(
             Warning,
-            "rebalance_blocked",
+            Kind::RebalanceBlocked,
             message,
             "Look for a member that has stopped polling.",
         ));
@@ -380,7 +380,7 @@ fn rebalance_blocked(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Op
     );
     let remedy = "It has died, or is busy between two polls. Remove it, and the others go on.";
     let remove = Fix::RemoveMember { member: awaited.member.clone() };
-    Some(Finding::new(Warning, "rebalance_blocked", message, remedy).with([remove]))
+    Some(Finding::new(Warning, Kind::RebalanceBlocked, message, remedy).with([remove]))
 }
 
 fn members_leaving(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
@@ -405,7 +405,7 @@ fn members_leaving(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Opti
         example.client
     );
     let remedy = "If they are slow, raise max.poll.interval.ms or lower max.poll.records. If they crash, see their logs.";
-    Some(Finding::new(if is_harmful { Warning } else { Info }, "members_leaving", message, remedy))
+    Some(Finding::new(if is_harmful { Warning } else { Info }, Kind::MembersLeaving, message, remedy))
 }
 
 fn idle_members(group: &Group, _: &Stalled<'_>, _now: Timestamp) -> Option<Finding> {
@@ -425,8 +425,13 @@ fn idle_members(group: &Group, _: &Stalled<'_>, _now: Timestamp) -> Option<Findi
     let widest = group.by_topic().max_by_key(|(_, rows)| rows.len()).filter(|(_, rows)| rows.len() < members);
     let fix = widest.map(|(topic, _)| Fix::AddPartitions { topic: topic.clone(), count: members });
     Some(
-        Finding::new(Info, "idle_members", message, "Unless they are spares, run fewer or add partitions.")
-            .with(fix),
+        Finding::new(
+            Info,
+            Kind::IdleMembers,
+            message,
+            "Unless they are spares, run fewer or add partitions.",
+        )
+        .with(fix),
     )
 }
 
@@ -459,19 +464,21 @@ fn lag_trend(group: &Group, stalled: &Stalled<'_>, _now: Timestamp) -> Option<Fi
     let behind = format!("The group is {} behind", duration(behind_ms));
     let rate = |growth: f64| number(growth.abs().round() as i64);
     let (severity, reason, message) = match slope(&group.summary.trend, stall_ms(group) / 2) {
-        Some(growth) if growth >= 0.5 => {
-            (Warning, "falling_behind", format!("{behind}, and its lag grows by {} records/s", rate(growth)))
-        }
+        Some(growth) if growth >= 0.5 => (
+            Warning,
+            Kind::FallingBehind,
+            format!("{behind}, and its lag grows by {} records/s", rate(growth)),
+        ),
         Some(growth) if growth <= -0.5 => {
             let left = duration((1000.0 * lag as f64 / -growth) as i64);
             (
                 Info,
-                "catching_up",
+                Kind::CatchingUp,
                 format!("{behind}, and catches up by {} records/s: done in {left}", rate(growth)),
             )
         }
         _ if stalled.queued.is_empty() => return None,
-        _ => (Warning, "falling_behind", behind),
+        _ => (Warning, Kind::FallingBehind, behind),
     };
     Some(Finding::new(severity, reason, format!("{message}.{detail}"), &remedy))
 }

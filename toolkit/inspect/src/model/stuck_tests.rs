@@ -208,7 +208,7 @@ fn a_partition_that_waits_for_its_busy_member_is_not_stuck() {
     };
     let busy = beside(400, 1);
     assert_eq!(
-        (busy.partitions[1].reason, busy.summary.findings[0].reason),
+        (busy.partitions[1].reason, busy.summary.findings[0].kind.name()),
         (Some("queued"), "falling_behind")
     );
     check(busy, &[], "through another partition: orders-0");
@@ -238,7 +238,7 @@ fn a_standstill_without_evidence_is_unsure_until_it_has_lasted() {
         };
         let findings = after(60).summary.findings;
         assert!(
-            matches!(&findings[..], [one] if one.reason == "maybe_stuck" && one.fixes.is_empty()),
+            matches!(&findings[..], [one] if one.kind.name() == "maybe_stuck" && one.fixes.is_empty()),
             "{case}"
         );
         check(after(360), &["not_committing"], "Record 10");
@@ -321,6 +321,9 @@ fn a_changelog_is_neither_stuck_nor_suspected() {
             row.commit = Some(Commit::new(TEN, ago(1)));
             row.next = NextRecord::None;
         });
-        assert_eq!(Vec::from_iter(counting.summary.findings.iter().map(|one| one.reason)), ["never_commits"]);
+        assert_eq!(
+            Vec::from_iter(counting.summary.findings.iter().map(|one| one.kind.name())),
+            ["never_commits"]
+        );
     }
 }

@@ -7,7 +7,9 @@ use loggos_protocol::tiering::{PartitionTier, SnapshotFacts, StoreFacts};
 use serde::Serialize;
 
 use super::finding::{Finding, Severity};
+use super::hosts::Hosts;
 use super::humanize::{self, count, some_of};
+use super::kind::Kind;
 
 /// An exact snapshot is stale after so many intervals, and after [`STALE_MS_MIN`].
 const STALE_INTERVALS: i64 = 3;
@@ -58,8 +60,9 @@ impl Tiering {
         self.store()?.snapshots.iter().rfind(|snapshot| snapshot.is_exact).copied()
     }
 
-    pub fn findings(&self, now: Timestamp) -> Vec<Finding> {
-        let of_brokers = self.brokers.iter().flat_map(|(id, store)| broker_findings(*id, store));
+    pub fn findings(&self, hosts: &Hosts, now: Timestamp) -> Vec<Finding> {
+        let of_brokers =
+            self.brokers.iter().flat_map(|(id, store)| broker_findings(&hosts.broker(*id), store));
         of_brokers
             .chain(self.snapshot_finding(now))
             .chain(self.listing_findings())
@@ -72,11 +75,11 @@ impl Tiering {
         self.store().into_iter().flat_map(|store| &store.snapshot_problems).filter_map(|problem| {
             let (reason, remedy) = match problem.split_once(':')?.0 {
                 "garbage is left" => {
-                    ("tier_garbage", "Deleted records stay in the store until the cause is gone.")
+                    (Kind::TierGarbage, "Deleted records stay in the store until the cause is gone.")
                 }
                 "objects are missing" => (
-                    "tier_missing_objects",
-                    "Brokers upload what their disks have; loggos tier verify --all names the rest.",
+                    Kind::TierMissingObjects,
+                    "Brokers upload what their disks have; `loggos tier verify --all` names the rest.",
                 ),
                 _ => return None,
             };
@@ -98,8 +101,8 @@ impl Tiering {
             message += &format!(" Why: {}.", some_of(&store.snapshot_problems));
         }
 
-        let remedy = "Check the object store and the partitions' leaders, then run loggos tier snapshot.";
-        Some(Finding::new(Severity::Warning, "tier_stale_snapshot", message, remedy))
+        let remedy = "Check the object store and the partitions' leaders, then run `loggos tier snapshot`.";
+        Some(Finding::new(Severity::Warning, Kind::TierStaleSnapshot, message, remedy))
     }
 
     /// One for each topic, since the cause is usually the same in all of its partitions.
@@ -119,34 +122,38 @@ impl Tiering {
             let message = format!("Tiered storage is stuck in {topic}-{first}{others}: {obstacle}.");
             let remedy =
                 "Check the object store. The leader retries, and keeps the records on its disk meanwhile.";
-            Some(Finding::new(Severity::Warning, "tier_obstacle", message, remedy))
+            Some(Finding::new(Severity::Warning, Kind::TierObstacle, message, remedy))
         })
     }
 }
 
-fn broker_findings(id: BrokerId, store: &StoreFacts) -> impl Iterator<Item = Finding> {
+fn broker_findings(broker: &str, store: &StoreFacts) -> Vec<Finding> {
     let lost = (!store.lost_objects.is_empty()).then(|| {
-        let message = format!("Broker {id} lacks tiered records of {}.", some_of(&store.lost_objects));
-        let remedy = "Run loggos tier verify. Put the objects back, or delete their records with loggos topic \
-                      delete-records.";
-        Finding::new(Severity::Critical, "tier_lost_object", message, remedy)
+        let message = format!("Broker {broker} lacks tiered records of {}.", some_of(&store.lost_objects));
+        let remedy = "Put the objects back; `loggos tier verify --all` names them. Only if they are lost for good, \
+                      give up their records with loggos topic delete-records.";
+        Finding::new(Severity::Critical, Kind::TierLostObject, message, remedy)
     });
 
     let refused = store.refusal.as_ref().map(|why| {
-        let message = format!("Broker {id} uploads and evicts nothing: {why}.");
-        let remedy = "Give all brokers the same --tier, which no other cluster uses. If its bucket is lost, run loggos tier reset.";
-        Finding::new(Severity::Warning, "tier_refused", message, remedy)
+        let message = format!("Broker {broker} uploads and evicts nothing: {why}.");
+        let remedy = "Give all brokers the same --tier, which no other cluster uses. If its bucket is \
+                      lost for good, or a restored cluster that took it over has stopped, `loggos tier reset` \
+                      shows how to own it again, and --execute does that.";
+        Finding::new(Severity::Warning, Kind::TierRefused, message, remedy)
     });
 
     let backlog = (store.backlog_bytes > BACKLOG_BYTES_MAX).then(|| {
-        let message =
-            format!("Broker {id} has {} waiting for upload.", humanize::bytes(store.backlog_bytes as f64));
+        let message = format!(
+            "Broker {broker} has {} waiting for upload.",
+            humanize::bytes(store.backlog_bytes as f64)
+        );
         let remedy =
             "If that grows, check the object store and remote.log.manager.copy.max.bytes.per.second.";
-        Finding::new(Severity::Warning, "tier_backlog", message, remedy)
+        Finding::new(Severity::Warning, Kind::TierBacklog, message, remedy)
     });
 
-    [lost, refused, backlog].into_iter().flatten()
+    [lost, refused, backlog].into_iter().flatten().collect()
 }
 
 #[cfg(test)]
@@ -161,7 +168,8 @@ mod tests {
         store.interval_ms = 60_000;
         change(&mut store);
         let tiering = Tiering { brokers: [(BrokerId::new(2), store)].into(), ..Tiering::default() };
-        tiering.findings(NOW).into_iter().map(|finding| (finding.reason, finding.message)).collect()
+        let findings = tiering.findings(&Hosts::default(), NOW);
+        findings.into_iter().map(|finding| (finding.kind.name(), finding.message)).collect()
     }
 
     #[test]
@@ -199,7 +207,7 @@ mod tests {
             (PartitionId::new(id), one)
         };
         let topics = [(TopicName::new("a"), (0..4).map(partition).collect())].into();
-        let findings = Tiering { topics, ..Tiering::default() }.findings(NOW);
+        let findings = Tiering { topics, ..Tiering::default() }.findings(&Hosts::default(), NOW);
         let messages = Vec::from_iter(findings.iter().map(|finding| finding.message.as_str()));
         assert_eq!(messages, ["Tiered storage is stuck in a-1 and 2 other partitions: can't upload."]);
     }

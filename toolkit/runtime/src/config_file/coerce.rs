@@ -42,10 +42,16 @@ pub fn match_keys<'a, 'k>(table: &'a Node, known: &[&'k str]) -> Result<Vec<(&'k
     Ok(matched)
 }
 
+/// The known name that `name` is probably a misspelling of.
+pub fn nearest<'k>(name: &str, known: &[&'k str]) -> Option<&'k str> {
+    let scored = known.iter().map(|key| (strsim::jaro_winkler(name, key), *key));
+    let (score, key) = scored.max_by(|one, other| one.0.total_cmp(&other.0))?;
+    (score >= SIMILAR).then_some(key)
+}
+
 fn unknown_key(name: &str, known: &[&str], nested: bool) -> String {
-    let scored = known.iter().map(|key| (strsim::jaro_winkler(name, key), key));
-    let hint = match scored.max_by(|one, other| one.0.total_cmp(&other.0)) {
-        Some((score, key)) if score >= SIMILAR => format!("; did you mean '{key}'?"),
+    let hint = match nearest(name, known) {
+        Some(key) => format!("; did you mean '{key}'?"),
         _ if nested => "; a top-level key must stand above the first [table].".to_owned(),
         _ if known.contains(&"set") => "; Kafka's broker configs belong under [set].".to_owned(),
         _ => ".".to_owned(),

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Deserializer, de};
 
-pub use self::coerce::match_keys;
+pub use self::coerce::{match_keys, nearest};
 pub use self::parse::{Node, Value};
 
 /// An error in a file, with its location.

@@ -1,17 +1,25 @@
-//! One HTTP request of a tool, on a connection that is open already.
+//! One HTTP request of a tool.
+
+use std::time::Duration;
 
 use axum::BoxError;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use futures::StreamExt;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use loggos_boxed::boxed;
 use loggos_trust::client::explain;
 use loggos_trust::password::Password;
 use loggos_trust::stream::Stream;
+use tokio::net::TcpStream;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
 
 /// The longest response that is read.
 const RESPONSE_MAX: usize = 64 << 20;
+/// How long a server may be silent. A change of the coordinator's members takes up to 30 s.
+const SILENCE_MAX: Duration = Duration::from_secs(40);
 
 #[derive(Default)]
 pub struct Request<'a> {
@@ -37,8 +45,8 @@ pub struct Response {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error(transparent)]
-    Connect(std::io::Error),
+    #[error("{}", .0.step)]
+    Connect(loggos_dial::DialError),
     /// The released API of `loggos-trust` gives this cause and the next as text.
     #[error("{0}")]
     Handshake(String),
@@ -46,11 +54,18 @@ pub enum Error {
     Login(String),
     #[error("its response is not HTTP")]
     NotHttp,
+    #[error("it has not responded for {} s", SILENCE_MAX.as_secs())]
+    Silent,
     #[error("{}", explain_cause(&**.0))]
     Exchange(BoxError),
 }
 
-/// Sends one request, and reads the whole response.
+/// Connects to `HOST:PORT`.
+pub async fn connect(address: &str) -> Result<TcpStream, Error> {
+    loggos_dial::connect(address, SILENCE_MAX).await.map_err(Error::Connect)
+}
+
+/// Sends one request, and reads the whole response, for as long as it keeps arriving.
 #[boxed]
 pub async fn send(stream: Stream, request: Request<'_>) -> Result<Response, Error> {
     let Request { method, path, host, login, json } = request;
@@ -70,8 +85,8 @@ pub async fn send(stream: Stream, request: Request<'_>) -> Result<Response, Erro
 
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let response = async move {
-            let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = to_bytes(Body::new(body), RESPONSE_MAX).await?;
+            let (head, body) = timeout(SILENCE_MAX, sender.send_request(request)).await??.into_parts();
+            let body = read_body(Body::new(body)).await?;
             Ok::<_, BoxError>(Response {
                 status: head.status.as_u16(),
                 body: String::from_utf8_lossy(&body).into(),
@@ -87,8 +102,21 @@ pub async fn send(stream: Stream, request: Request<'_>) -> Result<Response, Erro
 
     exchange.await.map_err(|error: BoxError| match error.downcast_ref::<hyper::Error>() {
         Some(error) if error.is_parse() => Error::NotHttp,
+        _ if error.is::<Elapsed>() => Error::Silent,
         _ => Error::Exchange(error),
     })
+}
+
+async fn read_body(body: Body) -> Result<Vec<u8>, BoxError> {
+    let mut chunks = body.into_data_stream();
+    let mut bytes = Vec::new();
+    while let Some(chunk) = timeout(SILENCE_MAX, chunks.next()).await? {
+        bytes.extend_from_slice(&chunk?);
+        if bytes.len() > RESPONSE_MAX {
+            return Err(format!("its response is longer than {} MiB", RESPONSE_MAX >> 20).into());
+        }
+    }
+    Ok(bytes)
 }
 
 /// The I/O error that caused an error, with advice if it comes from TLS.
@@ -100,7 +128,6 @@ fn explain_cause(error: &(dyn std::error::Error + 'static)) -> String {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpStream;
 
     use super::*;
 

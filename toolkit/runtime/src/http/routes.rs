@@ -437,10 +437,12 @@ pub async fn serve_console(
 
 #[boxed]
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, HttpError> {
-    TcpListener::bind(address).await.map_err(|error| match error.kind() {
+    let failed = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::AddrInUse => HttpError::InUse(address),
         _ => HttpError::Bind(address, error),
-    })
+    };
+    loggos_platform::socket::check_not_listening(address).map_err(failed)?;
+    TcpListener::bind(address).await.map_err(failed)
 }
 
 async fn check(

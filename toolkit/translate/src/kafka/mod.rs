@@ -82,7 +82,7 @@ pub(crate) fn translate(translator: &mut Translator<'_>, file: Option<&File>) ->
     !has_broker
 }
 
-/// Kafka's interval applies only where nobody waits for the flush. Its count goes with it, because alone that
+/// Kafka's interval applies only where it hides nothing. Its count goes with it, because alone that
 /// would leave records unflushed for ever.
 fn flush_policy(translator: &mut Translator<'_>) {
     const INTERVAL: &str = "log.flush.interval.ms";

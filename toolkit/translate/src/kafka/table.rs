@@ -89,7 +89,7 @@ pub enum Verdict {
 }
 
 const DELAYS: Verdict =
-    Verdict::LeftBehind("Loggos flushes before it acknowledges, so this would only delay producers");
+    Verdict::LeftBehind("Loggos exposes records after their flush, so this would delay those with acks=0");
 
 impl Verdict {
     pub fn of_broker_key(key: &str, value: &str) -> Self {

@@ -13,7 +13,7 @@ use super::log::{Cursor, FileState, Log, Saved};
 use super::names::Stamp;
 use super::ownership::Claim;
 use super::rotation::{Findings, Search};
-use super::{Change, Output, Tail, survey};
+use super::{Change, Output, Save, Tail, survey};
 use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
 use crate::input::Input;
 use crate::pattern::split;
@@ -30,7 +30,9 @@ impl<D: Disk> Tail<D> {
     pub(super) fn start_log(&mut self, at: &FileStat, input: Arc<Input>) -> io::Result<()> {
         // This cutoff leaves all rotated files unread. Only a log that is read from its start lowers it.
         let mut cursor = Cursor { cutoff: Some(u64::MAX), ..Cursor::default() };
-        match self.claim(at, &input) {
+        let claim = self.claim(at, &input);
+        let is_unread = matches!(claim, Claim::Free);
+        match claim {
             Claim::Taken => return Ok(()),
             Claim::Moved(print, framer) => {
                 cursor.add(at.clone(), print, FileState::Live, self.now).framer = framer
@@ -59,7 +61,15 @@ impl<D: Disk> Tail<D> {
         self.logs.insert(Arc::clone(&at.path), Box::new(log));
         self.index(&at.path, true);
         self.note(&at.path, Change::Cursor);
-        self.turn(&at.path);
+        let Some(input) = self.locate_if_moved(&at.path) else { return Ok(()) };
+
+        // Where a log begins must not wait for its topic. A later run would take the log for a new one, and
+        // skip what was written or rotated in between.
+        if is_unread && let Some((path, change)) = self.changes.remove_entry(&at.path) {
+            self.output_state(path, change, Save::AtOnce);
+        }
+
+        self.read_on(&at.path, input);
         Ok(())
     }
 

@@ -50,10 +50,8 @@ pub struct Findings {
     pub truncated: bool,
     /// The path holds the same file as before, truncated or not.
     is_same_file: bool,
-    /// The serial numbers of the generations after a *gap*: a file that was last seen empty and has gone, or
-    /// a short copy that has changed. It may have been written and compressed since, so an unseen generation
-    /// can be older than these.
-    after_gap: Vec<u32>,
+    /// The serial numbers of the generations that were known before the search, oldest first.
+    known: Vec<u32>,
     pub unreadable: Vec<(Arc<str>, io::Error)>,
 }
 
@@ -73,8 +71,8 @@ impl Search<'_> {
     /// must discard it.
     pub fn run(mut self, all: &[Sibling]) -> io::Result<Findings> {
         self.findings.is_same_file = self.log.cursor.live().is_some_and(|file| self.is_at_path(&file.at));
+        self.findings.known = self.log.cursor.files.iter().map(|file| file.serial).collect();
         self.locate_by_identity(all)?;
-        self.find_gaps_at_copies(all);
 
         // The siblings that neither a generation nor the archive explains become candidates.
         let mut siblings = all.to_vec();
@@ -96,13 +94,13 @@ impl Search<'_> {
 
         // The remaining candidates go oldest first, which is the order in which queued ones are read.
         self.log.cursor.scheme =
-            self.rotated_names(all, &[]).last().map(|name| name.scheme).or(self.log.cursor.scheme);
+            self.rotated_names(all, |_| true).last().map(|name| name.scheme).or(self.log.cursor.scheme);
         self.sort(&mut candidates, all);
         let older = self.older_counter(all);
         for candidate in candidates {
             self.classify(candidate);
         }
-        self.fill_gaps(all, older);
+        self.order_queued(all, older);
         self.extend_live_head();
 
         // If nothing at all is there, the volume may only be unmounted.
@@ -163,31 +161,10 @@ impl Search<'_> {
         }
 
         // If a file that was empty has gone, whatever it held later is found as an unseen generation.
-        let is_gap = |file: &Generation| file.state == FileState::Missing && file.print.is_blank();
-        self.findings.after_gap =
-            files.iter().skip_while(|file| !is_gap(file)).skip(1).map(|file| file.serial).collect();
-        files.retain(|file| !is_gap(file));
+        files.retain(|file| file.state != FileState::Missing || !file.print.is_blank());
         files.sort_by_key(|file| file.state == FileState::Live);
         self.log.cursor.files = files;
         Ok(())
-    }
-
-    /// A file that held only a banner may have passed for a copy, although it was a later generation. So a
-    /// short copy that has grown or gone leaves a gap after its supposed original.
-    fn find_gaps_at_copies(&mut self, siblings: &[Sibling]) {
-        for copy in &self.log.archive {
-            let Role::CopyOf(original) = copy.role else { continue };
-            if copy.absent || copy.at.is_compressed() || copy.print.is_distinctive() {
-                continue;
-            }
-
-            let is_unchanged =
-                siblings.iter().any(|now| now.at.id == copy.at.id && now.at.len == copy.at.len);
-            if !is_unchanged {
-                let serials = self.log.cursor.files.iter().map(|file| file.serial);
-                self.findings.after_gap.extend(serials.skip_while(|serial| *serial != original).skip(1));
-            }
-        }
     }
 
     /// The file that has a generation's identity and contents, away from the log's path.
@@ -388,12 +365,12 @@ impl Search<'_> {
         }
     }
 
-    /// The present names of the rotated files that come before any missing one, oldest first. Generations
-    /// whose serial numbers are in `except` are left out.
+    /// The present names of the rotated files that come before any missing one, oldest first: all that
+    /// were read, and the generations that `include` accepts.
     fn rotated_names<'s>(
         &self,
         siblings: &'s [Sibling],
-        except: &[u32],
+        include: impl Fn(&Generation) -> bool,
     ) -> impl Iterator<Item = &'s RotatedName> {
         let read = self.log.archive.iter().filter(|old| old.role == Role::Read).map(|old| old.at.id);
         let rotated = self
@@ -402,7 +379,7 @@ impl Search<'_> {
             .files
             .iter()
             .take_while(|file| file.state == FileState::Rotated)
-            .filter(|file| !except.contains(&file.serial))
+            .filter(move |file| include(file))
             .map(|file| file.at.id);
         read.chain(rotated).filter_map(|id| Some(&siblings.iter().find(|sibling| sibling.at.id == id)?.name))
     }
@@ -411,32 +388,38 @@ impl Search<'_> {
         sort_oldest_first(candidates, |candidate| &candidate.sibling, self.older_counter(siblings));
     }
 
-    /// The counter of a file that was written before all unseen generations.
+    /// The counter of a file that was written before all unseen generations. Of the known generations, that
+    /// is certain only for the oldest.
     fn older_counter(&self, siblings: &[Sibling]) -> Option<u64> {
-        self.rotated_names(siblings, &self.findings.after_gap).filter_map(RotatedName::counter).max()
+        let oldest = self.findings.known.first().copied();
+        let names = self.rotated_names(siblings, move |file| Some(file.serial) == oldest);
+        names.filter_map(RotatedName::counter).max()
     }
 
-    /// Moves each file that this search has queued ahead of the newer generations after a gap. Generations
-    /// that were known before keep their order, and no position changes.
-    fn fill_gaps(&mut self, siblings: &[Sibling], older: Option<u64>) {
-        let is_after_gap = |file: &Generation| self.findings.after_gap.contains(&file.serial);
-        let Some(gap) = self.log.cursor.files.iter().position(is_after_gap) else { return };
+    /// Moves each file that this search has queued ahead of the known generations with newer names. Those
+    /// keep their order, and no position changes.
+    ///
+    /// A queued file can be older than a known one if it was last seen empty, or held only a banner and
+    /// passed for a copy.
+    fn order_queued(&mut self, siblings: &[Sibling], older: Option<u64>) {
+        let known = &self.findings.known;
+        let may_be_newer = |file: &Generation| known.iter().skip(1).any(|serial| *serial == file.serial);
 
-        for index in gap..self.log.cursor.files.len() {
+        for index in 0..self.log.cursor.files.len() {
             let files = &self.log.cursor.files;
-            if files[index].state != FileState::Rotated || is_after_gap(&files[index]) {
+            if files[index].state != FileState::Rotated || known.contains(&files[index].serial) {
                 continue;
             }
 
             let Some(queued) = self.sibling_of(&files[index], siblings) else { continue };
-            let is_newer = |known: &Sibling| {
-                let mut pair = [known, queued];
+            let is_newer = |other: &Sibling| {
+                let mut pair = [other, queued];
                 sort_oldest_first(&mut pair, |sibling| sibling, older);
                 pair[0].at.id == queued.at.id
             };
             let first_newer = files[..index]
                 .iter()
-                .position(|file| is_after_gap(file) && self.sibling_of(file, siblings).is_some_and(is_newer));
+                .position(|file| may_be_newer(file) && self.sibling_of(file, siblings).is_some_and(is_newer));
             if let Some(first_newer) = first_newer {
                 self.log.cursor.files[first_newer..=index].rotate_right(1);
             }

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use loggos_client::{ClientError, Cluster};
-use loggos_inspect::Inspector;
 use loggos_inspect::model::humanize;
+use loggos_inspect::{Inspector, warn_of_hidden_topics};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::tiering::{self, SnapshotFacts, StoreFacts, Tagged, TierFacts, TierQuery};
@@ -47,6 +47,10 @@ pub struct Reset {
     /// Give up the records and snapshots that only the lost store had
     #[arg(long)]
     execute: bool,
+
+    /// Only show those records, which is the default
+    #[arg(long, conflicts_with = "execute")]
+    dry_run: bool,
 
     #[command(flatten)]
     cluster: target::TargetOptions,
@@ -112,6 +116,7 @@ async fn reset(options: &Reset) -> Result<(), Failure> {
         )));
     }
 
+    warn_of_hidden_topics(&cluster, None, "what they lose is not listed").await;
     let mut out = terminal::stdout();
     for (topic, partitions) in &tiering.topics {
         for (id, one) in partitions.iter().filter(|(_, one)| one.log_start < one.local_start) {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use loggos_client::admin::ConfigOwner;
+use loggos_inspect::model::hosts::Hosts;
 use loggos_inspect::model::humanize::{self, count, elapsed, joined};
 use loggos_inspect::model::tier::{TierBytes, Tiering};
-use loggos_inspect::{Finding, Inspector};
+use loggos_inspect::{Finding, Inspector, warn_of_hidden_topics};
 use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::tiering::{StoreFacts, TierQuery};
 use loggos_runtime::exit::Failure;
@@ -30,8 +31,11 @@ struct Status {
 
 pub(super) async fn run(bootstrap: &Bootstrap, is_json: bool) -> Result<(), Failure> {
     let collect = async |inspector: &Inspector| Ok(Status::collect(inspector).await);
-    let status = Inspector::collect(&bootstrap.cluster().await?, collect).await?;
+    let cluster = bootstrap.cluster().await?;
+    let status = Inspector::collect(&cluster, collect).await?;
     let store = status.tiering.store().ok_or_else(|| Failure::failed(UNUSED))?;
+
+    warn_of_hidden_topics(&cluster, None, "they are left out").await;
     if is_json {
         return loggos_runtime::json::print(&status.to_json(store));
     }
@@ -56,7 +60,13 @@ impl Status {
                 untiered.push(name.clone());
             }
         }
-        Self { now: inspector.now, findings: tiering.findings(inspector.now), tiering, tiered, untiered }
+        Self {
+            now: inspector.now,
+            findings: tiering.findings(&Hosts::default(), inspector.now),
+            tiering,
+            tiered,
+            untiered,
+        }
     }
 
     /// `None` unless all leaders have responded.

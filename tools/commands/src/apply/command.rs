@@ -42,9 +42,9 @@ pub const EXAMPLES: &str = r#"The file is TOML:
   user = "shop"
   produce = "10MB/s"
 
-A topic, group or user of the file loses the configs, quotas and allowing ACLs that the file lacks.
+A topic, group or user of the file loses the configs, quotas and allowing ACLs that the file lacks. A user that the file lacks keeps its access, with a warning.
 
-Exit codes: 0 the cluster matches the file; 1 it failed; 2 the file is refused, and nothing was changed; 3 --check found differences."#;
+Exit codes: 0 all of the file is in force; 1 it failed; 2 the file is refused, and nothing was changed; 3 --check found differences."#;
 
 /// The exit code of a file that can't be applied as it is.
 const REFUSED: u8 = 2;
@@ -61,12 +61,22 @@ pub struct Options {
     #[arg(long)]
     check: bool,
 
+    /// Only show the differences, and exit with 0 also if there are any
+    #[arg(long, conflicts_with = "check")]
+    dry_run: bool,
+
     /// Apply the file even if topics then delete stored records sooner
     #[arg(long)]
     allow_data_loss: bool,
 
     #[command(flatten)]
     bootstrap: Bootstrap,
+}
+
+impl Options {
+    const fn is_preview(&self) -> bool {
+        self.check || self.dry_run
+    }
 }
 
 /// One run of the command, over all its attempts.
@@ -99,16 +109,25 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
     outcome
 }
 
+/// The last line of a run that has found no difference.
+const fn verdict(review: &Review) -> &'static str {
+    if review.has_omissions {
+        "nothing to change, but see the warning"
+    } else {
+        "the cluster matches the file"
+    }
+}
+
 impl Run {
     async fn converge(&mut self, file: &DeclaredFile, admin: &Admin) -> Result<(), Failure> {
         let mut races = Races::default();
-        loop {
+        let if_unchanged = loop {
             let mut review = match Review::of(file, admin).await {
                 Ok(review) => review,
                 Err(error) if races.should_retry(&error).await => continue,
                 Err(error) => return Err(self.interrupted(&error)),
             };
-            if self.options.check {
+            if self.options.is_preview() {
                 // A check needs only the rights to read.
                 review.rejections.retain(|rejection| !rejection.is_denial());
             }
@@ -120,22 +139,23 @@ impl Run {
 
             self.show(&review);
             self.refuse_obstacles(&review)?;
-            if self.options.check {
+            if self.options.is_preview() {
                 return self.conclude_check(&review);
             }
             review.losses.values().for_each(|loss| self.warn(loss));
 
+            let verdict = verdict(&review);
             match self.make(admin, review.changes).await {
-                Ok(()) => break,
+                Ok(()) => break verdict,
                 Err(error) if races.should_retry(&error).await => {
                     self.print("the cluster has changed meanwhile; comparing again");
                 }
                 Err(error) => return Err(self.interrupted(&error)),
             }
-        }
+        };
 
         match self.applied.len() {
-            0 => self.print("the cluster matches the file"),
+            0 => self.print(if_unchanged),
             made => self.print(format_args!("made {}", count(made, "change"))),
         }
         Ok(())
@@ -151,7 +171,7 @@ impl Run {
     fn refuse_obstacles(&self, review: &Review) -> Result<(), Failure> {
         let mut obstacles = Vec::from_iter(review.rejections.iter().map(Rejection::to_string));
         obstacles.extend(review.conflicts.iter().cloned());
-        if !self.options.allow_data_loss && !self.options.check {
+        if !self.options.allow_data_loss && !self.options.is_preview() {
             let losses = review.losses.values();
             obstacles.extend(losses.map(|loss| format!("{loss} Add --allow-data-loss to accept that.")));
         }
@@ -173,11 +193,11 @@ impl Run {
         }
 
         if self.pending.is_empty() {
-            self.print("the cluster matches the file");
+            self.print(verdict(review));
             return Ok(());
         }
         self.print(format_args!("{}; nothing was changed", count(self.pending.len(), "difference")));
-        Err(Failure::Reported(DIFFERS))
+        if self.options.dry_run { Ok(()) } else { Err(Failure::Reported(DIFFERS)) }
     }
 
     /// Makes the changes in order, up to the first that fails.

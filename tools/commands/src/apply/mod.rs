@@ -9,6 +9,7 @@
 //! | `difference` | changes as lines for people and scripts (pure) |
 //! | `observe` | reads the cluster's state |
 //! | `execute` | has the broker validate or make one change |
+//! | `omissions` | the users that a file leaves out, and a file that is empty |
 //! | `review` | a file's plan, validated as a whole and with the records that it puts at risk |
 //! | `command`, `startup` | `loggos apply`; `loggos serve --apply` |
 
@@ -18,6 +19,7 @@ mod difference;
 pub mod execute;
 pub mod file;
 pub mod observe;
+mod omissions;
 pub mod plan;
 mod review;
 pub mod startup;

@@ -6,7 +6,7 @@ use loggos_client::admin::{Admin, ConfigOwner, ConfigValue};
 use loggos_client::{ClientError, Connection, ErrorCode, Sasl};
 use loggos_config::{Configs, Key, group_key, topic_key};
 use loggos_protocol::acl::AclFilter;
-use loggos_protocol::ids::{TopicName, TopicPartition};
+use loggos_protocol::ids::TopicPartition;
 use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_trust::password::Password;
 use loggos_trust::sasl::scram::Hash;
@@ -19,7 +19,7 @@ use super::plan::{Comparison, State, TopicState};
 const CLIENT_ID: &str = "loggos-apply";
 
 pub async fn state(admin: &Admin, declaration: &Declaration) -> Result<State, ClientError> {
-    let mut state = State { topics: topics(admin, declaration).await?, ..State::default() };
+    let mut state = state_of_topics(admin, declaration).await?;
 
     for id in declaration.groups.keys() {
         state.groups.insert(id.clone(), overrides(admin.describe_group_configs(id).await?, group_key));
@@ -56,21 +56,20 @@ pub async fn enforces_acls(admin: &Admin) -> Result<bool, ClientError> {
     Ok(configs.value("authorizer.class.name").is_some_and(|name| !name.is_empty()))
 }
 
-async fn topics(
-    admin: &Admin,
-    declaration: &Declaration,
-) -> Result<BTreeMap<TopicName, TopicState>, ClientError> {
+async fn state_of_topics(admin: &Admin, declaration: &Declaration) -> Result<State, ClientError> {
     let mut topics = BTreeMap::new();
     let names = Vec::from_iter(declaration.topics.keys().cloned());
     if names.is_empty() {
-        return Ok(topics);
+        return Ok(State::default());
     }
 
     // A partition that moves lists its old and its new replicas. Its move may begin or end at any time.
-    let mut moving = moving_partitions(admin, declaration).await?;
+    let before = moving_partitions(admin, declaration).await?;
     // Unlike a list of all topics, this tells a missing topic from one that the user may not see.
     let metadata = admin.cluster().refresh_now(&names).await?;
-    moving.extend(moving_partitions(admin, declaration).await?);
+    let after = moving_partitions(admin, declaration).await?;
+    let are_moves_hidden = before.is_none() || after.is_none();
+    let moving = BTreeSet::from_iter(before.into_iter().chain(after).flatten());
 
     for name in names {
         let Some(topic) = metadata.topics.get(&name) else { continue };
@@ -91,20 +90,20 @@ async fn topics(
         };
         topics.insert(name, state);
     }
-    Ok(topics)
+    Ok(State { topics, are_moves_hidden, ..State::default() })
 }
 
-/// The partitions that are being reassigned, if that matters and the user may know.
+/// The partitions that are being reassigned, if that matters. `None` if the user may not know.
 async fn moving_partitions(
     admin: &Admin,
     declaration: &Declaration,
-) -> Result<BTreeSet<TopicPartition>, ClientError> {
+) -> Result<Option<BTreeSet<TopicPartition>>, ClientError> {
     if declaration.topics.values().all(|topic| topic.replication_factor.is_none()) {
-        return Ok(BTreeSet::new());
+        return Ok(Some(BTreeSet::new()));
     }
     match admin.reassignments().await {
-        Ok(moves) => Ok(moves.into_keys().collect()),
-        Err(error) if error.code() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => Ok(BTreeSet::new()),
+        Ok(moves) => Ok(Some(moves.into_keys().collect())),
+        Err(error) if error.code() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -26,6 +26,8 @@ const SET_BY_TOOLS: [&str; 4] = [
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
     pub topics: BTreeMap<TopicName, TopicState>,
+    /// Whether the topics' replication factors may include partitions that are being reassigned.
+    pub are_moves_hidden: bool,
     /// Each group's overrides.
     pub groups: BTreeMap<GroupId, Configs>,
     /// The users that have a password, compared with the declared one.
@@ -369,7 +371,7 @@ mod tests {
             let topics = topics.into_iter().map(|(name, (partitions, replication_factors, overrides))| {
                 (name, TopicState { partitions, replication_factors, overrides })
             });
-            State { topics: topics.collect(), groups, passwords, acls, quotas }
+            State { topics: topics.collect(), groups, passwords, acls, quotas, are_moves_hidden: false }
         }
     }
 

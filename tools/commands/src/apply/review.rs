@@ -6,18 +6,20 @@ use std::collections::BTreeMap;
 use loggos_client::admin::{Admin, ConfigOwner};
 use loggos_client::{ClientError, ErrorCode};
 use loggos_config::keys::group::loggos_share_retention_hold_topics;
-use loggos_config::keys::topic::{min_compaction_lag_ms, remote_storage_enable};
-use loggos_inspect::Inspector;
-use loggos_inspect::model::topic::RETENTION_KEYS;
+use loggos_inspect::{Inspector, decides_deletion};
 use loggos_protocol::acl::{Acl, Operation, Permission, ResourceType};
 use loggos_protocol::ids::{GroupId, TopicName};
 
 use super::declaration::Subject;
 use super::difference::{Difference, PARTITIONS, REPLICATION_FACTOR};
 use super::file::DeclaredFile;
+use super::omissions::Omissions;
 use super::plan::{Change, Comparison, ConfigEdit, Conflict, Plan};
 use super::{execute, observe};
 use crate::preview;
+
+const HIDDEN_MOVES: &str = "could not check for reassignments, which needs describe on the cluster; during \
+                            one, a topic seems to have a higher replication factor";
 
 pub struct Review {
     pub changes: Vec<Change>,
@@ -29,6 +31,8 @@ pub struct Review {
     pub losses: BTreeMap<Subject, String>,
     /// What stays as it is, or has no effect, although the file may suggest otherwise.
     pub notes: Vec<String>,
+    /// Whether the file is empty or leaves out users, so that the cluster can't be said to match it.
+    pub has_omissions: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -88,11 +92,19 @@ impl Review {
         let mut conflicts = Vec::from_iter(plan.conflicts.iter().map(|one| describe_conflict(file, one)));
         conflicts.extend(lockout(file, admin, &plan.changes));
 
+        let omissions = Omissions::of(&file.declaration, admin).await;
+        let mut notes = notes(admin, &plan).await;
+        notes.extend(omissions.warnings);
+        if state.are_moves_hidden {
+            notes.push(HIDDEN_MOVES.to_owned());
+        }
+
         Ok(Self {
             rejections,
             conflicts,
             losses: losses(file, admin, &plan.changes).await?,
-            notes: notes(admin, &plan).await,
+            notes,
+            has_omissions: omissions.are_found,
             changes: plan.changes,
         })
     }
@@ -172,14 +184,9 @@ async fn losses(
 
 /// What new configs delete.
 struct Loss<'a> {
-    /// The first config that causes it.
+    /// The first config that may cause it.
     key: &'a str,
     sentences: String,
-}
-
-/// Whether a topic config decides which records are deleted.
-fn decides_deletion(key: &str) -> bool {
-    RETENTION_KEYS.contains(&key) || key == remote_storage_enable.name
 }
 
 async fn topic_loss<'a>(
@@ -187,32 +194,18 @@ async fn topic_loss<'a>(
     name: &TopicName,
     edits: &'a [ConfigEdit],
 ) -> Result<Option<Loss<'a>>, ClientError> {
-    let mut causes = Vec::new();
-    let mut sentences = Vec::new();
+    let Some(first) = edits.iter().find(|edit| decides_deletion(&edit.key)) else { return Ok(None) };
 
-    if let Some(first) = edits.iter().find(|edit| decides_deletion(&edit.key)) {
-        let owner = ConfigOwner::Topic(name.clone());
-        let settings = Vec::from_iter(edits.iter().map(|edit| (edit.key.as_str(), edit.after.as_deref())));
-        let describe = async |inspector: &Inspector| inspector.preview_losses(Some(&owner), &settings).await;
-        sentences = preview::effects(admin, describe).await?;
-        if !sentences.is_empty() {
-            causes.push(first);
-        }
+    let owner = ConfigOwner::Topic(name.clone());
+    let settings = Vec::from_iter(edits.iter().map(|edit| (edit.key.as_str(), edit.after.as_deref())));
+    let describe = async |inspector: &Inspector| inspector.losses(Some(&owner), &settings).await;
+    let losses = preview::effects(admin, describe).await?;
+    if losses.is_empty() {
+        return Ok(None);
     }
 
-    if let Some(edit) = edits.iter().find(|edit| shortens_compaction_lag(edit)) {
-        causes.push(edit);
-        sentences.push("Compaction may remove overwritten records that it has spared so far.".to_owned());
-    }
-
-    let sentences = format!("topic {name} deletes records sooner. {}", sentences.join(" "));
-    Ok(causes.first().map(|edit| Loss { key: &edit.key, sentences }))
-}
-
-fn shortens_compaction_lag(edit: &ConfigEdit) -> bool {
-    let millis =
-        |value: &Option<String>| value.as_deref().and_then(|text| text.parse().ok()).unwrap_or(0_i64);
-    edit.key == min_compaction_lag_ms.name && millis(&edit.after) < millis(&edit.before)
+    let sentences = format!("topic {name} deletes records sooner. {}", losses.join(" "));
+    Ok(Some(Loss { key: &first.key, sentences }))
 }
 
 /// A queue that releases its hold on a topic lets the retention delete the records that it hasn't finished.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use loggos_client::{Admin, ClientError, Cluster, ErrorCode};
+use loggos_protocol::ids::TopicName;
 use loggos_protocol::printable::escape;
 use tokio::time::sleep;
 
@@ -46,21 +47,33 @@ enum AttemptError {
 }
 
 impl DeclaredFile {
-    /// Returns once the file is applied. `connect` gives a new client of the server's broker.
+    pub fn topics(&self) -> BTreeSet<TopicName> {
+        self.declaration.topics.keys().cloned().collect()
+    }
+
+    /// Returns once the file is applied, with the topics whose creation is left out. `connect` gives a new
+    /// client of the server's broker.
     pub fn apply_at_start<'a>(
         &'a self,
         connect: &'a dyn Fn() -> Cluster,
         start: Start,
-    ) -> LocalBoxFuture<'a, Result<(), Rejected>> {
+    ) -> LocalBoxFuture<'a, Result<BTreeSet<TopicName>, Rejected>> {
         // Boxed, so that it is compiled in this crate.
         Box::pin(self.retry(connect, start))
     }
 
-    async fn retry(&self, connect: &dyn Fn() -> Cluster, start: Start) -> Result<(), Rejected> {
+    async fn retry(
+        &self,
+        connect: &dyn Fn() -> Cluster,
+        start: Start,
+    ) -> Result<BTreeSet<TopicName>, Rejected> {
         let mut races = Races::default();
         let mut last_logged = String::new();
         loop {
-            let Err(failure) = self.attempt(&Admin::new(connect()), start).await else { return Ok(()) };
+            let failure = match self.attempt(&Admin::new(connect()), start).await {
+                Ok(uncreated) => return Ok(uncreated),
+                Err(failure) => failure,
+            };
 
             let (AttemptError::Request(error) | AttemptError::Rejected(Rejection { error, .. })) = &failure;
             if races.should_retry(error).await {
@@ -81,18 +94,22 @@ impl DeclaredFile {
         }
     }
 
-    async fn attempt(&self, admin: &Admin, start: Start) -> Result<(), AttemptError> {
+    async fn attempt(&self, admin: &Admin, start: Start) -> Result<BTreeSet<TopicName>, AttemptError> {
         let review = Review::of(self, admin).await?;
 
         // A file that was applied before can be rejected because the cluster has changed since. Only a
-        // running server lets an operator mend that.
+        // running server lets an operator repair that.
         let mut rejected = BTreeSet::new();
+        let mut uncreated = BTreeSet::new();
         for rejection in review.rejections {
             if start != Start::Restart || !is_lasting(&rejection, start) {
                 return Err(rejection.into());
             }
             tracing::error!("--apply: a change is left out: {}", escape(&rejection.to_string()));
             rejected.insert(rejection.index);
+            if let Change::CreateTopic(topic) = &review.changes[rejection.index] {
+                uncreated.insert(topic.name.clone());
+            }
         }
 
         // Nobody is there to accept a loss, and an operator may have raised a retention on purpose. The whole
@@ -123,7 +140,7 @@ impl DeclaredFile {
         for warning in review.conflicts.iter().chain(&review.notes) {
             tracing::warn!("--apply: {}", escape(warning));
         }
-        Ok(())
+        Ok(uncreated)
     }
 }
 

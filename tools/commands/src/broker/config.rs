@@ -8,9 +8,9 @@ use clap::{Args, Subcommand};
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner};
 use loggos_config::keys::ignored_key;
 use loggos_config::{UpdateMode, agreement, broker_key, is_sensitive, topic_key};
-use loggos_inspect::Inspector;
 use loggos_inspect::model::config::Config;
 use loggos_inspect::model::impact;
+use loggos_inspect::{Inspector, decides_deletion};
 use loggos_protocol::ids::BrokerId;
 use loggos_runtime::options::{Bootstrap, pair};
 use loggos_runtime::telemetry::{complain, complain_with_list};
@@ -299,7 +299,7 @@ async fn losses(
     changes: &[ConfigChange],
 ) -> Result<Vec<String>, Failure> {
     let changes = Vec::from_iter(changes.iter().map(key_and_value));
-    if !changes.iter().any(|(key, _)| impact::retention_key(key).is_some()) {
+    if !changes.iter().any(|(key, _)| decides_deletion(key)) {
         return Ok(Vec::new());
     }
 
@@ -307,7 +307,7 @@ async fn losses(
         Resource::Broker(id) => Some(ConfigOwner::Broker(*id)),
         _ => None,
     };
-    let describe = async |inspector: &Inspector| inspector.preview_losses(owner.as_ref(), &changes).await;
+    let describe = async |inspector: &Inspector| inspector.losses(owner.as_ref(), &changes).await;
     Ok(preview::effects(admin, describe).await?)
 }
 

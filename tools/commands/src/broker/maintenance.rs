@@ -6,10 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use loggos_client::admin::{Admin, Election};
 use loggos_client::metadata::PartitionMetadata;
-use loggos_inspect::Balancer;
 use loggos_inspect::model::health::partitions;
 use loggos_inspect::model::humanize::{count, some_of};
 use loggos_inspect::reassignment::elect;
+use loggos_inspect::{Balancer, warn_of_hidden_topics};
 use loggos_planner::BrokerState;
 use loggos_planner::messages::Query;
 use loggos_protocol::ids::{BrokerId, TopicPartition};
@@ -70,13 +70,11 @@ async fn begin(admin: &Admin, id: BrokerId, deadline: Instant) -> Result<(), Fai
     }
 
     let stuck = matching(admin, |partition| partition.leader == Some(id)).await?;
+    warn_of_hidden_topics(admin.cluster(), Some(id), "their partitions are not named").await;
+    let names = if stuck.is_empty() { String::new() } else { format!(": {}", some_of(&stuck)) };
+
     let mut out = terminal::stdout();
-    writeln!(
-        out,
-        "Broker {id} is in maintenance, but still leads {}: {}.",
-        count(leads, "partition"),
-        some_of(&stuck)
-    )?;
+    writeln!(out, "Broker {id} is in maintenance, but still leads {}{names}.", count(leads, "partition"))?;
     writeln!(out, "No other replica in sync can take over, so stopping the broker makes them unavailable.")?;
     Ok(out.flush()?)
 }
@@ -102,6 +100,9 @@ async fn end(admin: &Admin, id: BrokerId, deadline: Instant) -> Result<(), Failu
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
+
+    let unchecked = "it may not be in sync in those, or have their leaders back";
+    warn_of_hidden_topics(admin.cluster(), Some(id), unchecked).await;
     Ok(writeln!(terminal::stdout(), "Broker {id} is active and in sync, and has its leaders back.")?)
 }
 

@@ -27,7 +27,7 @@ use loggos_client::admin::ConfigOwner;
 use loggos_inspect::model::balance::replica_list;
 use loggos_inspect::model::broker::summaries;
 use loggos_inspect::reassignment::DrainPlan;
-use loggos_inspect::{Balancer, Inspector};
+use loggos_inspect::{Balancer, Inspector, warn_of_hidden_topics};
 use loggos_planner::BrokerState;
 use loggos_planner::messages::Query;
 use loggos_protocol::ids::BrokerId;
@@ -102,6 +102,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 
 async fn list(Shown { options, json }: Shown<Bootstrap>) -> Result<(), Failure> {
     let cluster = options.cluster().await?;
+    warn_of_hidden_topics(&cluster, None, "their replicas are not counted").await;
     if json {
         let brokers = Inspector::collect(&cluster, async |inspector| Ok(inspector.brokers().await)).await?;
         return json::print(&json!(brokers));
@@ -141,6 +142,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         return Err(Failure::Failed(format!("broker {id} is not there")));
     };
 
+    warn_of_hidden_topics(admin.cluster(), Some(id), "their replicas are not listed").await;
     if json {
         let broker =
             Inspector::collect(admin.cluster(), async |inspector| inspector.broker(id).await).await?;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use loggos_inspect::Kind;
 use loggos_protocol::printable::escape;
 use serde::Serialize;
 
@@ -17,38 +18,54 @@ pub enum Status {
 /// What was found, and what to do unless that is fine.
 #[derive(Clone, Debug, Serialize)]
 pub struct Check {
-    /// A stable name, for scripts.
-    pub name: &'static str,
+    #[serde(rename = "name")]
+    pub kind: Kind,
     pub status: Status,
     finding: String,
     remedy: Option<String>,
+    /// Whether it could not tell good from bad. The status is then a warning, which scripts know.
+    #[serde(rename = "unknown", skip_serializing_if = "std::ops::Not::not")]
+    is_unknown: bool,
+    /// The kind of the check that explains this one. Only scripts are told of both.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Kind>,
 }
 
 impl Check {
-    pub const fn ok(name: &'static str, finding: String) -> Self {
-        Self { name, status: Status::Ok, finding, remedy: None }
+    pub const fn ok(kind: Kind, finding: String) -> Self {
+        Self { kind, status: Status::Ok, finding, remedy: None, is_unknown: false, cause: None }
     }
 
-    pub fn warning(name: &'static str, finding: String, remedy: &str) -> Self {
-        Self { name, status: Status::Warning, finding, remedy: Some(remedy.to_owned()) }
+    pub fn warning(kind: Kind, finding: String, remedy: &str) -> Self {
+        Self { status: Status::Warning, remedy: Some(remedy.to_owned()), ..Self::ok(kind, finding) }
     }
 
-    pub fn error(name: &'static str, finding: String, remedy: &str) -> Self {
-        Self { status: Status::Error, ..Self::warning(name, finding, remedy) }
+    pub fn error(kind: Kind, finding: String, remedy: &str) -> Self {
+        Self { status: Status::Error, ..Self::warning(kind, finding, remedy) }
+    }
+
+    pub fn unknown(kind: Kind, finding: String, remedy: &str) -> Self {
+        Self { is_unknown: true, ..Self::warning(kind, finding, remedy) }
     }
 
     pub fn warn_if(self, is_bad: bool, remedy: &str) -> Self {
-        if is_bad { Self::warning(self.name, self.finding, remedy) } else { self }
+        if is_bad { Self::warning(self.kind, self.finding, remedy) } else { self }
     }
 
     pub fn fail_if(self, is_bad: bool, remedy: &str) -> Self {
-        if is_bad { Self::error(self.name, self.finding, remedy) } else { self }
+        if is_bad { Self::error(self.kind, self.finding, remedy) } else { self }
+    }
+
+    /// `cause` must be the kind of a failed check that is at least as bad.
+    pub fn caused_by(self, cause: Option<Kind>) -> Self {
+        Self { cause, ..self }
     }
 }
 
 impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let status = match self.status {
+            _ if self.is_unknown => "unknown",
             Status::Ok => "ok",
             Status::Warning => "warning",
             Status::Error => "error",

@@ -1,18 +1,18 @@
-//! Checks of a cluster: what the console finds, and the settings under which the next failure would lose
-//! data.
+//! Checks of a cluster: what the console finds, the state of its servers, and what could not be seen.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use loggos_client::admin::ConfigOwner;
+use loggos_client::metadata::Metadata;
 use loggos_inspect::model::config;
-use loggos_inspect::model::finding::Fix;
 use loggos_inspect::model::health::Overview;
-use loggos_inspect::model::humanize::{count, some_of};
-use loggos_inspect::{Finding, Inspector, Severity};
+use loggos_inspect::model::humanize::{count, joined, some_of};
+use loggos_inspect::{BlindSpot, Finding, Inspector, Kind, Severity};
 use loggos_protocol::facts::{Query, UNSECURED_TAG};
 use loggos_protocol::ids::{BrokerId, TopicName};
-use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
-use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeLogDirsRequest};
+use loggos_protocol::kafka::corruption::MissingOffsets;
+use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::tiering::{StoreFacts, TierQuery};
 use loggos_registry::clock;
 use loggos_runtime::exit::Failure;
@@ -20,15 +20,19 @@ use loggos_runtime::options::Bootstrap;
 use serde::Serialize;
 
 use super::check::Check;
+use super::topics::Topic;
+use super::{corruption, topics};
 
 /// A greater difference shows in timestamps, retention and lag.
 const CLOCK_SKEW_MAX_MS: i64 = 1000;
 /// From this part of its limit of offsets, a broker is about to evict groups.
 const GROUP_OFFSETS_PERCENT: usize = 80;
-/// The replication factor to which marked topics grow.
-const REPLICAS: usize = 3;
-/// Topics whose configs are described in one request.
-const TOPICS_AT_ONCE: usize = 200;
+/// The findings about brokers that are absent.
+const OUTAGES: [Kind; 3] = [Kind::NoQuorum, Kind::ForeignRegistry, Kind::BrokerDown];
+/// The findings about servers that the cluster is meant to have.
+const UNJOINED: [Kind; 2] = [Kind::OtherEnsemble, Kind::ServerNotJoined];
+/// The other findings after which requests fail.
+const OBSTACLES: [Kind; 3] = [Kind::BrokerUnresponsive, Kind::BrokerCutOff, Kind::NoLeader];
 
 /// The configs that differ from their defaults.
 type Changed = BTreeMap<String, Option<String>>;
@@ -52,18 +56,12 @@ pub struct Survey {
     quarantined: Vec<(BrokerId, String)>,
     #[serde(skip)]
     config_checks: Vec<Check>,
-}
-
-#[derive(Serialize)]
-struct Topic {
-    replicas: usize,
-    configs: Changed,
-}
-
-impl Topic {
-    fn config(&self, name: &str) -> Option<&str> {
-        self.configs.get(name)?.as_deref()
-    }
+    #[serde(skip)]
+    metadata: Arc<Metadata>,
+    #[serde(skip)]
+    external_coordinator: Option<String>,
+    #[serde(skip)]
+    blind_spots: Vec<BlindSpot>,
 }
 
 impl Survey {
@@ -84,7 +82,7 @@ impl Survey {
                 }
                 quarantined.extend(facts.quarantined.into_iter().map(|subject| (id, subject)));
 
-                let missing_here = missing_offsets(inspector, id).await.unwrap_or_default();
+                let missing_here = corruption::missing_offsets(inspector, id).await.unwrap_or_default();
                 missing.extend(missing_here.into_iter().map(|one| (id, one)));
                 if is_unsecured(inspector, id).await {
                     unsecured.push(id);
@@ -97,9 +95,10 @@ impl Survey {
                 }
             }
 
-            let topics = topics(inspector).await;
+            let topics = topics::collect(inspector).await;
             let overview = inspector.overview().await;
             let voters = overview.voters.as_ref().map(Vec::len);
+            let config_checks = super::configs::checks(inspector, &overview.hosts).await;
             Ok(Self {
                 overview,
                 clock_skews_ms,
@@ -112,7 +111,11 @@ impl Survey {
                 tier: inspector.tiering(&TierQuery::default()).await.store().cloned(),
                 group_offsets: inspector.group_offsets(),
                 quarantined,
-                config_checks: super::configs::checks(inspector).await,
+                config_checks,
+                metadata: inspector.metadata.clone(),
+                external_coordinator: inspector.external_coordinator().map(str::to_owned),
+                // Last, so that it has all requests above.
+                blind_spots: inspector.blind_spots().await,
             })
         };
 
@@ -120,48 +123,94 @@ impl Survey {
     }
 
     pub fn checks(&self) -> Vec<Check> {
-        let findings = self.overview.findings.iter().chain(&self.overview.unsure).map(|finding| {
-            let group = finding.group.as_ref().map(|group| format!("group {group}: ")).unwrap_or_default();
-            let remedy = remedy_with_command(finding);
-            Check::ok(finding.reason, group + &finding.message)
-                .warn_if(finding.severity == Severity::Warning, &remedy)
-                .fail_if(finding.severity == Severity::Critical, &remedy)
-        });
+        let findings = self.overview.findings.iter().chain(&self.overview.unsure);
+        let mut checks: Vec<Check> = findings.map(|finding| self.finding_check(finding)).collect();
 
-        let is_unexplained = self.overview.groups.is_none() && self.overview.findings.is_empty();
-        let unknown = "some groups could not be checked".to_owned();
-        findings
-            .chain(
-                is_unexplained
-                    .then(|| Check::warning("incomplete", unknown, "run it again; see the brokers' logs")),
-            )
-            .chain(self.server_checks())
-            .chain(self.topic_checks())
-            .chain(self.corruption_checks())
-            .chain(self.quarantine_checks())
-            .chain(self.offset_checks())
-            .chain(self.config_checks.iter().cloned())
-            .chain(self.tier.as_ref().map(tier_check))
-            .collect()
+        checks.extend(self.blind_spot_checks());
+        checks.extend(self.server_checks());
+        checks.extend(self.clock_checks());
+        checks.extend(self.voter_check());
+        // A stopped server that holds no replica shows only as a silent voter.
+        let outage =
+            self.first_of(&OUTAGES).or(self.first_of(&UNJOINED)).or(self.first_of(&[Kind::VoterOutOfSync]));
+        checks.extend(topics::checks(&self.topics, &self.overview, outage));
+        checks.extend(corruption::checks(&self.missing, &self.metadata, &self.overview.hosts));
+        checks.extend(self.quarantine_checks());
+        checks.extend(self.offset_checks());
+        checks.extend(self.config_checks.iter().cloned());
+        checks.extend(self.tier.as_ref().map(tier_check));
+        checks
     }
 
-    fn offset_checks(&self) -> impl Iterator<Item = Check> {
-        let is_near = |(offsets, limit): (usize, usize)| {
-            offsets.saturating_mul(100) >= limit.saturating_mul(GROUP_OFFSETS_PERCENT)
-        };
-        self.group_offsets.iter().filter(move |(_, usage)| is_near(**usage)).map(|(broker, (offsets, limit))| {
-            Check::warning(
-                "group_offsets",
-                format!("the groups of broker {broker} have {offsets} offsets; at {limit}, those that have been empty longest are evicted"),
-                "delete unused groups, lower offsets.retention.minutes, or raise loggos.group.offsets.max",
-            )
-        })
+    /// The kind of the worst finding among `kinds`.
+    fn first_of(&self, kinds: &[Kind]) -> Option<Kind> {
+        self.overview.findings.iter().map(|finding| finding.kind).find(|kind| kinds.contains(kind))
+    }
+
+    fn is_any_broker_reached(&self) -> bool {
+        self.overview.brokers.iter().any(|broker| broker.responds)
+    }
+
+    fn finding_check(&self, finding: &Finding) -> Check {
+        let group = finding.group.as_ref().map(|group| format!("group {group}: ")).unwrap_or_default();
+        let is_one_of_all = finding.kind == Kind::BrokerUnresponsive && !self.is_any_broker_reached();
+        Check::ok(finding.kind, group + &finding.message)
+            .warn_if(finding.severity == Severity::Warning, &finding.remedy)
+            .fail_if(finding.severity == Severity::Critical, &finding.remedy)
+            .caused_by(if is_one_of_all { Some(Kind::Addresses) } else { finding.cause })
+    }
+
+    /// What could not be seen: one check for the user's rights, and one for unexplained failures.
+    fn blind_spot_checks(&self) -> Vec<Check> {
+        let (denials, failures): (Vec<&BlindSpot>, Vec<&BlindSpot>) =
+            self.blind_spots.iter().partition(|spot| spot.is_denial());
+
+        let mut checks = Vec::new();
+        if let Some(first) = denials.first() {
+            let finding = format!("not all could be checked: {}", joined(&denials));
+            checks.push(Check::unknown(Kind::Rights, finding, first.remedy()));
+        }
+
+        let is_explained =
+            self.first_of(&OUTAGES).or(self.first_of(&OBSTACLES)).is_some() || !self.quarantined.is_empty();
+        if is_explained {
+            return checks;
+        }
+
+        if let Some(first) = failures.first() {
+            let finding = format!("not all could be checked: {}", some_of(&failures));
+            checks.push(Check::unknown(Kind::Incomplete, finding, first.remedy()));
+        } else if self.overview.groups.is_none() {
+            let finding = "some groups could not be checked".to_owned();
+            checks.push(Check::unknown(Kind::Incomplete, finding, "run it again, and see the brokers' logs"));
+        }
+        checks
+    }
+
+    fn offset_checks(&self) -> Vec<Check> {
+        let mut checks = Vec::new();
+        for (broker, (offsets, limit)) in &self.group_offsets {
+            if offsets.saturating_mul(100) < limit.saturating_mul(GROUP_OFFSETS_PERCENT) {
+                continue;
+            }
+
+            let finding = format!(
+                "the groups of broker {} have {offsets} offsets; at {limit}, those that have been empty longest \
+                 are evicted",
+                self.overview.hosts.broker(*broker)
+            );
+            let remedy = "raise loggos.group.offsets.max, or else delete unused groups, or lower \
+                          offsets.retention.minutes";
+            checks.push(Check::warning(Kind::GroupOffsets, finding, remedy));
+        }
+        checks
     }
 
     fn quarantine_checks(&self) -> impl Iterator<Item = Check> {
         self.quarantined.iter().map(|(broker, subject)| {
+            let broker = self.overview.hosts.broker(*broker);
             Check::error(
-                "quarantine",
+                Kind::Quarantine,
                 format!("broker {broker} doesn't serve {subject} after repeated panics"),
                 "report the log lines with 'panicked at', and stop its clients; the broker tries again within \
                  five minutes; if that fails, see Panics in docs/guides/troubleshooting.md",
@@ -169,123 +218,99 @@ impl Survey {
         })
     }
 
-    fn corruption_checks(&self) -> impl Iterator<Item = Check> {
-        self.missing.iter().map(|(broker, MissingOffsets { topic, partition, first, next, .. })| {
-            let last = next.plus(-1);
-            Check::error(
-                "corruption",
-                format!("offsets {first} to {last} of {topic}-{partition} are corrupt or missing on broker {broker}"),
-                &format!(
-                    "start a broker that has them; or move consumers to offset {next}; or give them up: \
-                     loggos topic alter {topic} --config unclean.leader.election.enable=true"
-                ),
-            )
-        })
-    }
-
     fn server_checks(&self) -> Vec<Check> {
         let responding: Vec<_> = self.overview.brokers.iter().filter(|broker| broker.responds).collect();
-        let reached = format!("{} responded at the advertised address", count(responding.len(), "broker"));
+        let mut reached =
+            format!("{} responded at the advertised address", count(responding.len(), "broker"));
+        if responding.is_empty() {
+            let addresses = self.overview.brokers.iter().filter_map(|broker| broker.address.as_ref());
+            reached += &format!(": {}", some_of(&Vec::from_iter(addresses)));
+        }
         let advertise = "give each broker an --advertise that clients can reach";
-        let mut checks = vec![Check::ok("addresses", reached).fail_if(responding.is_empty(), advertise)];
+        let mut checks = vec![Check::ok(Kind::Addresses, reached).fail_if(responding.is_empty(), advertise)];
 
         let versions =
             responding.iter().map(|broker| broker.process.as_ref().map_or("unknown", |known| &known.version));
         let versions = Vec::from_iter(versions.collect::<BTreeSet<_>>());
         if versions.len() > 1 {
-            checks.push(Check::warning(
-                "versions",
-                format!("brokers run versions {}", some_of(&versions)),
-                "finish the upgrade",
-            ));
+            let finding = format!("brokers run versions {}", some_of(&versions));
+            checks.push(Check::warning(Kind::Versions, finding, "finish the upgrade"));
         }
 
         if !self.unsecured.is_empty() {
-            checks.push(Check::error(
-                "security",
-                format!("the cluster is open to anybody, without a login, although these brokers have --secure: {}", some_of(&self.unsecured)),
-                "finish on a server's machine: loggos security required",
-            ));
+            let finding = format!(
+                "the cluster is open to anybody, without a login, although these brokers have --secure: {}",
+                self.overview.hosts.brokers(&self.unsecured)
+            );
+            let remedy = "finish on a server's machine: `loggos security required`";
+            checks.push(Check::error(Kind::Security, finding, remedy));
         }
-
-        if !self.unconfirmed_clocks.is_empty() {
-            let brokers = some_of(&self.unconfirmed_clocks);
-            checks.push(Check::warning(
-                "expiry",
-                format!("these brokers expire nothing by time, because no majority confirms their clocks: {brokers}"),
-                "start the stopped brokers, and run NTP on every machine: timedatectl set-ntp true",
-            ));
-        }
-
-        checks.extend(self.clock_skews_ms.iter().max_by_key(|(_, skew)| **skew).map(|(broker, skew)| {
-            Check::ok(
-                "clocks",
-                format!("the clock furthest from this machine's is broker {broker}'s, by {skew} ms"),
-            )
-            .warn_if(*skew > CLOCK_SKEW_MAX_MS, "run NTP on every machine: timedatectl set-ntp true")
-        }));
-
-        checks.extend(self.voters.map(|voters| {
-            Check::ok(
-                "voters",
-                format!(
-                    "the ensemble is configured with {}, and needs {}",
-                    count(voters, "voter"),
-                    voters / 2 + 1
-                ),
-            )
-            .warn_if(
-                voters % 2 == 0,
-                "one voter fewer would do the same; add one: loggos coordinator --witness --join HOST:PORT",
-            )
-        }));
         checks
     }
 
-    /// Whether a topic waits for brokers that the cluster has had, or has voters for. A lone server's topics
-    /// are marked to grow too, and lack nothing.
-    fn lacks_brokers_for(&self, topic: &Topic) -> bool {
-        let brokers = &self.overview.brokers;
-        let live = brokers.iter().filter(|broker| broker.address.is_some()).count();
-        let expects_more = topic.replicas > live || live < brokers.len() || self.voters >= Some(REPLICAS);
-        topic.config("loggos.replicas.grow") == Some("true") && live < REPLICAS && expects_more
+    fn clock_checks(&self) -> Vec<Check> {
+        let hosts = &self.overview.hosts;
+        let ntp = "run NTP on every machine: `timedatectl set-ntp true`";
+
+        let mut checks = Vec::new();
+        if let Some((broker, skew)) = self.clock_skews_ms.iter().max_by_key(|(_, skew)| **skew) {
+            let finding = format!(
+                "the clock furthest from this machine's is that of broker {}, by {skew} ms",
+                hosts.broker(*broker)
+            );
+            checks.push(Check::ok(Kind::Clocks, finding).warn_if(*skew > CLOCK_SKEW_MAX_MS, ntp));
+        }
+
+        if !self.unconfirmed_clocks.is_empty() {
+            let finding = format!(
+                "these brokers expire nothing by time, because no majority confirms their clocks: {}",
+                hosts.brokers(&self.unconfirmed_clocks)
+            );
+            let check =
+                Check::warning(Kind::Expiry, finding, &format!("start the stopped brokers, and {ntp}"));
+            checks.push(check.caused_by(self.first_of(&OUTAGES)));
+        }
+        checks
     }
 
-    fn topic_checks(&self) -> impl Iterator<Item = Check> {
-        let warn = |name, is_at_risk: &dyn Fn(&Topic) -> bool, risk: &str, remedy| {
-            let topics: Vec<_> =
-                self.topics.iter().filter(|(_, topic)| is_at_risk(topic)).map(|(name, _)| name).collect();
-            (!topics.is_empty())
-                .then(|| Check::warning(name, format!("{risk}: {}", some_of(&topics)), remedy))
+    fn voter_check(&self) -> Option<Check> {
+        let Some(voters) = &self.overview.voters else {
+            if self.first_of(&OUTAGES).is_some() {
+                return None;
+            }
+
+            let address = self.external_coordinator.as_ref()?;
+            let finding = format!("the coordinator at {address} responds; its voters are not checked");
+            return Some(Check::ok(Kind::Voters, finding));
         };
 
-        let warnings = [
-            warn(
-                "one_replica",
-                &|topic| topic.replicas == 1 && self.overview.brokers.len() > 1,
-                "topics with one replica are lost with its disk",
-                "loggos topic reassign TOPIC --replication-factor N",
-            ),
-            warn(
-                "missing_replicas",
-                &|topic| self.lacks_brokers_for(topic),
-                "topics created while brokers were absent lack replicas",
-                "start the other brokers; in a smaller cluster, set default.replication.factor",
-            ),
-            warn(
-                "min_insync_replicas",
-                &|topic| topic.replicas >= 3 && topic.config("min.insync.replicas").unwrap_or("1") == "1",
-                "topics can acknowledge acks=all with a single copy",
-                "loggos topic alter TOPIC --config min.insync.replicas=2",
-            ),
-            warn(
-                "unflushed",
-                &|topic| topic.config("loggos.expose") == Some("appended"),
-                "topics acknowledge records that a power cut can lose",
-                "loggos topic alter TOPIC --config loggos.expose=flushed",
-            ),
-        ];
-        warnings.into_iter().flatten()
+        let is_zookeeper = voters.iter().any(|voter| voter.is_zookeeper);
+        let spare = self.overview.spares.iter().find(|spare| spare.is_in_sync());
+        let step = match spare {
+            _ if is_zookeeper => "add or remove one with ZooKeeper's tools".to_owned(),
+            Some(spare) => format!("give a spare a vote: `loggos coordinator add {}`", spare.server),
+            None => {
+                let peer =
+                    voters.iter().find(|voter| voter.is_in_sync()).and_then(|voter| voter.peer.as_deref());
+                format!(
+                    "on another machine, add one: `loggos coordinator --witness --join {}`",
+                    peer.unwrap_or("HOST")
+                )
+            }
+        };
+
+        let finding = format!(
+            "the {} is configured with {}, and needs {}",
+            if is_zookeeper { "external ZooKeeper" } else { "ensemble" },
+            count(voters.len(), "voter"),
+            voters.len() / 2 + 1
+        );
+        if !voters.len().is_multiple_of(2) {
+            return Some(Check::ok(Kind::Voters, finding));
+        }
+
+        let remedy = format!("one voter fewer would do the same; {step}");
+        Some(Check::warning(Kind::Voters, finding, &remedy).caused_by(self.first_of(&UNJOINED)))
     }
 }
 
@@ -293,12 +318,12 @@ fn tier_check(store: &StoreFacts) -> Check {
     if store.is_in_data_dir {
         let finding = format!("the tier {} lies in the data directory, so it is no backup", store.url);
         return Check::warning(
-            "tier",
+            Kind::Tier,
             finding,
             "stop the server, move it to another disk or a bucket, and name that with --tier",
         );
     }
-    Check::ok("tier", format!("the tier {} has {}", store.url, count(store.snapshots.len(), "snapshot")))
+    Check::ok(Kind::Tier, format!("the tier {} has {}", store.url, count(store.snapshots.len(), "snapshot")))
 }
 
 /// How far a broker's time lies outside the interval between request and response.
@@ -313,41 +338,4 @@ async fn is_unsecured(inspector: &Inspector, broker: BrokerId) -> bool {
         DescribeClusterRequest::default().with_unknown_tagged_field(UNSECURED_TAG, bytes::Bytes::new());
     let response = inspector.send(broker, &request).await;
     response.is_some_and(|response| response.unknown_tagged_fields.contains_key(&UNSECURED_TAG))
-}
-
-async fn missing_offsets(inspector: &Inspector, broker: BrokerId) -> Option<Vec<MissingOffsets>> {
-    let request = DescribeLogDirsRequest::default()
-        .with_topics(Some(Vec::new()))
-        .with_unknown_tagged_field(MISSING_TAG, bytes::Bytes::new());
-    let response = inspector.send(broker, &request).await?;
-    MissingOffsets::decode(response.results.first()?.unknown_tagged_fields.get(&MISSING_TAG)?)
-}
-
-async fn topics(inspector: &Inspector) -> BTreeMap<TopicName, Topic> {
-    let owners: Vec<_> = inspector.metadata.topics.keys().cloned().map(ConfigOwner::Topic).collect();
-    let mut topics = BTreeMap::new();
-    for chunk in owners.chunks(TOPICS_AT_ONCE) {
-        for (name, configs) in inspector.configs(chunk, &[]).await {
-            let name = TopicName::new(name);
-            let Some(known) = inspector.metadata.topics.get(&name).filter(|known| !known.internal) else {
-                continue;
-            };
-            let replicas =
-                known.partitions.values().map(|partition| partition.replicas.len()).min().unwrap_or(0);
-            topics.insert(name, Topic { replicas, configs: config::changed(&configs) });
-        }
-    }
-    topics
-}
-
-/// A finding's remedy, with the command for the unclean election that the console offers as a button.
-fn remedy_with_command(finding: &Finding) -> String {
-    let topics = Vec::from_iter(finding.fixes.iter().filter_map(|fix| match fix {
-        Fix::ElectUnclean { topic } => Some(topic.as_str()),
-        _ => None,
-    }));
-    if topics.is_empty() {
-        return finding.remedy.clone();
-    }
-    format!("{} `loggos topic elect-leaders --unclean {}` shows it.", finding.remedy, topics.join(" "))
 }

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use loggos_config::{agreement, topic_key};
-use loggos_inspect::Inspector;
-use loggos_inspect::model::humanize::some_of;
+use loggos_inspect::model::hosts::Hosts;
+use loggos_inspect::{Inspector, Kind};
 use loggos_protocol::facts::{DifferingDefault, Query};
 use loggos_protocol::ids::BrokerId;
+use loggos_protocol::printable::shell_word;
 
 use super::check::Check;
 
 /// Queries every broker. None of the checks is listed unless it fails.
-pub async fn checks(inspector: &Inspector) -> Vec<Check> {
+pub async fn checks(inspector: &Inspector, hosts: &Hosts) -> Vec<Check> {
     // Each broker knows all differences, unless it is of an earlier version.
     let mut differences = BTreeMap::<String, DifferingDefault>::new();
     let mut cordons = BTreeMap::<String, Vec<BrokerId>>::new();
@@ -23,13 +24,13 @@ pub async fn checks(inspector: &Inspector) -> Vec<Check> {
         }
     }
 
-    let defaults = differences.values().map(default_check);
-    defaults.chain(cordons.iter().map(|(entry, brokers)| cordon_check(entry, brokers))).collect()
+    let defaults = differences.values().map(|difference| default_check(difference, hosts));
+    defaults.chain(cordons.iter().map(|(entry, brokers)| cordon_check(entry, brokers, hosts))).collect()
 }
 
-fn default_check(difference: &DifferingDefault) -> Check {
+fn default_check(difference: &DifferingDefault, hosts: &Hosts) -> Check {
     let DifferingDefault { name, in_effect, brokers, .. } = difference;
-    let values = brokers.iter().map(|(value, ids)| format!("{value} on broker {}", some_of(ids)));
+    let values = brokers.iter().map(|(value, ids)| format!("{value} on broker {}", hosts.brokers(ids)));
     let values = Vec::from_iter(values).join("; ");
     let effect = match in_effect {
         Some(value) => format!("it stays {value} for all until they agree"),
@@ -38,11 +39,11 @@ fn default_check(difference: &DifferingDefault) -> Check {
 
     let restart = "start all brokers with the same value";
     let remedy = match settling_commands(difference) {
-        Some(commands) => format!("{restart}, or run: {commands}"),
+        Some(commands) => format!("{restart}, or run `{commands}`"),
         None => restart.to_owned(),
     };
     let finding = format!("the brokers' defaults for {name} differ ({values}), so {effect}");
-    Check::warning("topic_defaults", finding, &remedy)
+    Check::warning(Kind::TopicDefaults, finding, &remedy)
 }
 
 /// The commands after which all brokers have one value; `None` for a config of a later version.
@@ -52,17 +53,20 @@ fn settling_commands(difference: &DifferingDefault) -> Option<String> {
     let value = agreement::settlement(difference.in_effect.as_deref(), values)?;
 
     // A broker's own dynamic config ranks above the one for all brokers.
-    let mut commands = vec![format!("loggos config set {name}={value}")];
+    let mut commands = vec![format!("loggos config set {name}={}", shell_word(value))];
     for (broker, name) in &difference.overrides {
         commands.push(format!("loggos config reset {name} --broker {broker}"));
     }
     Some(commands.join(" && "))
 }
 
-fn cordon_check(entry: &str, brokers: &[BrokerId]) -> Check {
+fn cordon_check(entry: &str, brokers: &[BrokerId], hosts: &Hosts) -> Check {
     Check::warning(
-        "cordoned_log_dirs",
-        format!("cordoned.log.dirs has {entry}, which is no log directory of broker {}", some_of(brokers)),
+        Kind::CordonedLogDirs,
+        format!(
+            "cordoned.log.dirs has {entry}, which is no log directory of broker {}",
+            hosts.brokers(brokers)
+        ),
         "name a directory of that broker's log.dirs: loggos config set cordoned.log.dirs=DIRECTORY --broker ID",
     )
 }

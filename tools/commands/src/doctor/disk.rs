@@ -8,6 +8,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
+use loggos_inspect::Kind;
 use loggos_platform::file::{Volatile, volatile_kind};
 use loggos_storage::space::disk_space;
 
@@ -51,7 +52,7 @@ pub fn checks(directory: &Path, purpose: Purpose) -> io::Result<Vec<Check>> {
 
     let Ok(measured) = receiver.recv_timeout(MEASURE_TIMEOUT) else {
         let finding = format!("the disk of {} hangs", directory.display());
-        return Ok(vec![Check::error("disk_latency", finding, "check the disk and the kernel's log")]);
+        return Ok(vec![Check::error(Kind::DiskLatency, finding, "check the disk and the kernel's log")]);
     };
     Ok(measured?.checks())
 }
@@ -85,7 +86,7 @@ impl Disk {
         let flag = self.purpose.flag();
         let free = self.free_bytes;
         let space = Check::ok(
-            "disk_space",
+            Kind::DiskSpace,
             format!("{directory} has {} of {} free", HumanBytes(free), HumanBytes(self.total_bytes)),
         );
         let more_space = "add space, or lower retention.ms or retention.bytes with `loggos topic alter`";
@@ -100,15 +101,15 @@ impl Disk {
 
         checks.push(match &self.write_time {
             Ok(median) => Check::ok(
-                "disk_latency",
+                Kind::DiskLatency,
                 format!("a flushed write takes {:.2} ms in {directory}", median.as_secs_f64() * 1e3),
             )
             .warn_if(
                 *median > WRITE_TIME_MAX,
                 &format!("an acknowledgement can wait that long; put {flag} on a faster disk"),
             ),
-            Err(error) => Check::warning(
-                "disk_latency",
+            Err(error) => Check::unknown(
+                Kind::DiskLatency,
                 format!("can't write in {directory}: {error}"),
                 &format!("run this as the server's user, or name another {flag}"),
             ),
@@ -121,7 +122,7 @@ impl Disk {
                 Volatile::Overlay => "a container's own file system, which is deleted with the container",
             };
             Check::warning(
-                "file_system",
+                Kind::FileSystem,
                 format!("{directory} is on {name}"),
                 &format!("put {flag} on a disk or a volume"),
             )
@@ -183,7 +184,10 @@ mod tests {
             ),
         ] {
             let failed = disk.checks().into_iter().filter(|check| check.status != Status::Ok);
-            assert_eq!(failed.map(|check| (check.name, check.status)).collect::<Vec<_>>(), [(name, status)]);
+            assert_eq!(
+                failed.map(|check| (check.kind.name(), check.status)).collect::<Vec<_>>(),
+                [(name, status)]
+            );
         }
     }
 }

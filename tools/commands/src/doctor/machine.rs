@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use indicatif::HumanBytes;
+use loggos_inspect::Kind;
 use loggos_platform::process;
 use loggos_runtime::data_dir::ADDRESSES_FILE;
 use serde_json::Value;
@@ -26,8 +27,8 @@ pub fn checks(data_dir: &Path) -> io::Result<Vec<Check>> {
     for (dir, purpose) in log_dirs.map(|dir| (dir, Purpose::Logs)).chain(journal_dir) {
         match disk::checks(Path::new(dir), purpose) {
             Ok(found) => checks.extend(found),
-            Err(error) => checks.push(Check::warning(
-                "disk_space",
+            Err(error) => checks.push(Check::unknown(
+                Kind::DiskSpace,
                 format!("can't measure {dir}: {error}"),
                 "mount its disk, or run this as the server's user and in its container",
             )),
@@ -42,14 +43,14 @@ pub fn checks(data_dir: &Path) -> io::Result<Vec<Check>> {
 }
 
 fn check_descriptors(limit: u64) -> Check {
-    Check::ok("descriptors", format!("{limit} files and connections may be open")).warn_if(
+    Check::ok(Kind::Descriptors, format!("{limit} files and connections may be open")).warn_if(
         limit < DESCRIPTORS_MIN,
         "raise the hard limit with LimitNOFILE=1048576 or --ulimit nofile=1048576",
     )
 }
 
 fn check_memory(limit: u64) -> Check {
-    Check::ok("memory", format!("memory is limited to {}", HumanBytes(limit)))
+    Check::ok(Kind::Memory, format!("memory is limited to {}", HumanBytes(limit)))
         .warn_if(limit < MEMORY_MIN, "the limit includes the page cache; raise it to 256 MiB or more")
 }
 

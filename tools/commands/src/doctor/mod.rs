@@ -5,7 +5,9 @@
 //! | `check` | one result |
 //! | `machine` | the server's limits and directories |
 //! | `disk` | a directory's free space and latency |
-//! | `cluster` | the console's findings, clocks, versions, risky settings |
+//! | `cluster` | the console's findings, clocks, versions, voters, what could not be seen |
+//! | `topics` | settings that risk records |
+//! | `corruption` | offsets that a replica lacks |
 //! | `configs` | topic defaults that differ, cordons that match nothing |
 //! | `bundle` | the file for a bug report |
 
@@ -13,14 +15,19 @@ mod bundle;
 mod check;
 mod cluster;
 mod configs;
+mod corruption;
 mod disk;
 mod machine;
+mod topics;
 
 use std::cmp::Reverse;
 use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
+use loggos_inspect::Kind;
+use loggos_runtime::credentials::Credentials;
+use loggos_runtime::data_dir::ADDRESSES_FILE;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
@@ -29,6 +36,9 @@ use serde_json::json;
 use self::check::{Check, Status};
 use self::cluster::Survey;
 use super::http::Server;
+
+/// Words in `/readyz` of a server that waits for the others of a new cluster.
+const FORMING: &str = "formed an ensemble";
 
 /// Options of `loggos doctor`.
 #[derive(Args)]
@@ -51,37 +61,27 @@ pub struct Options {
     json: bool,
 }
 
-/// Runs all checks. The exit code is 1 for warnings and 2 for errors.
+/// Runs all checks. The exit code is 1 for warnings and for what could not be checked, and 2 for errors.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let credentials = options.bootstrap.credentials();
     let mut checks = match credentials.data_dir() {
         Some(directory) => machine::checks(&directory)
             .map_err(|error| Failure::Usage(format!("--data-dir: {}: {error}", directory.display())))?,
         None => {
-            vec![Check::ok("machine", "this machine is not checked: it has no known --data-dir".to_owned())]
+            vec![Check::ok(
+                Kind::Machine,
+                "this machine is not checked: it has no known --data-dir".to_owned(),
+            )]
         }
     };
 
     let server = Server::new(options.http.clone(), credentials.clone());
-    let survey = match Survey::take(&options.bootstrap).await {
-        Err(Failure::Failed(why)) => {
-            // Only a server that the user has named is known to belong to this cluster.
-            let is_named = options.http.is_some()
-                || credentials.resolve().is_ok_and(|access| access.local_address("http").is_some());
-            let server_state = if is_named { waiting_for(&server).await } else { None };
-            checks.push(match server_state {
-                Some(state) => Check::error(
-                    "cluster",
-                    format!("{why}; the server runs, but is {state}"),
-                    "see its log; for a quorum, start a majority of the coordination servers",
-                ),
-                None => {
-                    Check::error("cluster", why, "start the server, or give its address with --bootstrap")
-                }
-            });
+    let survey = match take_survey(&options, &server).await? {
+        Ok(survey) => Some(survey),
+        Err(unreachable) => {
+            checks.push(unreachable);
             None
         }
-        survey => Some(survey?),
     };
 
     checks.extend(survey.iter().flat_map(Survey::checks));
@@ -90,7 +90,8 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     if options.json {
         super::json::print(&json!(checks))?;
     } else {
-        checks.iter().try_for_each(|check| writeln!(terminal::unescaped_stdout(), "{check}"))?;
+        let mut causes = checks.iter().filter(|check| check.cause.is_none());
+        causes.try_for_each(|check| writeln!(terminal::unescaped_stdout(), "{check}"))?;
     }
 
     if let Some(file) = &options.bundle {
@@ -101,6 +102,46 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         None | Some(Status::Ok) => Ok(()),
         Some(status) => Err(Failure::Reported(status as u8)),
     }
+}
+
+/// Queries the cluster. The inner error is the check that says why no broker responds.
+async fn take_survey(options: &Options, server: &Server) -> Result<Result<Survey, Check>, Failure> {
+    let credentials = options.bootstrap.credentials();
+
+    // A server records its addresses only once its cluster has formed. Until then it has only its HTTP port.
+    let is_first_start =
+        credentials.data_dir().is_some_and(|directory| !directory.join(ADDRESSES_FILE).exists());
+    if is_first_start && !options.bootstrap.is_given() {
+        let local = Server::new(options.http.clone(), Credentials::default());
+        if let Some(state) = waiting_for(&local).await {
+            return Ok(Err(not_ready("no broker runs on this machine yet", &state)));
+        }
+    }
+
+    let why = match Survey::take(&options.bootstrap).await {
+        Err(Failure::Failed(why)) => why,
+        survey => return survey.map(Ok),
+    };
+
+    // Only a server that the user has named is known to belong to this cluster.
+    let is_named = options.http.is_some()
+        || credentials.resolve().is_ok_and(|access| access.local_address("http").is_some());
+    let state = if is_named { waiting_for(server).await } else { None };
+    Ok(Err(match state {
+        Some(state) => not_ready(&why, &state),
+        None => Check::error(Kind::Cluster, why, "start the server, or give its address with --bootstrap"),
+    }))
+}
+
+/// The check for a server that runs, and whose `/readyz` says `state`.
+fn not_ready(why: &str, state: &str) -> Check {
+    let remedy = if state.contains(FORMING) {
+        "the cluster is still forming: start every server of --servers with the same list, or the one that \
+         --join names, and open their ports to each other. This server's log says what it waits for"
+    } else {
+        "wait if it has just started, or else see its log; for a quorum, start a majority of the coordination servers"
+    };
+    Check::error(Kind::Cluster, format!("{why}; the server runs, but is {state}"), remedy)
 }
 
 /// Why a server that responds on its HTTP port is not ready.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use loggos_client::Admin;
 use loggos_inspect::Layout;
-use loggos_inspect::reassignment::DrainPlan;
+use loggos_inspect::reassignment::{DrainPlan, require_visible_replicas};
 use loggos_protocol::ids::BrokerId;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::options::Bootstrap;
@@ -186,6 +186,10 @@ impl Target {
     async fn drain_once(&self, admin: &Admin) -> Result<bool, Failure> {
         let Live { leaving, staying } = self.live(admin).await?;
         let layout = Layout::read(admin).await?;
+        let mut known = Vec::from_iter(layout.cluster.brokers.keys().copied());
+        known.retain(|id| self.removes(*id) && !staying.contains(id));
+        require_visible_replicas(admin, &known).await?;
+
         let replicas = layout.partitions().flat_map(|(_, partition)| partition.replicas.iter().copied());
         let holders: BTreeSet<BrokerId> =
             replicas.filter(|id| self.removes(*id) && !staying.contains(id)).collect();

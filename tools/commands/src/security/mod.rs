@@ -36,6 +36,10 @@ pub struct Options {
     #[arg(long)]
     yes: bool,
 
+    /// Only list its effects, and exit with 0
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+
     /// Continue although some servers are down or not ready
     #[arg(long)]
     force: bool,
@@ -94,7 +98,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     }
 
     if !options.yes {
-        return Err(Failure::Failed("nothing is changed; repeat with --yes".to_owned()));
+        return crate::preview::unconfirmed(options.dry_run);
     }
     match replacement {
         Some(replacement) => replacement.run(cluster, &options.target).await?,

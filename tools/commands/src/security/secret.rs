@@ -50,6 +50,9 @@ pub enum Command {
         /// Make the change. Without this, its effects are only listed
         #[arg(long)]
         yes: bool,
+        /// Only list its effects, and exit with 0
+        #[arg(long, conflicts_with = "yes")]
+        dry_run: bool,
         #[command(flatten)]
         target: Target,
     },
@@ -68,7 +71,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Rotate { drop_old: false, target, .. } => rotate(&target).await,
         Command::Rotate { drop_old: true, force, target } => drop_old(&target, force).await,
-        Command::Replace { yes, target } => replace(&target, yes).await,
+        Command::Replace { yes, dry_run, target } => replace(&target, yes, dry_run).await,
     }
 }
 
@@ -84,7 +87,7 @@ fn write_new(path: &Path) -> Result<(), Failure> {
         .map_err(|error| Failure::failed(format!("{}: {error}", path.display())))
 }
 
-async fn replace(target: &Target, yes: bool) -> Result<(), Failure> {
+async fn replace(target: &Target, yes: bool, dry_run: bool) -> Result<(), Failure> {
     let cluster = target.connect().await?;
     if cluster.policy.mode != Mode::Required && !cluster.has_pending_replacement() {
         return Err(Failure::failed(
@@ -98,7 +101,7 @@ async fn replace(target: &Target, yes: bool) -> Result<(), Failure> {
     replacement.print()?;
 
     if !yes {
-        return Err(Failure::failed("nothing is changed; repeat with --yes"));
+        return crate::preview::unconfirmed(dry_run);
     }
     replacement.run(cluster, target).await
 }

@@ -11,7 +11,6 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::telemetry::complain;
 use loggos_trust::client::ClientConfigFile;
 use loggos_trust::client::properties::{Properties, escape};
-use tokio::net::TcpStream;
 
 use super::delivery::Delivery;
 use super::issue;
@@ -124,7 +123,7 @@ async fn mismatch(text: &str, authority: &str) -> Option<String> {
         Security::from_properties(&[("security.protocol", "SSL"), ("ssl.ca.pem", authority)]).ok()?;
 
     let handshake = async {
-        let socket = TcpStream::connect(&address).await.ok()?;
+        let socket = loggos_dial::connect(&address, HANDSHAKE_TIMEOUT).await.ok()?;
         security.settings().wrap(socket, &address).await.err().map(|error| format!("{address}: {error}"))
     };
     tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.ok()?

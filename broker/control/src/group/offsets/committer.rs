@@ -124,6 +124,11 @@ impl Committer {
             if parts.is_empty() {
                 continue;
             }
+            // The write would wait until the session expires, while another broker may have the groups.
+            if !self.store.session().is_connected() {
+                self.fail(parts, ErrorCode::COORDINATOR_NOT_AVAILABLE);
+                continue;
+            }
 
             let written = wire_parts(&parts);
             match self.store.commit_round(&written).await {

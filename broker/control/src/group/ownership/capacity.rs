@@ -53,7 +53,8 @@ impl Group {
 impl Groups {
     /// The offsets of this broker's groups, and its share of the limit.
     pub fn offset_usage(&self) -> (usize, usize) {
-        let limit = (self.configs)().loggos_group_offsets_max / self.metadata.view().brokers.len().max(1);
+        let limit = (self.configs)().loggos_group_offsets_max
+            / self.metadata.view().group_coordinators().count().max(1);
         let inventory = self.inventory.lock();
         (inventory.offsets() + self.offset_count.load(Ordering::Relaxed), limit)
     }

@@ -44,8 +44,9 @@ impl Groups {
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             let epochs = Vec::from_iter(view.brokers.iter().map(|(id, broker)| (*id, broker.epoch)));
+            let coordinators = Vec::from_iter(view.group_coordinators());
             // A new session outdates the summaries.
-            let brokers = Some((epochs, self.session()));
+            let brokers = Some((epochs, coordinators, self.session()));
             if brokers != last_brokers {
                 last_brokers = if self.adopt().await { brokers } else { None };
             }

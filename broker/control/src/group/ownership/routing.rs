@@ -1,5 +1,5 @@
-//! Which broker coordinates a group. It follows from the live brokers and the group id alone, so nothing is
-//! stored and all brokers agree. With rendezvous hashing (Thaler and Ravishankar 1998), only a lost broker's
+//! Which broker coordinates a group. It follows from the view's coordinators and the group id alone, so
+//! all brokers agree. With rendezvous hashing (Thaler and Ravishankar 1998), only a lost broker's
 //! groups move, evenly to the others, and only those return with it. Pure.
 
 use loggos_protocol::ids::BrokerId;

@@ -203,7 +203,8 @@ impl Groups {
 
     /// Whether this broker coordinates the group.
     pub fn coordinates(&self, id: &GroupId) -> bool {
-        coordinator_of(self.metadata.view().brokers.keys().copied(), id.as_str()) == Some(self.me)
+        let view = self.metadata.view();
+        coordinator_of(view.group_coordinators(), id.as_str()) == Some(self.me)
     }
 
     /// A group's effective configs, on any broker.

@@ -1,18 +1,22 @@
-//! What `object_store` lacks at the level of HTTP: a checksum and the progress of each upload, and retries of
-//! a listing's later pages alone.
+//! What `object_store` lacks at the level of HTTP: a checksum and the progress of each upload, retries of a
+//! listing's later pages alone, and lookups that outlast a name server.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use loggos_dial::Addresses;
 use md5::{Digest, Md5};
 use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
+    DnsError, DnsFuture, DnsResolver, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
+    HttpResponse, HttpService, ReqwestConnector,
 };
-use object_store::{ClientOptions, PutPayload};
+use object_store::{ClientConfigKey, ClientOptions, PutPayload};
+use rand::seq::SliceRandom;
 
 use crate::store::retrying::{RETRIES, backoff};
 
@@ -73,8 +77,47 @@ impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         // A timeout for the whole request would end a large transfer that makes progress. The store sets its
         // own timeouts instead, in `within` and `send`.
-        let client = ReqwestConnector::default().connect(&options.clone().with_timeout_disabled())?;
+        let lookups = Arc::new(SharedLookups::new(options));
+        let options = options.clone().with_timeout_disabled().with_dns_resolver(lookups);
+        let client = ReqwestConnector::default().connect(&options)?;
         Ok(HttpClient::new(Transport { client, connector: self.clone() }))
+    }
+}
+
+/// Takes addresses from the lookups of this process. The HTTP client races the two families itself.
+#[derive(Clone, Copy, Debug)]
+struct SharedLookups {
+    accepted: Addresses,
+    /// Whether the load is spread over a name's addresses.
+    shuffles: bool,
+}
+
+impl SharedLookups {
+    fn new(options: &ClientOptions) -> Self {
+        let is_off = |key| options.get_config_value(&key).is_some_and(|value| value == "false");
+        // Only a verified certificate shows who responds at a remembered address.
+        let is_verified =
+            is_off(ClientConfigKey::AllowHttp) && is_off(ClientConfigKey::AllowInvalidCertificates);
+        Self {
+            accepted: if is_verified { Addresses::Remembered } else { Addresses::Current },
+            shuffles: !is_off(ClientConfigKey::RandomizeAddresses),
+        }
+    }
+
+    async fn addresses(self, host: String) -> Result<Vec<IpAddr>, DnsError> {
+        // The HTTP client's timeout for connecting covers the lookup.
+        let found = loggos_dial::lookup(&host, 0, self.accepted, Duration::MAX).await?;
+        let mut addresses: Vec<IpAddr> = found.iter().map(SocketAddr::ip).collect();
+        if self.shuffles {
+            addresses.shuffle(&mut rand::rng());
+        }
+        Ok(addresses)
+    }
+}
+
+impl DnsResolver for SharedLookups {
+    fn resolve(&self, host: &str) -> DnsFuture {
+        Box::pin(self.addresses(host.to_owned()))
     }
 }
 

@@ -144,6 +144,7 @@ impl Caller<'_> {
             SYS_shutdown => self.shut_down(a, b as i32),
             SYS_getsockname => self.write_address(self.network.sockets[self.socket(a)?].local, b, c),
             SYS_getpeername => self.write_address(self.network.sockets[self.socket(a)?].remote, b, c),
+            SYS_setsockopt => self.set_socket_option(a, (b as i32, c as i32), d),
             SYS_getsockopt => self.socket_option(a, (b as i32, c as i32), d, e),
 
             SYS_epoll_create1 => Ok(self.process.add_descriptor(Description::Epoll(Default::default()))),

@@ -3,10 +3,11 @@
 use rand::prelude::*;
 use rustix::io::Errno;
 
+use super::system::HOSTS_FILE;
 use super::{Caller, Outcome, Unfinished};
 use crate::kernel::disk::{Disk, InodeId};
 use crate::kernel::inode::Inode;
-use crate::kernel::process::{Description, OpenFile};
+use crate::kernel::process::{Description, OpenFile, Wait};
 
 /// In a virtual machine with this device, the cryptographic library takes its entropy from the kernel, and
 /// not from the processor's timing.
@@ -43,6 +44,11 @@ impl Caller<'_> {
         }
         if path == "/dev/null" {
             return Ok(self.process.add_descriptor(Description::Null));
+        }
+
+        let lookup_delay = self.hardware.lookups.delay;
+        if path == HOSTS_FILE && !lookup_delay.is_zero() && !self.call.has_waited {
+            return Err(Unfinished::Waits(Wait::Nothing, Some(self.call.began + lookup_delay)));
         }
         if let Some(text) = self.system_file(path) {
             return Ok(self.process.add_descriptor(Description::Text(text.into_bytes().into())));

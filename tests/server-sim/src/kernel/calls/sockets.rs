@@ -1,6 +1,7 @@
 //! The calls on sockets. All are non-blocking, and only IPv4 exists.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
 
 use rustix::io::Errno;
 
@@ -85,6 +86,17 @@ impl Caller<'_> {
     pub(super) fn shut_down(&mut self, descriptor: u64, how: i32) -> Outcome {
         let socket = self.socket(descriptor)?;
         self.network.shut_down(self.agenda, socket, how == libc::SHUT_RDWR);
+        Ok(0)
+    }
+
+    /// Only `TCP_USER_TIMEOUT` has an effect.
+    pub(super) fn set_socket_option(&mut self, descriptor: u64, option: (i32, i32), value: u64) -> Outcome {
+        if option == (libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT) {
+            let socket = self.socket(descriptor)?;
+            let millis = self.process.memory.u32(value);
+            self.network.sockets[socket].user_timeout =
+                (millis > 0).then(|| Duration::from_millis(millis.into()));
+        }
         Ok(0)
     }
 

@@ -11,6 +11,10 @@ use crate::kernel::hardware::UPTIME;
 use crate::kernel::network::{address_of, name_of};
 use crate::kernel::process::Wait;
 
+/// It stands in for the name servers: the C library opens it once for each lookup.
+pub(super) const HOSTS_FILE: &str = "/etc/hosts";
+const LOCALHOST_LINE: &str = "127.0.0.1 localhost\n";
+
 impl Caller<'_> {
     pub(super) fn futex(&mut self, address: u64, operation: i32, value: u32, timeout: u64) -> Outcome {
         let command = operation & libc::FUTEX_CMD_MASK;
@@ -116,8 +120,9 @@ impl Caller<'_> {
     pub(super) fn system_file(&self, path: &str) -> Option<String> {
         match path {
             "/etc/nsswitch.conf" => Some("hosts: files\n".to_owned()),
-            "/etc/hosts" => {
-                let mut text = "127.0.0.1 localhost\n".to_owned();
+            HOSTS_FILE if self.hardware.lookups.fails => Some(LOCALHOST_LINE.to_owned()),
+            HOSTS_FILE => {
+                let mut text = LOCALHOST_LINE.to_owned();
                 for host in 0..self.hosts {
                     writeln!(text, "{} {}", address_of(host), name_of(host)).unwrap();
                 }

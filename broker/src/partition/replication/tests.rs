@@ -1,6 +1,7 @@
 //! Tests of a single replica, change by change; N replicas together are in `tests/cluster_sim`.
 
 use super::*;
+use crate::partition::silence::{Copying, Verdicts};
 
 const ME: BrokerId = BrokerId::new(1);
 const TWO: BrokerId = BrokerId::new(2);
@@ -75,7 +76,8 @@ fn without_followers() -> Replication {
     fetched(&mut replica, THREE, 10, 1000);
     replica.appended(Offset::new(12), AT);
     replica.flushed(Offset::new(12));
-    let change = replica.isr_change(Moment::new(1600), 500, broker_epochs).expect("both lag");
+    let change =
+        replica.isr_change(Moment::new(1600), 500, &Verdicts::default(), broker_epochs).expect("both lag");
     assert_eq!(change.elr, Elr { replicas: vec![TWO, THREE], high_watermark: Some(Offset::new(10)) });
     replica.set_role(Role { elr: change.elr, ..role(1, 3, &[1], 1) }, AT);
     replica
@@ -86,23 +88,116 @@ fn the_high_watermark_waits_for_eligible_replicas_whatever_the_minimum_becomes()
     let mut replica = without_followers();
     replica.set_policy(Policy::default());
     assert_eq!(replica.high_watermark(), Offset::new(10));
-    assert_eq!(replica.isr_change(AT, 500, broker_epochs).map(|change| change.elr), Some(Elr::NONE));
+    assert_eq!(
+        replica.isr_change(AT, 500, &Verdicts::default(), broker_epochs).map(|change| change.elr),
+        Some(Elr::NONE)
+    );
     replica.set_role(role(1, 3, &[1], 2), AT);
     assert_eq!(replica.high_watermark(), Offset::new(12));
 }
 
+/// The default `replica.lag.time.max.ms`.
+const LAG_MS: i64 = 30_000;
+
+/// The verdicts on a broker's two followers, of which these are silent.
+fn silent(followers: &[BrokerId]) -> Verdicts {
+    let silent: BTreeSet<BrokerId> = followers.iter().copied().collect();
+    let are_all_silent = silent.len() == 2;
+    Verdicts {
+        barred: silent.clone(),
+        silent,
+        are_all_silent,
+        must_resign: are_all_silent,
+        stall_max_ms: None,
+    }
+}
+
+/// A leader that has flushed offset 12. Its followers have offset 10, and those in `isr` are in sync.
+fn ahead_of_followers(isr: &[i32], min_in_sync: usize) -> Replication {
+    let mut replica = replica(10, 10);
+    replica.set_policy(Policy { exposes_appended: false, min_in_sync });
+    replica.set_role(role(1, 3, isr, 0), AT);
+    fetched(&mut replica, TWO, 10, 1000);
+    fetched(&mut replica, THREE, 10, 1000);
+    replica.appended(Offset::new(12), AT);
+    replica.flushed(Offset::new(12));
+    replica
+}
+
+/// The leader and the ISR that are proposed.
+fn proposed(replica: &mut Replication, verdicts: &Verdicts) -> Option<(BrokerId, Vec<BrokerId>)> {
+    let change = replica.isr_change(AT, LAG_MS, verdicts, broker_epochs)?;
+    Some((change.leader, change.isr.into_iter().collect()))
+}
+
+/// Surveys after `step_ms`, and returns what that finds about the third broker.
+fn survey(replica: &mut Replication, step_ms: i64) -> Copying {
+    let mut found = BTreeMap::new();
+    replica.survey(step_ms, LAG_MS, false, |follower, copying| {
+        found.insert(follower, copying);
+    });
+    found[&THREE]
+}
+
 #[test]
-fn an_unreachable_leader_resigns_unless_that_truncates_acknowledged_records() {
-    let leader_at = |mut replica: Replication, at| {
-        replica
-            .isr_change(Moment::new(at), 500, broker_epochs)
-            .map(|change| (change.leader, change.elr.replicas))
-    };
-    assert_eq!(leader_at(without_followers(), 2000), None);
-    assert_eq!(leader_at(without_followers(), 2001), Some((TWO, vec![ME, THREE])));
-    let mut replica = without_followers();
+fn a_silent_follower_leaves_and_stays_out_only_where_enough_replicas_remain() {
+    let change = |isr: &[i32], min| proposed(&mut ahead_of_followers(isr, min), &silent(&[THREE]));
+    assert_eq!(change(&[1, 2, 3], 2), Some((ME, vec![ME, TWO])));
+    assert_eq!(change(&[1, 2, 3], 3), None);
+    assert_eq!(change(&[1, 3], 2), Some((ME, vec![ME, TWO])), "another one joins instead");
+
+    assert_eq!(change(&[1, 2], 2), None, "it has all that is committed, and stays out");
+    assert_eq!(change(&[1, 2], 3), Some((ME, vec![ME, TWO, THREE])));
+}
+
+#[test]
+fn a_stall_ends_with_any_advance_and_is_owed_for_a_while_outside_the_isr() {
+    let mut replica = ahead_of_followers(&[1, 2, 3], 2);
+    assert!(survey(&mut replica, 500).has_advanced, "its first fetch");
+    fetched(&mut replica, THREE, 10, 1000);
+    assert_eq!(survey(&mut replica, 6_000).stalled_ms, Some(6_000), "a repeated request");
+    fetched(&mut replica, THREE, 11, 1000);
+    assert_eq!(survey(&mut replica, 500).stalled_ms, None);
+
+    let verdicts = Verdicts { stall_max_ms: Some(6_000), ..Verdicts::default() };
+    fetched(&mut replica, TWO, 12, 1000);
+    survey(&mut replica, 6_000);
+    assert_eq!(proposed(&mut replica, &verdicts), None);
+    survey(&mut replica, 1);
+    assert_eq!(proposed(&mut replica, &verdicts), Some((ME, vec![ME, TWO])));
+
+    replica.set_role(role(1, 3, &[1, 2], 1), AT);
+    assert_eq!([LAG_MS, 1].map(|step_ms| survey(&mut replica, step_ms).owes_records), [true, false]);
+}
+
+#[test]
+fn a_leader_whose_followers_are_all_silent_resigns_and_remembers_what_it_acknowledged_alone() {
+    let mut replica = ahead_of_followers(&[1, 2, 3], 2);
     assert!(replica.try_acknowledge_alone(Offset::new(12)));
-    assert_eq!(leader_at(replica, 9000), None);
+    fetched(&mut replica, THREE, 11, 1000);
+
+    let change = replica.isr_change(AT, LAG_MS, &silent(&[TWO, THREE]), broker_epochs).expect("it resigns");
+    assert_eq!((change.leader, change.isr), (THREE, BTreeSet::from([THREE])));
+    assert_eq!(change.elr, Elr { replicas: vec![ME, TWO], high_watermark: Some(Offset::new(10)) });
+    assert!(!replica.try_acknowledge_alone(Offset::new(12)));
+    assert_eq!(fetched(&mut replica, TWO, 12, 1000), 10, "the proposal has recorded the high watermark");
+
+    replica.set_role(role(3, 4, &[3], 1), AT);
+    assert_eq!(replica.acknowledged_alone(), Offset::new(12));
+    replica.truncated(Offset::new(11));
+    assert_eq!(replica.acknowledged_alone(), Offset::new(11));
+}
+
+#[test]
+fn a_leader_resigns_only_if_that_can_help_and_stays_electable() {
+    let all = silent(&[TWO, THREE]);
+    assert_eq!(proposed(&mut without_followers(), &all), Some((TWO, vec![TWO])), "an eligible one");
+    assert_eq!(proposed(&mut ahead_of_followers(&[1, 2, 3], 3), &all), None, "the others are too few");
+
+    let mut replica = ahead_of_followers(&[1, 2, 3], 1);
+    assert_eq!(proposed(&mut replica, &all), Some((TWO, vec![ME, TWO, THREE])));
+    replica.set_role(role(1, 5, &[1, 2, 3], 2), AT);
+    assert_eq!(proposed(&mut replica, &all), None, "it has come back, so all links are bad");
 }
 
 /// A leader that has acknowledged offset 12 alone when its successor is announced; all have offset 10.
@@ -127,10 +222,12 @@ fn a_successor_is_elected_once_it_has_what_was_acknowledged_alone_even_if_nothin
         replica.appended(Offset::new(15), AT);
         assert!(!replica.try_acknowledge_alone(Offset::new(15)));
         fetched(&mut replica, TWO, 11, 1100);
-        assert_eq!(replica.isr_change(Moment::new(1100), 500, broker_epochs), None);
+        assert_eq!(replica.isr_change(Moment::new(1100), 500, &Verdicts::default(), broker_epochs), None);
 
         assert_eq!(fetched(&mut replica, TWO, 12, 1200), 10);
-        let change = replica.isr_change(Moment::new(1200), 500, broker_epochs).expect("it has caught up");
+        let change = replica
+            .isr_change(Moment::new(1200), 500, &Verdicts::default(), broker_epochs)
+            .expect("it has caught up");
         assert_eq!((change.leader, &change.isr), (TWO, &replica.role().isr));
     }
 }
@@ -138,7 +235,8 @@ fn a_successor_is_elected_once_it_has_what_was_acknowledged_alone_even_if_nothin
 #[test]
 fn a_successor_that_lags_leaves_the_isr_and_is_not_elected() {
     let mut replica = handing_over(&[1, 2], 1);
-    let change = replica.isr_change(Moment::new(1600), 500, broker_epochs).expect("it lags");
+    let change =
+        replica.isr_change(Moment::new(1600), 500, &Verdicts::default(), broker_epochs).expect("it lags");
     assert_eq!((change.leader, change.isr), (ME, BTreeSet::from([ME])));
 
     replica.set_role(role(1, 4, &[1], 2), AT);
@@ -201,13 +299,14 @@ fn an_empty_log_records_no_high_watermark_before_its_comparison() {
     replica.set_role(role(1, 3, &[1, 2], 0), AT);
     let alone = |broker| (broker == ME).then_some(BROKER_EPOCH);
 
-    let elr = replica.isr_change(AT, 500, alone).expect("the other replica is dead").elr;
+    let elr =
+        replica.isr_change(AT, 500, &Verdicts::default(), alone).expect("the other replica is dead").elr;
     assert_eq!(elr, Elr { replicas: vec![TWO], high_watermark: None });
     replica.set_role(Role { elr, ..role(1, 3, &[1], 1) }, AT);
     assert!(replica.awaits_comparison());
 
     let later = Moment::new(9000);
-    let elr = replica.isr_change(later, 500, alone).expect("the wait is bounded").elr;
+    let elr = replica.isr_change(later, 500, &Verdicts::default(), alone).expect("the wait is bounded").elr;
     replica.set_role(Role { elr, ..role(1, 3, &[1], 2) }, later);
     assert!(!replica.awaits_comparison());
 }
@@ -219,9 +318,11 @@ fn a_restarted_leader_waits_for_an_eligible_replica_before_another_one_joins() {
     replica
         .set_role(Role { elr: Elr { replicas: vec![TWO], high_watermark: None }, ..role(1, 3, &[1], 0) }, AT);
     fetched(&mut replica, THREE, 10, 1100);
-    assert_eq!(replica.isr_change(Moment::new(1100), 500, broker_epochs), None);
+    assert_eq!(replica.isr_change(Moment::new(1100), 500, &Verdicts::default(), broker_epochs), None);
     fetched(&mut replica, THREE, 10, 6001);
-    let change = replica.isr_change(Moment::new(6001), 500, broker_epochs).expect("the wait is bounded");
+    let change = replica
+        .isr_change(Moment::new(6001), 500, &Verdicts::default(), broker_epochs)
+        .expect("the wait is bounded");
     assert_eq!(change.isr, BTreeSet::from([ME, THREE]));
 }
 
@@ -238,11 +339,14 @@ fn a_lone_successor_serves_what_may_have_been_acknowledged() {
     let later = Moment::new(9000);
     let mut knows = elected(Some(Offset::new(10)));
     assert_eq!((knows.high_watermark(), knows.knows_high_watermark()), (Offset::new(10), true));
-    assert_eq!(knows.isr_change(later, 500, alone), None);
+    assert_eq!(knows.isr_change(later, 500, &Verdicts::default(), alone), None);
     let mut unsure = elected(None);
     assert_eq!((unsure.high_watermark(), unsure.knows_high_watermark()), (Offset::ZERO, false));
-    assert_eq!(unsure.isr_change(AT, 500, alone), None);
-    assert_eq!(unsure.isr_change(later, 500, alone).map(|change| change.elr), Some(Elr::NONE));
+    assert_eq!(unsure.isr_change(AT, 500, &Verdicts::default(), alone), None);
+    assert_eq!(
+        unsure.isr_change(later, 500, &Verdicts::default(), alone).map(|change| change.elr),
+        Some(Elr::NONE)
+    );
     unsure.set_role(role(1, 4, &[1], 6), later);
     assert_eq!(unsure.high_watermark(), Offset::new(12));
 }
@@ -279,18 +383,26 @@ fn a_lagging_follower_leaves_the_isr_and_rejoins_when_caught_up() {
     replica.set_role(role(1, 3, &[1, 2, 3], 0), AT);
     fetched(&mut replica, TWO, 10, 1400);
     fetched(&mut replica, THREE, 4, 1400);
-    assert_eq!(replica.isr_change(Moment::new(1500), 500, broker_epochs), None);
-    let smaller = replica.isr_change(Moment::new(1600), 500, broker_epochs).expect("three has lagged");
+    assert_eq!(replica.isr_change(Moment::new(1500), 500, &Verdicts::default(), broker_epochs), None);
+    let smaller = replica
+        .isr_change(Moment::new(1600), 500, &Verdicts::default(), broker_epochs)
+        .expect("three has lagged");
     assert_eq!((smaller.isr.clone(), smaller.joining.is_empty()), (BTreeSet::from([ME, TWO]), true));
     assert_eq!(replica.high_watermark(), Offset::new(4), "until the registry has taken it");
-    assert_eq!(replica.isr_change(Moment::new(1600), 500, broker_epochs), None, "one change at a time");
+    assert_eq!(
+        replica.isr_change(Moment::new(1600), 500, &Verdicts::default(), broker_epochs),
+        None,
+        "one change at a time"
+    );
     assert_eq!(replica.pending_change(), Some(&smaller));
     replica.set_role(role(1, 3, &[1, 2], 1), AT);
     assert_eq!(replica.high_watermark(), Offset::new(10));
     assert_eq!(replica.pending_change(), None);
     fetched(&mut replica, TWO, 10, 1700);
     fetched(&mut replica, THREE, 10, 1700);
-    let larger = replica.isr_change(Moment::new(1700), 500, broker_epochs).expect("three has caught up");
+    let larger = replica
+        .isr_change(Moment::new(1700), 500, &Verdicts::default(), broker_epochs)
+        .expect("three has caught up");
     assert_eq!(larger.joining, [(THREE, BROKER_EPOCH)]);
     replica.appended(Offset::new(12), Moment::new(1700));
     replica.flushed(Offset::new(12));
@@ -299,7 +411,9 @@ fn a_lagging_follower_leaves_the_isr_and_rejoins_when_caught_up() {
     assert_eq!(fetched(&mut replica, TWO, 12, 1700), 10, "an old view, read again, decides nothing");
     replica.set_role(role(1, 3, &[1, 2], 2), AT);
     assert_eq!(fetched(&mut replica, TWO, 12, 1700), 12, "a later state, and three isn't in it");
-    let alone = replica.isr_change(Moment::new(1700), 500, |broker| (broker == ME).then_some(BROKER_EPOCH));
+    let alone = replica.isr_change(Moment::new(1700), 500, &Verdicts::default(), |broker| {
+        (broker == ME).then_some(BROKER_EPOCH)
+    });
     assert_eq!(alone.expect("the dead go at once").isr, BTreeSet::from([ME]));
 }
 
@@ -309,11 +423,11 @@ fn a_follower_that_caught_up_in_an_earlier_broker_epoch_does_not_join() {
     replica.set_role(role(1, 3, &[1], 0), AT);
     fetched(&mut replica, TWO, 10, 1100);
     let restarted = |_| Some(BrokerEpoch::new(8));
-    assert_eq!(replica.isr_change(Moment::new(1200), 500, restarted), None);
+    assert_eq!(replica.isr_change(Moment::new(1200), 500, &Verdicts::default(), restarted), None);
     replica.fetched(Fetched { broker: TWO, broker_epoch: BrokerEpoch::new(8), end: Offset::ZERO }, AT);
-    assert_eq!(replica.isr_change(Moment::new(1200), 500, restarted), None);
+    assert_eq!(replica.isr_change(Moment::new(1200), 500, &Verdicts::default(), restarted), None);
     assert_eq!(fetched(&mut replica, TWO, 10, 1300), 10, "a late fetch of the earlier broker epoch");
-    assert_eq!(replica.isr_change(Moment::new(1300), 500, restarted), None);
+    assert_eq!(replica.isr_change(Moment::new(1300), 500, &Verdicts::default(), restarted), None);
 }
 
 #[test]
@@ -338,10 +452,14 @@ fn a_caught_up_follower_begins_to_lag_with_the_next_append() {
     let mut replica = replica(10, 10);
     replica.set_role(role(1, 3, &[1, 2], 0), AT);
     fetched(&mut replica, TWO, 10, 1100);
-    assert_eq!(replica.isr_change(Moment::new(99_000), 500, broker_epochs), None, "idle for long");
+    assert_eq!(
+        replica.isr_change(Moment::new(99_000), 500, &Verdicts::default(), broker_epochs),
+        None,
+        "idle for long"
+    );
     replica.appended(Offset::new(11), Moment::new(99_000));
-    assert_eq!(replica.isr_change(Moment::new(99_500), 500, broker_epochs), None);
-    assert!(replica.isr_change(Moment::new(99_501), 500, broker_epochs).is_some());
+    assert_eq!(replica.isr_change(Moment::new(99_500), 500, &Verdicts::default(), broker_epochs), None);
+    assert!(replica.isr_change(Moment::new(99_501), 500, &Verdicts::default(), broker_epochs).is_some());
 }
 
 #[test]
@@ -354,6 +472,7 @@ fn under_steady_load_a_follower_stays_in_sync_without_ever_reaching_the_end() {
         fetched(&mut replica, TWO, (step - 2).max(0) * 10, at);
         fetched(&mut replica, THREE, step, at);
     }
-    let change = replica.isr_change(Moment::new(3_000), 1_000, broker_epochs).expect("a change");
+    let change =
+        replica.isr_change(Moment::new(3_000), 1_000, &Verdicts::default(), broker_epochs).expect("a change");
     assert_eq!(change.isr, BTreeSet::from([ME, TWO]), "only the one that falls behind leaves");
 }

@@ -4,6 +4,14 @@
 //! The minimum covers both the committed and the pending ISR: a shrink counts only once the registry has it,
 //! an expansion from the moment that it is proposed (KIP-497). Below `min.insync.replicas` the high watermark
 //! stops, so that the replicas that left last stay eligible to lead (KIP-966).
+//!
+//! | file | job |
+//! |---|---|
+//! | `isr_change` | The changes that a leader proposes to the registry |
+//! | `stalls` | For how long each follower has flushed nothing that it lacks |
+
+mod isr_change;
+mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +21,6 @@ use loggos_registry::lease::Moment;
 
 /// The leader epoch of a new partition. No earlier leader exists, and a restart of its leader ends it.
 pub(super) const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(0);
-/// How long a new leader without enough replicas waits for an eligible one, before it commits its log without
-/// them.
-const ELR_WAIT_MS: i64 = 5_000;
 
 /// The role that the registry gives a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,12 +91,14 @@ struct Follower {
     /// Our log end at an earlier fetch, and when that was. Under steady load no follower reaches the current
     /// end, so reaching this one counts as caught up at that time.
     goal: (Offset, Moment),
+    /// Whether `flushed` has grown since the last survey, or is its first.
+    has_advanced: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
-    /// The leader: another broker if that is the announced successor or has a longer log, or if no follower
-    /// can reach this one.
+    /// The leader: another broker if that is the announced successor or has a longer log, or if all
+    /// followers are silent.
     pub leader: BrokerId,
     pub isr: BTreeSet<BrokerId>,
     pub elr: Elr,
@@ -127,6 +134,8 @@ pub struct Replication {
     announced: Offset,
     /// The state of each follower, while we lead.
     followers: BTreeMap<BrokerId, Follower>,
+    /// For how many milliseconds each stalled follower has been stalled, while we lead.
+    stalls: BTreeMap<BrokerId, i64>,
     high_watermark: Offset,
     /// Where our log ended when our leadership began: a replica in sync has all before it.
     epoch_start: Offset,
@@ -136,11 +145,13 @@ pub struct Replication {
     inherited_end: Offset,
     /// The end of the last batch that a producer sent us with `acks=1`.
     leader_acknowledged: Offset,
+    /// The end of the `acks=1` batches in our log, from any leadership since this process started.
+    ever_acknowledged: Offset,
     comparison: Comparison,
     /// Whether this replica has led since this process started.
     has_led: bool,
-    /// When any follower fetched last.
-    fetched_at: Moment,
+    /// When we last resigned because all followers were silent, and at which high watermark.
+    resigned: Option<(Moment, Offset)>,
     policy: Policy,
 }
 
@@ -165,14 +176,16 @@ impl Replication {
             own_end: end,
             announced: Offset::ZERO,
             followers: BTreeMap::new(),
+            stalls: BTreeMap::new(),
             high_watermark: Offset::ZERO,
             epoch_start: Offset::ZERO,
             led_since: Moment::new(0),
             inherited_end: Offset::ZERO,
             leader_acknowledged: Offset::ZERO,
+            ever_acknowledged: Offset::ZERO,
             comparison: Comparison::Awaited,
             has_led: false,
-            fetched_at: Moment::new(0),
+            resigned: None,
             policy: Policy::default(),
         }
     }
@@ -277,6 +290,13 @@ impl Replication {
         self.role.isr.iter().copied().filter(|broker| *broker != self.me)
     }
 
+    /// The other replicas that a clean election can choose, also after a change whose outcome is unknown.
+    pub fn candidates(&self) -> impl Iterator<Item = BrokerId> {
+        let proposed = self.pending.iter().flat_map(|pending| &pending.isr);
+        let all = self.role.isr.iter().chain(&self.role.elr.replicas).chain(proposed);
+        all.copied().filter(|broker| *broker != self.me)
+    }
+
     /// Applies a role from the registry; returns false if it is stale.
     pub fn set_role(&mut self, role: Role, now: Moment) -> bool {
         if role.leader_epoch < self.role.leader_epoch || role.version < self.role.version {
@@ -285,10 +305,10 @@ impl Replication {
 
         if role.leader_epoch > self.role.leader_epoch || role.leader != self.role.leader {
             self.followers.clear();
+            self.stalls.clear();
             self.pending = None;
             self.epoch_start = self.own_end;
             self.led_since = now;
-            self.fetched_at = now;
 
             let keeps_leading =
                 self.leads() && role.leader == self.me && role.leader_epoch == self.role.leader_epoch.next();
@@ -309,9 +329,9 @@ impl Replication {
         true
     }
 
-    /// Whether this replica is in sync, and no client can remember it as the leader.
-    pub fn is_in_sync_and_never_led(&self) -> bool {
-        !self.has_led && self.role.isr.contains(&self.me)
+    /// Whether a client may remember this replica as the leader.
+    pub const fn has_led(&self) -> bool {
+        self.has_led
     }
 
     pub fn set_policy(&mut self, policy: Policy) {
@@ -344,16 +364,22 @@ impl Replication {
     }
 
     /// Whether the records before `end` may be acknowledged without the followers, which is then noted.
-    /// During a handover they may not, so that the successor has a fixed offset to reach.
+    /// During a handover they may not: the successor needs a fixed offset to reach, or will never get them.
     pub fn try_acknowledge_alone(&mut self, end: Offset) -> bool {
         debug_assert!(self.leads(), "a follower acknowledges records");
         debug_assert!(end <= self.own_end, "records are acknowledged before their append");
 
-        if self.role.successor.is_some() {
+        if self.role.successor.is_some() || self.progress().is_resigning {
             return false;
         }
         self.leader_acknowledged = self.leader_acknowledged.max(end);
+        self.ever_acknowledged = self.ever_acknowledged.max(end);
         true
+    }
+
+    /// The end of the records in our log that we have acknowledged alone, also as an earlier leader.
+    pub const fn acknowledged_alone(&self) -> Offset {
+        self.ever_acknowledged
     }
 
     /// Whether `follower` is in sync, and has every record that was acknowledged with any `acks`. An earlier
@@ -370,6 +396,7 @@ impl Replication {
         self.own_flushed = self.own_flushed.min(end);
         self.high_watermark = self.high_watermark.min(end);
         self.announced = self.announced.min(end);
+        self.ever_acknowledged = self.ever_acknowledged.min(end);
     }
 
     /// Our own log was replaced from the tier before we served, and ends at `end`.
@@ -397,6 +424,7 @@ impl Replication {
             start: Offset::ZERO,
             caught_up: self.led_since,
             goal: (self.own_end, now),
+            has_advanced: true,
         };
         let known = self.followers.entry(by.broker).or_insert(fresh);
         if known.broker_epoch > by.broker_epoch {
@@ -406,8 +434,12 @@ impl Replication {
             *known = fresh;
         }
 
+        known.has_advanced |= by.end > known.flushed;
+        if known.has_advanced {
+            self.stalls.remove(&by.broker);
+        }
+
         known.flushed = by.end;
-        self.fetched_at = now;
         if by.end >= self.own_end {
             known.caught_up = now;
         }
@@ -417,152 +449,6 @@ impl Replication {
         }
 
         self.advance_high_watermark();
-    }
-
-    /// The new ISR and ELR, if they differ from the current ones. Replicas leave if they are dead or have
-    /// lagged for more than `lag_ms`, and join if they have caught up in their current broker epoch. A
-    /// joining replica counts towards the high watermark at once, until a later state is seen.
-    pub fn isr_change(
-        &mut self,
-        now: Moment,
-        lag_ms: i64,
-        broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
-    ) -> Option<IsrChange> {
-        if !self.leads() || self.pending.is_some() {
-            return None;
-        }
-
-        let lags = |broker: &BrokerId| {
-            let caught_up = self.followers.get(broker).map_or(self.led_since, |known| known.caught_up);
-            broker_epoch_of(*broker).is_none()
-                || (!self.is_replicated_to(*broker) && now.since(caught_up) > lag_ms)
-        };
-        let mut isr: BTreeSet<BrokerId> =
-            self.role.isr.iter().copied().filter(|broker| *broker == self.me || !lags(broker)).collect();
-
-        // A joining replica becomes electable, so it needs all that we or an earlier leader have committed.
-        let required_end = self.high_watermark.max(self.epoch_start);
-        // Only an electable replica can show that our log is short, and another one in the ISR would end that
-        // chance.
-        let is_waiting = self.awaits_comparison()
-            && now.since(self.led_since) <= ELR_WAIT_MS
-            && self.in_sync_followers().chain(self.role.elr.replicas.iter().copied()).next().is_some();
-        let mut joining = Vec::new();
-        if !is_waiting {
-            for (broker, known) in &self.followers {
-                let is_current = broker_epoch_of(*broker) == Some(known.broker_epoch);
-                let is_replica = self.role.replicas.contains(broker);
-                if is_current
-                    && is_replica
-                    && known.flushed >= required_end
-                    && !lags(broker)
-                    && !isr.contains(broker)
-                {
-                    isr.insert(*broker);
-                    joining.push((*broker, known.broker_epoch));
-                }
-            }
-        }
-        joining.retain(|(broker, _)| !self.role.isr.contains(broker));
-        assert_eq!(
-            isr.contains(&self.me),
-            self.is_in_sync(),
-            "a leader changes its own membership of the ISR"
-        );
-
-        let is_alive = |broker: &BrokerId| broker_epoch_of(*broker).is_some();
-        let mut leader = self.me;
-        if isr == self.role.isr {
-            // An announced successor that does not catch up leaves the ISR, which ends the handover.
-            if let Some(successor) = self.role.successor.filter(|broker| self.is_caught_up(*broker)) {
-                leader = successor;
-            } else if let Some(successor) = self.eligible_successor(now, lag_ms, is_alive) {
-                leader = successor;
-                isr = BTreeSet::from([successor]);
-            }
-        }
-
-        let elr = self.elr_beside(&isr, now, is_alive);
-        if leader == self.me && isr == self.role.isr && elr == self.role.elr {
-            return None;
-        }
-
-        let change = IsrChange { leader, isr, elr, joining, version: self.role.version };
-        self.assert_safe(&change);
-        self.pending = Some(change.clone());
-        Some(change)
-    }
-
-    /// Asserts that a proposal makes no replica electable that lacks a committed record.
-    fn assert_safe(&self, change: &IsrChange) {
-        let has_committed = |broker: &BrokerId| {
-            self.followers.get(broker).is_some_and(|known| known.flushed >= self.high_watermark)
-        };
-        debug_assert!(
-            change.isr.iter().all(|broker| self.role.is_electable(*broker) || has_committed(broker)),
-            "a replica joins the ISR without all committed records"
-        );
-        debug_assert!(
-            change.elr.replicas.iter().all(|broker| self.role.is_electable(*broker)),
-            "a replica becomes eligible without having been in sync"
-        );
-        debug_assert!(
-            change.elr.replicas.iter().all(|broker| !change.isr.contains(broker)),
-            "a replica is in both the ISR and the ELR"
-        );
-        debug_assert!(
-            change.elr.is_empty() || change.isr.len() < self.min_in_sync(),
-            "replicas stay eligible beside an ISR that is large enough"
-        );
-
-        if change.leader != self.me {
-            debug_assert!(self.role.is_electable(change.leader), "the successor may lack committed records");
-            debug_assert!(
-                self.leader_acknowledged <= self.high_watermark || self.is_caught_up(change.leader),
-                "a handover would truncate records that were acknowledged with acks=1"
-            );
-        }
-    }
-
-    /// The eligible leader replicas that go with a new ISR.
-    fn elr_beside(&self, isr: &BTreeSet<BrokerId>, now: Moment, is_alive: impl Fn(&BrokerId) -> bool) -> Elr {
-        if isr.len() >= self.min_in_sync() {
-            return Elr::NONE;
-        }
-
-        let mut elr = self.role.elr.joined_by(self.role.isr.iter().copied(), |broker| !isr.contains(broker));
-        if self.knows_high_watermark() {
-            elr.high_watermark = (!elr.is_empty()).then_some(self.high_watermark);
-        } else if now.since(self.led_since) > ELR_WAIT_MS && !elr.replicas.iter().any(is_alive) {
-            // The inherited records may be acknowledged and must be served, but the eligible replicas may
-            // lack them.
-            return Elr::NONE;
-        }
-        elr
-    }
-
-    /// The eligible replica that is to lead, because we have too few replicas and none of the live ones
-    /// reaches us.
-    ///
-    /// The handover loses no acknowledged record: an eligible replica has all that is committed, and we stay
-    /// while a record beyond that was acknowledged with `acks=1`.
-    fn eligible_successor(
-        &self,
-        now: Moment,
-        lag_ms: i64,
-        is_alive: impl Fn(&BrokerId) -> bool,
-    ) -> Option<BrokerId> {
-        let is_unreachable = now.since(self.fetched_at) > lag_ms.saturating_mul(2);
-        if !is_unreachable || self.progress().enough || self.leader_acknowledged > self.high_watermark {
-            return None;
-        }
-
-        let mut others =
-            self.role.replicas.iter().copied().filter(|broker| *broker != self.me && is_alive(broker));
-        if others.clone().count() < self.min_in_sync() {
-            return None;
-        }
-        others.find(|broker| self.role.elr.replicas.contains(broker))
     }
 
     /// A change whose outcome in the registry is unknown: it is retried until that is known.
@@ -649,6 +535,10 @@ impl Replication {
             let committed = if !self.role.elr.is_empty() {
                 // Eligible replicas may have no more than the registry has recorded.
                 self.role.elr.high_watermark.unwrap_or(Offset::ZERO).min(self.exposable())
+            } else if self.pending.as_ref().is_some_and(|next| next.leader != self.me && !next.elr.is_empty())
+            {
+                // The successor will serve only as far as the proposal records.
+                self.high_watermark
             } else if self.role.isr.len() < self.min_in_sync() {
                 // Too few replicas commit nothing new, only what an earlier leader may have committed.
                 least.min(self.inherited_end)
@@ -696,5 +586,4 @@ impl Replication {
 }
 
 #[cfg(test)]
-#[path = "replication_tests.rs"]
 mod tests;

@@ -1,0 +1,117 @@
+//! Chooses the brokers that step aside, so that the others have no bad link among them. Pure.
+
+use std::collections::BTreeSet;
+
+use loggos_protocol::ids::BrokerId;
+
+use crate::metadata::Link;
+
+/// An end of each of the `bad` links; `None` if that would take half of the live `brokers` or more. The fault
+/// is then the network's and no broker's, and the few that would remain could not do the work of all.
+///
+/// The brokers that stand `aside` already stay there as long as they suffice, because each change moves
+/// clients. Otherwise the broker with the most bad links goes first, and among equals the highest in `rank`.
+pub(super) fn choose<Rank: Ord>(
+    bad: &BTreeSet<Link>,
+    brokers: usize,
+    aside: &BTreeSet<BrokerId>,
+    rank: impl Fn(BrokerId) -> Rank,
+) -> Option<BTreeSet<BrokerId>> {
+    let is_minority = |chosen: &BTreeSet<BrokerId>| chosen.is_empty() || 2 * chosen.len() < brokers;
+
+    let kept = without_needless(bad, aside.clone());
+    if remaining(bad, &kept).is_empty() && is_minority(&kept) {
+        return Some(kept);
+    }
+
+    let mut chosen = BTreeSet::new();
+    loop {
+        let links = remaining(bad, &chosen);
+        let links_at = |broker: BrokerId| links.iter().filter(|link| link.ends().contains(&broker)).count();
+        let ends = BTreeSet::from_iter(links.iter().flat_map(|link| link.ends()));
+        let next = ends.into_iter().max_by_key(|end| (links_at(*end), aside.contains(end), rank(*end)));
+        let Some(next) = next else { break };
+        chosen.insert(next);
+    }
+
+    Some(without_needless(bad, chosen)).filter(is_minority)
+}
+
+/// The links of which no end stands aside.
+fn remaining(bad: &BTreeSet<Link>, aside: &BTreeSet<BrokerId>) -> Vec<Link> {
+    bad.iter().copied().filter(|link| !link.ends().iter().any(|end| aside.contains(end))).collect()
+}
+
+/// Takes out each broker that has bad links only to others that stand aside, or none.
+fn without_needless(bad: &BTreeSet<Link>, mut aside: BTreeSet<BrokerId>) -> BTreeSet<BrokerId> {
+    for broker in aside.clone() {
+        let mut peers = bad.iter().filter_map(|link| link.other_end(broker));
+        if peers.all(|peer| aside.contains(&peer)) {
+            aside.remove(&broker);
+        }
+    }
+    aside
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn links(pairs: impl IntoIterator<Item = (i32, i32)>) -> BTreeSet<Link> {
+        let pairs = pairs.into_iter().filter(|(one, other)| one != other);
+        pairs.map(|(one, other)| Link::between(BrokerId::new(one), BrokerId::new(other))).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn a_choice_is_a_needed_minority_that_ends_each_bad_link_and_is_kept(
+            brokers in 2..9i32,
+            pairs in vec((0..8i32, 0..8i32), 0..10),
+            aside in btree_set(0..8i32, 0..4),
+        ) {
+            let bad = links(pairs.into_iter().map(|(one, other)| (one % brokers, other % brokers)));
+            let aside = BTreeSet::from_iter(aside.into_iter().map(BrokerId::new));
+            let brokers = brokers as usize;
+
+            let chosen = choose(&bad, brokers, &aside, |id| id.raw());
+            prop_assert!(chosen.is_some() || brokers < 3 || bad.len() > 1, "one link is always dealt with");
+            if let Some(chosen) = chosen {
+                prop_assert!(remaining(&bad, &chosen).is_empty());
+                prop_assert!(2 * chosen.len() < brokers);
+                for broker in &chosen {
+                    let others = &chosen - &BTreeSet::from([*broker]);
+                    prop_assert!(!remaining(&bad, &others).is_empty(), "a broker stands aside for nothing");
+                }
+
+                let again = choose(&bad, brokers, &chosen, |id| -id.raw());
+                prop_assert_eq!(again, Some(chosen));
+            }
+        }
+
+        #[test]
+        fn a_broker_with_all_links_bad_is_the_only_one_to_step_aside(
+            brokers in 3..51i32,
+            faulty in 0..51i32,
+            mistaken in 0..51i32,
+        ) {
+            let faulty = faulty % brokers;
+            let bad = links((0..brokers).map(|other| (faulty, other)));
+            let aside = BTreeSet::from([BrokerId::new(mistaken % brokers)]);
+
+            let chosen = choose(&bad, brokers as usize, &aside, |id| id.raw());
+            prop_assert_eq!(chosen, Some(BTreeSet::from([BrokerId::new(faulty)])));
+        }
+
+        #[test]
+        fn nobody_steps_aside_when_all_links_are_bad(brokers in 2..12i32, aside in btree_set(0..12i32, 0..4)) {
+            let bad = links((0..brokers).flat_map(|one| (0..brokers).map(move |other| (one, other))));
+            let aside = BTreeSet::from_iter(aside.into_iter().map(BrokerId::new));
+
+            let chosen = choose(&bad, brokers as usize, &aside, |id| id.raw());
+            prop_assert_eq!(chosen, None);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Turns the brokers' reports into a verdict, and keeps a link in it until it has worked for a while. Pure.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use loggos_limits::Backoff;
+use loggos_planner::BrokerState;
+use loggos_protocol::ids::BrokerId;
+
+use super::choice::choose;
+use crate::features::LINKS;
+use crate::metadata::{Link, LinkVerdict, View};
+
+/// How long a link must work before it is relied on again: twice as long after each relapse. The first time
+/// exceeds that of a probe, so that a broker which has restarted can repeat its report.
+const PROBATION: Backoff = Backoff::from_millis(5_000, 160_000);
+/// A failure after so long is no relapse, and a broker that has been absent for so long is not awaited.
+const FORGET_AFTER: Duration = Duration::from_secs(600);
+
+/// What this broker has seen of a link that is bad, or lately was.
+struct History {
+    /// Whether a recorded verdict has had the link since it last began to fail.
+    was_recorded: bool,
+    bad_at: Instant,
+    reported_at: Instant,
+    /// The last time at which the link was reported, or could not be probed.
+    doubted_at: Instant,
+    probation: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct Judge {
+    histories: BTreeMap<Link, History>,
+}
+
+impl Judge {
+    /// The verdict that should replace that of `view`. Call it for each view, and about once a second while
+    /// a link is bad.
+    pub fn verdict(&mut self, view: &View, now: Instant) -> LinkVerdict {
+        let recorded = &view.links.verdict;
+        let links = self.bad_links(view, now);
+        let is_live = |broker: &BrokerId| view.brokers.contains_key(broker);
+
+        let rank = |broker: BrokerId| {
+            let reporters = view.links.reports.values().filter(|one| one.unreachable.contains_key(&broker));
+            let is_in_maintenance = view.broker_states.of(broker) == BrokerState::Maintenance;
+            let led = view.replica_counts.get(&broker).map_or(0, |counts| counts.preferred);
+            (reporters.count(), is_in_maintenance, Reverse(led), view.controller != Some(broker), broker)
+        };
+
+        let mut in_use = links.clone();
+        in_use.retain(|link| link.ends().iter().all(is_live));
+        let mut chosen = choose(&in_use, view.brokers.len(), &recorded.aside, rank);
+        if chosen.is_none() {
+            // Links that work again must not keep a broker from stepping aside for those that don't.
+            in_use.retain(|link| view.links.is_reported(*link));
+            chosen = choose(&in_use, view.brokers.len(), &recorded.aside, rank);
+        }
+
+        // A broker that has lost its session returns to where it stood.
+        let mut aside = chosen.unwrap_or_default();
+        let ends = links.iter().flat_map(|link| link.ends());
+        aside.extend(ends.filter(|end| !is_live(end) && recorded.aside.contains(end)));
+        LinkVerdict { links, aside }
+    }
+
+    /// The links that fail now, and those of the last verdict that are still on probation.
+    fn bad_links(&mut self, view: &View, now: Instant) -> BTreeSet<Link> {
+        let recorded = &view.links.verdict;
+        let mut links = &view.failing_links() | &recorded.links;
+        // A broker that was rolled back is no longer probed.
+        links.retain(|link| !link.ends().iter().any(|end| view.lacks(*end, LINKS)));
+
+        self.histories.retain(|_, history| now.duration_since(history.bad_at) < FORGET_AFTER);
+
+        links.retain(|link| {
+            let first = History {
+                was_recorded: false,
+                bad_at: now,
+                reported_at: now,
+                doubted_at: now,
+                probation: PROBATION.first,
+            };
+            let history = self.histories.entry(*link).or_insert(first);
+            let is_recorded = recorded.links.contains(link);
+            let is_relapse = history.was_recorded && !is_recorded;
+            if is_relapse {
+                history.probation = PROBATION.after(history.probation);
+            }
+            history.was_recorded = is_recorded;
+            history.bad_at = now;
+
+            let is_reported = view.links.is_reported(*link);
+            if is_reported {
+                history.reported_at = now;
+            }
+
+            let is_absent = |end: &BrokerId| recorded.aside.contains(end) && !view.brokers.contains_key(end);
+            let is_awaited =
+                link.ends().iter().any(is_absent) && now.duration_since(history.reported_at) < FORGET_AFTER;
+            if is_reported || is_awaited {
+                history.doubted_at = now;
+            }
+            now.duration_since(history.doubted_at) < history.probation
+        });
+        links
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::metadata::links::tests::{A, B, C, cluster, report};
+
+    /// Three brokers whose controller writes a verdict each second.
+    struct Cluster {
+        view: View,
+        judge: Judge,
+        now: Instant,
+        /// How often the set of brokers that stand aside has changed.
+        changes: usize,
+    }
+
+    impl Cluster {
+        fn new(now: Instant) -> Self {
+            Self { view: cluster(3), judge: Judge::default(), now, changes: 0 }
+        }
+
+        /// Who stands aside after these `failures` have been reported for some `seconds`.
+        fn after(&mut self, seconds: u64, failures: &[(BrokerId, BrokerId)]) -> Vec<BrokerId> {
+            self.view.links.reports.clear();
+            for (from, to) in failures {
+                report(&mut self.view, *from, *to, true);
+            }
+
+            for _ in 0..seconds {
+                self.now += Duration::from_secs(1);
+                let verdict = self.judge.verdict(&self.view, self.now);
+                self.changes += usize::from(verdict.aside != self.view.links.verdict.aside);
+                self.view.links.verdict = verdict;
+            }
+            self.view.links.verdict.aside.iter().copied().collect()
+        }
+    }
+
+    #[test]
+    fn the_unreachable_end_steps_aside_and_returns_later_after_each_relapse() {
+        let mut three = Cluster::new(Instant::now());
+        for probation in [5, 10, 20] {
+            assert_eq!(three.after(1, &[(C, B)]), [B]);
+            assert_eq!(three.after(probation - 1, &[]), [B]);
+            assert!(three.after(2, &[]).is_empty());
+        }
+
+        three.after(600, &[]);
+        assert_eq!(three.after(1, &[(C, B)]), [B]);
+        assert!(three.after(5, &[]).is_empty(), "old failures are forgotten");
+    }
+
+    #[test]
+    fn a_link_on_probation_does_not_delay_the_choice_for_a_new_fault() {
+        let mut three = Cluster::new(Instant::now());
+        assert_eq!(three.after(1, &[(C, B)]), [B]);
+        assert_eq!(three.after(1, &[(B, A), (C, A)]), [A]);
+        assert!(three.after(1, &[(B, A), (C, A), (C, B)]).is_empty(), "all links are bad");
+    }
+
+    #[test]
+    fn a_broker_stays_aside_over_a_restart_and_returns_when_it_is_needed() {
+        let mut three = Cluster::new(Instant::now());
+        assert_eq!(three.after(1, &[(C, B)]), [B]);
+
+        let registration = three.view.brokers.remove(&B).unwrap();
+        assert_eq!(three.after(60, &[]), [B]);
+        three.view.brokers.insert(B, registration);
+        assert_eq!(three.after(4, &[]), [B]);
+
+        three.view.brokers.remove(&A);
+        assert!(three.after(1, &[(C, B)]).is_empty(), "one of two is no minority");
+    }
+
+    proptest! {
+        #[test]
+        fn a_flapping_link_moves_clients_only_a_few_times(
+            phases in proptest::collection::vec((1..20u64, 1..150u64, any::<bool>()), 1..40),
+        ) {
+            let mut three = Cluster::new(Instant::now());
+            for (failing, working, is_reversed) in phases {
+                three.after(failing, &[if is_reversed { (B, C) } else { (C, B) }]);
+                three.after(working, &[]);
+            }
+            // The sixth probation is longer than any time for which the link works.
+            prop_assert!(three.changes <= 11);
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Finds bad links between brokers that all have their sessions, and makes one end of each step aside
+//! (decision 0083). What that means for partitions, groups and transactions follows from the view.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `mod` | Writes this broker's report and the verdict, and tells the operator |
+//! | `probe` | One probe of a link |
+//! | `prober` | When to probe which peer |
+//! | `judge` | Which links count as bad, and for how long (pure) |
+//! | `choice` | Which brokers step aside (pure) |
+
+mod choice;
+mod judge;
+mod probe;
+mod prober;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_boxed::boxed;
+use loggos_protocol::facts::BadLink;
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, Timestamp};
+use loggos_registry::{Op, Registry, RegistryError};
+use tokio::sync::watch;
+
+use self::judge::Judge;
+pub use self::probe::{PADDING_BYTES, PADDING_TAG};
+use self::prober::Prober;
+use crate::dialer::Dialer;
+use crate::metadata::{LinkFailure, LinkReport, LinkVerdict, Metadata, View};
+
+loggos_metrics::declare! {
+    LINK_BAD: Gauge(Number) = "loggos_broker_link_bad",
+        "1 while the link between this broker and a running peer fails";
+    STANDS_ASIDE: Gauge(Number) = "loggos_broker_stands_aside",
+        "1 while this broker leaves its partitions, groups and transactions to others, because of a bad link";
+}
+
+/// A broker contradicts a report once it has run for so long beside it. The reporter tries each second, so it
+/// would have reached a broker that was only slow.
+const CONTRADICT_AFTER: Duration = Duration::from_millis(1500);
+/// The pause before a report is written, in which probes that began together end.
+const REPORT_PAUSE: Duration = Duration::from_millis(150);
+/// How often the verdict is reconsidered while a link is bad.
+const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the write of a verdict is awaited. In a lost session it would take longer to fail.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The brokers that report this one, each with the `since` of its report.
+type Reporters = BTreeMap<BrokerId, Timestamp>;
+
+/// Watches one broker's links. It must run only while that broker serves its port: one that is starting or
+/// stopping is unreachable for a good reason.
+pub struct LinkWatcher {
+    pub me: BrokerId,
+    pub epochs: watch::Receiver<BrokerEpoch>,
+    pub registry: Registry,
+    pub metadata: Metadata,
+    pub dialer: Dialer,
+}
+
+impl LinkWatcher {
+    /// Runs until the task is cancelled.
+    #[boxed]
+    pub async fn run(self) {
+        let (set_unreachable, unreachable) = watch::channel(BTreeMap::new());
+        let (set_contradicted, contradicted) = watch::channel(Reporters::new());
+        let prober = Prober::new(self.me, self.epochs.clone(), self.dialer.clone(), set_unreachable);
+
+        tokio::join!(
+            prober.run(self.metadata.clone()),
+            self.contradict(set_contradicted),
+            self.keep_report(unreachable, contradicted),
+            self.keep_verdict(),
+            self.tell_operator(),
+        );
+    }
+
+    /// Lists the reports about this broker that go on while it is running.
+    async fn contradict(&self, contradicted: watch::Sender<Reporters>) {
+        let reporters = |view: &View| -> Reporters {
+            let failures = view.links.reports.keys().map(|id| (*id, view.links.failure(*id, self.me)));
+            failures.filter_map(|(id, failure)| Some((id, failure?.since))).collect()
+        };
+
+        let mut views = self.metadata.changes();
+        loop {
+            let view = Arc::clone(&views.borrow_and_update());
+            let mut lasting = reporters(&view);
+            drop(view);
+
+            let is_current = *contradicted.borrow() == lasting;
+            if is_current {
+                if views.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            }
+
+            probe::run_for(CONTRADICT_AFTER).await;
+            let later = reporters(&self.metadata.view());
+            lasting.retain(|reporter, since| later.get(reporter) == Some(&*since));
+            contradicted.send_replace(lasting);
+        }
+    }
+
+    /// Keeps this broker's report in the registry current. It compares with its last write and not with the
+    /// view, because behind a wrong MTU no further view may arrive.
+    async fn keep_report(
+        &self,
+        mut unreachable: watch::Receiver<BTreeMap<BrokerId, LinkFailure>>,
+        mut contradicted: watch::Receiver<Reporters>,
+    ) {
+        let mut epochs = self.epochs.clone();
+        let mut written = None;
+        let mut is_write_due = false;
+        loop {
+            if !is_write_due {
+                let changed = tokio::select! {
+                    changed = unreachable.changed() => changed,
+                    changed = contradicted.changed() => changed,
+                    changed = epochs.changed() => changed,
+                };
+                if changed.is_err() {
+                    return;
+                }
+            }
+            tokio::time::sleep(REPORT_PAUSE).await;
+
+            let broker_epoch = *epochs.borrow_and_update();
+            let report = LinkReport {
+                broker_epoch,
+                unreachable: unreachable.borrow_and_update().clone(),
+                running_despite: contradicted.borrow_and_update().clone(),
+            };
+            let is_empty = report.unreachable.is_empty() && report.running_despite.is_empty();
+            let report = if is_empty { None } else { Some(report) };
+            is_write_due |= report != written;
+
+            // In another broker epoch, the id and its report may be another process's.
+            let registered = self.metadata.view().brokers.get(&self.me).map(|me| me.epoch);
+            if !is_write_due || registered != Some(broker_epoch) {
+                continue;
+            }
+
+            // A write in a lost session fails only seconds after the next one has begun.
+            let result = tokio::select! {
+                result = LinkReport::write(&self.registry, self.me, report.as_ref()) => result,
+                Ok(()) = epochs.changed() => Err(RegistryError::Expired),
+            };
+            match result {
+                Ok(()) => {
+                    written = report;
+                    is_write_due = false;
+                }
+                Err(error) => tracing::debug!(%error, "can't report the links; retrying"),
+            }
+        }
+    }
+
+    /// Every broker judges, so that a new controller knows which links have relapsed.
+    async fn keep_verdict(&self) {
+        let mut views = self.metadata.changes();
+        let mut judge = Judge::default();
+        loop {
+            let view = Arc::clone(&views.borrow_and_update());
+            let verdict = judge.verdict(&view, Instant::now());
+            // The verdict is reconsidered anyway, so a write that has timed out needs no other retry.
+            let _ = tokio::time::timeout(RECORD_TIMEOUT, self.record(&view, &verdict)).await;
+
+            let is_settled = verdict.links.is_empty() && verdict == view.links.verdict;
+            drop(view);
+            tokio::select! {
+                changed = views.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(JUDGE_INTERVAL), if !is_settled => {}
+            }
+        }
+    }
+
+    /// Writes a changed verdict if this broker is the controller. A verdict against the controller is written
+    /// by any broker and deposes it, because its own bad link may keep it from reading or writing.
+    ///
+    /// No verdict is unsafe. It only says whom to prefer, and each move is fenced as after a broker's start.
+    async fn record(&self, view: &View, verdict: &LinkVerdict) {
+        let Some(controller) = view.controller else { return };
+        let deposes = verdict.aside.contains(&controller) && view.all_know_links();
+        let is_due = deposes || (controller == self.me && *verdict != view.links.verdict);
+        if !is_due {
+            return;
+        }
+
+        let Some(replacement) = view.links.replace_verdict(verdict) else { return };
+        let written = if deposes {
+            self.depose(controller, replacement).await
+        } else {
+            self.registry.session().multi(&[replacement]).await.map(drop)
+        };
+
+        // After a conflict, the next view has another broker's verdict.
+        if let Err(error) = written {
+            tracing::debug!(%error, "the verdict on the links was not written");
+        }
+        self.metadata.wait_for(JUDGE_INTERVAL, |later| later.links.version != view.links.version).await;
+    }
+
+    /// Deletes the node of `controller` together with the write of `verdict`, unless it has a successor.
+    async fn depose(&self, controller: BrokerId, verdict: Op) -> Result<(), RegistryError> {
+        // The epoch is read first: if the controller is the same afterwards, that epoch is no successor's.
+        let fence = self.registry.current_fence().await?;
+        if self.registry.controller().await? != Some(controller) {
+            return Err(RegistryError::Conflict);
+        }
+
+        let ops = [fence.check(), verdict, Registry::abdicate()];
+        self.registry.session().multi(&ops).await.map(drop)
+    }
+
+    /// Logs the changes of this broker's own links, and sets the gauges.
+    async fn tell_operator(&self) {
+        let mut views = self.metadata.changes();
+        let mut known: BTreeMap<(BrokerId, String), BadLink> = BTreeMap::new();
+        let mut was_aside = false;
+        loop {
+            let view = Arc::clone(&views.borrow_and_update());
+            let is_aside = view.is_aside(self.me);
+            let mut failing = BTreeMap::new();
+            for link in view.bad_links().into_iter().filter(|link| link.is_failing) {
+                if link.from == self.me {
+                    failing.insert((link.to, link.to_host.clone()), link);
+                } else if link.to == self.me {
+                    failing.insert((link.from, link.from_host.clone()), link);
+                }
+            }
+            drop(view);
+
+            let gauge = |(peer, host): &(BrokerId, String)| {
+                LINK_BAD.with([("peer", peer.to_string()), ("peer_host", host.clone())])
+            };
+            for (peer, link) in &failing {
+                if !known.contains_key(peer) {
+                    gauge(peer).set(1.0);
+                    tracing::warn!("{link}: check the route, the firewall and the MTU between the two");
+                }
+            }
+            for peer in known.keys() {
+                if !failing.contains_key(peer) {
+                    gauge(peer).set(0.0);
+                    tracing::info!(peer = %peer.0, host = %peer.1, "a link is no longer reported as bad");
+                }
+            }
+            known = failing;
+
+            STANDS_ASIDE.set(f64::from(is_aside));
+            if is_aside && !was_aside {
+                tracing::warn!("this broker steps aside until its links work again");
+            } else if was_aside && !is_aside {
+                tracing::info!("this broker no longer stands aside");
+            }
+            was_aside = is_aside;
+
+            if views.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}

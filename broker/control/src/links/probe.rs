@@ -1,0 +1,141 @@
+//! One probe of a link: an ApiVersions request with padding, which the peer sends back.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::select_ok;
+use loggos_client::ClientError;
+use loggos_client::connection::Connection;
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::kafka::messages::ApiVersionsRequest;
+use loggos_protocol::kafka::{PrivateTag, StrBytes};
+use tokio::time::Instant;
+
+use crate::dialer::Dialer;
+
+/// The tagged field with the padding.
+pub const PADDING_TAG: i32 = PrivateTag::Padding as i32;
+/// More than a jumbo frame, so that each direction carries a packet of the full size.
+pub const PADDING_BYTES: usize = 9216;
+
+/// A probe fails after this time.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Until then it tries again on a new connection after each such pause, so that a few lost packets, or one
+/// connection that a firewall has forgotten, make no bad link.
+const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
+const ATTEMPTS: u32 = 3;
+/// The timeout that connections get. It is longer than any probe, which counts its own time.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// The step in which [`run_for`] sleeps, and the most that a late one counts for.
+const TICK: Duration = Duration::from_millis(100);
+const TICK_MAX: Duration = Duration::from_millis(250);
+/// The first version of ApiVersions with tagged fields.
+const VERSION: i16 = 3;
+
+/// The connections to one peer that stay open between probes. A peer that is flooded with new clients
+/// responds on those, however long a new connection would wait.
+#[derive(Default)]
+pub(super) struct Connections {
+    for_probes: Option<Connection>,
+    /// Carries only small requests, and so still works when large packets are lost.
+    spare: Option<Connection>,
+}
+
+pub(super) enum Outcome {
+    Passed,
+    Failed { passes_small_requests: bool },
+}
+
+/// Probes the link to `peer`. With `must_connect`, only a new connection passes.
+pub(super) async fn probe(
+    dialer: &Dialer,
+    peer: BrokerId,
+    connections: &mut Connections,
+    must_connect: bool,
+) -> Outcome {
+    // The spare connection is closed after minutes of idleness. So from time to time a probe connects anew.
+    let mut open = connections.for_probes.take().filter(|connection| !connection.is_broken());
+    if connections.spare.as_ref().is_none_or(Connection::is_broken) {
+        connections.spare = open.take();
+    }
+    if must_connect {
+        open = None;
+    }
+
+    let mut attempts = Vec::new();
+    for number in 0..ATTEMPTS {
+        let open = open.take();
+        let attempt = async move {
+            run_for(ATTEMPT_PAUSE * number).await;
+            echo(dialer, peer, open).await
+        };
+        attempts.push(attempt.boxed());
+    }
+
+    let passing = select_ok(attempts).map(|result| match result {
+        Ok((connection, _others)) => Some(connection),
+        Err(error) => {
+            tracing::debug!(%peer, %error, "a probe of a link failed");
+            None
+        }
+    });
+    let failing =
+        futures::future::join(responds_meanwhile(connections.spare.as_ref()), run_for(PROBE_TIMEOUT));
+    let result = tokio::select! {
+        biased;
+        Some(connection) = passing => Ok(connection),
+        (passes_small_requests, ()) = failing => Err(passes_small_requests),
+    };
+
+    match result {
+        Ok(connection) => {
+            connections.for_probes = Some(connection);
+            Outcome::Passed
+        }
+        Err(passes_small_requests) => Outcome::Failed { passes_small_requests },
+    }
+}
+
+/// Sends the padding there and back, and returns the connection that has carried it.
+async fn echo(dialer: &Dialer, peer: BrokerId, open: Option<Connection>) -> Result<Connection, ClientError> {
+    static PADDING: [u8; PADDING_BYTES] = [0; PADDING_BYTES];
+
+    let connection = match open {
+        Some(connection) => connection,
+        None => dialer.connect(peer, Instant::now() + CONNECTION_TIMEOUT).await?,
+    };
+    let request = small_request().with_unknown_tagged_field(PADDING_TAG, Bytes::from_static(&PADDING));
+    connection.call_at(&request, VERSION, CONNECTION_TIMEOUT).await?;
+    Ok(connection)
+}
+
+/// Whether the peer responds to a small request in the middle of a probe. One that is merely slow responds
+/// to the probe first, which it has had for longer and which has another second left.
+async fn responds_meanwhile(spare: Option<&Connection>) -> bool {
+    let Some(spare) = spare else { return false };
+    run_for(ATTEMPT_PAUSE).await;
+
+    let request = small_request();
+    tokio::select! {
+        response = spare.call_at(&request, VERSION, CONNECTION_TIMEOUT) => response.is_ok(),
+        () = run_for(ATTEMPT_PAUSE) => false,
+    }
+}
+
+fn small_request() -> ApiVersionsRequest {
+    ApiVersionsRequest::default()
+        .with_client_software_name(StrBytes::from_static_str("loggos"))
+        .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")))
+}
+
+/// Waits until this broker's network threads have been running for `time`. While they are paused or starved
+/// it hardly advances, so a broker doesn't blame a link for its own slowness.
+pub(super) async fn run_for(time: Duration) {
+    let mut left = time;
+    while !left.is_zero() {
+        let began = Instant::now();
+        tokio::time::sleep(TICK.min(left)).await;
+        left = left.saturating_sub(began.elapsed().min(TICK_MAX));
+    }
+}

@@ -1,0 +1,228 @@
+//! Decides when to probe which peer, and keeps the list of those that are unreachable.
+//!
+//! A link in use shows its own failure, and is probed at once. The others are probed in turn at a fixed rate,
+//! so that an idle broker's cost doesn't grow with the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use loggos_protocol::ids::{BrokerEpoch, BrokerId};
+use loggos_registry::clock;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::probe::{Connections, Outcome, probe};
+use crate::dialer::{Dialer, Symptom};
+use crate::features::LINKS;
+use crate::metadata::{LinkFailure, Metadata, View};
+
+/// The pause between two turns of routine probes.
+const TURN_PAUSE: Duration = Duration::from_secs(4);
+/// The peers of one turn. A probe on suspicion begins with a turn too. If the fault is this broker's own, its
+/// first report then has several links, and the verdict doesn't fall on the first peer.
+const PEERS_PER_TURN: usize = 2;
+/// A link whose last probe began within this time is not probed on suspicion.
+const SUSPICION_PAUSE: Duration = Duration::from_millis(500);
+
+struct Peer {
+    epoch: BrokerEpoch,
+    /// `None` while a probe has them.
+    connections: Option<Connections>,
+    probed_at: Instant,
+}
+
+struct Probed {
+    peer: BrokerId,
+    /// The peer's broker epoch when the probe began.
+    epoch: BrokerEpoch,
+    began: Instant,
+    connections: Connections,
+    outcome: Outcome,
+}
+
+pub(super) struct Prober {
+    me: BrokerId,
+    /// This broker's own epochs.
+    epochs: watch::Receiver<BrokerEpoch>,
+    /// When this broker last registered anew.
+    registered_at: Instant,
+    dialer: Dialer,
+    /// The other live brokers, but for older ones, which would not send the padding back.
+    peers: BTreeMap<BrokerId, Peer>,
+    probes: FuturesUnordered<BoxFuture<'static, Probed>>,
+    /// The last peer that has had its turn.
+    turn: BrokerId,
+    /// The peers that stand aside or report this broker, in the last view.
+    doubtful: BTreeSet<BrokerId>,
+    unreachable: watch::Sender<BTreeMap<BrokerId, LinkFailure>>,
+}
+
+impl Prober {
+    pub fn new(
+        me: BrokerId,
+        epochs: watch::Receiver<BrokerEpoch>,
+        dialer: Dialer,
+        unreachable: watch::Sender<BTreeMap<BrokerId, LinkFailure>>,
+    ) -> Self {
+        Self {
+            me,
+            epochs,
+            registered_at: Instant::now(),
+            dialer,
+            peers: BTreeMap::new(),
+            probes: FuturesUnordered::new(),
+            turn: me,
+            doubtful: BTreeSet::new(),
+            unreachable,
+        }
+    }
+
+    pub async fn run(mut self, metadata: Metadata) {
+        let mut views = metadata.changes();
+        views.mark_changed();
+        let dialer = self.dialer.clone();
+        self.epochs.mark_unchanged();
+        let mut next_turn = Instant::now() + TURN_PAUSE;
+
+        loop {
+            tokio::select! {
+                changed = views.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    let view = Arc::clone(&views.borrow_and_update());
+                    self.follow(&view);
+                }
+                Ok(()) = self.epochs.changed() => self.note_registration(),
+                Some(probed) = self.probes.next() => self.note(probed),
+                suspects = dialer.suspects() => {
+                    for (peer, symptom) in suspects {
+                        self.suspect(peer, symptom);
+                    }
+                }
+                () = tokio::time::sleep_until(next_turn), if !self.peers.is_empty() => {
+                    next_turn = Instant::now() + TURN_PAUSE;
+                    self.take_turn();
+
+                    // A link on probation has to show that it works.
+                    let view = metadata.view();
+                    for link in &view.links.verdict.links {
+                        if let Some(peer) = link.other_end(self.me) {
+                            self.begin_probe(peer, false);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Probes the peers that are new in `view`, or newly in doubt, and forgets those that have left.
+    fn follow(&mut self, view: &View) {
+        let me = self.me;
+        let is_peer = |id: &BrokerId| *id != me && view.brokers.contains_key(id) && !view.lacks(*id, LINKS);
+        self.peers.retain(|id, _| is_peer(id));
+        self.unreachable.send_if_modified(|unreachable| {
+            let before = unreachable.len();
+            unreachable.retain(|id, _| is_peer(id));
+            unreachable.len() != before
+        });
+
+        for (id, broker) in view.brokers.iter().filter(|(id, _)| is_peer(id)) {
+            if let Some(peer) = self.peers.get_mut(id) {
+                peer.epoch = broker.epoch;
+                continue;
+            }
+
+            let connections = Some(Connections::default());
+            self.peers.insert(*id, Peer { epoch: broker.epoch, connections, probed_at: Instant::now() });
+            self.begin_probe(*id, false);
+        }
+
+        let mut doubtful = view.links.verdict.aside.clone();
+        doubtful.extend(view.links.reports.keys().filter(|id| view.links.failure(**id, me).is_some()));
+        for peer in &doubtful - &self.doubtful {
+            self.suspect(peer, Symptom::Silence);
+        }
+        self.doubtful = doubtful;
+    }
+
+    /// Peers refuse the new connections of a broker without a registration, and keep its open ones. So small
+    /// requests that passed meanwhile show no bad link.
+    fn note_registration(&mut self) {
+        self.registered_at = Instant::now();
+        self.unreachable.send_modify(|unreachable| {
+            for failure in unreachable.values_mut() {
+                failure.passes_small_requests = false;
+            }
+        });
+
+        // A bad link may be what has cost the session.
+        self.take_turn();
+    }
+
+    fn suspect(&mut self, id: BrokerId, symptom: Symptom) {
+        let is_due = |peer: &Peer| peer.connections.is_some() && peer.probed_at.elapsed() >= SUSPICION_PAUSE;
+        if self.peers.get(&id).is_some_and(is_due) {
+            self.begin_probe(id, symptom == Symptom::NoConnection);
+            self.take_turn();
+        }
+    }
+
+    fn take_turn(&mut self) {
+        let (earlier, later): (Vec<BrokerId>, Vec<BrokerId>) =
+            self.peers.keys().copied().partition(|id| *id <= self.turn);
+        for id in later.into_iter().chain(earlier).take(PEERS_PER_TURN) {
+            self.turn = id;
+            self.begin_probe(id, false);
+        }
+    }
+
+    /// Begins a probe, unless one is under way.
+    fn begin_probe(&mut self, id: BrokerId, must_connect: bool) {
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let Some(mut connections) = peer.connections.take() else { return };
+        let began = Instant::now();
+        peer.probed_at = began;
+
+        let epoch = peer.epoch;
+        let dialer = self.dialer.clone();
+        let probing = async move {
+            let outcome = probe(&dialer, id, &mut connections, must_connect).await;
+            Probed { peer: id, epoch, began, connections, outcome }
+        };
+        self.probes.push(probing.boxed());
+    }
+
+    fn note(&mut self, Probed { peer: id, epoch, began, connections, outcome }: Probed) {
+        // A peer that has left and returned meanwhile has a later probe, whose outcome counts instead.
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        if peer.probed_at != began {
+            return;
+        }
+        peer.connections = Some(connections);
+
+        let Outcome::Failed { passes_small_requests } = outcome else {
+            self.unreachable.send_if_modified(|unreachable| unreachable.remove(&id).is_some());
+            return;
+        };
+
+        let passes_small_requests = passes_small_requests && began >= self.registered_at;
+        self.unreachable.send_if_modified(|unreachable| {
+            let known = unreachable.get(&id).filter(|known| known.peer_epoch == epoch);
+            let failure = LinkFailure {
+                peer_epoch: epoch,
+                since: known.map_or_else(clock::now, |known| known.since),
+                passes_small_requests: passes_small_requests
+                    || known.is_some_and(|known| known.passes_small_requests),
+            };
+            unreachable.insert(id, failure) != Some(failure)
+        });
+
+        // Probes follow each other until one passes, so that a report ends as soon as its cause does.
+        self.begin_probe(id, false);
+    }
+}

@@ -1,0 +1,336 @@
+//! The links between brokers, as the registry has them: each broker's report of whom it can't reach, and the
+//! verdict on who stands aside for that (decision 0083). The module `links` writes both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_protocol::facts::BadLink;
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, Timestamp};
+use loggos_protocol::registry::record::Record;
+use loggos_registry::{Op, Registry, RegistryError};
+use serde::{Deserialize, Serialize};
+
+use super::{TopicView, View};
+use crate::features::LINKS;
+
+/// The node of the verdict. Its children are the reports.
+pub(super) const ROOT: &str = "/brokers/links";
+/// Transactions move to the brokers without a bad link only if those are one in so many, or more.
+const COORDINATORS_DIVISOR: usize = 3;
+
+/// The link between two brokers, in both directions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Link(BrokerId, BrokerId);
+
+impl Link {
+    pub fn between(one: BrokerId, other: BrokerId) -> Self {
+        Self(one.min(other), one.max(other))
+    }
+
+    pub const fn ends(self) -> [BrokerId; 2] {
+        [self.0, self.1]
+    }
+
+    /// The end that is not `broker`; `None` if the link doesn't end there.
+    pub fn other_end(self, broker: BrokerId) -> Option<BrokerId> {
+        if self.0 == broker { Some(self.1) } else { (self.1 == broker).then_some(self.0) }
+    }
+}
+
+/// A peer to which no probe has passed for seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkFailure {
+    /// The peer's broker epoch when the last failed probe began.
+    pub peer_epoch: BrokerEpoch,
+    /// When the first probe in that epoch failed. It only tells one failure from the next.
+    pub since: Timestamp,
+    /// Whether the peer has responded to a small request while a probe was waiting.
+    pub passes_small_requests: bool,
+}
+
+/// What one broker knows of its links.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkReport {
+    /// The report counts only in this broker epoch, so nobody has to remove it after a crash.
+    pub broker_epoch: BrokerEpoch,
+    pub unreachable: BTreeMap<BrokerId, LinkFailure>,
+    /// The brokers that report this one although it is running, each with the `since` of its report.
+    pub running_despite: BTreeMap<BrokerId, Timestamp>,
+}
+
+impl Record for LinkReport {
+    const WHAT: &'static str = "a broker's report of its links";
+}
+
+impl LinkReport {
+    /// Replaces or removes a broker's report.
+    pub(crate) async fn write(
+        registry: &Registry,
+        broker: BrokerId,
+        report: Option<&Self>,
+    ) -> Result<(), RegistryError> {
+        let session = registry.session();
+        let path = format!("{ROOT}/{}", broker.raw());
+        let Some(report) = report else { return session.delete(&path).await };
+
+        session.create_path(&path).await?;
+        session.set(&path, &report.to_bytes(), None).await.map(drop)
+    }
+}
+
+/// Which links count as bad, and who stands aside for them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkVerdict {
+    /// The links that fail, or have not worked for long enough since.
+    pub links: BTreeSet<Link>,
+    /// It outlasts a broker epoch, because a bad link may also cost its broker the session.
+    pub aside: BTreeSet<BrokerId>,
+}
+
+impl Record for LinkVerdict {
+    const WHAT: &'static str = "the verdict on the brokers' links";
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Links {
+    pub verdict: LinkVerdict,
+    /// The reports of live brokers, in their present broker epochs.
+    pub reports: BTreeMap<BrokerId, LinkReport>,
+    /// The version of the verdict's node; `None` before the first report.
+    pub(crate) version: Option<i32>,
+}
+
+impl Links {
+    /// Reads the verdict, and the reports of the `live` brokers. A node that is empty or corrupt counts as
+    /// none, and the next write replaces it.
+    pub(super) async fn read(
+        registry: &Registry,
+        live: BTreeMap<BrokerId, BrokerEpoch>,
+    ) -> Result<Self, RegistryError> {
+        let session = registry.session();
+        let (root, names) = tokio::try_join!(session.get(ROOT), session.children(ROOT))?;
+        let Some(root) = root else { return Ok(Self::default()) };
+
+        let mut reporters = Vec::from_iter(live);
+        reporters.retain(|(broker, _)| names.contains(&broker.raw().to_string()));
+        let paths = Vec::from_iter(reporters.iter().map(|(broker, _)| format!("{ROOT}/{}", broker.raw())));
+        let nodes = if paths.is_empty() { Vec::new() } else { session.get_many(&paths).await? };
+
+        let reports = reporters.into_iter().zip(nodes).filter_map(|((broker, epoch), node)| {
+            let report = LinkReport::from_bytes(&node?.data).ok()?;
+            (report.broker_epoch == epoch).then_some((broker, report))
+        });
+        let verdict = LinkVerdict::from_bytes(&root.data).unwrap_or_default();
+        Ok(Self { verdict, reports: reports.collect(), version: Some(root.version) })
+    }
+
+    /// The write that replaces the verdict, if its node hasn't changed since this was read.
+    pub(crate) fn replace_verdict(&self, verdict: &LinkVerdict) -> Option<Op> {
+        Some(Op::Set { path: ROOT.to_owned(), data: verdict.to_bytes(), version: Some(self.version?) })
+    }
+
+    /// What `from` reports of `to`.
+    pub fn failure(&self, from: BrokerId, to: BrokerId) -> Option<&LinkFailure> {
+        self.reports.get(&from)?.unreachable.get(&to)
+    }
+
+    /// Whether an end of the link has yet to pass a probe, for whatever reason.
+    pub fn is_reported(&self, Link(one, other): Link) -> bool {
+        self.failure(one, other).is_some() || self.failure(other, one).is_some()
+    }
+}
+
+impl View {
+    /// The links that are shown to be bad: one end can't reach the other, and that other end is running.
+    ///
+    /// A peer that is dead, paused, starting or overloaded is unreachable too. But it doesn't respond to
+    /// small requests, and neither reports nor contradicts anybody.
+    pub fn failing_links(&self) -> BTreeSet<Link> {
+        let current_failure = |from: BrokerId, to: BrokerId| {
+            let epoch = self.brokers.get(&to)?.epoch;
+            self.links.failure(from, to).filter(|failure| failure.peer_epoch == epoch)
+        };
+
+        let mut failing = BTreeSet::new();
+        for (from, report) in &self.links.reports {
+            for to in report.unreachable.keys().filter(|to| *to != from) {
+                let Some(failure) = current_failure(*from, *to) else { continue };
+                let contradicted =
+                    self.links.reports.get(to).and_then(|other| other.running_despite.get(from));
+                let is_running = failure.passes_small_requests
+                    || contradicted == Some(&failure.since)
+                    || current_failure(*to, *from).is_some();
+                if is_running {
+                    failing.insert(Link::between(*from, *to));
+                }
+            }
+        }
+        failing
+    }
+
+    /// Whether a broker stands aside for a bad link. An older controller would not move its partitions.
+    pub fn is_aside(&self, broker: BrokerId) -> bool {
+        self.links.verdict.aside.contains(&broker)
+            && self.controller.is_none_or(|controller| !self.lacks(controller, LINKS))
+    }
+
+    /// Whether two brokers have a bad link, for which one of them stands aside.
+    pub fn is_cut(&self, one: BrokerId, other: BrokerId) -> bool {
+        (self.is_aside(one) || self.is_aside(other))
+            && self.links.verdict.links.contains(&Link::between(one, other))
+    }
+
+    /// Whether a partition's leader keeps `follower` out of the ISR: it stands aside for its link to that
+    /// leader, and `min.insync.replicas` remain without it. With a wrong MTU it would otherwise join whenever
+    /// the partition is idle, and stall the next large batch.
+    pub fn shuns(&self, topic: &TopicView, id: PartitionId, follower: BrokerId) -> bool {
+        if !self.is_aside(follower) {
+            return false;
+        }
+        let Some(partition) = topic.partitions.get(&id) else { return false };
+
+        let is_cut_off = |replica: BrokerId| self.is_aside(replica) && self.is_cut(partition.leader, replica);
+        let remains = |replica: &&BrokerId| !is_cut_off(**replica) && self.is_online(**replica, topic.id, id);
+        let needed = self.min_in_sync(topic).min(partition.replication_factor());
+        is_cut_off(follower) && partition.isr.iter().filter(remains).count() >= needed
+    }
+
+    /// Whether all live brokers know of stepping aside. An older one would choose other coordinators.
+    pub fn all_know_links(&self) -> bool {
+        self.brokers.values().all(|broker| broker.features.contains(LINKS))
+    }
+
+    /// Whether a broker leaves groups, transactional ids and the controller's role to the others.
+    pub fn yields_coordination(&self, broker: BrokerId) -> bool {
+        let aside = &self.links.verdict.aside;
+        aside.contains(&broker) && self.all_know_links() && self.brokers.keys().any(|id| !aside.contains(id))
+    }
+
+    /// The brokers among which groups are spread.
+    pub fn group_coordinators(&self) -> impl Iterator<Item = BrokerId> {
+        self.brokers.keys().copied().filter(move |id| !self.yields_coordination(*id))
+    }
+
+    /// The brokers among which transactional ids are spread.
+    ///
+    /// A broker that stands aside still leads where it has the only in-sync replica, and needs markers there.
+    /// So the other end of its bad link coordinates nothing either, unless that leaves too few brokers.
+    pub fn transaction_coordinators(&self) -> Vec<BrokerId> {
+        let mut coordinators = Vec::from_iter(self.group_coordinators());
+        if coordinators.len() == self.brokers.len() {
+            return coordinators;
+        }
+
+        let reaches_all = |id: &BrokerId| !self.brokers.keys().any(|other| self.is_cut(*id, *other));
+        let reaching_all = coordinators.iter().copied().filter(reaches_all).count();
+        if reaching_all * COORDINATORS_DIVISOR >= self.brokers.len() {
+            coordinators.retain(reaches_all);
+        }
+        coordinators
+    }
+
+    /// The bad links between live brokers, for operators.
+    pub fn bad_links(&self) -> Vec<BadLink> {
+        let links = &self.failing_links() | &self.links.verdict.links;
+        links.into_iter().filter_map(|link| self.bad_link(link)).collect()
+    }
+
+    fn bad_link(&self, link: Link) -> Option<BadLink> {
+        let Link(one, other) = link;
+        let (from, to) = if self.links.failure(one, other).is_some() { (one, other) } else { (other, one) };
+        let mut failures = [(from, to), (to, from)].into_iter().filter_map(|(a, b)| self.links.failure(a, b));
+
+        let mut bad = BadLink::default();
+        bad.from = from;
+        bad.from_host = self.brokers.get(&from)?.host.clone();
+        bad.to = to;
+        bad.to_host = self.brokers.get(&to)?.host.clone();
+        bad.address = self.brokers.get(&to)?.replication.clone();
+        bad.is_failing = self.links.is_reported(link);
+        bad.passes_small_requests = failures.any(|failure| failure.passes_small_requests);
+        bad.aside = link.ends().into_iter().find(|end| self.is_aside(*end));
+        Some(bad)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::registry_races::broker_with;
+
+    pub(crate) const A: BrokerId = BrokerId::new(1);
+    pub(crate) const B: BrokerId = BrokerId::new(2);
+    pub(crate) const C: BrokerId = BrokerId::new(3);
+    const EPOCH: BrokerEpoch = BrokerEpoch::new(1);
+
+    /// Brokers from 1 on, of this version.
+    pub(crate) fn cluster(brokers: i32) -> View {
+        let features = Vec::from_iter(crate::features::SUPPORTED.iter().map(|(name, _)| *name));
+        let brokers = (1..=brokers).map(|id| (BrokerId::new(id), broker_with(&features)));
+        View { brokers: brokers.collect(), ..View::default() }
+    }
+
+    fn report_of(view: &mut View, broker: BrokerId) -> &mut LinkReport {
+        let empty = LinkReport {
+            broker_epoch: EPOCH,
+            unreachable: BTreeMap::new(),
+            running_despite: BTreeMap::new(),
+        };
+        view.links.reports.entry(broker).or_insert(empty)
+    }
+
+    pub(crate) fn report(view: &mut View, from: BrokerId, to: BrokerId, passes_small_requests: bool) {
+        let failure = LinkFailure { peer_epoch: EPOCH, since: Timestamp::new(7), passes_small_requests };
+        report_of(view, from).unreachable.insert(to, failure);
+    }
+
+    /// Lets B stand aside for its links to `peers`.
+    pub(crate) fn set_aside(view: &mut View, peers: &[BrokerId]) {
+        let links = peers.iter().map(|peer| Link::between(B, *peer)).collect();
+        view.links.verdict = LinkVerdict { links, aside: [B].into() };
+    }
+
+    #[test]
+    fn a_link_fails_only_if_its_unreachable_end_is_shown_to_run() {
+        let mut silent = cluster(3);
+        report(&mut silent, A, B, false);
+        report(&mut silent, C, B, false);
+        let fails_after = |change: &dyn Fn(&mut View)| {
+            let mut view = silent.clone();
+            change(&mut view);
+            view.failing_links().contains(&Link::between(A, B))
+        };
+        let contradict = |view: &mut View, since: i64| {
+            report_of(view, B).running_despite.insert(A, Timestamp::new(since));
+        };
+
+        assert!(!fails_after(&|_| {}), "B may be slow or dead");
+        assert!(fails_after(&|view| report(view, A, B, true)));
+        assert!(fails_after(&|view| report(view, B, A, false)));
+        assert!(fails_after(&|view| contradict(view, 7)));
+        assert!(!fails_after(&|view| contradict(view, 6)), "that was about an earlier report");
+
+        let restart = |view: &mut View| {
+            report(view, A, B, true);
+            view.brokers.entry(B).and_modify(|broker| broker.epoch = BrokerEpoch::new(2));
+        };
+        assert!(!fails_after(&restart));
+    }
+
+    #[test]
+    fn coordinators_avoid_a_bad_link_once_all_brokers_know_of_it() {
+        let mut view = cluster(3);
+        let coordinators =
+            |view: &View| (Vec::from_iter(view.group_coordinators()), view.transaction_coordinators());
+
+        set_aside(&mut view, &[C]);
+        assert_eq!(coordinators(&view), (vec![A, C], vec![A]));
+        set_aside(&mut view, &[A, C]);
+        assert_eq!(coordinators(&view), (vec![A, C], vec![A, C]));
+
+        view.brokers.insert(A, broker_with(&[]));
+        assert_eq!(coordinators(&view), (vec![A, B, C], vec![A, B, C]));
+        view.brokers.retain(|id, _| *id == B);
+        assert_eq!(coordinators(&view), (vec![B], vec![B]), "the last broker coordinates all");
+    }
+}

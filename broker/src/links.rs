@@ -1,0 +1,27 @@
+//! Watches the links to the other brokers for as long as this one serves its port.
+
+use loggos_control::links::LinkWatcher;
+use tokio::sync::watch;
+
+use crate::api::Context;
+
+/// The task that does so, until `stopping` changes.
+pub(crate) fn task(
+    context: &Context,
+    mut stopping: watch::Receiver<bool>,
+) -> impl Future<Output = ()> + use<> {
+    let watcher = LinkWatcher {
+        me: context.me,
+        epochs: context.table.epochs(),
+        registry: context.registry.clone(),
+        metadata: context.metadata.clone(),
+        dialer: context.dialer.clone(),
+    };
+
+    async move {
+        tokio::select! {
+            () = watcher.run() => {}
+            _ = stopping.changed() => {}
+        }
+    }
+}

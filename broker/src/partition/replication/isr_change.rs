@@ -1,0 +1,238 @@
+//! The changes that a leader proposes to the registry: of the ISR, the ELR, and the leadership itself.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use loggos_protocol::ids::{BrokerEpoch, BrokerId};
+use loggos_protocol::registry::record::Elr;
+use loggos_registry::lease::Moment;
+
+use super::{IsrChange, Replication};
+use crate::partition::silence::Verdicts;
+
+/// How long a new leader without enough replicas waits for an eligible one, before it commits its log without
+/// them.
+const ELR_WAIT_MS: i64 = 5_000;
+
+impl Replication {
+    /// The change that is due, if any. A joining replica counts towards the high watermark at once, until a
+    /// later state is seen.
+    pub fn isr_change(
+        &mut self,
+        now: Moment,
+        lag_ms: i64,
+        verdicts: &Verdicts,
+        broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
+    ) -> Option<IsrChange> {
+        if !self.leads() || self.pending.is_some() {
+            return None;
+        }
+
+        let is_alive = |broker: &BrokerId| broker_epoch_of(*broker).is_some();
+        let mut leader = self.me;
+        let mut isr;
+        if let Some(successor) = self.unplanned_successor(now, lag_ms, verdicts, is_alive) {
+            self.resigned = Some((now, self.high_watermark));
+            leader = successor;
+            isr = self.isr_under(successor);
+        } else {
+            isr = self.staying(now, lag_ms, is_alive);
+            self.admit(&mut isr, now, lag_ms, verdicts, &broker_epoch_of);
+            self.drop_silent(&mut isr, verdicts);
+            assert_eq!(
+                isr.contains(&self.me),
+                self.is_in_sync(),
+                "a leader changes its own membership of the ISR"
+            );
+
+            // An announced successor that does not catch up leaves the ISR, which ends the handover.
+            if isr == self.role.isr
+                && let Some(successor) = self.role.successor
+                && self.is_caught_up(successor)
+            {
+                leader = successor;
+            }
+        }
+
+        let elr = self.elr_beside(&isr, now, is_alive);
+        if leader == self.me && isr == self.role.isr && elr == self.role.elr {
+            return None;
+        }
+
+        // An eligible successor is not among these: it has every committed record, whatever it has fetched.
+        let joining = self
+            .followers
+            .iter()
+            .filter(|(broker, _)| {
+                **broker != leader && isr.contains(broker) && !self.role.isr.contains(broker)
+            })
+            .map(|(broker, known)| (*broker, known.broker_epoch))
+            .collect();
+        let change = IsrChange { leader, isr, elr, joining, version: self.role.version };
+        self.assert_safe(&change);
+        self.pending = Some(change.clone());
+        Some(change)
+    }
+
+    /// Whether a follower lacks records, and has not caught up for more than `lag_ms`.
+    fn lags(&self, follower: BrokerId, now: Moment, lag_ms: i64) -> bool {
+        let caught_up = self.followers.get(&follower).map_or(self.led_since, |known| known.caught_up);
+        !self.is_replicated_to(follower) && now.since(caught_up) > lag_ms
+    }
+
+    /// Whether a follower has stalled in this partition for longer than the verdicts allow.
+    fn is_stalled(&self, follower: BrokerId, verdicts: &Verdicts) -> bool {
+        verdicts.stall_max_ms.is_some() && self.stalls.get(&follower).copied() > verdicts.stall_max_ms
+    }
+
+    /// The ISR without the replicas that are dead or lag, however few remain.
+    fn staying(&self, now: Moment, lag_ms: i64, is_alive: impl Fn(&BrokerId) -> bool) -> BTreeSet<BrokerId> {
+        let stays =
+            |broker: &BrokerId| *broker == self.me || (is_alive(broker) && !self.lags(*broker, now, lag_ms));
+        self.role.isr.iter().copied().filter(stays).collect()
+    }
+
+    /// Adds the followers that have caught up in their current broker epoch. One that has been silent or
+    /// stalled joins only an ISR that is too small without it.
+    fn admit(
+        &self,
+        isr: &mut BTreeSet<BrokerId>,
+        now: Moment,
+        lag_ms: i64,
+        verdicts: &Verdicts,
+        broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
+    ) {
+        // Only an electable replica can show that our log is short, and another one in the ISR would end that
+        // chance.
+        let is_waiting = self.awaits_comparison()
+            && now.since(self.led_since) <= ELR_WAIT_MS
+            && self.in_sync_followers().chain(self.role.elr.replicas.iter().copied()).next().is_some();
+        if is_waiting {
+            return;
+        }
+
+        // A joining replica becomes electable, so it needs all that we or an earlier leader have committed.
+        let required_end = self.high_watermark.max(self.epoch_start);
+        let mut doubtful = Vec::new();
+        for (&broker, known) in &self.followers {
+            let has_caught_up = !isr.contains(&broker)
+                && broker_epoch_of(broker) == Some(known.broker_epoch)
+                && self.role.replicas.contains(&broker)
+                && known.flushed >= required_end
+                && !self.lags(broker, now, lag_ms);
+            if !has_caught_up {
+                continue;
+            }
+
+            if verdicts.barred.contains(&broker) || self.is_stalled(broker, verdicts) {
+                doubtful.push(broker);
+            } else {
+                isr.insert(broker);
+            }
+        }
+
+        let missing = self.min_in_sync().saturating_sub(isr.len());
+        isr.extend(doubtful.into_iter().take(missing));
+    }
+
+    /// Removes silent and stalled followers, as long as `min.insync.replicas` remain. If all are silent, the
+    /// cause is overload or our own link, and they stay.
+    fn drop_silent(&self, isr: &mut BTreeSet<BrokerId>, verdicts: &Verdicts) {
+        if verdicts.are_all_silent {
+            return;
+        }
+
+        for follower in self.in_sync_followers() {
+            let is_failing = verdicts.silent.contains(&follower) || self.is_stalled(follower, verdicts);
+            if is_failing && isr.len() > self.min_in_sync() {
+                isr.remove(&follower);
+            }
+        }
+    }
+
+    /// The replica that is to lead because all of this broker's followers are silent, if enough live ones can
+    /// form an ISR without us.
+    ///
+    /// It is in sync or eligible, so it has every committed record. Records that we have acknowledged alone
+    /// may be lost, as in a failover; we put them aside before we truncate them.
+    fn unplanned_successor(
+        &self,
+        now: Moment,
+        lag_ms: i64,
+        verdicts: &Verdicts,
+        is_alive: impl Fn(&BrokerId) -> bool,
+    ) -> Option<BrokerId> {
+        if !verdicts.must_resign {
+            return None;
+        }
+
+        // If all links are bad, the partition comes back, and would go round without committing anything.
+        let has_failed_before = self.resigned.is_some_and(|(at, high_watermark)| {
+            self.high_watermark <= high_watermark && now.since(at) <= lag_ms.saturating_mul(2)
+        });
+        let others =
+            self.role.replicas.iter().copied().filter(|broker| *broker != self.me && is_alive(broker));
+        if has_failed_before || others.clone().count() < self.min_in_sync() {
+            return None;
+        }
+
+        let flushed = |broker: &BrokerId| self.followers.get(broker).map(|known| known.flushed);
+        others
+            .filter(|broker| self.role.is_electable(*broker))
+            .min_by_key(|broker| Reverse((self.role.isr.contains(broker), flushed(broker))))
+    }
+
+    /// The ISR that an unplanned successor begins with. We stay electable, in case that the fault is its own.
+    fn isr_under(&self, successor: BrokerId) -> BTreeSet<BrokerId> {
+        let mut isr = BTreeSet::from([successor]);
+        // An ISR that is large enough has no eligible replicas beside it.
+        if isr.len() >= self.min_in_sync() {
+            isr.extend(&self.role.isr);
+        }
+        isr
+    }
+
+    /// Asserts that a proposal makes no replica electable that lacks a committed record.
+    fn assert_safe(&self, change: &IsrChange) {
+        let has_committed = |broker: &BrokerId| {
+            self.followers.get(broker).is_some_and(|known| known.flushed >= self.high_watermark)
+        };
+        debug_assert!(
+            change.isr.iter().all(|broker| self.role.is_electable(*broker) || has_committed(broker)),
+            "a replica joins the ISR without all committed records"
+        );
+        debug_assert!(
+            change.elr.replicas.iter().all(|broker| self.role.is_electable(*broker)),
+            "a replica becomes eligible without having been in sync"
+        );
+        debug_assert!(
+            change.elr.replicas.iter().all(|broker| !change.isr.contains(broker)),
+            "a replica is in both the ISR and the ELR"
+        );
+        debug_assert!(
+            change.elr.is_empty() || change.isr.len() < self.min_in_sync(),
+            "replicas stay eligible beside an ISR that is large enough"
+        );
+        debug_assert!(
+            change.leader == self.me || self.role.is_electable(change.leader),
+            "the successor may lack committed records"
+        );
+    }
+
+    /// The eligible leader replicas that go with a new ISR.
+    fn elr_beside(&self, isr: &BTreeSet<BrokerId>, now: Moment, is_alive: impl Fn(&BrokerId) -> bool) -> Elr {
+        if isr.len() >= self.min_in_sync() {
+            return Elr::NONE;
+        }
+
+        let mut elr = self.role.elr.joined_by(self.role.isr.iter().copied(), |broker| !isr.contains(broker));
+        if self.knows_high_watermark() {
+            elr.high_watermark = (!elr.is_empty()).then_some(self.high_watermark);
+        } else if now.since(self.led_since) > ELR_WAIT_MS && !elr.replicas.iter().any(is_alive) {
+            // The inherited records may be acknowledged and must be served, but the eligible replicas may
+            // lack them.
+            return Elr::NONE;
+        }
+        elr
+    }
+}

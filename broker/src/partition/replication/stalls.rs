@@ -1,0 +1,57 @@
+//! Times the *stalls* of a partition's followers: they lack records, and flush none of them.
+
+use loggos_protocol::ids::BrokerId;
+
+use super::{FIRST_EPOCH, Replication};
+use crate::partition::silence::Copying;
+
+impl Replication {
+    /// Adds `step_ms` to each stall, and passes each follower's state to `note`. If the topic
+    /// `flushes_lazily`, a follower may take any time to flush.
+    ///
+    /// A stall begins only in the ISR, since other replicas may be throttled or under repair. Outside it the
+    /// stall is forgotten after `lag_ms`, so that one stuck replica doesn't keep its broker out of all ISRs.
+    pub fn survey(
+        &mut self,
+        step_ms: i64,
+        lag_ms: i64,
+        flushes_lazily: bool,
+        mut note: impl FnMut(BrokerId, Copying),
+    ) {
+        if !self.leads() {
+            return;
+        }
+
+        // No follower is expected to flush sooner than we do.
+        let expected_end = self.exposable();
+        // In the first epoch, a follower may still be creating its log.
+        let awaits_first_fetch = self.role.leader_epoch != FIRST_EPOCH
+            && (self.own_end > self.epoch_start || !self.knows_high_watermark());
+
+        for follower in self.role.replicas.iter().copied() {
+            if follower == self.me {
+                continue;
+            }
+
+            let mut copying = Copying { is_in_sync: self.role.isr.contains(&follower), ..Copying::default() };
+            let mut lacks_records = awaits_first_fetch;
+            if let Some(known) = self.followers.get_mut(&follower) {
+                copying.fetched_in = Some(known.broker_epoch);
+                copying.has_advanced = std::mem::take(&mut known.has_advanced);
+                lacks_records = !flushes_lazily && known.flushed < expected_end;
+            }
+
+            let before_ms = self.stalls.get(&follower).copied();
+            let may_stall = copying.is_in_sync || before_ms.is_some_and(|ms| ms <= lag_ms);
+            if lacks_records && may_stall && !copying.has_advanced {
+                let stalled_ms = before_ms.unwrap_or(0) + step_ms;
+                self.stalls.insert(follower, stalled_ms);
+                copying.stalled_ms = copying.is_in_sync.then_some(stalled_ms);
+                copying.owes_records = !copying.is_in_sync;
+            } else {
+                self.stalls.remove(&follower);
+            }
+            note(follower, copying);
+        }
+    }
+}

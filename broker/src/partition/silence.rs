@@ -1,0 +1,272 @@
+//! Judges a leader's followers by their progress, over all partitions that they follow (decision 0029). Pure.
+//!
+//! A follower makes *progress* when it confirms a response, and has flushed more or lacks nothing. So a
+//! reconnect or a repeated request is none. A follower without progress for a few seconds is *silent*.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use loggos_protocol::ids::{BrokerEpoch, BrokerId};
+use loggos_registry::lease::Moment;
+
+/// A follower is silent after one part in so many of `replica.lag.time.max.ms`, but never sooner than this.
+const SILENCES_PER_LAG: u32 = 10;
+const SILENCE_MIN: Duration = Duration::from_secs(3);
+/// One partition may stall for so many silences, because partitions take turns in the responses.
+const SILENCES_PER_STALL: i64 = 2;
+/// A silence takes at least so many surveys, however late they come.
+const SURVEYS_PER_SILENCE_MIN: i64 = 3;
+
+/// How long a leader waits for its followers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timeouts {
+    /// For a follower that advances, but doesn't catch up: `replica.lag.time.max.ms`.
+    pub lag_ms: i64,
+    /// For a follower without progress.
+    pub silence_ms: i64,
+}
+
+impl Timeouts {
+    /// A silence outlasts a session, so that a dead follower has lost its registration before it is judged.
+    pub fn new(lag: Duration, session_timeout: Duration) -> Self {
+        let millis = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
+        let silence = (lag / SILENCES_PER_LAG).max(SILENCE_MIN).max(session_timeout);
+        Self { lag_ms: millis(lag), silence_ms: millis(silence) }
+    }
+
+    /// How much of the time between two surveys counts against the followers. A leader that was paused or
+    /// overloaded has not served them either.
+    pub(super) fn counted_ms(self, elapsed_ms: i64) -> i64 {
+        elapsed_ms.min(self.silence_ms / SURVEYS_PER_SILENCE_MIN)
+    }
+}
+
+/// How a follower has copied since the last survey: one partition, or all of them together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Copying {
+    /// The latest broker epoch in which it has fetched.
+    pub fetched_in: Option<BrokerEpoch>,
+    pub is_in_sync: bool,
+    /// Whether it has flushed more.
+    pub has_advanced: bool,
+    /// For how long it has lacked records without flushing any, where it is in the ISR.
+    pub stalled_ms: Option<i64>,
+    /// Whether it has left an ISR with such a stall, and has not advanced there since.
+    pub owes_records: bool,
+}
+
+impl Copying {
+    pub(super) fn add(&mut self, other: Self) {
+        self.fetched_in = self.fetched_in.max(other.fetched_in);
+        self.is_in_sync |= other.is_in_sync;
+        self.has_advanced |= other.has_advanced;
+        self.stalled_ms = self.stalled_ms.max(other.stalled_ms);
+        self.owes_records |= other.owes_records;
+    }
+}
+
+/// What a survey has found about a registered follower.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Evidence {
+    pub broker_epoch: BrokerEpoch,
+    /// When the last response was sent that it has confirmed.
+    pub confirmed: Option<Moment>,
+    pub copying: Copying,
+}
+
+/// What follows for the ISRs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verdicts {
+    /// The followers that leave every ISR which can spare them.
+    pub silent: BTreeSet<BrokerId>,
+    /// The followers that join no ISR which can spare them: the silent ones, until they have copied some of
+    /// what they lacked. A link that passes only small packets can catch up on an idle partition.
+    pub barred: BTreeSet<BrokerId>,
+    /// Whether several followers are silent and no other is left. They then stay in the ISRs.
+    pub are_all_silent: bool,
+    /// Whether the fault is likely the leader's: its responses reach none of them either. Followers that
+    /// confirm responses wait for their own disks, and get `replica.lag.time.max.ms`.
+    pub must_resign: bool,
+    /// A follower that has stalled for longer in a partition leaves that ISR. `None` if no follower has, or
+    /// if none is prompt, as under overload.
+    pub stall_max_ms: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Follower {
+    broker_epoch: BrokerEpoch,
+    confirmed: Option<Moment>,
+    /// The counted time since its last progress.
+    quiet_ms: i64,
+    /// The counted time since it last confirmed a response.
+    unheard_ms: i64,
+    is_barred: bool,
+}
+
+/// A leader's memory of its followers, from one survey to the next.
+#[derive(Debug, Default)]
+pub(super) struct Judge {
+    followers: BTreeMap<BrokerId, Follower>,
+}
+
+impl Judge {
+    /// Takes a survey, for which `step_ms` count. Followers without evidence are forgotten.
+    pub fn judge(
+        &mut self,
+        found: &BTreeMap<BrokerId, Evidence>,
+        step_ms: i64,
+        timeouts: Timeouts,
+    ) -> Verdicts {
+        self.followers.retain(|broker, known| {
+            found.get(broker).is_some_and(|evidence| evidence.broker_epoch == known.broker_epoch)
+        });
+
+        let mut verdicts = Verdicts::default();
+        let mut is_any_prompt = false;
+        for (broker, evidence) in found {
+            let Evidence { broker_epoch, confirmed, copying } = *evidence;
+            let fresh = Follower { broker_epoch, confirmed, quiet_ms: 0, unheard_ms: 0, is_barred: false };
+            let known = self.followers.entry(*broker).or_insert(fresh);
+
+            let has_confirmed = confirmed > known.confirmed;
+            let lacks_records = copying.stalled_ms.is_some() || (known.is_barred && copying.owes_records);
+            known.confirmed = confirmed;
+            known.unheard_ms = if has_confirmed { 0 } else { known.unheard_ms + step_ms };
+            if has_confirmed && (copying.has_advanced || !lacks_records) {
+                known.quiet_ms = 0;
+            } else {
+                known.quiet_ms += step_ms;
+            }
+
+            // A follower that has yet to fetch, and for which nothing waits, may be opening its logs.
+            let is_expected = copying.fetched_in == Some(broker_epoch) || lacks_records;
+            let timeout_ms =
+                if is_expected { timeouts.silence_ms } else { timeouts.lag_ms.max(timeouts.silence_ms) };
+            let is_silent = known.quiet_ms > timeout_ms;
+            known.is_barred = is_silent || (known.is_barred && copying.owes_records);
+
+            if is_silent {
+                verdicts.silent.insert(*broker);
+            }
+            if known.is_barred {
+                verdicts.barred.insert(*broker);
+            }
+            is_any_prompt |=
+                copying.is_in_sync && !is_silent && copying.stalled_ms <= Some(timeouts.silence_ms);
+        }
+
+        verdicts.are_all_silent = found.len() > 1 && verdicts.silent.len() == found.len();
+        let is_lost =
+            |known: &Follower| known.unheard_ms > timeouts.silence_ms || known.quiet_ms > timeouts.lag_ms;
+        verdicts.must_resign = verdicts.are_all_silent && self.followers.values().all(is_lost);
+
+        let stall_max_ms = Some(timeouts.silence_ms.saturating_mul(SILENCES_PER_STALL));
+        if is_any_prompt && found.values().any(|evidence| evidence.copying.stalled_ms > stall_max_ms) {
+            verdicts.stall_max_ms = stall_max_ms;
+        }
+        verdicts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TWO: BrokerId = BrokerId::new(2);
+    const THREE: BrokerId = BrokerId::new(3);
+    const EPOCH: BrokerEpoch = BrokerEpoch::new(7);
+    const TIMEOUTS: Timeouts = Timeouts { lag_ms: 30_000, silence_ms: 3_000 };
+
+    const IDLE: Copying = Copying {
+        fetched_in: Some(EPOCH),
+        is_in_sync: true,
+        has_advanced: false,
+        stalled_ms: None,
+        owes_records: false,
+    };
+    const STALLED: Copying = Copying { stalled_ms: Some(7_000), ..IDLE };
+    /// It stalls in one partition, and advances in another.
+    const CRAWLING: Copying = Copying { has_advanced: true, ..STALLED };
+
+    #[derive(Default)]
+    struct Leader {
+        judge: Judge,
+        now: i64,
+        confirmed: [Option<Moment>; 2],
+    }
+
+    impl Leader {
+        /// Surveys each second. Each follower comes with whether it confirms responses.
+        fn after(&mut self, seconds: i64, followers: [(Copying, bool); 2]) -> Verdicts {
+            let mut verdicts = Verdicts::default();
+            for _ in 0..seconds {
+                self.now += 1_000;
+                let mut found = BTreeMap::new();
+                for (at, (copying, confirms)) in followers.into_iter().enumerate() {
+                    if confirms {
+                        self.confirmed[at] = Some(Moment::new(self.now));
+                    }
+                    let evidence = Evidence { broker_epoch: EPOCH, confirmed: self.confirmed[at], copying };
+                    found.insert([TWO, THREE][at], evidence);
+                }
+                verdicts = self.judge.judge(&found, 1_000, TIMEOUTS);
+            }
+            verdicts
+        }
+    }
+
+    #[test]
+    fn a_follower_is_silent_if_it_confirms_no_response_or_none_of_the_records_that_it_lacks() {
+        for three in [(IDLE, false), (STALLED, true), (CRAWLING, false)] {
+            let mut leader = Leader::default();
+            assert!(leader.after(3, [(IDLE, true), three]).silent.is_empty());
+
+            let verdicts = leader.after(1, [(IDLE, true), three]);
+            assert_eq!((verdicts.silent, verdicts.are_all_silent), (BTreeSet::from([THREE]), false));
+
+            let (_, confirms) = three;
+            let verdicts = leader.after(4, [three, three]);
+            assert_eq!((verdicts.are_all_silent, verdicts.must_resign), (true, !confirms));
+            assert!(leader.after(27, [three, three]).must_resign);
+        }
+    }
+
+    #[test]
+    fn a_stall_in_one_partition_counts_only_beside_a_prompt_follower() {
+        let mut leader = Leader::default();
+        assert_eq!(leader.after(20, [(CRAWLING, true); 2]), Verdicts::default());
+
+        let verdicts = leader.after(1, [(IDLE, true), (CRAWLING, true)]);
+        assert_eq!(verdicts, Verdicts { stall_max_ms: Some(6_000), ..Verdicts::default() });
+    }
+
+    #[test]
+    fn a_silent_follower_stays_out_while_only_its_small_responses_pass() {
+        let mut leader = Leader::default();
+        leader.after(4, [(IDLE, true), (STALLED, true)]);
+
+        let owing = Copying { is_in_sync: false, owes_records: true, ..IDLE };
+        assert_eq!(leader.after(9, [(IDLE, true), (owing, true)]).silent, BTreeSet::from([THREE]));
+
+        let verdicts = leader.after(1, [(IDLE, true), (Copying { has_advanced: true, ..owing }, true)]);
+        assert_eq!((verdicts.silent, verdicts.barred), (BTreeSet::new(), BTreeSet::from([THREE])));
+        assert_eq!(leader.after(1, [(IDLE, true); 2]), Verdicts::default());
+    }
+
+    #[test]
+    fn a_follower_that_has_not_fetched_since_its_start_gets_the_whole_lag() {
+        let starting = (Copying { fetched_in: Some(BrokerEpoch::new(6)), ..Copying::default() }, false);
+        let mut leader = Leader::default();
+        assert_eq!(leader.after(30, [starting; 2]), Verdicts::default());
+        assert!(leader.after(1, [starting; 2]).are_all_silent);
+    }
+
+    #[test]
+    fn a_silence_follows_the_lag_and_the_session_and_outlasts_one_late_survey() {
+        let timeouts = |lag, session| Timeouts::new(Duration::from_secs(lag), Duration::from_secs(session));
+        assert_eq!(timeouts(30, 1), TIMEOUTS);
+        assert_eq!([timeouts(1, 1), timeouts(600, 1)].map(|one| one.silence_ms), [3_000, 60_000]);
+        assert_eq!(timeouts(30, 18).silence_ms, 18_000);
+        assert_eq!([500, 60_000].map(|elapsed| TIMEOUTS.counted_ms(elapsed)), [500, 1_000]);
+    }
+}

@@ -1,0 +1,145 @@
+//! Surveys this broker's partitions twice a second, for what no event shows: followers that make no progress,
+//! and requests that wait although the lease has ended.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use loggos_protocol::ids::{BrokerEpoch, BrokerId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::disk_health::DiskState;
+use loggos_registry::clock;
+use loggos_registry::lease::Moment;
+use tokio::sync::watch;
+use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
+
+use super::Table;
+use super::changes::{PartitionSet, Subscription};
+use super::fencing::Standing;
+use super::silence::{Copying, Evidence, Judge, Timeouts, Verdicts};
+use crate::metadata::{Metadata, View};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// With very many partitions, the surveys take one part in this many of the time, up to an interval.
+const REST_FACTOR: u32 = 100;
+const INTERVAL_MAX: Duration = Duration::from_secs(2);
+
+/// Surveys until the task is aborted. It signals `verdicts` whenever an ISR may have to change.
+pub(super) async fn run(
+    metadata: &Metadata,
+    table: &Table,
+    session_timeout: Duration,
+    verdicts: watch::Sender<Verdicts>,
+) {
+    let mut surveyor = Surveyor::new(table);
+    loop {
+        let began = Instant::now();
+        let timeouts = Timeouts::new(table.configs().replica_lag_time_max, session_timeout);
+        let found = surveyor.survey(table, &metadata.view(), timeouts).await;
+
+        let before = verdicts.borrow().clone();
+        for follower in found.silent.difference(&before.silent) {
+            tracing::warn!(%follower, "a registered follower makes no progress: check its link and its disk");
+        }
+        for follower in before.silent.difference(&found.silent) {
+            tracing::info!(%follower, "a follower no longer counts as silent");
+        }
+        // The verdicts don't name the stalled partitions, which may be others by now.
+        if found != before || found.stall_max_ms.is_some() {
+            verdicts.send_replace(found);
+        }
+
+        tokio::time::sleep((began.elapsed() * REST_FACTOR).clamp(INTERVAL, INTERVAL_MAX)).await;
+    }
+}
+
+/// What one survey leaves to the next.
+pub struct Surveyor {
+    changes: Subscription,
+    /// The partitions that this broker leads, and that have followers.
+    followed: PartitionSet,
+    judge: Judge,
+    /// This broker's epoch, in which alone the judge's memory holds.
+    broker_epoch: BrokerEpoch,
+    surveyed_at: Moment,
+    standing: Standing,
+}
+
+impl Surveyor {
+    pub fn new(table: &Table) -> Self {
+        Self {
+            changes: table.subscribe(),
+            followed: PartitionSet::new(),
+            judge: Judge::default(),
+            broker_epoch: table.epoch(),
+            surveyed_at: clock::moment(),
+            standing: Standing::Leased,
+        }
+    }
+
+    /// Ends the waits that have become pointless, and judges the followers. It waits for nothing, but yields
+    /// to other tasks.
+    pub async fn survey(&mut self, table: &Table, view: &View, timeouts: Timeouts) -> Verdicts {
+        for (key, partition) in self.changes.take() {
+            if partition.leader.has_followers() {
+                self.followed.insert(key, partition);
+            } else {
+                self.followed.remove(&key);
+            }
+        }
+        if self.broker_epoch != table.epoch() {
+            self.broker_epoch = table.epoch();
+            self.judge = Judge::default();
+        }
+
+        let now = clock::moment();
+        let standing = table.fencing().standing(now);
+        if standing != self.standing {
+            self.standing = standing;
+            self.end_waits(table).await;
+        }
+
+        // Without a lease, the view may list dead followers. And followers may share what slows this disk.
+        let has_healthy_disk = table.disk_health().borrow().state == DiskState::Healthy;
+        let may_judge = standing == Standing::Leased && has_healthy_disk;
+        let step_ms = if may_judge { timeouts.counted_ms(now.since(self.surveyed_at)) } else { 0 };
+        self.surveyed_at = now;
+
+        let mut copying: BTreeMap<BrokerId, Copying> = BTreeMap::new();
+        for (&(topic, id), partition) in &self.followed {
+            partition.leader.survey(step_ms, timeouts.lag_ms, |follower, found| {
+                if view.is_online(follower, topic, id) {
+                    copying.entry(follower).or_default().add(found);
+                }
+            });
+            consume_budget().await;
+        }
+
+        let evidence = |(follower, copying): (BrokerId, Copying)| {
+            let broker_epoch = view.brokers.get(&follower)?.epoch;
+            let confirmed = table.fencing().confirmed_by(follower);
+            Some((follower, Evidence { broker_epoch, confirmed, copying }))
+        };
+        let found: BTreeMap<BrokerId, Evidence> = copying.into_iter().filter_map(evidence).collect();
+        self.judge.judge(&found, step_ms, timeouts)
+    }
+
+    /// Has waiting requests meet the checks that a new one would. A fetch session reads an idle partition
+    /// only when it is notified, and a producer would wait for its request timeout.
+    async fn end_waits(&self, table: &Table) {
+        if self.standing == Standing::Leased {
+            return;
+        }
+
+        let is_cut_off = matches!(self.standing, Standing::CutOff(_));
+        for partition in table.all() {
+            let waiters = &partition.replica.progress.waiters;
+            if is_cut_off && partition.leads() && !partition.leader.is_confirmed() {
+                waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            } else {
+                waiters.moved();
+            }
+            consume_budget().await;
+        }
+    }
+}

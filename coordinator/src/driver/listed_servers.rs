@@ -1,0 +1,286 @@
+//! Compares the intended ensemble, `--servers`, with the real one. A member needs that list only to find its
+//! name, so nothing else would show that a listed server has founded an ensemble of its own, or never came.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use loggos_trust::Trust;
+use tokio::task::JoinSet;
+
+use super::health::HealthReports;
+use super::replica::Replica;
+use crate::paxos::ballot::{EnsembleId, ServerId};
+use crate::paxos::membership::Config;
+use crate::peer::exchange::{Announcement, announcement_of};
+use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
+use crate::peer::send_request;
+
+/// The interval between probes of the listed servers that are no members, or silent ones.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// A former member that doesn't respond is probed in one round of so many. It may stay listed for years.
+const FORMER_MEMBER_ROUNDS: u64 = 30;
+/// A member that is silent for less may only be restarting.
+const SILENT_MS: u64 = 5000;
+
+/// What a probe has found at a listed name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Found {
+    /// A server of this ensemble. It reports no id while it starts.
+    Own(ServerId),
+    OtherEnsemble,
+    /// A member that doesn't describe itself, and shares no cluster secret with this server.
+    OtherSecret,
+    /// No response, or a server that is yet to join.
+    Nobody,
+}
+
+impl Found {
+    fn of_info(info: &ServerInfo, own: EnsembleId) -> Self {
+        if info.ensemble == own {
+            return Self::Own(info.server);
+        }
+
+        // Servers that a recovery has left behind join the new ensemble by themselves.
+        let is_related = own.succeeds(info.ensemble) || info.ensemble.succeeds(own);
+        if info.ensemble == EnsembleId::NONE || is_related { Self::Nobody } else { Self::OtherEnsemble }
+    }
+
+    fn of_announcement(announcement: &Announcement, own_secret_ids: &[String]) -> Self {
+        let shares_secret = announcement.secret_ids.iter().any(|id| own_secret_ids.contains(id));
+        if announcement.is_member && announcement.has_secret() && !shares_secret {
+            Self::OtherSecret
+        } else {
+            Self::Nobody
+        }
+    }
+}
+
+/// The latest results of the probes, by listed name.
+#[derive(Default)]
+struct Results {
+    found: BTreeMap<String, Found>,
+    /// The names under which this process has known a server of this ensemble. A list may spell them unlike
+    /// the membership.
+    aliases: BTreeMap<String, ServerId>,
+    /// The names of the founders, which have joined even if they were retired since.
+    founders: BTreeSet<String>,
+}
+
+impl Results {
+    fn member(&self, name: &str, config: &Config) -> Option<ServerId> {
+        let namesake = config.members.iter().find(|member| member.peer == name);
+        namesake.or_else(|| config.member(*self.aliases.get(name)?)).map(|member| member.id)
+    }
+
+    fn record(&mut self, name: String, found: Found) {
+        if let Found::Own(server) = found {
+            self.aliases.insert(name.clone(), server);
+        }
+        self.found.insert(name, found);
+    }
+
+    fn is_in_other_ensemble(&self, name: &str, config: &Config) -> bool {
+        match self.found.get(name) {
+            Some(Found::OtherEnsemble) => true,
+            // A member may only have missed a replacement of the secret.
+            Some(Found::OtherSecret) => self.member(name, config).is_none(),
+            Some(Found::Own(_) | Found::Nobody) | None => false,
+        }
+    }
+
+    fn has_not_joined(&self, name: &str, config: &Config) -> bool {
+        self.is_absent(name, config) && !self.has_ever_joined(name)
+    }
+
+    fn has_left(&self, name: &str, config: &Config) -> bool {
+        self.is_absent(name, config) && self.has_ever_joined(name)
+    }
+
+    fn is_absent(&self, name: &str, config: &Config) -> bool {
+        self.found.get(name) == Some(&Found::Nobody) && self.member(name, config).is_none()
+    }
+
+    fn has_ever_joined(&self, name: &str) -> bool {
+        self.aliases.contains_key(name) || self.founders.contains(name)
+    }
+}
+
+/// Probes the listed servers. While all are members that respond, it sends nothing.
+pub(super) struct ListedServers {
+    results: Results,
+    probes: JoinSet<(String, Found)>,
+    probed_at: Option<Instant>,
+    rounds: u64,
+}
+
+impl ListedServers {
+    pub fn new(founding: &Config) -> Self {
+        let founders = founding.members.iter().map(|founder| founder.peer.clone()).collect();
+        Self {
+            results: Results { founders, ..Results::default() },
+            probes: JoinSet::new(),
+            probed_at: None,
+            rounds: 0,
+        }
+    }
+
+    /// The listed servers that belong to another ensemble.
+    pub fn in_other_ensembles(&self, replica: &Replica) -> Vec<String> {
+        let listed = replica.options.servers.iter();
+        listed.filter(|name| self.results.is_in_other_ensemble(name, replica.config())).cloned().collect()
+    }
+
+    /// The other listed servers that have not joined, as far as this server knows.
+    pub fn not_joined(&self, replica: &Replica) -> Vec<String> {
+        let listed = replica.options.servers.iter();
+        listed.filter(|name| self.results.has_not_joined(name, replica.config())).cloned().collect()
+    }
+
+    /// Takes the responses, and probes again if that is due.
+    pub fn tick(&mut self, replica: &Replica, health: &HealthReports) {
+        while let Some(outcome) = self.probes.try_join_next() {
+            let Ok((name, found)) = outcome else { continue };
+            self.record(name, found, replica.config());
+        }
+
+        let is_due = self.probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL);
+        if is_due && self.probes.is_empty() {
+            self.probed_at = Some(Instant::now());
+            self.rounds += 1;
+            self.begin_probes(replica, health);
+        }
+    }
+
+    fn record(&mut self, name: String, found: Found, config: &Config) {
+        let was_known = self.results.is_in_other_ensemble(&name, config);
+        self.results.record(name.clone(), found);
+
+        if !was_known && self.results.is_in_other_ensemble(&name, config) {
+            tracing::error!(
+                server = name,
+                "a server in --servers belongs to another cluster, and clusters never merge; `loggos doctor` \
+                 shows the remedy"
+            );
+        }
+    }
+
+    fn begin_probes(&mut self, replica: &Replica, health: &HealthReports) {
+        let health = health.current(replica);
+        let is_silent = |server: ServerId| {
+            let member = health.as_ref().and_then(|health| health.member(server.raw()));
+            member.is_some_and(|member| member.silent_ms >= SILENT_MS)
+        };
+
+        for name in &replica.options.servers {
+            if let Some(server) = self.results.member(name, replica.config())
+                && !is_silent(server)
+            {
+                self.results.record(name.clone(), Found::Own(server));
+                continue;
+            }
+            if self.results.has_left(name, replica.config())
+                && !self.rounds.is_multiple_of(FORMER_MEMBER_ROUNDS)
+            {
+                continue;
+            }
+
+            let name = name.clone();
+            let trust = replica.trust.clone();
+            let ensemble = replica.identity.ensemble;
+            self.probes.spawn(async move {
+                let found = probe(&trust, &name, ensemble).await;
+                (name, found)
+            });
+        }
+    }
+}
+
+/// Finds out who responds at `name`. A server with another secret fails the TLS handshake, but announces its
+/// secret's id to anybody, and describes itself without TLS if its cluster is open.
+async fn probe(trust: &Trust, name: &str, own: EnsembleId) -> Found {
+    if let Some(info) = request_info(trust, name).await {
+        return Found::of_info(&info, own);
+    }
+
+    let Ok(announcement) = announcement_of(name, false).await else { return Found::Nobody };
+    if !announcement.is_required
+        && !announcement.is_supplied
+        && let Some(info) = request_info(&Trust::default(), name).await
+    {
+        return Found::of_info(&info, own);
+    }
+
+    let own_secret_ids = trust.policy().map(|policy| policy.secret.ids()).unwrap_or_default();
+    Found::of_announcement(&announcement, &own_secret_ids)
+}
+
+async fn request_info(trust: &Trust, name: &str) -> Option<Box<ServerInfo>> {
+    match send_request(trust, name, None, &PeerRequest::Info).await {
+        Ok((PeerResponse::ServerInfo(info), _)) => Some(info),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::membership::{Member, Role, Standing};
+
+    fn lone(name: &str) -> Config {
+        Config::founding(vec![Member {
+            id: ServerId::FIRST,
+            role: Role::Voter,
+            peer: name.to_owned(),
+            bulk_port: 0,
+            client: String::new(),
+            zone: String::new(),
+            token: 0,
+            standing: Standing::Ordinary,
+        }])
+    }
+
+    #[test]
+    fn neither_an_empty_server_nor_one_from_before_a_recovery_is_in_another_ensemble() {
+        let before_recovery = EnsembleId::new((7 << 64) | 1);
+        let own = EnsembleId::new((7 << 64) | (1 << 32) | 1);
+        let found = |ensemble| Found::of_info(&ServerInfo { ensemble, ..ServerInfo::default() }, own);
+
+        assert_eq!(found(own), Found::Own(ServerId::NONE));
+        assert_eq!(found(EnsembleId::NONE), Found::Nobody);
+        assert_eq!(found(before_recovery), Found::Nobody);
+        assert_eq!(found(EnsembleId::new((8 << 64) | 1)), Found::OtherEnsemble);
+    }
+
+    #[test]
+    fn a_server_that_joins_with_a_wrong_secret_is_in_no_ensemble() {
+        let found = |is_member, id: &str| {
+            let announced =
+                Announcement { is_member, secret_ids: vec![id.to_owned()], ..Announcement::default() };
+            Found::of_announcement(&announced, &["own".to_owned()])
+        };
+
+        assert_eq!(found(true, "other"), Found::OtherSecret);
+        assert_eq!(found(false, "other"), Found::Nobody);
+        assert_eq!(found(true, "own"), Found::Nobody);
+    }
+
+    #[test]
+    fn only_a_name_that_was_never_a_members_has_not_joined() {
+        let config = lone("member:2888");
+        let mut results = Results { founders: ["retired:2888".to_owned()].into(), ..Results::default() };
+        results.record("alias:2888".to_owned(), Found::Own(ServerId::FIRST));
+        assert!(!results.has_not_joined("absent:2888", &config), "it is not probed yet");
+
+        let names = ["member:2888", "alias:2888", "retired:2888", "absent:2888"];
+        for name in names {
+            results.record(name.to_owned(), Found::Nobody);
+        }
+        assert_eq!(names.map(|name| results.has_not_joined(name, &config)), [false, false, false, true]);
+        assert_eq!(names.map(|name| results.has_left(name, &config)), [false, false, true, false]);
+
+        for name in names {
+            results.record(name.to_owned(), Found::OtherSecret);
+        }
+        assert_eq!(names.map(|name| results.is_in_other_ensemble(name, &config)), [false, false, true, true]);
+    }
+}

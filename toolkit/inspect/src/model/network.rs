@@ -1,0 +1,102 @@
+//! The findings about closed peer ports and slow DNS lookups, which harm nothing until a failover.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::facts::ExtraFacts;
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::network::{NetworkProblem, NetworkProblemKind};
+
+use super::finding::{Finding, Severity};
+use super::hosts::Hosts;
+use super::kind::Kind;
+use super::quorum::Quorum;
+
+/// A problem, and the name of whoever reports it.
+type Report<'a> = (String, &'a NetworkProblem);
+
+/// At most one finding of each kind, from the reports of the coordination servers and the brokers.
+pub fn findings(
+    quorum: Option<&Quorum>,
+    brokers: &BTreeMap<BrokerId, ExtraFacts>,
+    hosts: &Hosts,
+) -> Vec<Finding> {
+    let mut reports: Vec<Report<'_>> = Vec::new();
+    for server in quorum.into_iter().flat_map(Quorum::servers) {
+        let name = format!("Coordination server {}", hosts.server(server.server));
+        reports.extend(server.network_problems.iter().map(|problem| (name.clone(), problem)));
+    }
+    for (id, facts) in brokers {
+        let name = format!("Broker {}", hosts.broker(*id));
+        reports.extend(facts.slow_lookups.iter().map(|problem| (name.clone(), problem)));
+    }
+
+    let (closed, slow): (Vec<_>, Vec<_>) =
+        reports.into_iter().partition(|(_, problem)| problem.kind == NetworkProblemKind::ClosedPort);
+    closed_port(&closed).into_iter().chain(slow_lookups(&slow)).collect()
+}
+
+fn closed_port(reports: &[Report<'_>]) -> Option<Finding> {
+    let message = describe(reports, "A server may be unable to catch up, or to win an election.")?;
+    let mut addresses = Vec::from_iter(reports.iter().map(|(_, problem)| problem.address.as_str()));
+    addresses.sort_unstable();
+    addresses.dedup();
+
+    let remedy = format!(
+        "Let all coordination servers reach {}: check the firewalls, routes and port mappings. Each server has \
+         two peer ports, 2888 and 3888 by default.",
+        addresses.join(", ")
+    );
+    Some(Finding::new(Severity::Warning, Kind::ClosedPort, message, &remedy))
+}
+
+fn slow_lookups(reports: &[Report<'_>]) -> Option<Finding> {
+    let message = describe(
+        reports,
+        "Running servers use the last good addresses, but a restart would be slow or fail.",
+    )?;
+    let remedy = "On that machine, check that each name server in /etc/resolv.conf responds and knows the name, or \
+                  list the name in /etc/hosts.";
+    Some(Finding::new(Severity::Warning, Kind::SlowLookups, message, remedy))
+}
+
+/// The first report, the number of the others, and the `consequence`; `None` without a report.
+fn describe(reports: &[Report<'_>], consequence: &str) -> Option<String> {
+    let ((reporter, problem), others) = reports.split_first()?;
+    let more = match others.len() {
+        0 => String::new(),
+        1 => " There is one more such report.".to_owned(),
+        count => format!(" There are {count} more such reports."),
+    };
+    Some(format!("{reporter} {problem}.{more} {consequence}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::quorum::Voter;
+
+    #[test]
+    fn all_reports_of_a_kind_are_one_finding_that_names_each_closed_port() {
+        let problem = |kind, address: &str| NetworkProblem {
+            kind,
+            target: 3,
+            address: address.to_owned(),
+            cause: "no response".to_owned(),
+        };
+        let voter = |server, address| Voter {
+            server,
+            network_problems: vec![problem(NetworkProblemKind::ClosedPort, address)],
+            ..Voter::default()
+        };
+        let voters = vec![voter(1, "c:3888"), voter(2, "c:3888"), voter(3, "a:3888")];
+        let mut facts = ExtraFacts::default();
+        facts.slow_lookups.push(problem(NetworkProblemKind::SlowLookups, "c:9092"));
+
+        let quorum = Quorum { voters, ..Quorum::default() };
+        let found = findings(Some(&quorum), &[(BrokerId::new(7), facts)].into(), &Hosts::default());
+        assert_eq!(Vec::from_iter(found.iter().map(|one| one.kind)), [Kind::ClosedPort, Kind::SlowLookups]);
+        assert!(found[0].message.starts_with("Coordination server 1 can't connect to c:3888"), "{found:?}");
+        assert!(found[0].remedy.contains("reach a:3888, c:3888:"), "{found:?}");
+        assert!(found[1].message.starts_with("Broker 7 can't find c:9092"), "{found:?}");
+    }
+}

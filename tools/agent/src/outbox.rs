@@ -1,0 +1,145 @@
+//! Collects the records and checkpoints of files into a batch for each topic, and hands the batches to the
+//! sender. A topic that takes no batch for a while is *paused*: its batch stays here, and the caller reads
+//! no more of its files.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::TopicName;
+use tokio::sync::mpsc;
+
+use crate::checkpoints::Checkpoint;
+use crate::item::{Item, ItemBatch, Origin};
+use crate::tail::Save;
+
+/// The batches are due when they have gained this many items, or this many bytes were read for them.
+const BATCH_ITEMS: usize = 512;
+const BATCH_BYTES: u64 = 32 * 1024;
+/// How long all files wait for a topic's full channel. Shorter waits are ordinary backpressure.
+const PAUSE_AFTER: Duration = Duration::from_millis(500);
+
+/// The receiver of batches is gone, or the agent is stopping.
+#[derive(Debug)]
+pub struct Stopped;
+
+struct Route {
+    batch: ItemBatch,
+    batches: mpsc::Sender<ItemBatch>,
+    is_paused: bool,
+}
+
+pub struct Outbox {
+    routes: BTreeMap<TopicName, Route>,
+    /// Checkpoints that wait for no record.
+    checkpoints: Vec<Checkpoint>,
+    checkpoints_to: mpsc::Sender<Vec<Checkpoint>>,
+    /// What was added since the last `send`.
+    added_items: usize,
+    added_bytes: u64,
+}
+
+impl Outbox {
+    /// `topics` must have the topic of every input.
+    pub fn new(
+        topics: impl Iterator<Item = (TopicName, mpsc::Sender<ItemBatch>)>,
+        checkpoints_to: mpsc::Sender<Vec<Checkpoint>>,
+    ) -> Self {
+        let routes = topics
+            .map(|(topic, batches)| (topic, Route { batch: ItemBatch::new(), batches, is_paused: false }))
+            .collect();
+        Self { routes, checkpoints: Vec::new(), checkpoints_to, added_items: 0, added_bytes: 0 }
+    }
+
+    /// Adds records, for which `bytes` were read.
+    pub fn add_records(&mut self, topic: &TopicName, items: impl ExactSizeIterator<Item = Item>, bytes: u64) {
+        self.added_items += items.len();
+        self.added_bytes += bytes;
+        self.batch_of(topic).extend(items);
+    }
+
+    /// Adds a checkpoint. One that follows its topic's records is saved only once those are delivered or
+    /// spooled.
+    pub fn add_checkpoint(&mut self, checkpoint: Checkpoint, save: Save) {
+        self.added_items += 1;
+        let Save::After(topic) = save else {
+            self.checkpoints.push(checkpoint);
+            return;
+        };
+
+        let origin = Origin::File(Box::new(checkpoint));
+        let batch = self.batch_of(&topic);
+        match batch.last_mut() {
+            Some(last) if matches!(last.origin, Origin::None) => last.origin = origin,
+            _ => batch.push(Item { record: None, origin, in_spool: false }),
+        }
+    }
+
+    fn batch_of(&mut self, topic: &TopicName) -> &mut ItemBatch {
+        &mut self.routes.get_mut(topic).expect("every input's topic has a route").batch
+    }
+
+    /// Whether enough has been added to be sent.
+    pub const fn is_due(&self) -> bool {
+        self.added_items >= BATCH_ITEMS || self.added_bytes >= BATCH_BYTES
+    }
+
+    /// Each topic, and whether it is paused.
+    pub fn topics(&self) -> impl Iterator<Item = (&TopicName, bool)> {
+        self.routes.iter().map(|(topic, route)| (topic, route.is_paused))
+    }
+
+    /// Sends each batch that its topic takes. That resumes a paused topic, for which nothing waits.
+    pub fn send(&mut self) -> Result<(), Stopped> {
+        self.added_items = 0;
+        self.added_bytes = 0;
+
+        // The sender always takes these, whatever the brokers do.
+        if !self.checkpoints.is_empty() {
+            self.checkpoints_to.blocking_send(std::mem::take(&mut self.checkpoints)).map_err(|_| Stopped)?;
+        }
+
+        for route in self.routes.values_mut().filter(|route| !route.batch.is_empty()) {
+            let patience = if route.is_paused { Duration::ZERO } else { PAUSE_AFTER };
+            match block_on_for(patience, route.batches.reserve()) {
+                Some(Ok(permit)) => {
+                    permit.send(std::mem::take(&mut route.batch));
+                    route.is_paused = false;
+                }
+                Some(Err(_)) => return Err(Stopped),
+                None => route.is_paused = true,
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Blocks this thread on `future` for at most `timeout`. Tokio's timers would panic here once the runtime has
+/// shut down, which this thread may outlive.
+fn block_on_for<F: Future>(timeout: Duration, future: F) -> Option<F::Output> {
+    let deadline = Instant::now() + timeout;
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return Some(output);
+        }
+
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return None;
+        }
+        thread::park_timeout(left);
+    }
+}

@@ -1,0 +1,347 @@
+//! Sends one topic's records: what is sent when, what goes to the spool instead, and what counts as
+//! delivered. Each topic has its own channels, window and spool, so one that the brokers refuse holds up no
+//! other.
+//!
+//! Files are their own buffer: while brokers acknowledge nothing, reading waits, and after `spool.after-ms`
+//! what was read goes to the spool so that rotation can't remove it. Input that can't be read twice (sockets,
+//! stdin) goes through the spool at once, so that killing the agent doesn't lose it. An input's records stay
+//! in order: what is in the spool is sent before what came later. A position advances when the brokers have
+//! acknowledged its record, or when the spool has it on disk.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use loggos_client::{Message, Producer};
+use loggos_limits::TokenBucket;
+use loggos_protocol::ids::{Timestamp, TopicName};
+use loggos_runtime::options;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::brokers::Lookup;
+use crate::config::Config;
+use crate::in_flight::{InFlight, is_invalid_record};
+use crate::item::{Item, ItemBatch, weight};
+use crate::position::Positions;
+use crate::spool::Spool;
+use crate::spooler::Spooler;
+use crate::status::{Status, add};
+
+/// Batches between an input and the sender.
+pub const QUEUED_BATCHES: usize = 4;
+/// A topic's records that are handed to the producer in one turn of the loop.
+const RECORDS_PER_TURN: usize = 512;
+const BACKOFF: Duration = Duration::from_millis(500);
+
+/// The way to the brokers, which all topics share.
+#[derive(Debug)]
+pub struct Link {
+    pub config: Arc<Config>,
+    pub producer: Producer,
+    pub status: Arc<Status>,
+    pub rate_limit: Option<TokenBucket>,
+    /// When the rate limit allows the record that it last held back.
+    pub next_token: Instant,
+}
+
+impl Link {
+    pub fn new(config: Arc<Config>, producer: Producer, status: Arc<Status>) -> Self {
+        let now = Instant::now();
+        let rate_limit =
+            (config.rate_limit > 0).then(|| TokenBucket::paced(config.rate_limit as f64, now.into_std()));
+        Self { config, producer, status, rate_limit, next_token: now }
+    }
+
+    /// Whether the rate limit allows one more record now.
+    fn take_token(&mut self) -> bool {
+        let Some(rate_limit) = &mut self.rate_limit else { return true };
+        let now = Instant::now();
+        let Err(wait) = rate_limit.try_take(now.into_std()) else { return true };
+        self.next_token = now + wait;
+        false
+    }
+}
+
+/// Where the inputs put a topic's records.
+#[derive(Debug)]
+pub struct Inlets {
+    /// For inputs that can be read again: files, the journal.
+    pub files: mpsc::Sender<ItemBatch>,
+    /// For everything else.
+    pub live: mpsc::Sender<ItemBatch>,
+    /// Whether records from `live` wait for space in the spool.
+    pub is_spool_full: Arc<AtomicBool>,
+}
+
+#[derive(Debug)]
+pub struct TopicSender {
+    pub topic: TopicName,
+    pub lookup: Lookup,
+    pub in_flight: InFlight,
+    pub spooler: Spooler,
+    /// The channels of the [`Inlets`], each until its inputs have ended.
+    files: Option<mpsc::Receiver<ItemBatch>>,
+    live: Option<mpsc::Receiver<ItemBatch>>,
+    is_spool_full: Arc<AtomicBool>,
+    /// Taken from files and not sent.
+    waiting: VecDeque<Item>,
+    /// The end of the backoff after a failure.
+    pub not_before: Instant,
+    /// When the last new record was handed to the producer.
+    pub last_sent: Instant,
+}
+
+impl TopicSender {
+    pub fn new(topic: TopicName, spool: Spool, status: &Arc<Status>) -> (Self, Inlets) {
+        let (files_to, files) = mpsc::channel(QUEUED_BATCHES);
+        let (live_to, live) = mpsc::channel(QUEUED_BATCHES);
+        let inlets = Inlets { files: files_to, live: live_to, is_spool_full: Arc::default() };
+
+        let now = Instant::now();
+        let sender = Self {
+            lookup: Lookup::new(topic.clone(), Arc::clone(status)),
+            topic,
+            in_flight: InFlight::new(Arc::clone(status)),
+            spooler: Spooler::new(spool, Arc::clone(status)),
+            files: Some(files),
+            live: Some(live),
+            is_spool_full: Arc::clone(&inlets.is_spool_full),
+            waiting: VecDeque::new(),
+            not_before: now,
+            last_sent: now,
+        };
+        (sender, inlets)
+    }
+
+    /// Whether all that was taken from the inputs is delivered.
+    pub fn is_empty(&self) -> bool {
+        self.in_flight.is_empty() && self.waiting.is_empty() && self.spooler.is_empty()
+    }
+
+    /// Whether files or a journal may have more records.
+    pub const fn has_files(&self) -> bool {
+        self.files.is_some()
+    }
+
+    /// Whether an input that can't be read twice may have more records.
+    pub const fn has_live_inputs(&self) -> bool {
+        self.live.is_some()
+    }
+
+    /// Whether the brokers have acknowledged nothing for `spool.after-ms`.
+    pub fn is_unavailable(&self, config: &Config) -> bool {
+        self.in_flight.stalled_for() >= Duration::from_millis(config.spool.after_ms)
+    }
+
+    /// Takes an outcome, the result of a lookup, and the batches that there is room for. Returns whether
+    /// there was any; if not, the first of them wakes the task.
+    pub fn poll_events(&mut self, context: &mut Context<'_>) -> bool {
+        let mut has_event = self.in_flight.poll_outcome(context).is_ready();
+        has_event |= self.lookup.poll_done(context).is_ready();
+
+        if self.waiting.is_empty()
+            && let Poll::Ready(batch) = poll_batch(&mut self.files, context)
+        {
+            self.waiting.extend(batch);
+            has_event = true;
+        }
+        if !self.spooler.is_stalled()
+            && let Poll::Ready(batch) = poll_batch(&mut self.live, context)
+        {
+            self.spooler.take(batch);
+            has_event = true;
+        }
+        has_event
+    }
+
+    pub fn advance_positions(&mut self, positions: &mut Positions) {
+        for origin in self.in_flight.take_delivered() {
+            positions.delivered(&self.topic, origin);
+        }
+    }
+
+    /// Spools the live inputs' records, and hands the producer what may be sent now. Returns whether there
+    /// may be more.
+    pub async fn send_some(&mut self, link: &mut Link) -> io::Result<bool> {
+        self.spooler.append_taken()?;
+        let has_more = self.send_queued(link).await?;
+        self.is_spool_full.store(self.spooler.is_stalled(), Ordering::Relaxed);
+        Ok(has_more)
+    }
+
+    async fn send_queued(&mut self, link: &mut Link) -> io::Result<bool> {
+        if Instant::now() < self.not_before {
+            return Ok(false);
+        }
+
+        let now = options::now();
+        if self.in_flight.is_recovering() {
+            self.retry(link, now).await;
+            return Ok(false);
+        }
+
+        let turn_start = Instant::now();
+        for _ in 0..RECORDS_PER_TURN {
+            if let Some(item) = self.spooler.next()? {
+                if let Some(item) = self.send(link, item, now).await {
+                    self.spooler.put_back(item);
+                    return Ok(false);
+                }
+            } else if let Some(item) = self.waiting.pop_front() {
+                if let Some(item) = self.send(link, item, now).await {
+                    self.waiting.push_front(item);
+                    return Ok(false);
+                }
+            } else {
+                if self.in_flight.is_empty() {
+                    self.in_flight.reset_stall();
+                }
+                return Ok(false);
+            }
+            self.last_sent = turn_start;
+        }
+        Ok(true)
+    }
+
+    /// Retries failed records: after everything in flight, and before new records.
+    async fn retry(&mut self, link: &mut Link, now: Timestamp) {
+        let mut failed = self.in_flight.take_failed();
+        if !failed.is_empty() {
+            self.not_before = Instant::now() + BACKOFF;
+        }
+        while let Some(item) = failed.pop_front() {
+            if let Some(item) = self.send(link, item, now).await {
+                failed.push_front(item);
+                break;
+            }
+        }
+        self.in_flight.put_back(failed);
+    }
+
+    /// Hands an item to the producer, or returns it if it can't be sent now.
+    async fn send(&mut self, link: &mut Link, item: Item, now: Timestamp) -> Option<Item> {
+        let Some((topic, message)) = &item.record else {
+            self.in_flight.pass(item.origin);
+            return None;
+        };
+        let bytes = weight(message);
+        if !self.in_flight.has_capacity(bytes, link.config.window_bytes)
+            || !self.lookup.is_ready(link.producer.cluster())
+        {
+            return Some(item);
+        }
+
+        // Retries don't count, or those of a refused topic would use up the others' rate.
+        if !self.in_flight.is_recovering() && !link.take_token() {
+            // Waiting for the user's own limit is not waiting for brokers.
+            self.in_flight.reset_stall();
+            return Some(item);
+        }
+
+        let choice = self.in_flight.timestamp_choice(topic);
+        let restamped = choice.replacement(message.timestamp, now).map(|timestamp| {
+            add(&link.status.timestamps_replaced, 1);
+            Message { timestamp: Some(timestamp), ..message.clone() }
+        });
+        match link.producer.queue(topic, None, restamped.as_ref().unwrap_or(message)).await {
+            Ok(delivery) => self.in_flight.push(item, bytes, choice, delivery),
+            Err(error) if is_invalid_record(&error) => {
+                self.in_flight.drop_record(topic, &error);
+                self.in_flight.pass(item.origin);
+            }
+            Err(error) => {
+                tracing::debug!(%error, %topic, "not sent");
+                self.not_before = Instant::now() + BACKOFF;
+                return Some(item);
+            }
+        }
+        None
+    }
+
+    /// While the topic is unavailable, spools the records of files, after copies of the undelivered ones.
+    pub fn spool_if_unavailable(&mut self, config: &Config) -> io::Result<()> {
+        if self.waiting.is_empty() || !self.is_unavailable(config) || self.spooler.is_full() {
+            return Ok(());
+        }
+
+        // A spooled record advances its input's position past all earlier records. So the waiting ones are
+        // spooled only if all those in flight are, and all that have failed.
+        let has_copied_all = self.spooler.copy(self.in_flight.unspooled().collect())?;
+        if has_copied_all {
+            let waiting = self.waiting.drain(..).collect();
+            self.waiting = self.spooler.append(waiting)?.into();
+        }
+        Ok(())
+    }
+
+    /// Syncs the spool. A spooled record's position advances only then, so that a restart finds the record.
+    pub fn sync_spool(&mut self, positions: &mut Positions) -> io::Result<()> {
+        for origin in self.spooler.sync()? {
+            positions.delivered(&self.topic, origin);
+        }
+        Ok(())
+    }
+
+    /// Begins the shutdown: ends the inputs, and keeps the records that listeners have already received.
+    pub async fn close_inputs(&mut self, link: &mut Link) -> io::Result<()> {
+        self.files = None;
+        if let Some(mut live) = self.live.take() {
+            live.close();
+            while let Some(batch) = live.recv().await {
+                self.spooler.take(batch);
+            }
+        }
+
+        // These are a few batches, and exist nowhere else. So they may exceed the spool's limit.
+        self.spooler.set_limit(u64::MAX);
+        self.spooler.append_taken()?;
+
+        // Records that found no space on the disk survive only if they are sent now.
+        if self.spooler.unsaved() > 0 {
+            while self.send_some(link).await? {}
+        }
+        Ok(())
+    }
+
+    /// Sends what it can of the spool's batch that was begun. The spool's position moves only with whole
+    /// batches, so the next run would send its first records again.
+    pub async fn finish_batch(&mut self, link: &mut Link) {
+        while !self.in_flight.is_recovering()
+            && let Some(item) = self.spooler.next_of_batch()
+        {
+            if let Some(item) = self.send(link, item, options::now()).await {
+                self.spooler.put_back(item);
+                break;
+            }
+        }
+    }
+
+    /// Ends the shutdown, after the last outcomes.
+    pub fn spool_rest(&mut self) -> io::Result<()> {
+        // A file's position moves with the last record of a chunk, so the next run sends the rest from the
+        // spool. A full spool takes none, or each restart would grow it; the file is then read again.
+        if self.in_flight.is_empty() && self.spooler.fault().is_none() {
+            self.spooler.append(self.waiting.drain(..).collect())?;
+        }
+
+        let records = self.spooler.unsaved();
+        if records > 0 {
+            tracing::error!(topic = %self.topic, records, "records are lost: the disk was full at shutdown");
+        }
+        Ok(())
+    }
+}
+
+/// The next batch of a channel. At the channel's end, that is an empty batch, and the channel is dropped.
+fn poll_batch(channel: &mut Option<mpsc::Receiver<ItemBatch>>, context: &mut Context<'_>) -> Poll<ItemBatch> {
+    let Some(receiver) = channel else { return Poll::Pending };
+    let batch = ready!(receiver.poll_recv(context));
+    if batch.is_none() {
+        *channel = None;
+    }
+    Poll::Ready(batch.unwrap_or_default())
+}
