@@ -30,13 +30,14 @@ WORKDIR /data
 VOLUME /data
 # Every option of `loggos serve` has a variable like these; `docker run --rm loggos serve --help` names them. Clients
 # that come through a mapped port (-p 9092:9092) need -e LOGGOS_ADVERTISE=localhost:9092: only they know that name.
+# An address without a host is every interface: IPv4, and IPv6 too if the container has only that.
 ENV PATH=/usr/local/bin \
     LOGGOS_DATA_DIR=/data \
-    LOGGOS_LISTEN=0.0.0.0:9092 \
-    LOGGOS_COORDINATOR_LISTEN=0.0.0.0:2181 \
-    LOGGOS_PEER_LISTEN=0.0.0.0:2888 \
-    LOGGOS_HTTP_LISTEN=0.0.0.0:9644
-EXPOSE 9092 2181 2888 9644
+    LOGGOS_LISTEN=:9092 \
+    LOGGOS_COORDINATOR_LISTEN=:2181 \
+    LOGGOS_PEER_LISTEN=:2888 \
+    LOGGOS_HTTP_LISTEN=:9644
+EXPOSE 9092 2181 2888 3888 9644
 HEALTHCHECK --interval=2s --timeout=3s --start-period=60s --retries=5 CMD ["loggos", "health"]
 ENTRYPOINT ["loggos"]
 CMD ["serve"]

@@ -23,10 +23,12 @@
 #   loggos topic list --client-config me.properties --bootstrap 127.0.0.1:9092
 x-server: &server
   image: loggos
-  build: .
+  # Only one of the services that start together builds the image: Docker fails if several export one tag at once.
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 30s
-  # To restart or upgrade, one server at a time: docker compose up -d --wait --force-recreate loggos1
+  # To restart, or to upgrade after `docker compose build`, one server at a time:
+  #   docker compose up -d --wait --force-recreate loggos1
   healthcheck:
     test: [CMD, loggos, health, --in-sync]
     interval: 2s
@@ -61,6 +63,7 @@ x-broker-options: &broker-options
 services:
   loggos1:
     <<: *server
+    build: .
     environment:
       <<: *options
       ADVERTISED_LISTENERS: PLAINTEXT://loggos1:9092,HOST://127.0.0.1:9092
@@ -98,6 +101,7 @@ services:
     volumes: ["zookeeper:/data"]
   broker1:
     <<: *server
+    build: .
     profiles: [zookeeper]
     depends_on: [zookeeper]
     environment:

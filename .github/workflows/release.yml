@@ -1,4 +1,4 @@
-# Publishes the archives and the image of a tag. docs/internals/releasing.md describes the steps.
+# Publishes the archives, the packages, the chart and the image of a tag. docs/internals/releasing.md describes the steps.
 name: Release
 
 on:
@@ -13,6 +13,7 @@ concurrency: release-${{ github.ref_name }}
 
 env:
   TAG: ${{ github.ref_name }}
+  IMAGE: ghcr.io/${{ github.repository }}
 
 jobs:
   test:
@@ -58,7 +59,6 @@ jobs:
           path: target/archives
       - run: sudo --preserve-env=TAG,IMAGE,GH_REPO,GH_TOKEN,REGISTRY_USER make publish
         env:
-          IMAGE: ghcr.io/${{ github.repository }}
           GH_REPO: ${{ github.repository }}
           GH_TOKEN: ${{ github.token }}
           REGISTRY_USER: ${{ github.actor }}

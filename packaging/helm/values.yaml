@@ -51,10 +51,11 @@ servers:
 
 # What happens to a pod that would make the spread uneven: DoNotSchedule or ScheduleAnyway.
 spread:
+  # DoNotSchedule keeps the voters apart while any node, even a cordoned or tainted one, has none.
   nodes: DoNotSchedule
   # DoNotSchedule needs a zone label on the nodes.
   zones: ScheduleAnyway
-  # With fewer nodes than this, pods wait for an autoscaler instead of sharing one.
+  # With fewer nodes than this, voters wait for an autoscaler instead of sharing one. Above `voters`, all pods do.
   minNodes: 1
   # The pod's label that becomes the broker's rack. Kubernetes copies it from the node.
   rackLabel: topology.kubernetes.io/zone

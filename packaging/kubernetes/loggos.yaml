@@ -89,6 +89,12 @@ spec:
                   - loggos-2
               topologyKey: topology.kubernetes.io/zone
             weight: 100
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: loggos
+              topologyKey: kubernetes.io/hostname
+            weight: 50
       automountServiceAccountToken: false
       containers:
       - args:
@@ -169,10 +175,15 @@ spec:
       terminationGracePeriodSeconds: 35
       topologySpreadConstraints:
       - labelSelector:
-          matchLabels:
-            app.kubernetes.io/name: loggos
+          matchExpressions:
+          - key: statefulset.kubernetes.io/pod-name
+            operator: In
+            values:
+            - loggos-0
+            - loggos-1
+            - loggos-2
         maxSkew: 1
-        nodeTaintsPolicy: Honor
+        nodeTaintsPolicy: Ignore
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: DoNotSchedule
       - labelSelector:

@@ -41,6 +41,7 @@ tests:
             exp_annotations:
               summary: 2 partitions have no leader. Start the brokers that hold them.
               console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-partition-has-no-leader
       - alertname: LoggosUnderMinIsr
         eval_time: 60m
         exp_alerts:
@@ -48,6 +49,7 @@ tests:
             exp_annotations:
               summary: 2 partitions have too few in-sync replicas to accept acks=all.
               console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#too-few-replicas-in-sync
       - alertname: LoggosUnderReplicated
         eval_time: 60m
         exp_alerts:
@@ -55,6 +57,7 @@ tests:
             exp_annotations:
               summary: 2 partitions have a replica that is out of sync.
               console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#too-few-replicas-in-sync
       - alertname: LoggosGroupStuck
         eval_time: 60m
         exp_alerts:
@@ -62,6 +65,7 @@ tests:
             exp_annotations:
               summary: Group billing is stuck (not_committing).
               console: http://127.0.0.1:9644/ui/groups/billing
+              runbook_url: file:///usr/share/doc/loggos/guides/console.md#why-a-group-is-stuck
       - alertname: LoggosGroupOffsetsNearLimit
         eval_time: 60m
         exp_alerts:
@@ -69,6 +73,7 @@ tests:
             exp_annotations:
               summary: A broker has over 80 % of its share of loggos.group.offsets.max. At the limit it evicts empty groups with their offsets.
               console: http://127.0.0.1:9644/ui/groups
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#groups-near-their-limit
       - alertname: LoggosGroupBehind
         eval_time: 60m
         exp_alerts:
@@ -76,6 +81,7 @@ tests:
             exp_annotations:
               summary: Group billing is more than 10 minutes behind on orders.
               console: http://127.0.0.1:9644/ui/groups/billing
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-group-is-behind
       - alertname: LoggosDiskFull
         eval_time: 60m
         exp_alerts:
@@ -83,6 +89,7 @@ tests:
             exp_annotations:
               summary: 'The disk of a will be full in 2h 0m 0s. Add space, or lower the retention of: clicks audit.'
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space
       - alertname: LoggosBalanceStalled
         eval_time: 60m
         exp_alerts:
@@ -90,6 +97,7 @@ tests:
             exp_annotations:
               summary: Replicas are due to move, and none has for over 10 minutes. loggos balance status has the reason.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/balancing.md#when-it-waits
       - alertname: LoggosLogDirOffline
         eval_time: 60m
         exp_alerts:
@@ -97,6 +105,7 @@ tests:
             exp_annotations:
               summary: A write or sync failed on a. Check its disk; the broker recovers when it works.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#sick-disks
       - alertname: LoggosDiskSick
         eval_time: 60m
         exp_alerts:
@@ -104,10 +113,12 @@ tests:
             exp_annotations:
               summary: The coordinator on a has stepped aside for a failed disk.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#sick-disks
           - exp_labels: {job: loggos, severity: page, instance: b, role: broker, cause: hung}
             exp_annotations:
               summary: The broker on b has stepped aside for a hung disk.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#sick-disks
       - alertname: LoggosDiskSlow
         eval_time: 60m
         exp_alerts:
@@ -115,6 +126,7 @@ tests:
             exp_annotations:
               summary: The disk of c is slow.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#sick-disks
       - alertname: LoggosLogCorrupt
         eval_time: 60m
         exp_alerts:
@@ -122,6 +134,7 @@ tests:
             exp_annotations:
               summary: b has corrupt replicas that no other replica has repaired. loggos doctor names the offsets.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#corruption
       - alertname: LoggosCellWithoutLeader
         eval_time: 60m
         exp_alerts:
@@ -129,6 +142,7 @@ tests:
             exp_annotations:
               summary: The coordination servers have no leader. Start a majority of them.
               console: http://127.0.0.1:9644/ui/cell
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#no-quorum
       - alertname: LoggosAckSlow
         eval_time: 60m
         exp_alerts:
@@ -136,6 +150,7 @@ tests:
             exp_annotations:
               summary: More than 1% of produce requests take over 100 ms. Run loggos doctor on the brokers.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#acknowledgements-are-slow
       - alertname: LoggosBrokerAway
         eval_time: 60m
         exp_alerts:
@@ -143,6 +158,7 @@ tests:
             exp_annotations:
               summary: Server a does not answer.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away
       - alertname: LoggosCompactionFailed
         eval_time: 60m
         exp_alerts:
@@ -150,6 +166,7 @@ tests:
             exp_annotations:
               summary: 1 replicas cannot be compacted. The log and loggos topic describe have the reason.
               console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/compaction.md#monitoring
       - alertname: LoggosCertificateExpires
         eval_time: 60m
         exp_alerts:
@@ -157,6 +174,7 @@ tests:
             exp_annotations:
               summary: A certificate of a expires within a week. Replace its files.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/listeners-and-authentication.md#your-own-certificates
   # What shows in no trend and no failed scrape: a pod that is no target, and a disk that has stopped filling.
   - interval: 1m
     input_series:
@@ -189,6 +207,7 @@ tests:
             exp_annotations:
               summary: '1 brokers that hold replicas are not in the cluster. Start them, or retire them.'
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away
       - alertname: LoggosVoterOutOfSync
         eval_time: 30m
         exp_alerts:
@@ -196,6 +215,7 @@ tests:
             exp_annotations:
               summary: '1 voters of the ensemble are silent or behind. See loggos coordinator members, and start or replace them.'
               console: http://127.0.0.1:9644/ui/cell
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away
       - alertname: LoggosBrokerCutOff
         eval_time: 30m
         exp_alerts:
@@ -203,6 +223,7 @@ tests:
             exp_annotations:
               summary: 'b cannot reach the coordination servers, although other brokers can.'
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-broker-is-cut-off
       - alertname: LoggosDiskAlmostFull
         eval_time: 30m
         exp_alerts:
@@ -210,6 +231,7 @@ tests:
             exp_annotations:
               summary: 'The disk of a is at least 98% full. Lower the retention or add space.'
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space
       - alertname: LoggosDiskLow
         eval_time: 30m
         exp_alerts:
@@ -217,10 +239,12 @@ tests:
             exp_annotations:
               summary: 'The disk of b is at least 90% full. Lower the retention or add space.'
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space
           - exp_labels: {job: loggos, severity: ticket, instance: a}
             exp_annotations:
               summary: 'The disk of a is at least 90% full. Lower the retention or add space.'
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space
       - alertname: LoggosNoQuorum
         eval_time: 42m
         exp_alerts:
@@ -228,6 +252,7 @@ tests:
             exp_annotations:
               summary: 'No broker reaches a quorum of the coordination servers: writes stop, and groups cannot commit. Start a majority of them.'
               console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#no-quorum
       - alertname: LoggosNoServers
         eval_time: 70m
         exp_alerts:
@@ -235,6 +260,7 @@ tests:
             exp_annotations:
               summary: 'No server of loggos is a target any more, so no other alert can fire.'
               console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#prometheus-has-no-targets
   # Tiered storage. Broker b is cut off and so knows no newer snapshot, and works off years of records.
   - interval: 1m
     input_series:
@@ -254,6 +280,7 @@ tests:
             exp_annotations:
               summary: A restore would lose the last 41m 0s. loggos tier status has the reason.
               console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it
       - alertname: LoggosTierObjectsMissing
         eval_time: 60m
         exp_alerts:
@@ -261,6 +288,7 @@ tests:
             exp_annotations:
               summary: The backup lacks objects. loggos tier verify --all names them.
               console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it
       - alertname: LoggosTierBacklogGrows
         eval_time: 60m
         exp_alerts:
@@ -268,6 +296,7 @@ tests:
             exp_annotations:
               summary: a uploads less than it receives, and keeps the rest on its disk. Check the object store.
               console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it
       - alertname: LoggosTierObjectLost
         eval_time: 60m
         exp_alerts:
@@ -275,6 +304,7 @@ tests:
             exp_annotations:
               summary: Consumers of a need a missing or corrupt object. loggos tier verify names it.
               console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it
   # A combined server with a wrong clock raises one alert.
   - interval: 1m
     input_series:
@@ -288,6 +318,21 @@ tests:
             exp_annotations:
               summary: No majority confirms the clock of a. A broker there expires nothing by time. Check NTP.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#wrong-clocks
+  # One link fails for good, and another for a minute.
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_broker_link_bad{job="loggos",instance="a",peer="2",peer_host="b"}', values: 1x20}
+      - {series: 'loggos_broker_link_bad{job="loggos",instance="a",peer="3",peer_host="c"}', values: 0x3 1 0x15}
+    alert_rule_test:
+      - alertname: LoggosBadLink
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: a, peer: '2', peer_host: b}
+            exp_annotations:
+              summary: The link between a and broker 2 on b fails. Check its route, firewall and MTU.
+              console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-bad-link
   # One broker keeps its strays, and another deletes its own after two minutes.
   - interval: 1m
     input_series:
@@ -301,6 +346,7 @@ tests:
             exp_annotations:
               summary: a has set aside records that may be the only copy. loggos doctor says how to get them back; loggos broker drop-strays deletes them.
               console: http://127.0.0.1:9644/ui/brokers
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#records-that-are-set-aside
   # Records of a queue are lost: one counter grows, and the other is above 0 in its first sample.
   - interval: 1m
     input_series:
@@ -320,6 +366,7 @@ tests:
             exp_annotations:
               summary: Group mail gave up on records of jobs. No dead letter keeps them.
               console: http://127.0.0.1:9644/ui/groups/mail
+              runbook_url: file:///usr/share/doc/loggos/guides/queues.md#dead-letters
       - alertname: LoggosQueueHasDeadLetters
         eval_time: 38m
         exp_alerts:
@@ -327,6 +374,7 @@ tests:
             exp_annotations:
               summary: Group mail has dead letters. Redrive them before they expire.
               console: http://127.0.0.1:9644/ui/groups/mail
+              runbook_url: file:///usr/share/doc/loggos/guides/queues.md#redrive
       - alertname: LoggosSharePartitionsNearLimit
         eval_time: 30m
         exp_alerts:
@@ -334,6 +382,7 @@ tests:
             exp_annotations:
               summary: A broker has over 80 % of its share partitions. Delete unused share groups, or raise loggos.group.offsets.max.
               console: http://127.0.0.1:9644/ui/groups
+              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#groups-near-their-limit
       - alertname: LoggosQueueRecordsExpired
         eval_time: 25m
         exp_alerts:
@@ -341,3 +390,51 @@ tests:
             exp_annotations:
               summary: Records of jobs were deleted before group mail had finished them.
               console: http://127.0.0.1:9644/ui/groups/mail
+              runbook_url: file:///usr/share/doc/loggos/guides/queues.md#hold-the-retention
+  # A combined server reports slow lookups twice, and raises one alert.
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_coordinator_closed_ports{job="loggos",instance="a"}', values: 0x9 1x20}
+      - {series: 'loggos_coordinator_slow_lookups{job="loggos",instance="a"}', values: 0x9 2x20}
+      - {series: 'loggos_broker_slow_lookups{job="loggos",instance="a"}', values: 0x9 2x20}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+    alert_rule_test:
+      - alertname: LoggosPeerPortClosed
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: a}
+            exp_annotations:
+              summary: 'a cannot connect to a peer port of a running server. loggos doctor names the port. Open it.'
+              console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-closed-peer-port
+      - alertname: LoggosSlowLookups
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: a}
+            exp_annotations:
+              summary: 'The DNS lookups of a are slow or fail. Check its name servers.'
+              console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#slow-dns-lookups
+  # Old counts raise nothing after a failed scrape, or after half an hour without any.
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_tier_corrupt_reads_total{job="loggos",instance="a"}', values: 2x29 stale 2x60}
+      - {series: 'loggos_share_records_dropped_total{group="mail",topic="jobs",job="loggos",instance="a"}', values: 3x29 stale 3x60}
+      - {series: 'loggos_share_records_expired_total{group="mail",topic="jobs",job="loggos",instance="a"}', values: 5x29 stale _x29 5x30}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 40m, exp_samples: []}
+      - {expr: ALERTS, eval_time: 65m, exp_samples: []}
+  # A count that has grown while the scrapes failed raises its alert.
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_tier_corrupt_reads_total{job="loggos",instance="a"}', values: 2x29 stale _x29 3x30}
+    alert_rule_test:
+      - alertname: LoggosTierObjectLost
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page, instance: a}
+            exp_annotations:
+              summary: Consumers of a need a missing or corrupt object. loggos tier verify names it.
+              console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it

@@ -191,6 +191,24 @@ def single(release: Release) -> None:
     release.uninstall()
 
 
+def drained_node(release: Release) -> None:
+    release.upgrade(replicas=4)
+    placed = {pod["metadata"]["name"]: pod["spec"]["nodeName"] for pod in release.pods()}
+    voters = {placed[f"loggos-{number}"] for number in range(3)}
+    check("each voter has its own node", len(voters), 3)
+
+    def is_unschedulable() -> bool:
+        return any("topology spread constraints" in json.dumps(pod["status"]) for pod in release.pods())
+
+    cordoned = " ".join([placed["loggos-0"], *(ZONES.keys() - voters)])
+    release.kubectl(f"taint node {cordoned} drained:NoSchedule")
+    release.kubectl("delete pod loggos-0")
+    wait_for("a voter that waits for a node of its own", is_unschedulable)
+    release.kubectl(f"taint node {cordoned} drained:NoSchedule-")
+    release.await_rollout()
+    release.uninstall()
+
+
 def named(items: list[Json]) -> dict[str, Json]:
     return {item["name"]: item for item in items}
 
@@ -399,7 +417,8 @@ def secured(release: Release) -> None:
 
 if __name__ == "__main__":
     scenarios = {
-        scenario.__name__: scenario for scenario in [adapted, defaults, single, growth, secured_growth, adoption, secured]
+        scenario.__name__: scenario
+        for scenario in [adapted, defaults, drained_node, single, growth, secured_growth, adoption, secured]
     }
     with ExitStack() as stack:
         nodes = Nodes(ControlPlane(WORK, stack), WORK, NETWORK, stack)

@@ -14,7 +14,7 @@
 {{- end }}
 {{- if $external.type }}
 {{- $protocol := ternary "SASL_SSL" "PLAINTEXT" .Values.secure }}
-{{- $_ := set $config "listeners" "PLAINTEXT://0.0.0.0:9092,EXTERNAL://0.0.0.0:9094" }}
+{{- $_ := set $config "listeners" "PLAINTEXT://:9092,EXTERNAL://:9094" }}
 {{- $_ := set $config "listener.security.protocol.map" (printf "PLAINTEXT:%s,EXTERNAL:%s" $protocol $protocol) }}
 {{- end }}
 {{- if or .Values.secure .Values.existingSecret }}
@@ -51,6 +51,11 @@ spec:
               matchExpressions:
                 - {key: statefulset.kubernetes.io/pod-name, operator: In, values: {{ toJson $voters }}}
         {{- end }}
+        - weight: 50
+          podAffinityTerm:
+            topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels: {app.kubernetes.io/name: {{ $name }}}
   topologySpreadConstraints:
     - topologyKey: kubernetes.io/hostname
       maxSkew: 1
@@ -58,9 +63,19 @@ spec:
       {{- if gt (int .Values.spread.minNodes) 1 }}
       minDomains: {{ .Values.spread.minNodes }}
       {{- end }}
+      {{- if gt (int .Values.spread.minNodes) (int .Values.voters) }}
+      # More nodes than voters are required, so all brokers count.
       nodeTaintsPolicy: Honor
       labelSelector:
         matchLabels: {app.kubernetes.io/name: {{ $name }}}
+      {{- else }}
+      # A cordoned node still counts, so that its voter waits instead of settling beside another for good. Tainted nodes
+      # count too, which would allow one pod on each node if this selected all brokers.
+      nodeTaintsPolicy: Ignore
+      labelSelector:
+        matchExpressions:
+          - {key: statefulset.kubernetes.io/pod-name, operator: In, values: {{ toJson $voters }}}
+      {{- end }}
     - topologyKey: topology.kubernetes.io/zone
       maxSkew: 1
       whenUnsatisfiable: {{ .Values.spread.zones }}
