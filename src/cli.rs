@@ -11,7 +11,7 @@ use loggos_translate::{Role as Target, Translation};
 use crate::config::{self, CoordinatorRoleOptions, RoleOptions, ServeOptions};
 use crate::{foreign_config, help};
 
-/// A partitioned log broker that speaks Kafka's protocol, coordinated by a Paxos ensemble that speaks
+/// A partitioned log broker that speaks Kafka's protocol, with a Paxos coordinator that speaks
 /// ZooKeeper's. Without a command it serves with its defaults.
 #[derive(Parser)]
 #[command(name = "loggos", version, max_term_width = help::COLUMNS, after_help = EXAMPLES)]
@@ -27,13 +27,13 @@ const EXAMPLES: &str = "Examples:
   loggos consume orders --last 10
   loggos serve --servers a:2888,b:2888,c:2888       the same line on three machines is a cluster
   loggos serve --secure --servers a,b,c             the same with TLS and logins
-  loggos serve --coordinator zk1:2181,zk2:2181/kafka  a broker alone, on an existing ensemble";
+  loggos serve --coordinator zk1:2181,zk2:2181/kafka  a broker alone, on an existing coordinator";
 
 #[derive(Subcommand)]
 enum Subcommands {
     /// Run a broker and a coordination server (or a broker alone, with --coordinator)
     Serve(Box<Role<ServeOptions>>),
-    /// Run a coordination server alone, or show and change the membership of its ensemble
+    /// Run a coordination server alone, or show and change the coordinator's members
     #[command(after_help = COORDINATOR_EXAMPLES)]
     Coordinator(Box<CoordinatorArgs>),
     /// Serve the web console for a Loggos or Apache Kafka cluster
@@ -53,7 +53,7 @@ enum Subcommands {
     /// Describe, set and reset the configs of running brokers, or check a server's config file
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Browse and change the coordinator's tree like a file system, or rebuild a lost registry
+    /// Browse and change the registry like a file system, or rebuild a lost one
     #[command(subcommand)]
     Registry(RegistryCommand),
     /// List the metrics of /metrics, with their descriptions

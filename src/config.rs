@@ -55,7 +55,7 @@ pub struct ServeOptions {
     #[serde(default)]
     pub api_listen: String,
 
-    /// Run a broker alone, against this ensemble (Loggos' or ZooKeeper's, 3.5 or newer), as
+    /// Run a broker alone, against this coordinator (Loggos', or ZooKeeper 3.5 or newer), as
     /// HOST:PORT,…[/chroot]
     #[arg(long, env = "LOGGOS_COORDINATOR", value_name = "HOST:PORT,…", default_value = "")]
     pub coordinator: String,
@@ -133,7 +133,7 @@ pub struct CoordinatorRoleOptions {
     #[serde(flatten)]
     pub ensemble: EnsembleOptions,
 
-    /// Be a witness: vote and store votes, hold no tree, take no clients. Two full servers and a witness
+    /// Be a witness: vote and store votes, hold no registry, take no clients. Two full servers and a witness
     /// survive the loss of one. Decided at the first start, with --servers or --join
     #[arg(long, env = "LOGGOS_WITNESS", value_parser = FalseyValueParser::new())]
     #[serde(default)]
@@ -236,7 +236,7 @@ pub struct EnsembleOptions {
     )]
     pub coordinator_listen: SocketAddr,
 
-    /// Where the other servers of the ensemble connect; a standalone server takes the next free port if 2888
+    /// Where the other coordination servers connect; a standalone server takes the next free port if 2888
     /// is in use
     #[arg(
         long,
@@ -258,22 +258,22 @@ pub struct EnsembleOptions {
     #[arg(long, env = "LOGGOS_BULK_LISTEN", value_name = "ADDR:PORT", default_value = "")]
     pub bulk_listen: String,
 
-    /// The peer addresses of all servers of a new ensemble, the same list on each machine: the ensemble forms
+    /// The peer addresses of all servers of a new coordinator, the same list on each machine: it forms
     /// once, when all of them are up. Without it (and without --join) the server is standalone
     #[arg(long, env = "LOGGOS_SERVERS", value_name = "HOST[:PORT],…", value_delimiter = ',')]
     #[serde(default)]
     pub servers: Vec<String>,
 
-    /// Join a running ensemble as a new server, through the server with this peer address
+    /// Join a running coordinator as a new server, through the server with this peer address
     #[arg(long, env = "LOGGOS_JOIN", value_name = "HOST[:PORT]", default_value = "")]
     pub join: String,
 
-    /// The zone of this machine in the ensemble: votes are spread over zones, so that the loss of one leaves
+    /// The zone of this coordination server: votes are spread over zones, so that the loss of one leaves
     /// a majority. Empty means the --rack of a combined server
     #[arg(long, env = "LOGGOS_ZONE", value_name = "NAME", default_value = "")]
     pub zone: String,
 
-    /// How often the ensemble's leader sends heartbeats, in milliseconds
+    /// How often the coordinator's leader sends heartbeats, in milliseconds
     #[arg(long, env = "LOGGOS_HEARTBEAT_MS", value_name = "MS", default_value_t = 50)]
     pub heartbeat_ms: u64,
 
@@ -282,8 +282,8 @@ pub struct EnsembleOptions {
     #[arg(long, env = "LOGGOS_LEASE_MS", value_name = "MS", default_value_t = 300)]
     pub lease_ms: u64,
 
-    /// The number of voters to which the ensemble grows as servers join: 1, 3, 5 or 7; further servers are
-    /// spares
+    /// The number of voters to which the coordinator grows as servers join: 1, 3, 5 or 7; further servers
+    /// are spares
     #[arg(long, env = "LOGGOS_GROW_TO", value_name = "N", default_value_t = 5)]
     pub grow_to: usize,
 
@@ -291,7 +291,7 @@ pub struct EnsembleOptions {
     #[arg(long, env = "LOGGOS_REPLACE_AFTER_MS", value_name = "MS", default_value_t = 10_800_000)]
     pub replace_after_ms: u64,
 
-    /// Serve reads to clients that accept it while the ensemble has no leader
+    /// Serve reads to clients that accept it while the coordinator has no leader
     #[arg(long, env = "LOGGOS_READ_ONLY_MODE", value_parser = FalseyValueParser::new())]
     #[serde(default)]
     pub read_only_mode: bool,
@@ -329,7 +329,7 @@ pub struct EnsembleOptions {
     #[arg(long, env = "LOGGOS_UNUSED_CHECK_MS", value_name = "MS", default_value_t = 60_000)]
     pub unused_check_ms: u64,
 
-    /// The superuser of the tree: user:base64(sha1(user:password)), as ZooKeeper's superDigest
+    /// The superuser of the registry: user:base64(sha1(user:password)), as ZooKeeper's superDigest
     #[arg(
         long,
         env = "LOGGOS_SUPER_DIGEST",

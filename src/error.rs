@@ -17,7 +17,7 @@ use crate::settings::SettingError;
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(
-        "--coordinator names an ensemble elsewhere, --servers, --join and --peer-advertise make one here: give one or the other"
+        "--coordinator names a coordinator elsewhere, --servers, --join and --peer-advertise make one here: give one or the other"
     )]
     TwoEnsembles,
     #[error("--coordinator-config is for an external ZooKeeper: name it with --coordinator")]

@@ -30,7 +30,7 @@ pub fn coordinator_behind(status: &EnsembleStatus) -> Option<NotReady> {
         _ if status.leader == 0 => "the coordination server knows no leader",
         _ if status.uncertain => "the coordination server restores its votes",
         _ if own.is_none() || is_replacement => "the coordination server has not taken up its vote yet",
-        _ if status.reconfiguring => "a change of the ensemble's members is in progress",
+        _ if status.reconfiguring => "a change of the coordinator's members is in progress",
         _ if !status.in_sync => "the coordination server has not caught up with its leader",
         _ => return None,
     };

@@ -41,7 +41,7 @@ pub async fn start(
     trust: &Trust,
     port: &Port,
 ) -> Result<(CoordinatorHandle, EnsembleStatus), StartError> {
-    port.readiness().wait("the coordination servers (--servers, --join) haven't formed an ensemble yet");
+    port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cluster yet");
     let mut unusable = None;
     loop {
         let mut handle = start_coordinator(data_dir, ensemble, Deployment::Combined, trust, unusable).await?;

@@ -160,7 +160,7 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
     let coordinator = if external {
         tracing::info!(
             ensemble = options.coordinator,
-            "a broker alone, as --coordinator or LOGGOS_COORDINATOR says: the ensemble is elsewhere"
+            "a broker alone, as --coordinator or LOGGOS_COORDINATOR says: the coordinator is elsewhere"
         );
         None
     } else {
@@ -235,7 +235,7 @@ pub fn coordinate(mut options: CoordinatorRoleOptions) -> Result<ExitCode, Start
         let trust =
             security_options::open(&options.common, reach(&common.data_dir, &options.ensemble, None)?, "")?;
         let (port, guard) = open_http(&options.common, &options.ensemble, None, &trust).await?;
-        port.readiness().wait("the coordination servers (--servers, --join) haven't formed an ensemble yet");
+        port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cluster yet");
 
         let part = if options.witness { Deployment::Witness } else { Deployment::Alone };
         let coordinator =

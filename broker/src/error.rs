@@ -79,7 +79,7 @@ pub enum BrokerError {
     )]
     Ages { dir: PathBuf, difference: AgeDifference },
     #[error(
-        "--coordinator: this tree belongs to an Apache Kafka cluster, which a Loggos broker would break; nothing \
+        "--coordinator: this registry belongs to an Apache Kafka cluster, which a Loggos broker would break; nothing \
          was written to it. Stop Kafka and run `loggos import kafka DIR`, or move while it runs with `loggos \
          migrate`; a new cluster needs a path of its own, as in HOST:2181/loggos"
     )]

@@ -134,7 +134,7 @@ impl fmt::Display for Reason {
                 "it connected to a peer port without the cluster secret: a server needs this version and --secret FILE",
             ),
             Self::NoPeer => f.write_str(
-                "it connected to a peer port and is no server of this ensemble: clients use --listen or --coordinator-listen",
+                "it connected to a peer port and is no server of this coordinator: clients use --listen or --coordinator-listen",
             ),
             Self::UnknownProtocol { begins } => write!(
                 f,
@@ -168,8 +168,8 @@ impl fmt::Display for Reason {
             ),
             Self::OtherEnsemble { seen } => write!(
                 f,
-                "it has seen zxid {seen:#x}, which this ensemble never issued, so its session counts as expired: its \
-                 ensemble was wiped or restored, or its connection string mixes two ensembles"
+                "it has seen zxid {seen:#x}, which this coordinator never issued, so its session counts as expired: its \
+                 coordinator was wiped or restored, or its connection string mixes two coordinators"
             ),
             Self::LoginFailed { mechanism, user } => write!(
                 f,
@@ -190,7 +190,7 @@ impl fmt::Display for Reason {
             ),
             Self::Stalled => f.write_str("it stalled in the middle of a request: check its network; its session lives on"),
             Self::Removed => {
-                f.write_str("this server was removed from its ensemble: name the others in the client's connection string")
+                f.write_str("this server was removed from the coordinator: name the others in the client's connection string")
             }
             Self::OverQuota { path } => {
                 write!(f, "{path} holds more than its quota allows: remove unused nodes, or raise the quota")

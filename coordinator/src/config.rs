@@ -117,7 +117,10 @@ impl CoordinatorOptions {
     pub(crate) fn check(&self) -> Result<(), CoordinatorError> {
         let invalid = |option, why: &str| Err(CoordinatorError::Option { option, why: why.to_owned() });
         if !self.servers.is_empty() && self.join.is_some() {
-            return invalid("--join", "--servers forms an ensemble, --join grows one: give one or the other");
+            return invalid(
+                "--join",
+                "--servers forms a coordinator, --join grows one: give one or the other",
+            );
         }
         if !self.servers.is_empty() && self.servers.len().is_multiple_of(2) {
             return invalid(
@@ -128,7 +131,7 @@ impl CoordinatorOptions {
         if self.servers.len() > VOTERS_LIMIT {
             return invalid(
                 "--servers",
-                "more than 7 servers only slow an ensemble down; the others may --join",
+                "more than 7 servers only slow the coordinator down; the others may --join",
             );
         }
         for (at, server) in self.servers.iter().enumerate() {
@@ -144,10 +147,7 @@ impl CoordinatorOptions {
         }
 
         if self.join.as_deref().is_some_and(|server| host_and_port(server).is_none()) {
-            return invalid(
-                "--join",
-                "a server of the ensemble by its peer address, HOST:PORT, as in a:2888",
-            );
+            return invalid("--join", "a coordination server by its peer address, HOST:PORT, as in a:2888");
         }
         if self.peer_advertise.as_deref().is_some_and(|name| !is_dialable(name)) {
             return invalid(
@@ -163,7 +163,7 @@ impl CoordinatorOptions {
             return invalid("--lease-ms", "a lease must outlast three heartbeats (--heartbeat-ms)");
         }
         if self.grow_to > VOTERS_LIMIT || self.grow_to.is_multiple_of(2) {
-            return invalid("--grow-to", "an ensemble has 1, 3, 5 or 7 voters");
+            return invalid("--grow-to", "a coordinator has 1, 3, 5 or 7 voters");
         }
         if self.digest_slots == 0 {
             return invalid("digest_slots", "states are compared at every n-th slot; 4096 is the default");

@@ -38,7 +38,7 @@ pub enum CoordinatorError {
     NotListed { servers: Vec<String> },
     /// Joining would discard the imported tree.
     #[error(
-        "--data-dir: it holds an imported tree, which only a new ensemble can begin with, but this server would join an \
+        "--data-dir: it holds an imported tree, which only a new coordinator can begin with, but this server would join an \
          existing one; start all servers on new directories, or delete {} to join without that tree",
         path.display()
     )]
@@ -51,7 +51,7 @@ pub enum CoordinatorError {
     NameTaken { name: String },
     /// Another ensemble has called this server while it was about to found its own.
     #[error(
-        "--data-dir: it is empty, but the server at {caller} calls this one as a member of an existing ensemble, so \
+        "--data-dir: it is empty, but the server at {caller} calls this one as a member of an existing coordinator, so \
          it founds no second one. Mount its volume, or replace the lost server: start with --join {caller}"
     )]
     Called { caller: SocketAddr },
@@ -69,13 +69,13 @@ pub struct Unusable {
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum UnusableCause {
-    #[error("this server was removed from its ensemble")]
+    #[error("this server was removed from the coordinator")]
     Removed,
-    #[error("this server's directory is an old copy: the ensemble has seen a later state of it")]
+    #[error("this server's directory is an old copy: the other servers have seen a later state of it")]
     OldCopy,
     #[error("this server's history differs from the majority's")]
     Diverged,
-    #[error("`loggos coordinator recover` has replaced this server's ensemble")]
+    #[error("`loggos coordinator recover` has replaced this server's coordinator")]
     Superseded,
     #[error("{} is missing or corrupt", .0.display())]
     Lost(PathBuf),
@@ -128,8 +128,8 @@ pub enum LedgerError {
     },
     /// The directory's ensemble was replaced by a recovered one.
     #[error(
-        "{} belongs to an ensemble that `loggos coordinator recover` has replaced; start the server, and it joins the \
-         new ensemble",
+        "{} belongs to a coordinator that `loggos coordinator recover` has replaced; start the server, and it joins the \
+         new one",
         path.display()
     )]
     Superseded {
@@ -138,9 +138,9 @@ pub enum LedgerError {
     },
     /// The directory's ensemble was founded by mistake. The path is that of the file which says so.
     #[error(
-        "this server has founded an ensemble of its own, but another ensemble calls it as its member, so it refuses \
+        "this server has founded a coordinator of its own, but another one calls it as its member, so it refuses \
          clients. Mount its volume, or start it on an empty data directory with --join. To keep it apart, remove it \
-         from the other ensemble and delete {}",
+         from the other coordinator and delete {}",
         path.display()
     )]
     Called { path: PathBuf },
@@ -154,7 +154,7 @@ pub enum LedgerError {
     /// No snapshot is left of those that have replaced votes.
     #[error(
         "{} is missing or unreadable, and no older snapshot is usable; restore that file, or replace this server \
-         if the ensemble has others",
+         if the coordinator has others",
         path.display()
     )]
     SnapshotLost { path: PathBuf },

@@ -48,10 +48,10 @@ pub enum QuorumRisk {
         "the quorum is unknown: this server has no leader, or the leader's version does not report on its members"
     )]
     Unknown,
-    #[error("a change of the ensemble's members is in progress")]
+    #[error("a change of the coordinator's members is in progress")]
     Reconfiguring,
     #[error(
-        "the ensemble would lose its quorum: it needs {needed} of its voters in sync, and would have {left}"
+        "the coordinator would lose its quorum: it needs {needed} of its voters in sync, and would have {left}"
     )]
     TooFewVoters {
         needed: usize,
@@ -60,7 +60,7 @@ pub enum QuorumRisk {
         out_of_sync: Vec<u16>,
     },
     /// All other voters are in sync, so waiting can't mend it.
-    #[error("the ensemble would lose its quorum: it needs every voter, having only {voters}")]
+    #[error("the coordinator would lose its quorum: it needs every voter, having only {voters}")]
     NeedsEveryVoter { voters: usize },
 }
 

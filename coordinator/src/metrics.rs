@@ -15,7 +15,7 @@ loggos_metrics::declare! {
     pub(crate) EXPIRED: Counter(Count) = "loggos_coordinator_sessions_expired_total",
         "Sessions whose client was silent for too long";
     pub(crate) SNAPSHOTS: Counter(Count) = "loggos_coordinator_snapshots_total",
-        "Snapshots of the tree that were written";
+        "Snapshots of the registry that were written";
     pub(crate) NOTIFICATIONS: Counter(Count) = "loggos_coordinator_notifications_total",
         "Notifications that were sent to watchers";
     pub(crate) CORRUPTION: Counter(Count) = "loggos_coordinator_damage_total",
@@ -28,9 +28,9 @@ loggos_metrics::declare! {
         "Stalls of 50 ms or more, in which the process was suspended or waited for a processor";
     pub(crate) CONNECTIONS: Gauge(Count) = "loggos_coordinator_connections", "Connected clients";
     pub(crate) SESSIONS: Gauge(Count) = "loggos_coordinator_sessions", "Live sessions";
-    pub(crate) NODES: Gauge(Count) = "loggos_coordinator_nodes", "Nodes of the tree";
+    pub(crate) NODES: Gauge(Count) = "loggos_coordinator_nodes", "Nodes of the registry";
     pub(crate) WATCHES: Gauge(Count) = "loggos_coordinator_watches", "Watches that are set";
-    pub(crate) LEADING: Gauge(Number) = "loggos_coordinator_leading", "Whether this server leads the ensemble";
+    pub(crate) LEADING: Gauge(Number) = "loggos_coordinator_leading", "Whether this server leads the coordinator";
     pub(crate) VOTERS_OUT_OF_SYNC: Gauge(Count) = "loggos_coordinator_voters_out_of_sync",
         "Voters that don't respond to the leader or have not caught up, by the leader's report";
     pub(crate) CLOSED_PORTS: Gauge(Count) = "loggos_coordinator_closed_ports",

@@ -218,7 +218,7 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: '{{ $value }} voters of the ensemble are silent or behind. See loggos coordinator members, and start or replace them.'
+          summary: '{{ $value }} voters of the coordinator are silent or behind. See loggos coordinator members, and start or replace them.'
           console: 'http://127.0.0.1:9644/ui/cell'
           runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away'
       - alert: LoggosPeerPortClosed

@@ -213,7 +213,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: loggos, severity: page}
             exp_annotations:
-              summary: '1 voters of the ensemble are silent or behind. See loggos coordinator members, and start or replace them.'
+              summary: '1 voters of the coordinator are silent or behind. See loggos coordinator members, and start or replace them.'
               console: http://127.0.0.1:9644/ui/cell
               runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away
       - alertname: LoggosBrokerCutOff

@@ -152,7 +152,7 @@ async fn configure(session: &Session, linger: Duration) -> Duration {
         Ok(()) => return Duration::ZERO,
         Err(_) if linger.is_zero() => {}
         Err(RegistryError::Absent) => {
-            tracing::warn!("the ensemble does not support lock-delay; continuing without it")
+            tracing::warn!("the coordinator does not support lock-delay; continuing without it")
         }
         Err(error) => tracing::warn!(%error, "failed to set the session's lock-delay; continuing without it"),
     }

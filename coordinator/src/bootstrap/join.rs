@@ -60,18 +60,18 @@ pub(crate) async fn rejoin(
 impl Joiner<'_> {
     /// Retries until the ensemble of `target` has admitted this server.
     pub(super) async fn join(&mut self, target: &str, token: u64) -> Result<Identity, CoordinatorError> {
-        tracing::info!(target, "requesting to join an ensemble");
+        tracing::info!(target, "requesting to join the coordinator");
         loop {
             match send_request(self.trust, target, None, &PeerRequest::Info).await {
                 Ok((PeerResponse::ServerInfo(info), _)) if info.boot == self.info.boot => {
                     self.warn("--join names this server itself; name one that runs");
                 }
                 Ok((PeerResponse::ServerInfo(info), _)) if info.ensemble == EnsembleId::NONE => {
-                    self.warn("the server named by --join belongs to no ensemble yet");
+                    self.warn("the server named by --join is no member of a coordinator yet");
                 }
                 Ok((PeerResponse::ServerInfo(info), _)) => {
                     if let Some(identity) = adopted(&info, token) {
-                        tracing::info!(cell = %identity.ensemble, server = %identity.server, "joined the ensemble");
+                        tracing::info!(cell = %identity.ensemble, server = %identity.server, "joined the coordinator");
                         return Ok(identity);
                     }
                     if let Some(name) = self.name_in(&info, target, None).await? {

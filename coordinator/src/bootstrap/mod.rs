@@ -189,7 +189,7 @@ impl Joiner<'_> {
         while self.trust.mode() == Mode::Required && self.trust.credentials().is_none() {
             if since.elapsed() > SECRET_TIMEOUT {
                 self.warn(&format!(
-                    "a new ensemble makes its secret when all servers run with the same --servers; {NEEDS_SECRET}"
+                    "a new coordinator makes its secret when all servers run with the same --servers; {NEEDS_SECRET}"
                 ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -198,7 +198,7 @@ impl Joiner<'_> {
 
     /// Polls the listed servers until an ensemble with this server is formed or found.
     async fn form(&mut self, servers: &[String], now: &Identity) -> Result<Identity, CoordinatorError> {
-        tracing::info!(?servers, "waiting for the servers of a new ensemble");
+        tracing::info!(?servers, "waiting for the servers of a new coordinator");
         loop {
             let infos = self.poll_all(servers).await;
             let own = infos.iter().position(|info| info.as_ref().is_some_and(|c| c.boot == self.info.boot));
@@ -208,7 +208,7 @@ impl Joiner<'_> {
 
             if let Some((at, formed)) = formed(servers, &infos) {
                 if let Some(identity) = adopted(formed, now.token) {
-                    tracing::info!(cell = %identity.ensemble, server = %identity.server, "belongs to the ensemble");
+                    tracing::info!(cell = %identity.ensemble, server = %identity.server, "belongs to the coordinator");
                     return Ok(identity);
                 }
                 if self.seed.is_some() {
@@ -218,13 +218,13 @@ impl Joiner<'_> {
                     }
                 } else if let Some(own) = own {
                     self.warn(
-                        "the ensemble exists and this data directory is empty, so it joins as a new server",
+                        "the coordinator exists and this data directory is empty, so it joins as a new server",
                     );
                     if let Some(name) = self.name_in(formed, at, Some(&servers[own])).await? {
                         self.request_join(at, self.listening.member(name, now.token)).await;
                     }
                 } else {
-                    self.warn("the ensemble exists, but no name in --servers leads to this server");
+                    self.warn("the coordinator exists, but no name in --servers leads to this server");
                 }
             } else if let Some((from, id)) = self.missing_seed(servers, &infos) {
                 self.copy_seed(from, id).await?;
@@ -233,13 +233,13 @@ impl Joiner<'_> {
                     Ok(members) => {
                         let config = Config::founding(members);
                         let identity = founder(now, ServerId::FIRST, config);
-                        tracing::info!(cell = %identity.ensemble, servers = servers.len(), "forms an ensemble");
+                        tracing::info!(cell = %identity.ensemble, servers = servers.len(), "forms a coordinator");
                         return Ok(identity);
                     }
                     Err(error) => self.warn(&error.to_string()),
                 }
             } else {
-                self.warn("waiting for the first server of the list to form the ensemble");
+                self.warn("waiting for the first server of the list to form the coordinator");
             }
 
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -290,7 +290,7 @@ impl Joiner<'_> {
         if self.warned_at.is_none_or(|last| last.elapsed() > WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
             let cause = self.poll_error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
-            tracing::warn!("this server is not in an ensemble yet and keeps trying: {why}{cause}");
+            tracing::warn!("this server is no member of a coordinator yet and keeps trying: {why}{cause}");
         }
     }
 

@@ -189,7 +189,7 @@ impl Driver {
             // for another ensemble's call, so that no stray caller ends an established server.
             let is_new = self.replica.config().was_always_alone() && Instant::now() < self.new_until;
             if is_new && call.hello.ensemble != own.ensemble {
-                tracing::error!(caller = %call.from.ip(), cell = %call.hello.ensemble, "another ensemble calls");
+                tracing::error!(caller = %call.from.ip(), cell = %call.hello.ensemble, "a server of another coordinator calls");
                 self.fail(LedgerError::Called { path: self.replica.options.data_dir.join(CALLED) }.into());
             } else if let Err(mut unusable) = call.check(own, self.replica.config()) {
                 unusable.contacts.extend(self.links.addresses());

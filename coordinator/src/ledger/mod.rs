@@ -99,7 +99,7 @@ pub fn check_layout(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError>
         Ok(false) => Ok(()),
         Ok(true) => Err(LedgerError::Corrupt {
             path: dir.to_owned(),
-            why: "it was written by an earlier version, which knew no ensemble".to_owned(),
+            why: "it was written by an earlier version, whose coordinator had only one server".to_owned(),
         }),
         Err(error) => Err(LedgerError::io("look into", dir, &error)),
     }
@@ -220,7 +220,7 @@ impl Ledger {
         if let Some((path, position)) = &found.corruption {
             tracing::error!(
                 path = %path.display(), position,
-                "acknowledged votes are corrupt; only the other servers of an ensemble can restore them"
+                "acknowledged votes are corrupt; only the coordinator's other servers can restore them"
             );
         }
 

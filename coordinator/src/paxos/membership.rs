@@ -312,10 +312,10 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
     match change {
         Change::Join { member } => {
             if next.members.len() >= MEMBERS_LIMIT {
-                return Err(ChangeError::Invalid("the ensemble is full"));
+                return Err(ChangeError::Invalid("the coordinator has no room for another member"));
             }
             if next.next_id.raw() == u16::MAX {
-                return Err(ChangeError::Invalid("the ensemble has used up its server ids"));
+                return Err(ChangeError::Invalid("the coordinator has used up its server ids"));
             }
 
             let role = if member.role.holds_state() { Role::Learner } else { Role::Aspirant };
@@ -390,7 +390,7 @@ fn check_shape(config: &Config, allows_even: bool) -> Result<(), ChangeError> {
     let witnesses = voters - full;
 
     if full == 0 {
-        return Err(ChangeError::Invalid("an ensemble needs a voter"));
+        return Err(ChangeError::Invalid("the coordinator needs a voter"));
     }
     if voters.is_multiple_of(2) && !allows_even {
         return Err(ChangeError::Invalid("an even number of voters survives no more failures"));

@@ -49,7 +49,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// The bytes of a seed in one response.
 const SEED_CHUNK: usize = 256 << 10;
 /// The message for a server that lacks the secret.
-pub(crate) const NEEDS_SECRET: &str = "a server that joins a secured ensemble, or has lost its disk, needs the cluster \
+pub(crate) const NEEDS_SECRET: &str = "a server that joins a secured cluster, or has lost its disk, needs the cluster \
      secret: copy the file `secret` from another server's data directory, and start with --secret FILE";
 
 #[derive(Debug)]
@@ -211,7 +211,7 @@ fn admits_strangers(trust: &Trust) -> bool {
 /// Passes a peer's messages to the driver.
 async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io::Result<()> {
     let ListenerState::Member { identity, bulk_port, frames, .. } = shared.state.read().clone() else {
-        return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of an ensemble yet"));
+        return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of a coordinator yet"));
     };
 
     // Sent to servers of other ensembles too, so that they learn of their mistake.
@@ -221,7 +221,7 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
     let welcome = Welcome { ensemble, server, incarnation, bulk_port };
     socket.send(&welcome.encode()).await?;
     if hello.ensemble != identity.ensemble {
-        return Err(io::Error::other("a server of another ensemble"));
+        return Err(io::Error::other("a server of another coordinator"));
     }
 
     let mut reported_at = Instant::now();
@@ -302,7 +302,7 @@ async fn forward_to_driver(request: PeerRequest, shared: &Shared) -> PeerRespons
                     let start = usize::try_from(offset).unwrap_or(usize::MAX).min(seed.len());
                     PeerResponse::Data(seed.slice(start..seed.len().min(start + SEED_CHUNK)))
                 }
-                _ => PeerResponse::Rejected("this server belongs to no ensemble yet".to_owned()),
+                _ => PeerResponse::Rejected("this server is no member of a coordinator yet".to_owned()),
             };
         }
         ListenerState::Member { requests, .. } => requests,

@@ -439,7 +439,7 @@ impl Dialler {
         }
         if (welcome.ensemble, welcome.server) != (self.hello.ensemble, self.to) {
             return Err(io::Error::other(format!(
-                "server {} of ensemble {} listens there",
+                "server {} of coordinator {} listens there",
                 welcome.server, welcome.ensemble
             )));
         }

@@ -41,7 +41,7 @@ pub enum RecoveryError {
     #[error("{} holds no coordination server's data", .0.display())]
     NoMember(PathBuf),
     /// The directory has no tree.
-    #[error("{} belongs to a witness, which holds no tree; recover a full server", .0.display())]
+    #[error("{} belongs to a witness, which holds no registry; recover a full server", .0.display())]
     Witness(PathBuf),
     #[error(transparent)]
     Ledger(#[from] LedgerError),

@@ -71,10 +71,10 @@ const UNUSED_CONTAINER_MS: i64 = 300_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TreeError {
     /// The bytes are truncated or invalid.
-    #[error("malformed bytes of the tree")]
+    #[error("malformed bytes of the registry")]
     Malformed,
     /// The checksum is wrong.
-    #[error("a snapshot of the tree is corrupt")]
+    #[error("a snapshot of the registry is corrupt")]
     Corrupt,
 }
 

@@ -14,7 +14,7 @@ const SECTIONS: [(&str, &str, &str); 8] = [
     ("groups", "Groups", "g"),
     ("schemas", "Schemas", "s"),
     ("brokers", "Brokers", "b"),
-    ("cell", "Ensemble", "c"),
+    ("cell", "Coordinator", "c"),
     ("clients", "Clients", "l"),
     ("users", "Users", "u"),
 ];

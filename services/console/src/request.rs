@@ -166,14 +166,17 @@ impl Request {
     /// A session with the coordination servers. It has no identity, so it sees only what the nodes' ACLs show
     /// anybody.
     pub async fn tree(&self) -> Result<Session> {
-        require(self.shows_records(), "this console doesn't show the tree's data; see --console-records")?;
-        require(self.user.may_alter_cluster, "the tree needs the permission Alter on the cluster")?;
+        require(
+            self.shows_records(),
+            "this console doesn't show the registry's data; see --console-records",
+        )?;
+        require(self.user.may_alter_cluster, "the registry needs the permission Alter on the cluster")?;
         let is_open = self.console.ensemble.trust.mode() != loggos_trust::Mode::Required;
-        require(is_open, "the tree of a secured cluster has users of its own; use `loggos registry`")?;
+        require(is_open, "the registry of a secured cluster has users of its own; use `loggos registry`")?;
 
         let ensemble = self.console.ensemble.connect_string.as_deref();
         let ensemble = ensemble
-            .ok_or_else(|| Error::not_found("start the console with --coordinator to see the tree"))?;
+            .ok_or_else(|| Error::not_found("start the console with --coordinator to see the registry"))?;
         let session = tokio::time::timeout(TREE_TIMEOUT, Session::connect(ensemble, 2 * TREE_TIMEOUT)).await;
         session.ok().and_then(|session| session.ok()).ok_or_else(|| {
             Error::unavailable("the coordination servers are down or require a login; try `loggos registry`")

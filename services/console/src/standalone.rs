@@ -31,7 +31,7 @@ pub struct Options {
     #[arg(long, env = "LOGGOS_HTTP_HOST", value_name = "NAME,…", value_delimiter = ',')]
     http_host: Vec<String>,
 
-    /// The coordination servers or the ZooKeeper that the Ensemble page shows
+    /// The coordination servers or the ZooKeeper that the Coordinator page shows
     #[arg(long, value_name = "HOST:PORT,…[/CHROOT]")]
     coordinator: Option<String>,
 

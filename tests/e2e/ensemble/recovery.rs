@@ -64,7 +64,7 @@ fn one_survivor_becomes_an_ensemble_and_grows_back_to_three() {
     );
     let (code, output) = recover(&servers[1], &["--yes"]);
     assert!(code == Some(0) && output.contains("only member"), "{output}");
-    assert!(recover(&servers[1], &["--yes"]).1.contains("a cell of its own already"));
+    assert!(recover(&servers[1], &["--yes"]).1.contains("a coordinator of its own already"));
     servers[1].restart();
     eventually("the survivor serves its records", || records(&servers[1]) == ["a", "b", "c"]);
 

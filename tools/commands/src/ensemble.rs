@@ -15,19 +15,19 @@ use crate::json::{self, Shown};
 /// The subcommands of `loggos coordinator`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Print the state of the server and its ensemble: the leader, the progress
+    /// Print the state of the server and the coordinator: the leader, the progress
     Status(Shown<Server>),
-    /// Print the ensemble's members, with their roles, addresses and health
+    /// Print the coordinator's members, with their roles, addresses and health
     Members(Shown<Server>),
     /// Make servers that have joined (with --join) additional voters; one that was started with --witness
     /// becomes a witness
     Add(Servers),
-    /// Remove servers from the ensemble; their numbers are never used again
+    /// Remove servers from the coordinator; their numbers are never used again
     Remove(Servers),
-    /// Replace a voter with a spare, and remove the voter from the ensemble
+    /// Replace a voter with a spare, and remove the voter from the coordinator
     Replace(Swap),
-    /// Make a new ensemble out of this stopped server, after a majority is permanently lost; first shows what
-    /// may be lost
+    /// Make a new coordinator out of this stopped server, after a majority is permanently lost; first shows
+    /// what may be lost
     Recover(super::recover::Options),
     /// Transfer leadership to a server, or to the best one
     Transfer(Transfer),
@@ -169,7 +169,7 @@ fn text(value: &Value) -> String {
 fn show_status(status: &Value) -> String {
     let mut shown = String::new();
     let fields = [
-        ("cell", "cell"),
+        ("coordinator", "cell"),
         ("server", "server"),
         ("mode", "mode"),
         ("leader", "leader"),

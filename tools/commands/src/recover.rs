@@ -15,10 +15,10 @@ use loggos_trust::{Trust, TrustOptions};
 use crate::{Failure, preview};
 
 const CONSEQUENCES: &str = "
-Whatever the ensemble decided after this server's last entry is lost: topics, configs, ACLs, users, committed
+Whatever the coordinator decided after this server's last entry is lost: topics, configs, ACLs, users, committed
 offsets, transactions and ISR changes. If several servers survive, recover the one with the highest slot.
 All sessions end. Epochs and ids skip ahead, so that none is issued twice.
-The other servers must stay down: two of them that cannot reach this one would go on as the old ensemble.
+The other servers must stay down: two of them that cannot reach this one would go on as the old coordinator.
 ";
 
 /// The survivor, and the confirmation.
@@ -52,7 +52,7 @@ pub async fn run(Options { data_dir, yes, dry_run }: Options) -> Result<(), Fail
     if survivor.is_standalone() {
         return Ok(writeln!(
             terminal::unescaped_stdout(),
-            "{text}\nThis server is a cell of its own already: start it."
+            "{text}\nThis server is a coordinator of its own already: start it."
         )?);
     }
 
@@ -78,11 +78,11 @@ pub async fn run(Options { data_dir, yes, dry_run }: Options) -> Result<(), Fail
     // with --yes the operator vouches that all are down.
     let any = |expected| peers.iter().any(|(_, state)| *state == expected);
     let obstacle = if any(PeerState::Recovered) {
-        Some("start this server, and it joins the recovered ensemble".to_owned())
+        Some("start this server, and it joins the recovered coordinator".to_owned())
     } else if any(PeerState::Serving) || survivor.has_majority(&peers) {
-        Some("the ensemble still has a majority; start this server again".to_owned())
+        Some("the coordinator still has a majority; start this server again".to_owned())
     } else if any(PeerState::Running) || any(PeerState::WithoutVote) {
-        Some("stop the other servers of the ensemble first".to_owned())
+        Some("stop the other servers of the coordinator first".to_owned())
     } else {
         None
     };
@@ -99,7 +99,7 @@ pub async fn run(Options { data_dir, yes, dry_run }: Options) -> Result<(), Fail
     let next = "Start it as before, and then the other servers or their replacements.";
     Ok(writeln!(
         terminal::unescaped_stdout(),
-        "\nThis server is now the only member of ensemble {ensemble}.\n{next}"
+        "\nThis server is now the only member of coordinator {ensemble}.\n{next}"
     )?)
 }
 
@@ -118,7 +118,7 @@ fn describe(preview: &Preview) -> String {
     let mut text = String::new();
     let mut row = |label: &str, value: &dyn std::fmt::Display| text += &format!("{label:<18}{value}\n");
 
-    row("cell", &preview.ensemble);
+    row("coordinator", &preview.ensemble);
     row("this server", &preview.server);
     row("last slot", &format!("{} ({} not known to be chosen)", preview.slot, preview.unconfirmed));
     row("last zxid", &preview.zxid);

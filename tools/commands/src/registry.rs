@@ -30,15 +30,15 @@ pub enum Command {
     User(registry_user::Command),
 }
 
-/// Which ensemble, and which node.
+/// Which coordinator, and which node.
 #[derive(Args)]
 pub struct Named {
     /// The node's path
     #[arg(value_name = "PATH", value_parser = path)]
     path: String,
 
-    /// The ensemble, Loggos' or ZooKeeper's; by default $LOGGOS_COORDINATOR, that of the data directory, or
-    /// 127.0.0.1:2181
+    /// The coordinator, Loggos' or a ZooKeeper; by default $LOGGOS_COORDINATOR, that of the data directory,
+    /// or 127.0.0.1:2181
     #[arg(long, env = "LOGGOS_REGISTRY", value_name = "HOST:PORT,…[/CHROOT]")]
     coordinator: Option<String>,
 

@@ -57,7 +57,7 @@ impl Capabilities {
         match call(work).await {
             Err(RegistryError::Unsupported) => {
                 if !self.lacks(ability).swap(true, Ordering::AcqRel) {
-                    tracing::info!(?ability, "this ensemble is an older ZooKeeper: using a fallback");
+                    tracing::info!(?ability, "this coordinator is an older ZooKeeper: using a fallback");
                 }
                 next_connection(states).await;
                 Ok(None)

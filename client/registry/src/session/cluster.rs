@@ -44,7 +44,8 @@ impl ClusterBinding {
 /// Why a tree with the id `found` is not that of the cluster `id`; `None` if it is.
 pub(crate) fn mismatch(id: &str, found: Option<String>) -> Option<String> {
     let found = found.unwrap_or_else(|| "none".to_owned());
-    (found != id).then(|| format!("this broker belongs to the cluster {id}, and the ensemble's is {found}"))
+    (found != id)
+        .then(|| format!("this broker belongs to the cluster {id}, and the coordinator's is {found}"))
 }
 
 impl Session {

@@ -122,11 +122,11 @@ impl Membership {
             | PeerRequest::Resolve { .. } => None,
             PeerRequest::Clock => respond(response, PeerResponse::json(&clocks().wall.raw())),
             PeerRequest::Seed { .. } => {
-                respond(response, PeerResponse::Rejected("this server belongs to an ensemble".to_owned()))
+                respond(response, PeerResponse::Rejected("this server belongs to a coordinator".to_owned()))
             }
             _ if self.removed => respond(
                 response,
-                PeerResponse::Rejected("this server was removed from its ensemble".to_owned()),
+                PeerResponse::Rejected("this server was removed from the coordinator".to_owned()),
             ),
             PeerRequest::Change(change @ (Change::Voters(_) | Change::Amend { .. }))
                 if replica.view.leading && swaps_in_unready(replica, &change) =>
@@ -145,7 +145,7 @@ impl Membership {
             _ if !replica.view.leading => respond(response, redirect(replica)),
             PeerRequest::Reconfig(request) => self.start_reconfig(replica, &request, response),
             PeerRequest::Transfer(Some(target)) if !replica.config().may_lead(target) => {
-                let why = format!("server {target} can't lead: only a voter that holds the tree can");
+                let why = format!("server {target} can't lead: only a voter that holds the registry can");
                 respond(response, PeerResponse::Rejected(why))
             }
             PeerRequest::Transfer(target) => {
@@ -259,7 +259,7 @@ impl Membership {
             self.removed = true;
             tracing::warn!(
                 server = %self.info.server,
-                "this server was removed from its ensemble and serves no more ZooKeeper clients. It joins anew without \
+                "this server was removed from the coordinator and serves no more ZooKeeper clients. It joins anew without \
                  a vote, at the latest at its next start"
             );
         }

@@ -134,7 +134,7 @@ impl SecretExchange {
             {
                 warned = Some(Instant::now());
                 tracing::warn!(
-                    "can't synchronise the security settings with the ensemble, and will retry: {error}"
+                    "can't synchronise the security settings with the other servers, and will retry: {error}"
                 );
             }
 

@@ -34,7 +34,7 @@ pub fn is_editable_node(path: &str) -> bool {
 pub fn change(request: &Request, change: &str) -> Result<Plan> {
     require(
         request.user.may_alter_cluster,
-        "changing the ensemble needs the permission Alter on the cluster",
+        "changing the coordinator needs the permission Alter on the cluster",
     )?;
     let operator = request.console.ensemble.operator.clone();
     let operator = operator.ok_or_else(|| Error::not_found("no coordination server runs in this process"))?;
@@ -45,11 +45,11 @@ pub fn change(request: &Request, change: &str) -> Result<Plan> {
     match (change, &servers[..]) {
         ("transfer", &[to]) => {
             let run = async move { operator.transfer(Some(to)).await.map_err(Error::conflict) };
-            Ok(Plan::new(format!("Make server {to} the leader of the ensemble"), back, run))
+            Ok(Plan::new(format!("Make server {to} the coordinator's leader"), back, run))
         }
         ("remove", [_, ..]) => {
             let run = async move { operator.remove(servers).await.map_err(Error::conflict) };
-            Ok(Plan::new(format!("Remove server {named} from the ensemble for good"), back, run)
+            Ok(Plan::new(format!("Remove server {named} from the coordinator for good"), back, run)
                 .confirmed_by(&named))
         }
         ("voters", [_, ..]) => {

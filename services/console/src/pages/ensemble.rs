@@ -90,12 +90,12 @@ fn servers(status: Option<&EnsembleStatus>, connect_string: &str) -> Vec<Server>
 
 fn heading(request: &Request) -> Markup {
     html! {
-        h1 { "Ensemble" } (widgets::tabs(request, &[("Servers", Link::to("cell")), ("Tree", Link::to("cell/tree"))]))
+        h1 { "Coordinator" } (widgets::tabs(request, &[("Servers", Link::to("cell")), ("Registry", Link::to("cell/tree"))]))
     }
 }
 
 pub async fn show(request: &Request) -> Result<Response> {
-    require(request.user.may_describe_cluster, "the ensemble needs the permission Describe on the cluster")?;
+    require(request.user.may_describe_cluster, "this page needs the permission Describe on the cluster")?;
 
     let ensemble = &request.console.ensemble;
     let status = match &ensemble.operator {
@@ -140,13 +140,13 @@ pub async fn show(request: &Request) -> Result<Response> {
             }
         }
         p.muted {
-            "The ensemble, or " b { "cell" } " in URLs and alerts, is the group of coordination servers. They keep "
-            "the cluster's metadata and committed offsets, and work while a majority of the voters is up."
+            "The coordinator's servers keep the registry: the cluster's metadata and committed offsets. "
+            "They work while a majority of the voters is up."
         }
         @if let Some(status) = &status { (figures(request, status)) }
         (widgets::table(request, &columns, html! { @for server in &servers { (row(request, server, leader)) } }))
     };
-    Ok(layout::live(request, "Ensemble", &missing, body))
+    Ok(layout::live(request, "Coordinator", &missing, body))
 }
 
 fn figures(request: &Request, status: &EnsembleStatus) -> Markup {

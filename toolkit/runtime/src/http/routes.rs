@@ -358,7 +358,7 @@ impl Port {
     pub fn start(&self, commands: Option<Router>, troubles: fn() -> Vec<String>) {
         const COMMANDS: &[(&str, &str)] = &[(
             "/commands/status",
-            "the coordination server and its ensemble; also leader, configuration, monitor",
+            "the coordination server and its peers; also leader, configuration, monitor",
         )];
         let pages = if commands.is_some() { COMMANDS } else { &[] };
         let guard = from_fn_with_state(Arc::clone(&self.names), origin_check::guard);

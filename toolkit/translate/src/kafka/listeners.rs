@@ -157,7 +157,7 @@ fn split_off_controller(
     let mut controller_names: Vec<_> =
         names.iter().flat_map(Setting::items).map(str::to_ascii_uppercase).collect();
     if let Some(names) = &names {
-        translator.no_effect(&names.origin, "the ensemble takes the place of these listeners");
+        translator.no_effect(&names.origin, "the coordinator takes the place of these listeners");
     }
 
     let is_secured = |name: &String| protocols.get(name).is_some_and(|protocol| protocol != LISTENER);

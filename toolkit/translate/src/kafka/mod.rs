@@ -103,7 +103,9 @@ fn identity(translator: &mut Translator<'_>, has_broker: bool) -> Option<i32> {
     let id = setting.as_ref().and_then(|setting| translator.number(setting, -1));
     match (setting, id) {
         (Some(setting), Some(id)) if has_broker => translator.option(&setting.origin, "broker-id", id),
-        (Some(setting), Some(_)) => translator.no_effect(&setting.origin, "an ensemble numbers its servers"),
+        (Some(setting), Some(_)) => {
+            translator.no_effect(&setting.origin, "the coordinator numbers its servers")
+        }
         _ => {}
     }
 
@@ -177,7 +179,7 @@ fn config(
     let value = setting.value.as_str();
     let scoped = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
     if scoped.is_some_and(|(name, _)| listeners.is_controller(name)) {
-        translator.no_effect(origin, "the ensemble takes the place of the controller listener");
+        translator.no_effect(origin, "the coordinator takes the place of the controller listener");
         return;
     }
     if key == "remote.log.storage.system.enable" && !setting.is_false() && translator.given("tier").is_none()

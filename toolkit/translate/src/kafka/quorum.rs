@@ -57,7 +57,8 @@ pub(super) fn translate(
     zookeeper(translator);
 
     if listeners.is_controller_secured && translator.given("secure").is_none() {
-        let text = "the controller listener has TLS or SASL, and the ensemble would be open; give --secure";
+        let text =
+            "the controller listener has TLS or SASL, and the coordinator would be open; give --secure";
         translator.reject(&listeners.origin, text);
     }
 
@@ -82,7 +83,7 @@ pub(super) fn translate(
     let spans_machines = !voters.iter().all(|voter| is_local(&voter.host));
     let is_standalone = voters.len() == 1;
     if is_standalone {
-        translator.no_effect(origin, "the ensemble has one server");
+        translator.no_effect(origin, "the coordinator has one server");
     } else {
         ensemble::form(translator, origin, voters, id);
     }

@@ -84,7 +84,7 @@ pub struct Options {
     #[arg(conflicts_with_all = ["summaries", "brokers", "execute", "skip_topic", "secret", "open", "force"])]
     summarize: Option<PathBuf>,
 
-    /// The running, empty ensemble of brokers that have --coordinator
+    /// The running, empty coordinator of brokers that have --coordinator
     #[arg(long, env = "LOGGOS_COORDINATOR", value_name = "HOST:PORT,…[/CHROOT]")]
     coordinator: Option<String>,
 

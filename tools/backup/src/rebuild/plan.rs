@@ -166,7 +166,7 @@ impl Plan {
             self.doubts.push(format!("only {found} of the {stated} brokers are summarized"));
         }
         if let Some(members) = members.filter(|members| *members > found) {
-            self.doubts.push(format!("only {found} of the ensemble's {members} servers are summarized"));
+            self.doubts.push(format!("only {found} of the coordinator's {members} servers are summarized"));
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ pub struct TargetOptions {
     #[command(flatten)]
     pub bootstrap: Bootstrap,
 
-    /// The cluster's ensemble [default: that of the data directory, or the one that the brokers name]
+    /// The cluster's coordinator [default: that of the data directory, or the one that the brokers name]
     #[arg(long, env = "LOGGOS_COORDINATOR", value_name = "HOST:PORT,…[/CHROOT]")]
     coordinator: Option<String>,
 

@@ -62,7 +62,7 @@ pub enum Handover {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error("the ensemble has no leader, or its leader does not report on the members")]
+    #[error("the coordinator has no leader, or its leader does not report on the members")]
     UnknownHealth,
     #[error(
         "no spare can take its vote, and the other voters would survive no failure; first start another server \

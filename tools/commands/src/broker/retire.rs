@@ -32,7 +32,7 @@ pub struct Options {
     #[arg(long, env = "LOGGOS_HTTP", value_name = "HOST:PORT")]
     http: Option<String>,
 
-    /// Leave the ensemble alone, for a broker that was started with --coordinator
+    /// Leave the coordinator's members alone, for a broker that was started with --coordinator
     #[arg(long, conflicts_with = "cancel")]
     broker_only: bool,
 }

@@ -105,9 +105,9 @@ impl Ensemble {
             // A change whose response is lost may still happen, so each attempt begins with the members.
             let failure = match self.advance(broker, retiring).await {
                 Ok(true) => return Ok(()),
-                Ok(false) => {
-                    Failure::failed("the change of the ensemble has not completed; repeat this command")
-                }
+                Ok(false) => Failure::failed(
+                    "the change of the coordinator's members has not completed; repeat this command",
+                ),
                 Err(failure @ Failure::Failed(_)) => failure,
                 Err(failure) => return Err(failure),
             };
@@ -144,7 +144,7 @@ impl Ensemble {
 
         // The leader refuses a change that would leave no live majority, whatever this plan has seen.
         call(&self.0, "POST", &path).await?;
-        writeln!(terminal::stdout(), "Server {old} has left the ensemble.{consequence}")?;
+        writeln!(terminal::stdout(), "Server {old} has left the coordinator.{consequence}")?;
         Ok(false)
     }
 }
@@ -159,7 +159,7 @@ fn leaving_member(membership: &Membership, broker: BrokerId) -> Result<Option<&M
     // A removed server's list is as old as its removal, and may still have itself.
     match member {
         Some(other) if other.server != membership.server => Err(Failure::Usage(format!(
-            "server {} has left the ensemble; name another with --http",
+            "server {} has left the coordinator; name another with --http",
             membership.server
         ))),
         _ => Ok(None),

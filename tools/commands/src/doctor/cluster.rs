@@ -301,7 +301,7 @@ impl Survey {
 
         let finding = format!(
             "the {} is configured with {}, and needs {}",
-            if is_zookeeper { "external ZooKeeper" } else { "ensemble" },
+            if is_zookeeper { "external ZooKeeper" } else { "coordinator" },
             count(voters.len(), "voter"),
             voters.len() / 2 + 1
         );

@@ -38,7 +38,7 @@ use self::cluster::Survey;
 use super::http::Server;
 
 /// Words in `/readyz` of a server that waits for the others of a new cluster.
-const FORMING: &str = "formed an ensemble";
+const FORMING: &str = "haven't formed";
 
 /// Options of `loggos doctor`.
 #[derive(Args)]

@@ -72,7 +72,7 @@ impl Target {
         let mut access = credentials::Credentials::of_data_dir(self.data_dir.clone()).resolve()?;
         let own = access.server.take().filter(|own| !own.secret().is_witness()).ok_or_else(|| {
             Failure::Usage(
-                "found no cluster secret: run this on a server's machine, as a user who can read its --data-dir. An ensemble makes \
+                "found no cluster secret: run this on a server's machine, as a user who can read its --data-dir. A coordinator makes \
                  its secret when all its servers run this version; servers on loopback need --secure, and a witness has none"
                     .to_owned(),
             )
@@ -142,8 +142,9 @@ impl SecuredCluster {
         let mut servers = Vec::new();
         if let Some(peer) = &self.peer {
             let ensemble = loggos_coordinator::security_status(peer, &policy.secret).await;
-            let ensemble = ensemble
-                .map_err(|error| Failure::failed(format!("can't reach the ensemble at {peer}: {error}")))?;
+            let ensemble = ensemble.map_err(|error| {
+                Failure::failed(format!("can't reach the coordinator at {peer}: {error}"))
+            })?;
             for one in ensemble {
                 let order = one.epoch.as_ref().map(|epoch| one.secret_order.then(epoch.cmp(&policy.epoch)));
                 let compared = server(
