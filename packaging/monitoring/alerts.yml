@@ -18,7 +18,7 @@ groups:
         annotations:
           summary: 'No server of {{ $labels.job }} is a target any more, so no other alert can fire.'
           console: 'http://127.0.0.1:9644/ui/'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#prometheus-has-no-targets'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#prometheus-has-no-targets'
       - alert: LoggosNoLeader
         expr: max by (job) (loggos_partitions{state="no_leader"}) > 0
         for: 30s
@@ -87,7 +87,7 @@ groups:
         annotations:
           summary: 'A broker has over 80 % of its share partitions. Delete unused share groups, or raise loggos.group.offsets.max.'
           console: 'http://127.0.0.1:9644/ui/groups'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#groups-near-their-limit'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#groups-near-their-limit'
       - alert: LoggosGroupBehind
         expr: max by (job, group, topic) (loggos_group_lag_seconds) > 600
         for: 5m
@@ -95,7 +95,7 @@ groups:
         annotations:
           summary: 'Group {{ $labels.group }} is more than 10 minutes behind on {{ $labels.topic }}.'
           console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#a-group-is-behind'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#a-group-is-behind'
       - alert: LoggosGroupOffsetsNearLimit
         expr: max by (job) (loggos_group_offsets / loggos_group_offsets_max) > 0.8
         for: 5m
@@ -103,7 +103,7 @@ groups:
         annotations:
           summary: 'A broker has over 80 % of its share of loggos.group.offsets.max. At the limit it evicts empty groups with their offsets.'
           console: 'http://127.0.0.1:9644/ui/groups'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#groups-near-their-limit'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#groups-near-their-limit'
       - alert: LoggosDiskFull
         expr: loggos_disk_full_seconds < 86400
         for: 15m
@@ -113,7 +113,7 @@ groups:
             The disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}. Add space, or lower the retention of:
             {{- range printf "sort_desc(loggos_disk_growth_bytes{job=%q,instance=%q})" $labels.job $labels.instance | query }} {{ .Labels.topic }}{{ end }}.
           console: 'http://127.0.0.1:9644/ui/brokers'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#a-disk-runs-out-of-space'
       - alert: LoggosDiskAlmostFull
         expr: >-
           loggos_disk_bytes{kind="free"} / ignoring (kind) loggos_disk_bytes{kind="total"} <= 0.02
@@ -123,7 +123,7 @@ groups:
         annotations:
           summary: 'The disk of {{ $labels.instance }} is at least 98% full. Lower the retention or add space.'
           console: 'http://127.0.0.1:9644/ui/brokers'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#a-disk-runs-out-of-space'
       - alert: LoggosDiskLow
         expr: >-
           loggos_disk_bytes{kind="free"} / ignoring (kind) loggos_disk_bytes{kind="total"} <= 0.1
@@ -133,7 +133,7 @@ groups:
         annotations:
           summary: 'The disk of {{ $labels.instance }} is at least 90% full. Lower the retention or add space.'
           console: 'http://127.0.0.1:9644/ui/brokers'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#a-disk-runs-out-of-space'
       - alert: LoggosLogDirOffline
         expr: loggos_broker_log_dir_offline > 0
         labels: {severity: page}
@@ -188,7 +188,7 @@ groups:
         annotations:
           summary: 'More than 1% of produce requests take over 100 ms. Run loggos doctor on the brokers.'
           console: 'http://127.0.0.1:9644/ui/brokers'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#acknowledgements-are-slow'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#acknowledgements-are-slow'
       - alert: LoggosBrokerAway
         expr: up{job=~".*loggos.*"} == 0
         for: 1m
@@ -196,7 +196,7 @@ groups:
         annotations:
           summary: 'Server {{ $labels.instance }} does not answer.'
           console: 'http://127.0.0.1:9644/ui/brokers'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#a-server-is-away'
       - alert: LoggosBrokerMissing
         expr: max by (job) (loggos_brokers_expected - loggos_brokers_live) > 0
         for: 5m
@@ -204,7 +204,7 @@ groups:
         annotations:
           summary: '{{ $value }} brokers that hold replicas are not in the cluster. Start them, or retire them.'
           console: 'http://127.0.0.1:9644/ui/brokers'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#a-server-is-away'
       - alert: LoggosBalanceStalled
         expr: max by (job) (loggos_balance_stalled_seconds) > 600
         for: 1m
@@ -220,7 +220,7 @@ groups:
         annotations:
           summary: '{{ $value }} voters of the coordinator are silent or behind. See loggos coordinator members, and start or replace them.'
           console: 'http://127.0.0.1:9644/ui/cell'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#a-server-is-away'
       - alert: LoggosPeerPortClosed
         expr: loggos_coordinator_closed_ports > 0
         for: 5m
@@ -252,7 +252,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot reach the coordination servers, although other brokers can.'
           console: 'http://127.0.0.1:9644/ui/brokers'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/monitoring.md#a-broker-is-cut-off'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#a-broker-is-cut-off'
       - alert: LoggosCompactionFailed
         expr: sum by (job) (loggos_compaction_failed_partitions) > 0
         for: 30m

@@ -73,7 +73,7 @@ tests:
             exp_annotations:
               summary: A broker has over 80 % of its share of loggos.group.offsets.max. At the limit it evicts empty groups with their offsets.
               console: http://127.0.0.1:9644/ui/groups
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#groups-near-their-limit
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#groups-near-their-limit
       - alertname: LoggosGroupBehind
         eval_time: 60m
         exp_alerts:
@@ -81,7 +81,7 @@ tests:
             exp_annotations:
               summary: Group billing is more than 10 minutes behind on orders.
               console: http://127.0.0.1:9644/ui/groups/billing
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-group-is-behind
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-group-is-behind
       - alertname: LoggosDiskFull
         eval_time: 60m
         exp_alerts:
@@ -89,7 +89,7 @@ tests:
             exp_annotations:
               summary: 'The disk of a will be full in 2h 0m 0s. Add space, or lower the retention of: clicks audit.'
               console: http://127.0.0.1:9644/ui/brokers
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-disk-runs-out-of-space
       - alertname: LoggosBalanceStalled
         eval_time: 60m
         exp_alerts:
@@ -150,7 +150,7 @@ tests:
             exp_annotations:
               summary: More than 1% of produce requests take over 100 ms. Run loggos doctor on the brokers.
               console: http://127.0.0.1:9644/ui/brokers
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#acknowledgements-are-slow
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#acknowledgements-are-slow
       - alertname: LoggosBrokerAway
         eval_time: 60m
         exp_alerts:
@@ -158,7 +158,7 @@ tests:
             exp_annotations:
               summary: Server a does not answer.
               console: http://127.0.0.1:9644/ui/brokers
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-server-is-away
       - alertname: LoggosCompactionFailed
         eval_time: 60m
         exp_alerts:
@@ -207,7 +207,7 @@ tests:
             exp_annotations:
               summary: '1 brokers that hold replicas are not in the cluster. Start them, or retire them.'
               console: http://127.0.0.1:9644/ui/brokers
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-server-is-away
       - alertname: LoggosVoterOutOfSync
         eval_time: 30m
         exp_alerts:
@@ -215,7 +215,7 @@ tests:
             exp_annotations:
               summary: '1 voters of the coordinator are silent or behind. See loggos coordinator members, and start or replace them.'
               console: http://127.0.0.1:9644/ui/cell
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-server-is-away
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-server-is-away
       - alertname: LoggosBrokerCutOff
         eval_time: 30m
         exp_alerts:
@@ -223,7 +223,7 @@ tests:
             exp_annotations:
               summary: 'b cannot reach the coordination servers, although other brokers can.'
               console: http://127.0.0.1:9644/ui/brokers
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-broker-is-cut-off
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-broker-is-cut-off
       - alertname: LoggosDiskAlmostFull
         eval_time: 30m
         exp_alerts:
@@ -231,7 +231,7 @@ tests:
             exp_annotations:
               summary: 'The disk of a is at least 98% full. Lower the retention or add space.'
               console: http://127.0.0.1:9644/ui/brokers
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-disk-runs-out-of-space
       - alertname: LoggosDiskLow
         eval_time: 30m
         exp_alerts:
@@ -239,12 +239,12 @@ tests:
             exp_annotations:
               summary: 'The disk of b is at least 90% full. Lower the retention or add space.'
               console: http://127.0.0.1:9644/ui/brokers
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-disk-runs-out-of-space
           - exp_labels: {job: loggos, severity: ticket, instance: a}
             exp_annotations:
               summary: 'The disk of a is at least 90% full. Lower the retention or add space.'
               console: http://127.0.0.1:9644/ui/brokers
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#a-disk-runs-out-of-space
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#a-disk-runs-out-of-space
       - alertname: LoggosNoQuorum
         eval_time: 42m
         exp_alerts:
@@ -260,7 +260,7 @@ tests:
             exp_annotations:
               summary: 'No server of loggos is a target any more, so no other alert can fire.'
               console: http://127.0.0.1:9644/ui/
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#prometheus-has-no-targets
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#prometheus-has-no-targets
   # Tiered storage. Broker b is cut off and so knows no newer snapshot, and works off years of records.
   - interval: 1m
     input_series:
@@ -382,7 +382,7 @@ tests:
             exp_annotations:
               summary: A broker has over 80 % of its share partitions. Delete unused share groups, or raise loggos.group.offsets.max.
               console: http://127.0.0.1:9644/ui/groups
-              runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#groups-near-their-limit
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#groups-near-their-limit
       - alertname: LoggosQueueRecordsExpired
         eval_time: 25m
         exp_alerts:
