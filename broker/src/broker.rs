@@ -637,7 +637,7 @@ fn log_options(configs: &BrokerConfig, descriptors: Descriptors, dirs: usize) ->
     }
 }
 
-/// In a debug build, `LOGGOS_BYPASS_BYTES` replaces the measurement of the disk, which then counts as fast.
+/// In a debug build, `LOGGOS_BYPASS_BYTES` sets the bypass threshold, and the disk then counts as fast.
 /// The load of a test is too light to reach direct writes otherwise.
 fn fixed_bypass_bytes() -> Option<usize> {
     if !cfg!(debug_assertions) {

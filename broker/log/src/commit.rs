@@ -12,7 +12,6 @@ use loggos_storage::reserve::Reserve;
 use loggos_sync::Mutex;
 
 use crate::activity::Activity;
-use crate::break_even::BreakEven;
 use crate::entry::{Replica, Written};
 use crate::journal_erasure::JournalErasure;
 use crate::keeping::Keeping;
@@ -23,12 +22,17 @@ use crate::{Core, Log, LogDirOptions, LogError, ProducerGrowth};
 loggos_metrics::declare! {
     FLUSHED_BYTES_TOTAL: Counter(Bytes) = "loggos_flushed_bytes_total",
         "Bytes flushed through the journal, and by syncs that bypass it";
+    JOURNAL_BYPASS_THRESHOLD_BYTES: Gauge(Bytes) = "loggos_journal_bypass_threshold_bytes",
+        "The backlog from which a log bypasses the journal";
     JOURNAL_ENTRIES: Histogram(Count) = "loggos_journal_entries",
         "Entries in one write of the commit journal";
     JOURNAL_WRITE_SECONDS: Histogram(Seconds) = "loggos_journal_write_seconds",
         "The duration of one flushed write of the commit journal";
 }
 
+/// The backlog from which a log bypasses the journal. About here, writing its bytes a second time costs as
+/// much as a sync of its own.
+const BYPASS_BYTES: usize = 256 << 10;
 /// Batches go to the journal in pieces of about this size, well below its smallest file.
 const PIECE_BYTES: usize = 256 << 10;
 
@@ -50,7 +54,8 @@ pub(super) struct Commit {
     journal: Journal,
     pub reserve: Reserve,
     syncs: Arc<SyncPool>,
-    pub break_even: BreakEven,
+    /// The backlog from which a log bypasses the journal.
+    pub bypass_threshold: usize,
     pub throughput: Arc<Throughput>,
     pub producer_growth: Arc<ProducerGrowth>,
     pub erasure: JournalErasure,
@@ -78,11 +83,10 @@ pub(super) struct Commit {
 pub struct Backpressure(pub(super) Arc<Commit>);
 
 impl Backpressure {
-    /// The most bytes of requests that a connection may have in flight. A disk with more bandwidth or a
-    /// longer latency needs more.
+    /// The most bytes of requests that a connection may have in flight. A faster disk needs more.
     #[inline]
     pub fn connection_bytes_max(&self) -> usize {
-        self.0.throughput.window_bytes() + 2 * self.0.break_even.bandwidth_delay_product()
+        self.0.throughput.window_bytes()
     }
 
     /// Whether an append needn't wait. On a full disk it is refused at once.
@@ -114,10 +118,13 @@ impl Commit {
         let throughput = observe(&journal, is_journal_shared, options);
         let syncs = SyncPool::start(Arc::clone(&throughput), options.inline)
             .map_err(|error| LogError::io("start a thread for", Path::new("syncs"), error))?;
-        let fixed = match options.journal {
-            JournalMode::None => Some(0),
-            JournalMode::Journal => options.bypass_bytes.or(options.inline.then_some(usize::MAX)),
+
+        let default_threshold = if options.inline { usize::MAX } else { BYPASS_BYTES };
+        let bypass_threshold = match options.journal {
+            JournalMode::None => 0,
+            JournalMode::Journal => options.bypass_bytes.unwrap_or(default_threshold),
         };
+        JOURNAL_BYPASS_THRESHOLD_BYTES.set(bypass_threshold as f64);
 
         Ok(Self {
             path: path.to_owned(),
@@ -125,7 +132,7 @@ impl Commit {
             journal,
             reserve,
             syncs,
-            break_even: BreakEven::new(fixed),
+            bypass_threshold,
             throughput,
             producer_growth: Arc::default(),
             erasure: JournalErasure::default(),

@@ -139,7 +139,7 @@ impl Unflushed {
 
     fn may_bypass(&self, log: &Log, more_bytes: usize) -> bool {
         let commit = &log.commit;
-        let is_large = commit.break_even.is_reached_by(self.backlog(log) + more_bytes);
+        let is_large = self.backlog(log) + more_bytes >= commit.bypass_threshold;
         let saves_bandwidth = self.backlog_credit > 0 && commit.throughput.is_bandwidth_scarce();
         (is_large || saves_bandwidth) && self.gap.is_none() && commit.may_bypass(self.reset_at)
     }

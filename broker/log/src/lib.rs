@@ -6,7 +6,7 @@
 //! | `lib`, `log_core` | [`Log`]; the offsets, configs and health that its parts share |
 //! | `writer`, `flush` | appends, and the route by which they are flushed |
 //! | `segment_list`, `tail` | [`Segments`]; the positions of the last batches |
-//! | `break_even`, `sync_pool` | when appends bypass the journal, and the threads that sync them |
+//! | `sync_pool` | the threads that sync appends which bypass the journal |
 //! | `round_pacing` | when the next round of those syncs may begin |
 //! | `throughput`, `scarcity` | what the disk sustains, and whether it lacks bandwidth or operations |
 //! | `truncation` | truncation at the end |
@@ -39,7 +39,6 @@
 
 mod activity;
 mod aside;
-mod break_even;
 mod cached_part;
 mod checkpoint;
 mod checksums;

@@ -32,7 +32,7 @@ loggos_metrics::declare! {
 }
 
 /// The bounds of the syncs in flight. A round always has the upper one.
-pub(super) const DEPTH_MIN: usize = 3;
+const DEPTH_MIN: usize = 3;
 const DEPTH_MAX: usize = 16;
 /// One sync is in flight for so much of the window. Each takes 2 MiB for its direct writes.
 const WINDOW_BYTES_PER_SYNC: usize = 4 << 20;

@@ -10,7 +10,7 @@
 //! | [`pool`] | keeps both kinds of memory for a few seconds |
 //! | [`sizing`] | how many bytes in flight the machine can afford |
 //! | [`contention`] | the journals' share of each disk, and background reads in small steps |
-//! | [`probe`] | measures a disk's sync latency and bandwidth |
+//! | [`probe`] | whether a disk takes a durable write; scratch files for timing it |
 //! | [`reserve`] | space that is kept for the writes that end a full disk |
 //! | [`space`] | the size and the free space of a file system |
 //! | [`journal`] | group commit of opaque entries into preallocated blocks, direct and synchronous |

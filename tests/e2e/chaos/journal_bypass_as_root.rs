@@ -10,7 +10,7 @@ use crate::support::disk_image::Image;
 use crate::support::librdkafka;
 use crate::support::produce_load::{Plan, ProduceLoad, check, read_numbers};
 
-/// Above the largest size from which any disk bypasses the journal.
+/// Well above the size from which a log bypasses the journal.
 const LARGE_BYTES: usize = 4_300_000;
 const IMAGE_MIB: u64 = 1024;
 const DEADLINE: Duration = Duration::from_secs(60);

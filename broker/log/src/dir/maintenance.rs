@@ -1,5 +1,4 @@
-//! A log directory's background thread: timed flushes, early writeback, disk measurements, checkpoints and
-//! erasure.
+//! A log directory's background thread: timed flushes, early writeback, checkpoints and erasure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +7,7 @@ use loggos_sync::Instant;
 use loggos_sync::thread::{self, JoinHandle};
 
 use super::Inner;
-use crate::{LogError, sync_pool};
+use crate::LogError;
 
 /// The thread's interval while a flush or writeback is pending, while logs are written, and otherwise.
 const TICK: Duration = Duration::from_millis(10);
@@ -60,7 +59,6 @@ impl Inner {
                 }
                 schedule.is_requested |= erasure.finish(journal);
                 self.checkpoint_if_due(&mut schedule);
-                self.commit.break_even.refresh(self.disk.as_ref(), &self.path, sync_pool::DEPTH_MIN);
             }
 
             pause = if self.commit.waiting_writebacks() > 0 {

@@ -84,8 +84,7 @@ pub struct LogDirOptions {
     pub journal: JournalMode,
     /// `loggos.journal.bytes`: the journal's size.
     pub journal_bytes: u64,
-    /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the measured
-    /// one.
+    /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the default.
     pub bypass_bytes: Option<usize>,
     /// With `bypass_bytes` the disk isn't measured. It then counts as fast, unless this is set.
     pub is_bandwidth_scarce: bool,

@@ -17,12 +17,12 @@ pub fn disk(dir: &Path, budget: Budget) -> io::Result<DiskFigures> {
     let create = |number: usize| ScratchFile::create(&FsDisk, &dir.join(number.to_string()));
 
     let mut small = create(FILES)?;
-    let latency = time_lone_writes(|| small.append(bytes.slice(..RECORD_BYTES)).map(drop))?;
+    let latency = time_lone_writes(|| small.append(bytes.slice(..RECORD_BYTES)))?;
 
     let mut files = (0..FILES).map(create).collect::<io::Result<Vec<_>>>()?;
     let mut fill_all = |budget: Budget| {
         let fill = move |file: &mut ScratchFile| -> io::Result<usize> {
-            budget.appends(FILES).map(|_| file.append(bytes.clone()).map(|_| APPEND_BYTES)).sum()
+            budget.appends(FILES).map(|_| file.append(bytes.clone()).map(|()| APPEND_BYTES)).sum()
         };
         std::thread::scope(|scope| {
             let threads: Vec<_> = files.iter_mut().map(|file| scope.spawn(move || fill(file))).collect();
