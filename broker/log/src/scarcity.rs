@@ -16,6 +16,8 @@ const GAIN_DUE_AFTER: Duration = Duration::from_secs(4);
 const PROVEN_AFTER: Duration = Duration::from_secs(8);
 /// So many samples in a row must fall short. One may have met a checkpoint.
 const MISSES_MAX: u32 = 3;
+/// Only a write ends a sample. So one of this length shows that the producers have paused.
+const IDLE_FROM: Duration = Duration::from_millis(1500);
 /// After so long, the journal's rate is measured again.
 const VALID_FOR: Duration = Duration::from_secs(60);
 /// The pause after a failed trial doubles between these.
@@ -87,9 +89,19 @@ impl Scarcity {
     }
 
     pub(super) fn observe(&mut self, sample: &Sample) {
+        self.pause = self.pause.saturating_sub(sample.period);
+
+        // The sample describes a burst that is over. It begins no trial, and ends one without a failure.
+        if sample.period >= IDLE_FROM {
+            let ended = self.trial.take();
+            if ended.is_some_and(|trial| trial.age >= PROVEN_AFTER) {
+                self.backoff = Duration::ZERO;
+            }
+            return;
+        }
+
         let rate = sample.rate();
         let Some(trial) = &mut self.trial else {
-            self.pause = self.pause.saturating_sub(sample.period);
             if self.pause.is_zero() && sample.is_worth_a_trial() {
                 self.trial = Some(Trial { journal_rate: rate, ..Trial::default() });
             }
@@ -183,6 +195,32 @@ mod tests {
         let (_, written_once) = run(&mut Scarcity::default(), &load);
         let least = GAIN_DUE_AFTER.div_duration_f64(BACKOFF_MAX);
         assert!((least..0.1).contains(&written_once), "{written_once}");
+    }
+
+    /// A sample in which the journal has held producers back all the time.
+    fn congested(period: Duration) -> Sample {
+        Sample { period, journalled: 30 * MB, backlogged: 30 * MB, congested: period, ..Sample::default() }
+    }
+
+    #[test]
+    fn a_trial_ends_with_its_burst_and_the_next_burst_gets_one_at_once() {
+        let mut scarcity = Scarcity::default();
+        for burst in 0..10 {
+            scarcity.observe(&congested(PERIOD));
+            assert!(scarcity.sync_interval().is_some(), "burst {burst}");
+
+            let period = Duration::from_secs(3);
+            scarcity.observe(&Sample { period, bypassed: 30 * MB, ..Sample::default() });
+            assert_eq!(scarcity.sync_interval(), None, "burst {burst}");
+        }
+    }
+
+    #[test]
+    fn a_burst_that_is_over_begins_no_trial() {
+        // The times of overlapping writes add up, so a short burst can be congested for seconds.
+        let mut scarcity = Scarcity::default();
+        scarcity.observe(&congested(Duration::from_secs(3)));
+        assert_eq!(scarcity.sync_interval(), None);
     }
 
     #[test]
