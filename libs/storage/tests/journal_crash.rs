@@ -128,6 +128,9 @@ fn run(disk: &SimDisk, direct: bool, model: &mut Model, rng: &mut SmallRng) -> R
         journal.defer_writes();
     }
     for _ in 0..rng.random_range(0..APPENDS / together) {
+        if rng.random_bool(0.1) {
+            journal.erase(|_| ());
+        }
         let results = Results::default();
         let numbers = model.next..model.next + rng.random_range(1..=together);
         model.next = numbers.end;
@@ -233,6 +236,96 @@ fn groups_that_overtook_a_torn_one_are_dropped_for_good() {
 fn a_lost_group_is_corruption_if_a_later_one_began_after_its_acknowledgement() {
     let (_journal, found, corruptions) = open(&disk_without_an_overtaken_group(1), true, None);
     assert_eq!((found, corruptions), (vec![0, 1, 2, 3, 5, 6, 7], 1));
+}
+
+mod erasure {
+    use super::*;
+
+    /// The next file is prepared once a file has more than four groups.
+    const FILE_BYTES: u64 = 16 * 4096;
+
+    fn empty_journal(disk: &SimDisk) -> Journal {
+        let options = JournalOptions {
+            space: Space::Ring { bytes: 8 * FILE_BYTES },
+            file_bytes: FILE_BYTES,
+            ..options(true)
+        };
+        open_with(disk, options, None).0.expect("opens")
+    }
+
+    /// Writes `count` groups of one page, whose entries are filled with `byte`.
+    fn write_groups(journal: &Journal, count: usize, byte: u8) {
+        for _ in 0..count {
+            let done: Done = Box::new(|end| assert!(end.is_ok()));
+            journal.append(vec![entry(u64::from(byte), 100)], done).expect("fits");
+        }
+    }
+
+    fn erase(journal: &Journal) {
+        journal.erase(|moved| assert!(moved.is_some()));
+    }
+
+    /// The contents of the journal's files.
+    fn contents(disk: &SimDisk) -> Vec<Vec<u8>> {
+        let mut contents = Vec::new();
+        for listed in disk.list(Path::new(DIR)).expect("listed") {
+            let file = disk.open(&Path::new(DIR).join(&listed.name), OpenMode::default()).expect("opens");
+            let mut bytes = vec![0; listed.len as usize];
+            file.read_exact_at(&mut bytes, 0).expect("read");
+            contents.push(bytes);
+        }
+        contents
+    }
+
+    /// A plain file is longer than a prepared one.
+    fn prepared_files(disk: &SimDisk) -> usize {
+        contents(disk).iter().filter(|bytes| bytes.len() as u64 == FILE_BYTES).count()
+    }
+
+    #[test]
+    fn a_busy_journal_continues_in_a_prepared_file() {
+        let disk = SimDisk::new(1, Faults::default());
+        let journal = empty_journal(&disk);
+        write_groups(&journal, 6, 1);
+        erase(&journal);
+        write_groups(&journal, 1, 2);
+
+        let number = journal.durable_end().position() / FILE_BYTES;
+        let path = Path::new(DIR).join(format!("{number:012}.journal"));
+        let file = disk.open(&path, OpenMode::default()).expect("opens");
+        assert_eq!(file.len().expect("a length"), FILE_BYTES, "a plain file is longer");
+    }
+
+    #[test]
+    fn a_journal_that_has_become_idle_prepares_no_file() {
+        let disk = SimDisk::new(1, Faults::default());
+        let journal = empty_journal(&disk);
+        write_groups(&journal, 6, 1);
+        erase(&journal);
+        write_groups(&journal, 1, 2);
+
+        erase(&journal);
+        journal.release_before(journal.durable_end());
+        write_groups(&journal, 1, 3);
+        assert_eq!(prepared_files(&disk), 0);
+    }
+
+    #[test]
+    fn a_file_that_was_released_before_is_not_reused() {
+        let disk = SimDisk::new(1, Faults::default());
+        let journal = empty_journal(&disk);
+        let has_old_entries = || contents(&disk).concat().windows(50).any(|bytes| bytes == [0xAB; 50]);
+        write_groups(&journal, 40, 0xAB);
+        // The first file is plain, and would be filled with zeros. This reuses it.
+        journal.release_before(journal.durable_end());
+        write_groups(&journal, 16, 0xAB);
+        assert!(has_old_entries());
+
+        erase(&journal);
+        journal.release_before(journal.durable_end());
+        write_groups(&journal, 1, 2);
+        assert!(!has_old_entries());
+    }
 }
 
 mod system_tests {

@@ -539,10 +539,11 @@ impl Files {
         }
     }
 
-    /// Removes the oldest file from the sequence, if it is before file `released`.
+    /// Removes the oldest file from the sequence for reuse, if it is before file `released`. An erased file
+    /// is left to [`Files::remove_erased`], because a reused file keeps its old entries.
     fn take_free(&mut self, released: u64) -> Option<u64> {
         let oldest = *self.live.first()?;
-        if oldest >= released || self.live.len() == 1 {
+        if oldest >= released || oldest < self.erased_before || self.live.len() == 1 {
             return None;
         }
         Some(self.live.remove(0))

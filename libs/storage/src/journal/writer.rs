@@ -32,6 +32,11 @@ pub(super) struct Writer {
     highest: u64,
     /// Whether group numbers may have been skipped since the last group: after a start, or `abandon`.
     has_gap: bool,
+    /// The bytes of the groups since the last erasure, or since the start.
+    bytes_since_erasure: u64,
+    /// Whether the bytes between the last two erasures were worth a prepared file. A plain file is then left
+    /// as soon as possible. A journal that is nearly idle writes no zeros for its erasures.
+    is_busy: bool,
     group_bytes_max: usize,
     /// The bytes at the end of each file that only a change may claim. They are allocated with the file, so
     /// they are there when neither the ring nor the disk has room for another.
@@ -110,6 +115,8 @@ impl Writer {
             last: end.last,
             highest: end.highest,
             has_gap: true,
+            bytes_since_erasure: 0,
+            is_busy: false,
             group_bytes_max,
             file_reserve,
             disk_reserve: disk_reserve.map(Arc::new),
@@ -155,7 +162,8 @@ impl Writer {
         debug_assert_eq!(self.last.position / file_bytes, file.number, "a position names its file");
         debug_assert!(header.number > header.previous, "replay tells new sectors from stale ones by number");
 
-        if at + len > PREPARE_AFTER.min(file_bytes / 4) {
+        self.bytes_since_erasure += len;
+        if at + len > self.prepare_after() || (self.is_busy && !file.prepared) {
             self.files.prepare_next(released.position / file_bytes);
             self.files.name_ready(file.number + 1);
         }
@@ -169,6 +177,10 @@ impl Writer {
             Placed { header, file, at, entries_len, is_alone, disk_reserve: self.disk_reserve.clone() };
         self.last = placed.end();
         Ok(Some(placed))
+    }
+
+    fn prepare_after(&self) -> u64 {
+        PREPARE_AFTER.min(self.files.file_bytes() as u64 / 4)
     }
 
     /// Takes back the last position. Its number is skipped, so that its sectors can't pass for a part of the
@@ -187,6 +199,8 @@ impl Writer {
             Ok(file) => {
                 self.last.position = number * file_bytes;
                 self.current = Some(Arc::new(file));
+                self.is_busy = self.bytes_since_erasure > self.prepare_after();
+                self.bytes_since_erasure = 0;
             }
             Err(error) if error.is_full() || error.is_out_of_descriptors() => return Ok(false),
             Err(error) => return Err(error),
