@@ -12,7 +12,7 @@ use super::fetch_read::{collect, look_up, verify_slices};
 use super::fetch_request::{Fetch, count_traffic};
 use super::fetch_result::keep_whole_batches;
 use super::fetch_session::Session;
-use super::{Outcome, Progress, READ_COMMITTED, RequestContext, stale_clients, throttling};
+use super::{Outcome, Progress, READ_COMMITTED, RequestContext, fetch_redirect, stale_clients, throttling};
 use crate::log::LogSlice;
 use crate::offsets_topic;
 
@@ -61,6 +61,9 @@ async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
     }
 
     let mut results = collect(context, &mut session, &limits, arrived + wait, pending()).await;
+    if limits.rack.is_some() {
+        fetch_redirect::confirm_followers(context, &mut results).await;
+    }
     verify_slices(context, &session, &limits, &connection.backlog, &mut results).await?;
     stale_clients::fail_one_partition(context, &mut session, &mut results);
 

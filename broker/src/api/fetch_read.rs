@@ -19,7 +19,7 @@ use super::fetch_result::{
     FetchResult, has_more_than_offsets, offsets, result_of, select_for_response, without_records,
 };
 use super::fetch_session::{CachedPartition, FetchPartition, IdleOffsets, PartitionKey, Session, Token};
-use super::{Context, Outcome};
+use super::{Context, Outcome, fetch_redirect};
 use crate::log::LogSlice;
 use crate::offsets_topic;
 use crate::partition::{self, FetchOrigin, Partition};
@@ -243,15 +243,8 @@ fn read_for_consumer(
     limits: &Limits<'_>,
 ) -> PartitionRead {
     let mut read = read(context, cached, left, is_first && !limits.is_over_quota, limits);
-    let (result, _) = &mut read.result;
-    if let Some(rack) = limits.rack
-        && let Some(partition) = &cached.partition
-        && result.error.is_none()
-        && cached.requested.offset >= partition.log().log_start()
-        && let Some(replica) = context.preferred_replica(partition, cached.requested.offset, rack)
-    {
-        result.preferred = Some(replica);
-        result.records = None;
+    if let Some(rack) = limits.rack {
+        fetch_redirect::redirect(context, cached, rack, &mut read.result.0);
     }
     read
 }

@@ -1,7 +1,6 @@
 //! ListOffsets: the earliest or latest offset, or the offset of a timestamp.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::ids::{LeaderEpoch, PartitionId, Timestamp};
@@ -18,6 +17,7 @@ use super::results::WithPartitions;
 use super::{READ_COMMITTED, RequestContext, cold_lookups, names};
 use crate::log::TimedOffset;
 use crate::offsets_topic;
+use crate::partition::fencing::CONFIRMATION_INTERVAL;
 use crate::partition::remote_log::cold::{ColdReads, Unready};
 use crate::partition::{Leader, Partition};
 
@@ -36,8 +36,6 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 /// The earliest offset that is not tiered yet (KIP-1023).
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
-/// How often a request that waits for the followers checks on them.
-const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> Verdict<ListOffsetsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {

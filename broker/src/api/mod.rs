@@ -51,6 +51,7 @@ mod fetch_follower;
 mod fetch_pacing;
 mod fetch_pipeline;
 mod fetch_read;
+mod fetch_redirect;
 mod fetch_request;
 pub mod fetch_result;
 pub mod fetch_session;

@@ -14,6 +14,8 @@ use crate::planted::Bug;
 
 /// A follower that has not completed a fetch for so long may follow another leader.
 const FOLLOWED_MS: i64 = 500;
+/// How often a request that waits for a follower's next fetch looks for it.
+pub(crate) const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
 /// A broker that has had neither a lease nor a follower for so long is cut off. A successor exists by then.
 const CUT_OFF_MS: i64 = 1_000;
 /// The length of a [`Turn`].
@@ -98,13 +100,13 @@ impl Fencing {
     }
 
     /// The latest moment at which `follower` is known to have followed this broker.
-    pub(super) fn confirmed_by(&self, follower: BrokerId) -> Option<Moment> {
+    pub(crate) fn confirmed_by(&self, follower: BrokerId) -> Option<Moment> {
         self.fetches.lock().get(&follower).map(|[older, _]| *older)
     }
 
     /// Whether all of these followers are fetching. The last request proves nothing, as it may have waited
     /// out a pause.
-    pub(super) fn is_followed_by(&self, mut followers: impl Iterator<Item = BrokerId>, now: Moment) -> bool {
+    pub(crate) fn is_followed_by(&self, mut followers: impl Iterator<Item = BrokerId>, now: Moment) -> bool {
         let fetches = self.fetches.lock();
         let is_recent =
             |at: Moment| now.since(at) <= FOLLOWED_MS && !Bug::IgnoresFollowersWithoutLease.is_planted();

@@ -236,8 +236,7 @@ impl Leader {
             return Vec::new();
         }
 
-        // A follower that is cut off stays in the ISR until its session ends. A consumer that is sent there
-        // meanwhile may stay with the departed broker, as librdkafka's does.
+        // A follower that is cut off stays in the ISR until its session ends.
         let mut replicas = self.replica.replication().replicas_with(offset);
         let now = clock::moment();
         replicas

@@ -8,6 +8,7 @@ use loggos_harness::{STEADY, Server, eventually};
 use loggos_protocol::batch::split;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
+use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -116,8 +117,8 @@ fn every_record_arrives_with_any_limits_isolation_level_quota_rack_and_tier() {
     }
 }
 
-#[test]
-fn a_redirect_is_repeated_until_the_leader_serves_the_records_itself() {
+/// A leader in the rack "far", which is also the coordinator, and its follower in "near". They have one record.
+fn leader_and_follower() -> (Server, Server) {
     let leader = Server::start(&[&EAGER[..], &["--broker-id", "1", "--rack", "far"]].concat());
     let coordinator = leader.addresses().coordinator.expect("a combined server").to_string();
     let follower = Server::start(
@@ -125,6 +126,49 @@ fn a_redirect_is_repeated_until_the_leader_serves_the_records_itself() {
     );
     Client::connect(&leader).create("t", &[1, 2], &[("min.insync.replicas", "1")]);
     Brokers::new(&leader.bootstrap()).produce("t", 0, &batch_of(["record"]));
+    (leader, follower)
+}
+
+/// A fetch from the rack "near", without a session.
+fn fetch_from_near(client: &mut Client, leader_epoch: i32) -> PartitionData {
+    let partition =
+        FetchPartition::default().with_current_leader_epoch(leader_epoch).with_partition_max_bytes(1000);
+    let topic = FetchTopic::default().with_topic(name("t")).with_partitions(vec![partition]);
+    let request = FetchRequest::default().with_rack_id("near".into()).with_topics(vec![topic]);
+    client.call(12, &request).responses.remove(0).partitions.remove(0)
+}
+
+#[test]
+fn no_consumer_is_redirected_to_a_follower_that_has_just_stopped() {
+    let (leader, follower) = leader_and_follower();
+    let mut client = Client::connect(&leader);
+    eventually("the follower is named", || fetch_from_near(&mut client, -1).preferred_read_replica.0 == 2);
+
+    follower.pause();
+    assert_eq!(fetch_from_near(&mut client, -1).preferred_read_replica.0, -1);
+    follower.resume();
+}
+
+#[test]
+fn a_follower_without_a_lease_redirects_only_to_the_leader_that_the_consumer_knows() {
+    let (leader, follower) = leader_and_follower();
+    let mut client = Client::connect(&follower);
+    eventually("the follower serves", || fetch_from_near(&mut client, -1).error_code == 0);
+
+    leader.pause();
+    eventually("its lease ends", || fetch_from_near(&mut client, -1).error_code != 0);
+    let without_epoch = fetch_from_near(&mut client, -1);
+    let with_epoch = fetch_from_near(&mut client, without_epoch.current_leader.leader_epoch);
+    leader.resume();
+
+    let rejected = ErrorCode::NOT_LEADER_OR_FOLLOWER.raw();
+    assert_eq!((without_epoch.error_code, without_epoch.preferred_read_replica.0), (rejected, -1));
+    assert_eq!((with_epoch.error_code, with_epoch.preferred_read_replica.0), (rejected, 1));
+}
+
+#[test]
+fn a_redirect_is_repeated_until_the_leader_serves_the_records_itself() {
+    let (leader, follower) = leader_and_follower();
     let request = FetchRequest::default().with_rack_id("near".into());
     let mut consumer = Consumer::new(&leader, [("t".to_owned(), 0)].into(), request, 1000);
     for _ in 0..3 {

@@ -1,0 +1,76 @@
+//! Sends a consumer with a rack to the follower in that rack, and back to the leader (KIP-392).
+//!
+//! If librdkafka applies a Metadata response just after a redirect, it moves to the follower, but records
+//! that it is at the leader. From then on no error and no closed connection makes it leave that follower. It
+//! requests metadata whenever a follower fails it, so a redirect back to that follower is likely to meet one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_protocol::ids::{BrokerId, LeaderEpoch};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::fetch_response::FetchedPartition;
+use loggos_registry::clock;
+
+use super::Context;
+use super::fetch_result::FetchResult;
+use super::fetch_session::{CachedPartition, PartitionKey};
+use crate::log::LogSlice;
+use crate::partition::fencing::CONFIRMATION_INTERVAL;
+
+/// Names the replica at which a consumer in `rack` is to go on, if that is another one.
+pub(super) fn redirect(
+    context: &Context,
+    cached: &CachedPartition,
+    rack: &str,
+    result: &mut FetchedPartition<LogSlice>,
+) {
+    let CachedPartition { partition, requested, .. } = cached;
+    if result.error == ErrorCode::NOT_LEADER_OR_FOLLOWER {
+        result.preferred = known_leader(result.leader, requested.current_leader_epoch);
+    } else if result.error.is_none()
+        && let Some(partition) = partition
+        && requested.offset >= partition.log().log_start()
+        && let Some(follower) = context.preferred_replica(partition, requested.offset, rack)
+    {
+        result.preferred = Some(follower);
+        result.records = None;
+    }
+}
+
+/// The leader, if the consumer knows the same one. librdkafka follows a preferred replica from any state, and
+/// ignores the error beside it. So a consumer that needs new metadata gets only the error.
+fn known_leader(leader: Option<(BrokerId, LeaderEpoch)>, consumer_epoch: LeaderEpoch) -> Option<BrokerId> {
+    let (leader, epoch) = leader?;
+    (epoch == consumer_epoch).then_some(leader)
+}
+
+/// Waits until each follower that `results` name has fetched again, and withdraws the redirects to those that
+/// have stopped. A follower that is dead or cut off stays in the ISR for a while, and the consumer may have
+/// just come from there.
+pub(super) async fn confirm_followers(context: &Context, results: &mut BTreeMap<PartitionKey, FetchResult>) {
+    let followers: BTreeSet<BrokerId> =
+        results.values().filter_map(|(result, _)| follower_in(result)).collect();
+    if followers.is_empty() {
+        return;
+    }
+
+    let fencing = context.table.fencing();
+    let began = clock::moment();
+    let has_fetched = |follower: BrokerId| fencing.confirmed_by(follower) > Some(began);
+    for follower in followers {
+        while !has_fetched(follower) && fencing.is_followed_by([follower].into_iter(), clock::moment()) {
+            tokio::time::sleep(CONFIRMATION_INTERVAL).await;
+        }
+    }
+
+    for (result, _) in results.values_mut() {
+        if follower_in(result).is_some_and(|follower| !has_fetched(follower)) {
+            result.preferred = None;
+        }
+    }
+}
+
+/// The follower to which a leader's result redirects.
+fn follower_in(result: &FetchedPartition<LogSlice>) -> Option<BrokerId> {
+    if result.error.is_none() { result.preferred } else { None }
+}
