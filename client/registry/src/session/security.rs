@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::SystemTime;
 
+use loggos_dial::Addresses;
 use loggos_trust::client::properties::{Properties, PropertiesError};
 use loggos_trust::keystore::{KeyStore, StoreError, TrustStore, certificate_to_pem, system_certificates};
 use loggos_trust::password::Password;
@@ -100,9 +101,11 @@ impl RegistrySecurity {
         self.certificates.is_some()
     }
 
-    /// Whether a password is sent to a server that no certificate has vouched for.
-    pub(super) const fn exposes_password(&self) -> bool {
-        self.digest.is_some() && (!self.has_tls() || self.is_tls_optional)
+    /// The addresses that a session may use. It checks whose registry it has reached, but only after its
+    /// login.
+    pub(super) const fn accepted_addresses(&self) -> Addresses {
+        let exposes_password = self.digest.is_some() && (!self.has_tls() || self.is_tls_optional);
+        if exposes_password { Addresses::Current } else { Addresses::Remembered }
     }
 
     /// Connects to `host:port,…[/chroot]`.
@@ -183,4 +186,29 @@ fn stores(properties: &Properties) -> Result<zk::TlsCerts, FileError> {
         builder = builder.with_identity(zk::TlsIdentity::from_pem(&chain, &key)?);
     }
     Ok(builder.build()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_password_goes_to_a_remembered_address_without_tls() {
+        let own = Credentials::new(ClusterSecret::generate(), &[]).expect("credentials");
+        let accepted = |digest: Option<&str>, has_tls: bool, is_tls_optional: bool| {
+            let security = RegistrySecurity {
+                certificates: has_tls.then(|| zk::TlsDynamicCerts::new(server_certificates(&own))),
+                is_tls_optional,
+                digest: digest.map(|digest| digest.to_owned().into()),
+                ..RegistrySecurity::default()
+            };
+            security.accepted_addresses()
+        };
+
+        let login = Some("user:password");
+        assert_eq!(accepted(login, false, false), Addresses::Current);
+        assert_eq!(accepted(login, true, true), Addresses::Current, "a server may be tried without TLS");
+        assert_eq!(accepted(login, true, false), Addresses::Remembered);
+        assert_eq!(accepted(None, false, false), Addresses::Remembered);
+    }
 }

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use loggos_dial::Addresses;
 use loggos_protocol::address::{host_and_port, without_brackets};
 
 use super::security::RegistrySecurity;
@@ -106,9 +105,7 @@ impl Servers {
         let Some((host, port)) = split(server).filter(|(host, _)| host.parse::<IpAddr>().is_err()) else {
             return name;
         };
-        // Each new session checks whose registry it has reached, but only after its login.
-        let accepted =
-            if self.security.exposes_password() { Addresses::Current } else { Addresses::Remembered };
+        let accepted = self.security.accepted_addresses();
         let Ok(found) = loggos_dial::lookup(host, port, accepted, RESOLVE_DEADLINE).await else {
             return name;
         };
