@@ -28,6 +28,8 @@ pub enum Part {
     Lag(BrokerId),
     /// A coordination server's vote.
     Vote(i32),
+    /// The network between the two ends of a link that fails.
+    FailingLink,
 }
 
 #[derive(Clone, Debug, Serialize)]

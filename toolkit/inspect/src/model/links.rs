@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use loggos_protocol::facts::BadLink;
 use loggos_protocol::ids::BrokerId;
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Part, Severity};
 use super::hosts::Hosts;
 use super::kind::Kind;
 
@@ -64,7 +64,9 @@ fn finding(aside: Option<BrokerId>, links: &[&BadLink], hosts: &Hosts) -> Option
 
     // Either end may be missing from the ISR of a partition that the other leads.
     let ends = links.iter().flat_map(|link| [link.from, link.to]);
-    Some(Finding::new(severity, Kind::BadLink, message, &remedy).causing(ends))
+    Some(
+        Finding::new(severity, Kind::BadLink, message, &remedy).causing(ends).explaining([Part::FailingLink]),
+    )
 }
 
 fn on_probation(aside: BrokerId, hosts: &Hosts) -> Finding {

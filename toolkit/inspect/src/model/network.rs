@@ -6,7 +6,7 @@ use loggos_protocol::facts::ExtraFacts;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::network::{NetworkProblem, NetworkProblemKind};
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Part, Severity};
 use super::hosts::Hosts;
 use super::kind::Kind;
 use super::quorum::Quorum;
@@ -32,7 +32,25 @@ pub fn findings(
 
     let (closed, slow): (Vec<_>, Vec<_>) =
         reports.into_iter().partition(|(_, problem)| problem.kind == NetworkProblemKind::ClosedPort);
-    closed_port(&closed).into_iter().chain(slow_lookups(&slow)).collect()
+    let is_explained = quorum.is_some_and(|quorum| are_all_on_failing_links(quorum, brokers));
+    let closed = closed_port(&closed).map(|found| found.due_to(is_explained.then_some(Part::FailingLink)));
+    closed.into_iter().chain(slow_lookups(&slow)).collect()
+}
+
+/// Whether each closed port is between two servers whose brokers can't reach each other either.
+fn are_all_on_failing_links(quorum: &Quorum, brokers: &BTreeMap<BrokerId, ExtraFacts>) -> bool {
+    let broker_of = |id: i32| quorum.servers().find(|server| server.server == id)?.broker;
+    let fails = |one: Option<BrokerId>, other: Option<BrokerId>| {
+        let links = brokers.values().flat_map(|facts| &facts.bad_links).filter(|link| link.is_failing);
+        let mut ends = links.map(|link| (Some(link.from), Some(link.to)));
+        ends.any(|ends| ends == (one, other) || ends == (other, one))
+    };
+
+    quorum.servers().all(|server| {
+        let problems = server.network_problems.iter();
+        let mut closed = problems.filter(|problem| problem.kind == NetworkProblemKind::ClosedPort);
+        closed.all(|problem| fails(server.broker, broker_of(problem.target)))
+    })
 }
 
 fn closed_port(reports: &[Report<'_>]) -> Option<Finding> {
@@ -72,8 +90,41 @@ fn describe(reports: &[Report<'_>], consequence: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use loggos_protocol::facts::BadLink;
+
     use super::*;
     use crate::model::quorum::Voter;
+    use crate::model::{causes, links};
+
+    #[test]
+    fn closed_ports_are_an_effect_only_of_a_link_between_the_same_servers() {
+        let closed = NetworkProblem {
+            kind: NetworkProblemKind::ClosedPort,
+            target: 3,
+            address: "c:2888".to_owned(),
+            cause: "no response".to_owned(),
+        };
+        let voter = |server: i32| Voter { server, broker: Some(BrokerId::new(server)), ..Voter::default() };
+        let voters = vec![voter(1), Voter { network_problems: vec![closed], ..voter(2) }, voter(3)];
+        let quorum = Quorum { voters, ..Quorum::default() };
+
+        let shown_beside_link = |from: i32, to: i32| {
+            let mut link = BadLink::default();
+            link.from = BrokerId::new(from);
+            link.to = BrokerId::new(to);
+            link.is_failing = true;
+            let mut facts = ExtraFacts::default();
+            facts.bad_links.push(link);
+
+            let hosts = Hosts::default();
+            let mut found = links::findings(facts.bad_links.iter(), &hosts);
+            found.extend(findings(Some(&quorum), &[(BrokerId::new(from), facts)].into(), &hosts));
+            causes::attribute(&mut found);
+            Vec::from_iter(found.iter().filter(|one| one.cause.is_none()).map(|one| one.kind))
+        };
+        assert_eq!(shown_beside_link(3, 2), [Kind::BadLink]);
+        assert_eq!(shown_beside_link(1, 3), [Kind::BadLink, Kind::ClosedPort]);
+    }
 
     #[test]
     fn all_reports_of_a_kind_are_one_finding_that_names_each_closed_port() {
