@@ -5,6 +5,7 @@
 //! `cargo bench -p loggos-benches --bench tails -- --runs 3 loggos`
 
 use std::error::Error;
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
@@ -74,8 +75,9 @@ struct Options {
 type Work = fn(&Run<'_>) -> Outcome<Latencies>;
 
 /// Each with the servers that it needs. Compaction is the last on one server, because it shrinks the log.
-const WORK: [(&str, usize, Work); 5] = [
+const WORK: [(&str, usize, Work); 6] = [
     ("bare-writer", 1, bare_writer),
+    ("plain-reader", 1, plain_reader),
     ("backlog", 1, backlog),
     ("scrubber", 1, scrubber),
     ("compaction", 1, compaction),
@@ -105,6 +107,7 @@ fn measure(kind: &Kind, servers: usize, options: &Options, figures: &mut Figures
     let calm = run.for_a_phase()?;
     figures.note(format!("calm on {servers}: p50 ms"), ms(&calm, 0.5));
     figures.note(format!("calm on {servers}: p99 ms"), ms(&calm, 0.99));
+    let mut plain_p99 = None;
     for (name, _, work) in work {
         let began = Instant::now();
         let latencies = work(&run)?;
@@ -112,6 +115,14 @@ fn measure(kind: &Kind, servers: usize, options: &Options, figures: &mut Figures
         figures.note(format!("{name}: p50 ms"), ms(&latencies, 0.5));
         figures.note(format!("{name}: p99 ms"), ms(&latencies, 0.99));
         figures.note(format!("{name}: p99 against calm"), ms(&latencies, 0.99) / ms(&calm, 0.99));
+
+        if name == "plain-reader" {
+            plain_p99 = Some(ms(&latencies, 0.99));
+        } else if name == "backlog"
+            && let Some(plain_p99) = plain_p99
+        {
+            figures.note("backlog: p99 against the plain reader", ms(&latencies, 0.99) / plain_p99);
+        }
     }
     Ok(())
 }
@@ -195,6 +206,14 @@ impl<'a> Run<'a> {
         self.cluster.log_dir(0).join(format!("{BULK}-0"))
     }
 
+    /// The files of that log's segments, in order.
+    fn bulk_segments(&self) -> io::Result<Vec<PathBuf>> {
+        let mut segments: Vec<_> = self.bulk_dir().read_dir()?.flatten().map(|entry| entry.path()).collect();
+        segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
+        segments.sort();
+        Ok(segments)
+    }
+
     fn requests_in(&self, time: Duration) -> u32 {
         time.div_duration_f64(self.interval) as u32
     }
@@ -236,6 +255,26 @@ fn bare_writer(run: &Run<'_>) -> Outcome<Latencies> {
     )?)
 }
 
+/// A thread reads the files of [`backlog`] from the disk as fast as it can, as `dd bs=1M` would. A backlog's
+/// reader must disturb no more than this.
+fn plain_reader(run: &Run<'_>) -> Outcome<Latencies> {
+    let segments = run.bulk_segments()?;
+    let reader = std::thread::spawn(move || -> io::Result<()> {
+        let mut buffer = vec![0; 1 << 20];
+        for segment in segments {
+            let mut file = File::open(segment)?;
+            while file.read(&mut buffer)? > 0 {}
+        }
+        Ok(())
+    });
+    let latencies = run.until(|| reader.is_finished())?;
+    reader.join().map_err(|_| "the reader panicked")??;
+
+    // The next work must find the log on the disk too.
+    raw_disk::evict(&run.bulk_dir())?;
+    Ok(latencies)
+}
+
 /// A consumer reads the log from the disk as fast as it can.
 fn backlog(run: &Run<'_>) -> Outcome<Latencies> {
     let (mut socket, batches) = (TcpStream::connect(&run.leader)?, i64::from(run.options.megabytes));
@@ -271,9 +310,7 @@ fn scrubber(run: &Run<'_>) -> Outcome<Latencies> {
 }
 
 fn compaction(run: &Run<'_>) -> Outcome<Latencies> {
-    let mut segments: Vec<_> = run.bulk_dir().read_dir()?.flatten().map(|entry| entry.path()).collect();
-    segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
-    segments.sort();
+    let segments = run.bulk_segments()?;
     let last_sealed = segments.iter().nth_back(1).ok_or("no sealed segment")?;
     let inode = last_sealed.metadata()?.ino();
     run.configure(TOPIC, BULK, "cleanup.policy", "compact")?;

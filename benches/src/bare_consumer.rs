@@ -11,7 +11,7 @@ use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic
 use loggos_protocol::kafka::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use loggos_protocol::kafka::messages::{FetchRequest, GroupId, OffsetCommitRequest};
+use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse, GroupId, OffsetCommitRequest};
 use loggos_protocol::kafka::{decode_response, encode_request};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -46,8 +46,7 @@ impl Fetcher {
         Ok(Self { socket: connect(broker)?, request })
     }
 
-    /// Fetches the next batches, and returns whether more follow.
-    pub fn fetch(&mut self) -> io::Result<bool> {
+    fn call(&mut self) -> io::Result<FetchResponse> {
         let request = encode_request(FETCH_VERSION, 0, None, &self.request).map_err(io::Error::other)?;
         self.socket.write_all(&request)?;
 
@@ -59,6 +58,12 @@ impl Fetcher {
 
         let (_, response) =
             decode_response::<FetchRequest>(Bytes::from(frame), FETCH_VERSION).map_err(io::Error::other)?;
+        Ok(response)
+    }
+
+    /// Fetches the next batches, and returns whether more follow.
+    pub fn fetch(&mut self) -> io::Result<bool> {
+        let response = self.call()?;
         let partition = response.responses.first().and_then(|topic| topic.partitions.first());
         let Some(partition) = partition.filter(|partition| partition.error_code == 0) else {
             return Err(io::Error::other(format!("a Fetch was refused: {response:?}")));
@@ -70,6 +75,36 @@ impl Fetcher {
         self.request.topics[0].partitions[0].fetch_offset = next;
         Ok(next < partition.high_watermark)
     }
+}
+
+/// Reads all partitions of a topic to their ends on one connection, with a limit of `max_bytes` for each in a
+/// Fetch. Returns the bytes of their batches.
+pub fn drain(broker: &str, shape: &Shape, max_bytes: i32) -> io::Result<u64> {
+    let mut fetcher = Fetcher::connect(broker, &shape.topic, 0, max_bytes)?;
+    let wanted = &mut fetcher.request.topics[0].partitions;
+    let first = wanted[0].clone();
+    wanted.extend((1..shape.partitions).map(|partition| first.clone().with_partition(partition)));
+
+    let mut bytes = 0;
+    while !fetcher.request.topics[0].partitions.is_empty() {
+        let response = fetcher.call()?;
+        let wanted = &mut fetcher.request.topics[0].partitions;
+        for found in response.responses.iter().flat_map(|topic| &topic.partitions) {
+            let index = wanted.iter().position(|one| one.partition == found.partition_index);
+            let Some(index) = index.filter(|_| found.error_code == 0) else {
+                return Err(io::Error::other(format!("a Fetch was refused: {found:?}")));
+            };
+
+            for view in batch::scan(found.records.as_deref().unwrap_or_default()).map_while(Result::ok) {
+                bytes += view.bytes.len() as u64;
+                wanted[index].fetch_offset = view.header.next_offset().raw();
+            }
+            if wanted[index].fetch_offset >= found.high_watermark {
+                wanted.remove(index);
+            }
+        }
+    }
+    Ok(bytes)
 }
 
 /// Commits growing offsets for `time`, and returns how many. Each partition has a connection with one commit

@@ -171,6 +171,39 @@ impl Drop for Image {
     }
 }
 
+/// An overlayfs on an image, like a container's own file system.
+pub struct Overlay {
+    mount: PathBuf,
+    _image: Image,
+}
+
+impl Overlay {
+    /// Mounts an empty one whose layers are on `image`.
+    pub fn on(image: Image) -> Self {
+        let [lower, upper, work, mount] = ["lower", "upper", "work", "merged"].map(|name| {
+            let dir = image.path().join(name);
+            fs::create_dir(&dir).expect("a directory");
+            dir
+        });
+
+        let layers =
+            format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
+        run(Command::new("mount").args(["-t", "overlay", "overlay", "-o", &layers]).arg(&mount));
+        Self { mount, _image: image }
+    }
+
+    /// Where it is mounted.
+    pub fn path(&self) -> &Path {
+        &self.mount
+    }
+}
+
+impl Drop for Overlay {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.mount).status();
+    }
+}
+
 fn run(command: &mut Command) {
     let status = command.status().expect("the program starts");
     assert!(status.success(), "{command:?} failed");
