@@ -16,13 +16,14 @@ use loggos_tier::catalog::Purpose;
 use loggos_tier::store::Store;
 use loggos_trust::Trust;
 use parking_lot::Mutex;
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
 use crate::api::{self, Context, SchemaValidator};
 use crate::authentication::{Authentication, Reloadable, Settings};
 use crate::balancer::Balancer;
+use crate::blocking::blocking_if;
 use crate::config::{BrokerConfig, IGNORED_KEYS, Journal};
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
@@ -149,7 +150,7 @@ async fn start(options: BrokerOptions, trust: Trust, mut tasks: Tasks) -> Result
 
     let table = Arc::new(Table::new(me, dirs, configs, epoch));
     for (dir, moves) in table.dirs().open.iter().zip(unfinished_moves) {
-        dir.run_blocking_with(block_in_place_if_possible);
+        dir.run_blocking_with(|work| blocking_if(true, work));
         moves.into_iter().for_each(|key| table.request_move(key, dir));
     }
     let (watchdogs, connections) = start_watchdogs(&table)?;
@@ -608,15 +609,6 @@ impl BrokerHandle {
         let stops = self.watchdogs.into_iter().map(|watchdog| move || watchdog.stop()).collect();
         let hang_timeout = hang_timeout(table.configs().loggos_disk_timeout);
         directories::close(table.dirs(), self.registered, stops, hang_timeout).await;
-    }
-}
-
-/// Lets another thread take over this one's tasks while `work` waits for the disk.
-fn block_in_place_if_possible(work: &mut dyn FnMut()) {
-    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
-        tokio::task::block_in_place(work);
-    } else {
-        work();
     }
 }
 

@@ -28,11 +28,13 @@
 //! | `lookups` | looks up the other brokers' names ahead of a failover |
 //! | `gauges` | the number, size and lag of this broker's replicas |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
+//! | `blocking` | lets a task wait for the disk without holding up the others of its thread |
 //! | `tasks` | supervises the background tasks |
 //! | `options` | what a broker is started with |
 //! | [`broker`] | the wiring: [`Broker::start`] |
 
 pub mod api;
+mod blocking;
 pub mod broker;
 mod cleaner;
 pub mod clock_survey;

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -132,21 +133,60 @@ impl LogSlice {
         Ok(bytes.into())
     }
 
-    /// Appends the bytes to `buffer` unless that would wait for the disk, and returns whether it did. The one
-    /// read also takes the next header, so that the log can remember where this reader will continue.
+    /// Fills `buffer` from `position` of the slice's file on. Waits for the disk.
+    ///
+    /// # Errors
+    /// The disk's. The slice is then [invalidated](Self::invalidate), so that the next fetch locates the
+    /// corruption.
+    pub fn read_exact_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
+        self.segment.blocking(|| self.file.read_exact_at(buffer, position)).inspect_err(|_| self.invalidate())
+    }
+
+    /// Whether there is no telling if a read waits for the disk, as on a file system without `RWF_NOWAIT`.
+    pub fn is_cache_unknown(&self) -> bool {
+        if self.prefetched.is_some() || self.segment.answers_probes.load(Ordering::Relaxed) {
+            return false;
+        }
+
+        let is_cached = self.file.is_cached(self.position, 1);
+        // A miss proves nothing: bytes that are still queued for their write are one on any file system.
+        if is_cached == Some(true) {
+            self.segment.answers_probes.store(true, Ordering::Relaxed);
+        }
+        is_cached.is_none()
+    }
+
+    /// Appends the bytes to `buffer`, and returns whether they could be read. Waits for the disk.
+    pub fn copy(&self, buffer: &mut Vec<u8>) -> bool {
+        self.copy_with(buffer, |bytes| {
+            self.segment.blocking(|| self.file.read_exact_at(bytes, self.position)).is_ok()
+        })
+    }
+
+    /// Appends the bytes to `buffer` unless that would wait for the disk, and returns whether it did.
     pub fn copy_if_cached(&self, buffer: &mut Vec<u8>) -> bool {
         let segment = &self.segment;
         let end = self.position + self.len as u64;
-        let has_next = self.has_more && end + HEADER_LEN as u64 <= segment.len();
-        let start = buffer.len();
-        buffer.resize(start + self.len + if has_next { HEADER_LEN } else { 0 }, 0);
-
-        let is_cached = self.file.read_if_cached(&mut buffer[start..], self.position);
-        if is_cached != Some(true) {
+        self.copy_with(buffer, |bytes| {
+            let has_next = bytes.len() > self.len;
+            let is_cached = self.file.read_if_cached(bytes, self.position);
             if is_cached == Some(false) && has_next && segment.is_synced_at(end) {
                 // The miss has started a read-ahead, after which a probe would find these bytes cached.
                 segment.unchecked.lock().invalidate(end, segment.len().max(end));
             }
+            is_cached == Some(true)
+        })
+    }
+
+    /// Appends the bytes to `buffer` if `read` succeeds in filling its argument from the slice's position on.
+    /// The one read also takes the next header, so that the log can remember where this reader will continue.
+    fn copy_with(&self, buffer: &mut Vec<u8>, read: impl FnOnce(&mut [u8]) -> bool) -> bool {
+        let end = self.position + self.len as u64;
+        let has_next = self.has_more && end + HEADER_LEN as u64 <= self.segment.len();
+        let start = buffer.len();
+        buffer.resize(start + self.len + if has_next { HEADER_LEN } else { 0 }, 0);
+
+        if !read(&mut buffer[start..]) {
             buffer.truncate(start);
             return false;
         }

@@ -13,7 +13,6 @@ use loggos_protocol::ids::{LeaderEpoch, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::produce_in_place::{ProduceReader, Target, Topic};
 use loggos_registry::clock;
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Instant;
 
 use super::guard::{Check, Denial};
@@ -21,6 +20,7 @@ use super::produce_checks::{Candidate, CheckStage, Checks, Requested, Unserved};
 use super::produce_response::{Accepted, Appended, respond};
 use super::produce_transaction::Transaction;
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, replicas};
+use crate::blocking::blocking_if;
 use crate::log::LogId;
 use crate::log_dirs::Directory;
 use crate::offsets_topic;
@@ -181,14 +181,6 @@ fn append_all(context: &RequestContext, terms: &Terms, checks: Checks) -> Progre
     }
 
     Progress::Pending(respond(context.clone(), appended, Instant::now() + terms.timeout))
-}
-
-fn blocking_if<T>(may_block: bool, work: impl FnOnce() -> T) -> T {
-    if may_block && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
-        tokio::task::block_in_place(work)
-    } else {
-        work()
-    }
 }
 
 #[derive(Clone, Copy)]

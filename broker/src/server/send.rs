@@ -1,10 +1,14 @@
 //! Sends a response's parts: bytes by `send`, and file slices by `sendfile`, so that records never pass
 //! through this process (decision 0003). With TLS, slices are read and encrypted in steps that fit the
 //! CPU's cache. A slice that was read by direct I/O is sent from its memory.
+//!
+//! A network thread touches only bytes that are known to be cached. Where the file system can't tell, the
+//! whole response is sent as blocking work: in one step, and one more each time that the socket was full.
 
+use std::future::poll_fn;
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::Arc;
+use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -13,6 +17,7 @@ use loggos_protocol::kafka::fetch_response::Part;
 use loggos_trust::stream::Stream;
 use tokio::io::Interest;
 
+use crate::blocking::blocking_if;
 use crate::log::LogSlice;
 
 /// Slices up to this size are read and sent together with the bytes around them: one call instead of two.
@@ -41,6 +46,14 @@ impl Sender<'_> {
             return self.send_bytes(bytes, false).await;
         }
 
+        // Each read would otherwise change threads by itself.
+        let may_block =
+            parts.iter().any(|part| matches!(part, Part::Records(slice) if slice.is_cache_unknown()));
+        let mut sending = pin!(self.send_parts(parts));
+        poll_fn(|context| blocking_if(may_block, || sending.as_mut().poll(context))).await
+    }
+
+    async fn send_parts(self, parts: Vec<Part<LogSlice>>) -> io::Result<()> {
         let mut gathered = Vec::new();
         let mut parts = parts.into_iter().peekable();
         while let Some(part) = parts.next() {
@@ -48,7 +61,7 @@ impl Sender<'_> {
                 Part::Bytes(bytes) => gathered.extend_from_slice(&bytes),
                 Part::Records(slice) => {
                     let should_copy = slice.len() <= COPY_BYTES && slice.prefetched().is_none();
-                    let is_copied = should_copy && slice.copy_if_cached(&mut gathered);
+                    let is_copied = should_copy && copy(&slice, &mut gathered);
                     if !is_copied {
                         self.send_bytes(&gathered, true).await?;
                         gathered.clear();
@@ -108,6 +121,9 @@ impl Sender<'_> {
         if slice.file().descriptor().is_none() {
             return self.send_bytes(&slice.read()?, false).await;
         }
+        if slice.is_cache_unknown() {
+            return self.send_blocking(&slice).await;
+        }
 
         let mut offset = slice.position();
         let end = slice.position() + slice.len() as u64;
@@ -117,18 +133,10 @@ impl Sender<'_> {
                 self.send_file(&slice, offset, count).await?
             } else {
                 // The bytes may be unwritten or uncached, and a network thread must not block.
-                let file = Arc::clone(slice.file());
                 let slice_for_thread = slice.clone();
                 let read = move || {
                     let mut bytes = vec![0; count];
-                    if let Err(error) =
-                        slice_for_thread.read_isolated(|| file.read_exact_at(&mut bytes, offset))
-                    {
-                        // The next fetch then locates the corruption.
-                        slice_for_thread.invalidate();
-                        return Err(error);
-                    }
-                    Ok(bytes)
+                    slice_for_thread.read_exact_at(&mut bytes, offset).map(|()| bytes)
                 };
                 let bytes = tokio::task::spawn_blocking(read).await.map_err(io::Error::other)??;
                 self.send_bytes(&bytes, offset + (count as u64) < end).await?;
@@ -138,7 +146,54 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Sends up to `count` bytes of the file from `offset` on, and returns how many were sent.
+    /// Sends a slice of which any read may wait for the disk: by `sendfile` as far as that works, and the
+    /// rest through a small buffer.
+    async fn send_blocking(self, slice: &LogSlice) -> io::Result<()> {
+        let mut offset = slice.position();
+        let end = slice.position() + slice.len() as u64;
+        while offset < end {
+            let count = ((end - offset) as usize).min(PIECE_BYTES);
+            let is_unwritten = slice.file().is_cached(offset, count as u64) == Some(false);
+            if is_unwritten || self.stream.is_tls() {
+                break;
+            }
+
+            let Some(sent) = self.try_send_file_blocking(slice, offset, count).await? else { break };
+            offset += sent;
+        }
+
+        let mut buffer = Vec::new();
+        while offset < end {
+            buffer.resize(((end - offset) as usize).min(GATHER_BYTES), 0);
+            slice.read_exact_at(&mut buffer, offset)?;
+            offset += buffer.len() as u64;
+            self.send_bytes(&buffer, offset < end).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends up to `count` bytes of the file from `offset` on, and returns how many were sent. `None` if
+    /// `sendfile` fails: a read and a send then tell whether the disk, the socket or only that call is at
+    /// fault.
+    async fn try_send_file_blocking(
+        self,
+        slice: &LogSlice,
+        offset: u64,
+        count: usize,
+    ) -> io::Result<Option<u64>> {
+        let stream = self.stream.tcp();
+        let sending = stream.async_io(Interest::WRITABLE, || {
+            let Some(descriptor) = slice.file().descriptor() else { return Ok(None) };
+            match slice.read_isolated(|| socket::send_file(stream.as_fd(), descriptor, offset, count)) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
+                Ok(0) | Err(_) => Ok(None),
+                Ok(sent) => Ok(Some(sent as u64)),
+            }
+        });
+        self.in_time(sending).await
+    }
+
+    /// Sends up to `count` cached bytes of the file from `offset` on, and returns how many were sent.
     async fn send_file(self, slice: &LogSlice, offset: u64, count: usize) -> io::Result<u64> {
         if self.stream.is_tls() {
             return self.encrypt_file(slice, offset, count).await;
@@ -171,7 +226,7 @@ impl Sender<'_> {
 
     /// Awaits one write. Only a write that has to wait gets a timer.
     async fn in_time<T>(self, write: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        let mut write = std::pin::pin!(write);
+        let mut write = pin!(write);
         if let Poll::Ready(written) = futures::poll!(&mut write) {
             return written;
         }
@@ -179,6 +234,11 @@ impl Sender<'_> {
         let written = Box::pin(tokio::time::timeout(self.timeout, write)).await;
         written.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "it doesn't read its responses"))?
     }
+}
+
+/// Appends a small slice to `gathered`, and returns whether it did. It doesn't after a miss or an error.
+fn copy(slice: &LogSlice, gathered: &mut Vec<u8>) -> bool {
+    if slice.is_cache_unknown() { slice.copy(gathered) } else { slice.copy_if_cached(gathered) }
 }
 
 /// Whether the range is known to be readable without waiting for the disk.

@@ -37,3 +37,5 @@ mod reconnect;
 mod restart;
 mod scrubber;
 mod topic_case;
+#[cfg(target_os = "linux")]
+mod unknown_cache;

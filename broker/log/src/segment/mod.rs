@@ -64,6 +64,8 @@ pub(super) struct Segment {
     gaps_before: AtomicI64,
     /// Whether a long walk has had the index rebuilt.
     is_reindexed: AtomicBool,
+    /// Whether a probe has found some of its bytes cached, which shows that its file system answers probes.
+    pub answers_probes: AtomicBool,
     /// The furthest position at which a consumer has read around the page cache.
     pub read_directly_at: AtomicU64,
     /// The segment is known to have no records before this offset.
@@ -188,6 +190,7 @@ impl Segment {
             holes: Mutex::default(),
             gaps_before: AtomicI64::new(0),
             is_reindexed: AtomicBool::new(false),
+            answers_probes: AtomicBool::new(false),
             read_directly_at: AtomicU64::new(0),
             erased_before: AtomicI64::new(0),
         }
