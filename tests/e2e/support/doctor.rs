@@ -64,9 +64,9 @@ impl Doctor {
         (output.status.code(), checks)
     }
 
-    /// The check of this kind that has failed.
-    fn failure(&self, kind: Kind) -> Option<Value> {
-        self.checks().1.into_iter().find(|check| check["name"] == kind.name() && check["status"] != "ok")
+    /// The check of this kind that has a remedy.
+    fn with_remedy(&self, kind: Kind) -> Option<Value> {
+        self.checks().1.into_iter().find(|check| check["name"] == kind.name() && has_remedy(check))
     }
 
     /// The names of the failed checks that people are shown, apart from those of this machine.
@@ -75,9 +75,9 @@ impl Doctor {
         shown.map(|check| text(&check["name"])).collect()
     }
 
-    /// Waits for a warning or an error of this kind.
+    /// Waits for advice, a warning or an error of this kind.
     pub fn finds(&self, kind: Kind) -> Found {
-        let check = until(&format!("doctor finds {kind}"), || self.failure(kind));
+        let check = until(&format!("doctor finds {kind}"), || self.with_remedy(kind));
         Found {
             finding: text(&check["finding"]),
             remedy: text(&check["remedy"]),
@@ -122,7 +122,7 @@ impl Found {
         let is_tolerated = |check: &Value| self.kind == Kind::DiskFull && check["status"] == "warning";
         let is_left = |check: &Value| {
             let is_its = check["name"] == self.kind.name() || check["name"] == Kind::Cluster.name();
-            is_its && check["status"] != "ok" && !is_tolerated(check)
+            is_its && has_remedy(check) && !is_tolerated(check)
         };
         eventually(&format!("{} goes", self.kind), || !self.doctor.checks().1.iter().any(is_left));
     }
@@ -139,6 +139,11 @@ fn is_failed(check: &Value) -> bool {
     let local = [Kind::Descriptors, Kind::DiskLatency, Kind::DiskSpace, Kind::FileSystem, Kind::Memory];
     let of_its_disk = [Kind::DiskFilling, Kind::DiskFull, Kind::DiskHung];
     check["status"] != "ok" && !local.iter().chain(&of_its_disk).any(|kind| check["name"] == kind.name())
+}
+
+/// Whether a check has failed, or is advice.
+fn has_remedy(check: &Value) -> bool {
+    !check["remedy"].is_null()
 }
 
 fn text(value: &Value) -> String {

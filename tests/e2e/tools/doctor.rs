@@ -2,9 +2,12 @@
 
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use loggos_harness::wire::Client;
 use loggos_harness::{Server, binary, free_port, loggos, loggos_ok};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, Compression, RecordView};
 use loggos_protocol::facts::Series;
 
 use crate::support::doctor::{Doctor, Kind, failed_checks};
@@ -51,7 +54,7 @@ fn doctor_names_risky_topics_and_a_stopped_server() {
 fn health_and_systemd_report_what_a_server_is_waiting_for() {
     let scratch = Scratch::new();
     let systemd = UnixDatagram::bind(scratch.path("notify")).expect("a socket");
-    systemd.set_read_timeout(Some(std::time::Duration::from_secs(60))).expect("a timeout");
+    systemd.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
     let mut ensemble = Server::start(&[]);
     let coordinator = ensemble.addresses().coordinator.expect("a combined server").to_string();
     ensemble.kill();
@@ -165,6 +168,51 @@ fn doctor_announces_a_full_disk_unless_retention_holds_the_topic() {
     scratch
         .ok(&format!("topic alter clicks --config retention.bytes=1000 --config segment.bytes=1048576 {at}"));
     loggos_harness::eventually("the topic levels off", || !says().contains("it will be full in"));
+}
+
+/// Runs `meanwhile` while the topic `clicks` gets text in `compression`, enough to be busy also in zstd.
+fn with_traffic<T>(server: &Server, compression: Compression, meanwhile: impl FnOnce() -> T) -> T {
+    let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
+    for number in 0..5000_u64 {
+        let user = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let value = format!(r#"{{"user":{user},"page":"/checkout","state":"paid"}}"#);
+        let timestamp = loggos_registry::clock::now();
+        builder.push(&RecordView { value: Some(value.as_bytes()), timestamp, ..RecordView::default() });
+    }
+    let batch = builder.build().to_bytes();
+
+    let mut client = Client::connect(server);
+    std::thread::scope(|scope| {
+        // The producer ends when the sender is dropped, also by a panic.
+        let (_running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
+                client.produce("clicks", batch.clone());
+            }
+        });
+        meanwhile()
+    })
+}
+
+#[test]
+fn doctor_advises_compression_for_a_busy_topic_and_still_passes() {
+    let server = Server::start(&["--broker-id", "1", "--set", "loggos.facts.interval.ms=1000"]);
+    Client::connect(&server).create("clicks", &[1], &[]);
+
+    let found = with_traffic(&server, Compression::None, || {
+        let found = Doctor::of(&server).finds(Kind::Uncompressed);
+        let check = loggos_harness::until("the advice is in the JSON", || {
+            let output = loggos(&["doctor", "--json", "--bootstrap", &server.bootstrap()]);
+            let checks: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).expect("JSON");
+            checks.into_iter().find(|check| check["name"] == Kind::Uncompressed.name())
+        });
+        assert_eq!(check["status"], "ok", "the worst status is the exit code");
+        found
+    });
+    assert!(found.finding.contains("clicks ("), "{}", found.finding);
+    assert!(found.remedy.contains("compression.type=zstd"), "{}", found.remedy);
+
+    with_traffic(&server, Compression::Zstd, || found.goes());
 }
 
 #[test]

@@ -110,6 +110,7 @@ kinds! {
     OneReplica = "one_replica",
     Security = "security",
     TopicDefaults = "topic_defaults",
+    Uncompressed = "uncompressed",
     Unflushed = "unflushed",
     Versions = "versions",
 

@@ -36,6 +36,15 @@ impl Check {
         Self { kind, status: Status::Ok, finding, remedy: None, is_unknown: false, cause: None }
     }
 
+    /// What could be better in a healthy cluster. It has a remedy, but leaves the exit code at 0.
+    pub fn advice(kind: Kind, finding: String, remedy: &str) -> Self {
+        Self { remedy: Some(remedy.to_owned()), ..Self::ok(kind, finding) }
+    }
+
+    pub fn is_advice(&self) -> bool {
+        self.status == Status::Ok && self.remedy.is_some()
+    }
+
     pub fn warning(kind: Kind, finding: String, remedy: &str) -> Self {
         Self { status: Status::Warning, remedy: Some(remedy.to_owned()), ..Self::ok(kind, finding) }
     }
@@ -66,6 +75,7 @@ impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let status = match self.status {
             _ if self.is_unknown => "unknown",
+            _ if self.is_advice() => "advice",
             Status::Ok => "ok",
             Status::Warning => "warning",
             Status::Error => "error",

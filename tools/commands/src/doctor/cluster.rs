@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use super::check::Check;
 use super::topics::Topic;
-use super::{corruption, topics};
+use super::{compression, corruption, topics};
 
 /// A greater difference shows in timestamps, retention and lag.
 const CLOCK_SKEW_MAX_MS: i64 = 1000;
@@ -56,6 +56,8 @@ pub struct Survey {
     quarantined: Vec<(BrokerId, String)>,
     #[serde(skip)]
     config_checks: Vec<Check>,
+    #[serde(skip)]
+    compression_advice: Option<Check>,
     #[serde(skip)]
     metadata: Arc<Metadata>,
     #[serde(skip)]
@@ -112,6 +114,7 @@ impl Survey {
                 group_offsets: inspector.group_offsets(),
                 quarantined,
                 config_checks,
+                compression_advice: compression::check(inspector).await,
                 metadata: inspector.metadata.clone(),
                 external_coordinator: inspector.external_coordinator().map(str::to_owned),
                 // Last, so that it has all requests above.
@@ -138,6 +141,7 @@ impl Survey {
         checks.extend(self.quarantine_checks());
         checks.extend(self.offset_checks());
         checks.extend(self.config_checks.iter().cloned());
+        checks.extend(self.compression_advice.clone());
         checks.extend(self.tier.as_ref().map(tier_check));
         checks
     }

@@ -9,11 +9,13 @@
 //! | `topics` | settings that risk records |
 //! | `corruption` | offsets that a replica lacks |
 //! | `configs` | topic defaults that differ, cordons that match nothing |
+//! | `compression` | busy topics whose producers don't compress |
 //! | `bundle` | the file for a bug report |
 
 mod bundle;
 mod check;
 mod cluster;
+mod compression;
 mod configs;
 mod corruption;
 mod disk;
@@ -85,7 +87,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     };
 
     checks.extend(survey.iter().flat_map(Survey::checks));
-    checks.sort_by_key(|check| Reverse(check.status));
+    checks.sort_by_key(|check| Reverse((check.status, check.is_advice())));
 
     if options.json {
         super::json::print(&json!(checks))?;
