@@ -2,9 +2,10 @@
 //! that. Prints a Markdown table for each, with a column per size.
 //!
 //! `cargo bench -p loggos-benches --bench scale -- --times 1,10 partitions connections segments records
-//! backlog moves growth`
+//! backlog moves growth clean-start`
 
 mod backlog;
+mod clean_start;
 mod connections;
 mod growth;
 mod moves;
@@ -43,6 +44,8 @@ enum Measure {
     Moves,
     /// Three brokers that become four; at one size only
     Growth,
+    /// A lone server with 10,000 partitions, from a clean start to an acknowledgement
+    CleanStart,
 }
 
 #[derive(Parser)]
@@ -61,6 +64,9 @@ struct Options {
     /// Fill the partitions in large requests, and measure only the kill and the start
     #[arg(long)]
     only_failover: bool,
+    /// Measure the clean start of the binary that LOGGOS_BASELINE_BINARY names
+    #[arg(long)]
+    baseline: bool,
     /// Partitions that move
     #[arg(long, default_value_t = 100)]
     moving: i32,
@@ -153,6 +159,7 @@ fn main() {
             Measure::Segments => at_each_size(options, segments::measure),
             Measure::Records => at_each_size(options, records::measure),
             Measure::Backlog => at_each_size(options, backlog::measure),
+            Measure::CleanStart => at_each_size(options, clean_start::measure),
             Measure::Growth => in_turn(options.runs, &[Kind::Loggos], Kind::name, |_, figures| {
                 growth::measure(options, figures).map_err(|error| error.to_string())
             }),

@@ -10,14 +10,19 @@ use loggos_client::{Message, PartitionId, Producer, ProducerConfig, TopicName};
 
 use crate::{Outcome, Run, block_on, shape, start};
 
-const RECORD_BYTES: usize = 100;
+pub const RECORD_BYTES: usize = 100;
 /// During the failover, so many partitions get a record each second.
 const BUSY_PARTITIONS: i32 = 1000;
 
-pub fn measure(run: &mut Run<'_>) -> Outcome {
+/// The topics that have the run's partitions.
+pub fn topics(run: &Run<'_>) -> Outcome<Vec<Shape>> {
     let each = i32::try_from(run.options.partitions / run.options.topics)?;
     let topic = |number| shape(&format!("many{number}"), each, RECORD_BYTES);
-    let topics: Vec<Shape> = (0..run.options.topics * run.times).map(topic).collect();
+    Ok((0..run.options.topics * run.times).map(topic).collect())
+}
+
+pub fn measure(run: &mut Run<'_>) -> Outcome {
+    let topics = topics(run)?;
     let mut cluster = start(SERVERS, &[])?;
     let outcome = fill(run, &cluster, &topics).and_then(|()| lose_servers(run, &mut cluster, &topics));
     run.note("sessions lost", cluster.count_in_logs("the session with the coordinator has expired") as f64);
@@ -122,7 +127,7 @@ async fn produce_until(bootstrap: &str, topic: &Shape, is_over: &AtomicBool) -> 
 }
 
 /// Our client, like Java's, puts all partitions of a leader into one request.
-async fn produce_to_all(bootstrap: &str, topics: &[Shape]) -> Outcome {
+pub async fn produce_to_all(bootstrap: &str, topics: &[Shape]) -> Outcome {
     let producer = Producer::new(ProducerConfig::new(bootstrap));
     let record = Message { value: Some(vec![7; RECORD_BYTES].into()), ..Message::default() };
     let mut deliveries = Vec::new();

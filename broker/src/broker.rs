@@ -33,6 +33,7 @@ use crate::facts::Collector;
 use crate::features::Feature;
 use crate::group::ownership::table::Groups;
 use crate::health::{self, ReplicaSync};
+use crate::lifecycle::clean_stop::CleanStop;
 use crate::lifecycle::directories::{self, Opened, Registered};
 use crate::lifecycle::hung_disks::hang_timeout;
 use crate::lifecycle::join::{self, Joined, Startup};
@@ -587,6 +588,8 @@ impl BrokerHandle {
         }
         shares.report();
 
+        // Taken while the view still shows the registration.
+        let clean_stop = CleanStop::of(&metadata.view(), *me, table.epoch());
         if let Err(error) = registry.resign().await {
             tracing::debug!(%error, "the controller's node is left to expire");
         }
@@ -608,7 +611,7 @@ impl BrokerHandle {
 
         let stops = self.watchdogs.into_iter().map(|watchdog| move || watchdog.stop()).collect();
         let hang_timeout = hang_timeout(table.configs().loggos_disk_timeout);
-        directories::close(table.dirs(), self.registered, stops, hang_timeout).await;
+        directories::close(table.dirs(), self.registered, clean_stop, stops, hang_timeout).await;
     }
 }
 
@@ -671,16 +674,17 @@ async fn follow(metadata: Metadata, table: Arc<Table>, dir: Arc<Directory>) {
     }
 }
 
-/// Waits until this broker's partitions have leaders elected in this broker epoch.
+/// Waits until none of this broker's partitions needs an election because of its restart.
 async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: BrokerEpoch) {
     let is_ready = |view: &View| {
+        let leads_since = view.leads_since(me, epoch);
         view.controller.is_some()
             && view.brokers.contains_key(&me)
             && view
                 .topics
                 .values()
                 .flat_map(|topic| topic.partitions.values())
-                .all(|partition| partition.leader != me || !partition.is_older_than(epoch))
+                .all(|partition| partition.leader != me || !partition.is_older_than(leads_since))
     };
     let Some(view) = metadata.wait_for(READY_DEADLINE, is_ready).await else {
         tracing::warn!("timed out waiting for leader elections; serving the partitions that have a leader");

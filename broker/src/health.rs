@@ -319,6 +319,7 @@ pub(crate) mod tests {
                     rack: None,
                     features: Default::default(),
                     epoch,
+                    continues: None,
                     incarnation_count: 1,
                     incarnations: Vec::new(),
                 },

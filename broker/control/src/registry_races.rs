@@ -48,5 +48,16 @@ pub fn broker_with(features: &[&str]) -> BrokerView {
     let (host, port, replication, endpoints, rack, incarnation_count, incarnations) = Default::default();
     let features = features.iter().map(ToString::to_string).collect();
     let epoch = BrokerEpoch::new(1);
-    BrokerView { host, port, replication, endpoints, rack, features, epoch, incarnation_count, incarnations }
+    BrokerView {
+        host,
+        port,
+        replication,
+        endpoints,
+        rack,
+        features,
+        epoch,
+        continues: None,
+        incarnation_count,
+        incarnations,
+    }
 }

@@ -42,6 +42,7 @@ impl Context {
     }
 
     /// Clients treat an unknown partition as final, but refresh their metadata for one on another broker.
+    /// They get that error for a deferred log too, which is then recovered before the others.
     pub(super) fn absent(&self, topic: Topic<'_>, id: PartitionId) -> Absent {
         let view = self.metadata.view();
         let known = match topic {
@@ -51,6 +52,10 @@ impl Context {
             Topic::Id(topic) => offsets_topic::listed_by_id(&view, topic).ok_or(ErrorCode::UNKNOWN_TOPIC_ID),
         };
         let known = known.as_ref().map_err(|code| *code);
+        if let Ok(known) = known {
+            self.table.dirs().open.iter().for_each(|dir| dir.request_recovery((known.id, id)));
+        }
+
         match known.and_then(|known| known.partitions.get(&id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)) {
             Ok(partition) => {
                 let is_elsewhere =

@@ -18,6 +18,7 @@ use loggos_registry::{Registry, RegistryError};
 use loggos_storage::disk::{Disk, FsDisk};
 use serde::{Deserialize, Serialize};
 
+use super::clean_stop::CleanStop;
 use super::identity::FileId;
 use crate::log::AGE_FILE;
 
@@ -30,6 +31,9 @@ pub(crate) struct Age {
     /// The directory of the coordinator in this process, which a copy does not preserve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coordinator: Option<FileId>,
+    /// A lone server adds it once the directory is closed, and has flushed everything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean_stop: Option<CleanStop>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

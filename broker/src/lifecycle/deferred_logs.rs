@@ -70,26 +70,75 @@ pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
     tracing::info!(logs, elapsed_ms = began.elapsed().as_millis() as u64, "the remaining logs are recovered");
 }
 
-/// A log that fails holds back no other.
+/// A log that fails holds back no other. Requested logs alternate with the rest, so that a client waits for
+/// one batch at most, and no stream of requests stops the recovery.
 async fn recover_all(table: &Arc<Table>, dir: &Arc<Directory>) -> Result<(), LogError> {
     let mut outcome = Ok(());
-    for partitions in dir.deferred().chunks(RECOVERED_AT_ONCE) {
-        let table = Arc::clone(table);
-        let dir = Arc::clone(dir);
-        let partitions = partitions.to_vec();
-        let recover = move || match dir.recover(&partitions) {
-            Err(LogError::Closed) => Err(LogError::Closed),
-            recovered => recovered.and(table.add_recovered(&dir, &partitions)),
-        };
-        let recovered = tasks::spawn_blocking(recover).await.unwrap_or(Err(LogError::Closed));
+    for batch in dir.deferred().chunks(RECOVERED_AT_ONCE) {
+        let requested = dir.take_requested_logs(RECOVERED_AT_ONCE);
+        if !requested.is_empty() {
+            let recovered = recover(table, dir, requested).await;
+            outcome = outcome.and(recovered);
+        }
+
+        let recovered = recover(table, dir, batch.to_vec()).await;
         outcome = outcome.and(recovered);
     }
     outcome
 }
 
+/// Recovers and serves those of `partitions` that aren't served yet.
+async fn recover(
+    table: &Arc<Table>,
+    dir: &Arc<Directory>,
+    partitions: Vec<(TopicId, PartitionId)>,
+) -> Result<(), LogError> {
+    let table = Arc::clone(table);
+    let dir = Arc::clone(dir);
+    let work = move || match dir.recover(&partitions) {
+        Err(LogError::Closed) => Err(LogError::Closed),
+        recovered => recovered.and(table.add_recovered(&dir, &partitions)),
+    };
+    tasks::spawn_blocking(work).await.unwrap_or(Err(LogError::Closed))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use loggos_disk_sim::{Faults, SimDisk};
+    use loggos_protocol::ids::TopicName;
+    use loggos_registry::clock;
+
     use super::*;
+    use crate::config::{BrokerConfig, Configs, TopicConfig};
+    use crate::log::LogDirOptions;
+    use crate::log_dirs::LogDirs;
+
+    #[test]
+    fn only_deferred_logs_are_requested_and_each_once() {
+        let disk = SimDisk::new(0, Faults::default());
+        let options =
+            LogDirOptions { inline: true, journal_bytes: 8 << 20, defer_from: 0, ..LogDirOptions::default() };
+        let open =
+            |disk: SimDisk| LogDir::open(Arc::new(disk), Path::new("/data"), options, clock::now).unwrap();
+        let key = |partition| (TopicId::from_bytes([1; 16]), PartitionId::new(partition));
+        let logs = [0, 1, 2].map(key).map(|(topic, id)| (topic, TopicName::new("t"), id));
+        let config = Arc::new(TopicConfig::new(&Configs::new(), &BrokerConfig::default()));
+        let stopped = open(disk.clone());
+        stopped.create(&logs, &config).unwrap();
+        stopped.close();
+
+        let dirs = LogDirs::new(vec![Arc::new(open(disk.after_kill()))], Vec::new(), false);
+        let dir = &dirs.open[0];
+        dir.recover(&[key(0)]).unwrap();
+        for partition in [2, 0, 7, 1, 2] {
+            dir.request_recovery(key(partition));
+        }
+
+        assert_eq!(dir.take_requested_logs(1), [key(1)]);
+        assert_eq!(dir.take_requested_logs(RECOVERED_AT_ONCE), [key(2)]);
+    }
 
     #[test]
     fn only_a_candidate_beside_other_replicas_is_recovered_before_the_registration() {

@@ -10,6 +10,7 @@ use loggos_registry::{Registry, clock};
 use loggos_storage::disk::{Disk, FsDisk};
 
 use super::age::{self, Age, Stop};
+use super::clean_stop::{CleanStop, is_flushed};
 use super::decision::{Plan, PlannedDirectory};
 use super::hung_disks::{probe, unless_hung, within};
 use super::identity::{Identity, IdentityFiles};
@@ -212,7 +213,8 @@ impl Registered {
 /// `stops` ends the threads that still use its directory.
 pub(crate) async fn close(
     dirs: &LogDirs,
-    Registered { identities, age, .. }: Registered,
+    Registered { identities, age, is_lone }: Registered,
+    clean_stop: CleanStop,
     stops: Vec<impl FnOnce() + Send + 'static>,
     hang_timeout: Duration,
 ) {
@@ -232,6 +234,11 @@ pub(crate) async fn close(
                 && let Err(error) = IdentityFiles::new(own.path()).complete(&identity)
             {
                 tracing::warn!(%error, "can't record the clean shutdown; copies of this data directory will count as incomplete");
+            }
+
+            if is_lone && age.stop == Stop::Recorded && is_flushed(&own) {
+                // Without it, the next start only has to elect.
+                let _ = Age { clean_stop: Some(clean_stop), ..age }.write(own.path());
             }
             Ok(())
         };

@@ -24,6 +24,7 @@ use super::directories::{self, Opened, Registered};
 use super::identity::{Identity, IdentityFiles, Rejection};
 use super::previous_session::PreviousSession;
 use super::registration::Registration;
+use super::replaced_directory::Withdrawal;
 use super::server_names::ServerNames;
 use super::succession::{self, Succession};
 use super::{deferred_logs, duplicate_id, replaced_directory, survey};
@@ -248,6 +249,11 @@ async fn try_register(
         }
     }
 
+    // Keeping the leader epochs is safe if the stop has flushed every offset, and no replica has lost one
+    // since. A deferred log takes its end from the checkpoint, so it reuses none even if it proves corrupt.
+    let are_all_complete = Withdrawal::due(id, &plan.remembered.incarnation, &registration.custody).is_none();
+    registration.continued_epoch = plan.continued_epoch.filter(|_| are_all_complete);
+
     let registered = registration.register(registry, &plan.remembered.incarnation).await;
     if let Err(BrokerError::DuplicateId { .. }) = &registered {
         files.iter().for_each(|files| files.record_rejection(Rejection { broker_id: id }));
@@ -278,6 +284,9 @@ async fn try_register(
     // The registry has the verdicts now. A crash before this only makes the next start write them again.
     dirs.open.iter().try_for_each(|dir| dir.clear_suspicion())?;
     registration.custody.settle();
+    if registration.continued_epoch.take().is_some() {
+        tracing::info!("the last stop was clean; the partitions keep their leader epochs");
+    }
 
     let registered = Registered { identities: succession.identities.clone(), age, is_lone: plan.is_lone };
     Ok(Joined { registration, registered, epoch, session, metadata, balance_default })
@@ -356,6 +365,7 @@ fn begin_incarnation(plan: &Plan, dirs: &LogDirs, incarnation: &str) -> Age {
         registrations: plan.remembered.registrations.saturating_add(1),
         stop: Stop::None,
         coordinator: plan.coordinator,
+        clean_stop: None,
     };
     let is_registry_behind = plan.is_registry_behind();
     for dir in &dirs.open {
@@ -409,6 +419,7 @@ fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
         ignores_case: false,
         identity,
         custody: Custody::default(),
+        continued_epoch: None,
         endpoints,
         trust: start.trust.clone(),
         replication,

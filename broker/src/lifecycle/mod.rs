@@ -21,8 +21,10 @@
 //! | `registration` | the registration in the ensemble, and its lease |
 //! | `late_disks` | a log directory that works again |
 //! | `controlled_shutdown` | moves leadership to other brokers before a stop |
+//! | [`clean_stop`] | what lets a lone server's next start keep its leader epochs |
 
 mod age;
+pub mod clean_stop;
 pub(crate) mod controlled_shutdown;
 pub mod custody;
 mod decision;

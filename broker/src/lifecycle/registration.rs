@@ -36,6 +36,8 @@ pub struct Registration {
     /// The broker's id, and the incarnations that its first directory holds; the last is the current one.
     pub identity: Identity,
     pub(super) custody: Custody,
+    /// The broker epoch whose leaderships the start continues. A later session continues none.
+    pub(super) continued_epoch: Option<BrokerEpoch>,
     pub endpoints: Endpoints,
     /// The broker's credentials, for probing another broker that has its id.
     pub trust: Trust,
@@ -143,6 +145,7 @@ impl Registration {
             .with_features(self.has_tier_store.then_some((crate::features::TIER_STORE, 1)).as_slice())
             .with_features(self.ignores_case.then_some((crate::features::IGNORES_CASE, 1)).as_slice())
             .with_topic_defaults(self.topic_defaults.clone())
+            .with_continued_epoch(self.continued_epoch)
             .with_lives(&self.custody.whole_incarnations());
         match &self.replication {
             Some((host, port)) => record.with_replication(host, *port),

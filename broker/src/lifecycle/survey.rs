@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{LifeRecord, Record};
 use loggos_registry::{Registry, RegistryError};
@@ -203,6 +203,8 @@ pub(crate) async fn registry(
         let mut nodes = session.get_many(&[path::lives(id), path::stop(id)]).await?.into_iter();
         let life = nodes.next().flatten();
         let registrations = life.as_ref().map_or(0, |node| node.version);
+        // A registration writes this node in the transaction that is its broker epoch.
+        let last_registration = BrokerEpoch::new(life.as_ref().map_or(0, |node| node.modified.raw()));
         let life = life.filter(|node| !node.data.is_empty());
         let life =
             life.map(|node| LifeRecord::from_bytes(&node.data)).transpose().map_err(RegistryError::from)?;
@@ -214,7 +216,8 @@ pub(crate) async fn registry(
         if survey.has_directory_without(&incarnation) {
             awaited = awaited_incarnations(registry, id).await?;
         }
-        brokers.insert(id, Remembered { incarnation, registrations, has_stopped, awaited });
+        brokers
+            .insert(id, Remembered { incarnation, registrations, last_registration, has_stopped, awaited });
     }
     Ok(SurveyedRegistry { cluster_id, is_lone, brokers })
 }

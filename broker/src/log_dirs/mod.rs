@@ -5,6 +5,7 @@ pub(crate) mod placement;
 pub(crate) mod relief;
 pub(crate) mod windows;
 
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -43,6 +44,8 @@ pub struct Directory {
     /// The order in which delayed producers go on, and the bytes of their requests.
     queue: tokio::sync::Mutex<()>,
     queued_bytes: AtomicUsize,
+    /// The deferred logs that requests have missed.
+    requested_logs: Mutex<BTreeSet<PartitionKey>>,
 }
 
 /// A listed directory that the broker has started without.
@@ -83,6 +86,19 @@ impl Directory {
     pub(crate) fn measure_space(&self) {
         let space = disk_space(self.path()).ok();
         *self.space.lock() = space;
+    }
+
+    /// Moves a log to the front of the recovery, if it is deferred here. Never waits for the disk.
+    pub(crate) fn request_recovery(&self, key: PartitionKey) {
+        if self.is_deferred(key.0, key.1) {
+            self.requested_logs.lock().insert(key);
+        }
+    }
+
+    /// Takes up to `count` of the logs whose recovery was requested, in order.
+    pub(crate) fn take_requested_logs(&self, count: usize) -> Vec<PartitionKey> {
+        let mut requested = self.requested_logs.lock();
+        std::iter::from_fn(|| requested.pop_first()).take(count).collect()
     }
 
     pub fn is_cordoned(&self, configs: &BrokerConfig) -> bool {
@@ -166,6 +182,7 @@ impl LogDirs {
             backpressure: logs.backpressure(),
             queue: tokio::sync::Mutex::default(),
             queued_bytes: AtomicUsize::new(0),
+            requested_logs: Mutex::default(),
             logs,
         };
 

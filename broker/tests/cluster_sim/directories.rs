@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use loggos_broker::controller::reassignment;
+use loggos_broker::lifecycle::clean_stop::CleanStop;
 use loggos_broker::lifecycle::incarnations::Incarnations;
 use loggos_broker::log::LogError;
 use loggos_config::planted;
@@ -19,6 +20,8 @@ use crate::world::{Event, PARTITIONS, World};
 pub struct Directory {
     pub disk: SimDisk,
     pub incarnations: Incarnations,
+    /// A lone broker's last clean stop on it, and the process that stopped. Neither counts in a copy.
+    pub clean_stop: Option<(CleanStop, u64)>,
     /// Whether it has been copied since it was last used.
     is_copy: bool,
 }
@@ -32,12 +35,18 @@ impl Directory {
         Self {
             disk: SimDisk::new(seed, Faults::default()),
             incarnations: Incarnations::none(),
+            clean_stop: None,
             is_copy: false,
         }
     }
 
     fn copy(&self) -> Self {
-        Self { disk: self.disk.copy(), incarnations: self.incarnations.clone(), is_copy: true }
+        Self {
+            disk: self.disk.copy(),
+            incarnations: self.incarnations.clone(),
+            clean_stop: None,
+            is_copy: true,
+        }
     }
 
     pub fn begin_incarnation(&mut self, name: u64) {

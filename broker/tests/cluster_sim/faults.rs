@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_broker::controller::{election, reassignment};
+use loggos_broker::lifecycle::clean_stop::{CleanStop, is_flushed};
 use loggos_protocol::ids::{BrokerId, Offset};
 use rand::RngExt;
 
@@ -163,6 +164,7 @@ impl World {
         self.faults.changed_at = self.now;
         let victim = self.faults.victim;
         let pause = match self.plan.scenario {
+            _ if self.plan.is_lone => self.lone_fault(victim),
             Scenario::Storm => self.storm(),
             Scenario::Network => self.network_fault(victim),
             Scenario::SickDisk => self.next_disk_fault(victim),
@@ -209,6 +211,19 @@ impl World {
             StormFault::Administration => self.administer(broker),
         }
         self.rng.random_range(20..260)
+    }
+
+    /// Mostly stops the only broker cleanly. A short time until the next fault interrupts its start.
+    fn lone_fault(&mut self, broker: BrokerId) -> i64 {
+        let downtime = self.rng.random_range(20..100);
+        match self.rng.random_range(0..10) {
+            0 => self.crash(broker, false, downtime),
+            1 => self.crash(broker, true, downtime),
+            2 => self.pause(broker, 6 * downtime),
+            3 => self.replace_directory(broker),
+            _ => self.stop(broker, downtime),
+        }
+        self.rng.random_range(20..400)
     }
 
     fn network_fault(&mut self, victim: BrokerId) -> i64 {
@@ -352,8 +367,13 @@ impl World {
             }
             self.registry.close(session);
         }
-        let table = &self.running[&broker].table;
+        let process = &self.running[&broker];
+        let table = &process.table;
         table.dir().close();
+        if self.plan.is_lone && is_flushed(table.dir()) {
+            let stop = CleanStop::of(&table.view(), broker, table.epoch());
+            self.directories.get_mut(&broker).unwrap().clean_stop = Some((stop, process.address.incarnation));
+        }
         if table.dir().failure().is_none() {
             self.directories.get_mut(&broker).unwrap().incarnations.complete();
         }

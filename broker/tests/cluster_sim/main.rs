@@ -116,6 +116,17 @@ fn drawn_configs_and_faults_lose_nothing_with_many_seeds() {
     simulate(from_zero(FRESH_SEEDS.take(8)), &["topic deleted"]);
 }
 
+#[test]
+fn a_lone_broker_keeps_its_leader_epochs_only_over_clean_stops() {
+    let runs = seeds().run(from_zero(FRESH_SEEDS.take(6)), |seed| {
+        let world = World::planned(Plan::lone(seed));
+        if seeds().is_replay() { world.tracing().run() } else { world.run() }
+    });
+    for counts in runs {
+        assert!(counts.contains_key("leader epochs kept"), "{counts:?}");
+    }
+}
+
 fn wrong_clock_seeds(each: usize) -> impl Iterator<Item = u64> {
     from_zero(WRONG_CLOCK_SEEDS.into_iter().flat_map(move |seeds| seeds.take(each)))
 }

@@ -44,7 +44,7 @@ pub struct History {
     /// The furthest that each broker has ever flushed.
     flushed: BTreeMap<BrokerId, Offset>,
     /// The process that acknowledged in each epoch.
-    acknowledgers: BTreeMap<LeaderEpoch, u64>,
+    pub acknowledgers: BTreeMap<LeaderEpoch, u64>,
 }
 
 /// What was committed in a partition at one time.

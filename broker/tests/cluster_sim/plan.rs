@@ -17,6 +17,8 @@ use crate::faults::Scenario;
 pub struct Plan {
     pub seed: u64,
     pub scenario: Scenario,
+    /// Whether the cluster has one broker, which keeps its leader epochs over a clean stop.
+    pub is_lone: bool,
     pub is_tiered: bool,
     /// Whether the topic is a mirror's copy; a tiered one only sometimes.
     pub may_be_copy: bool,
@@ -55,6 +57,7 @@ impl Plan {
         Self {
             seed,
             scenario: Scenario::of(seed, false),
+            is_lone: false,
             is_tiered: false,
             may_be_copy: false,
             has_wrong_clock: false,
@@ -65,11 +68,17 @@ impl Plan {
         }
     }
 
+    /// As [`Plan::plain`], on one broker.
+    pub fn lone(seed: u64) -> Self {
+        Self { scenario: Scenario::Storm, is_lone: true, ..Self::plain(seed) }
+    }
+
     fn fixed(seed: u64) -> Self {
         let is_tiered = seed >= crate::FIRST_TIERED;
         Self {
             seed,
             scenario: Scenario::of(seed, is_tiered),
+            is_lone: false,
             is_tiered,
             may_be_copy: seed >= crate::COPY_SEEDS.start,
             has_wrong_clock: crate::WRONG_CLOCK_SEEDS.iter().any(|seeds| seeds.contains(&seed)),

@@ -276,14 +276,37 @@ impl World {
             return;
         }
 
+        let continues = self.continued_epoch(broker, &custody);
         let process = self.running.get_mut(&broker).unwrap();
-        let epoch = self.registry.register(broker, process.session, custody.whole_incarnations());
+        let epoch = self.registry.register(broker, process.session, custody.whole_incarnations(), continues);
         custody.settle();
         (process.is_registered, process.holding) = (true, custody.holdings.remove(0));
         let _ = process.table.dir().clear_suspicion();
         process.table.set_epoch(epoch);
         let view = process.view.clone().unwrap_or_else(|| Arc::clone(&self.registry.view));
         self.apply(broker, view);
+    }
+
+    /// The broker epoch that a registration continues, if its directory has a clean stop.
+    fn continued_epoch(&mut self, broker: BrokerId, custody: &Custody) -> Option<BrokerEpoch> {
+        let (stop, stopped) = self.directories.get_mut(&broker).unwrap().clean_stop.take()?;
+
+        // For the oracle, this process and the one that has stopped cleanly are one leader.
+        let started = self.process(broker).address.incarnation;
+        let acknowledgers =
+            self.histories.values_mut().flat_map(|history| history.acknowledgers.values_mut());
+        for acknowledger in acknowledgers.filter(|acknowledger| **acknowledger == stopped) {
+            *acknowledger = started;
+        }
+
+        let (_, incarnation) = self.registry.last_incarnation(broker);
+        if Withdrawal::due(broker, &incarnation, custody).is_some() {
+            return None;
+        }
+
+        let epoch = stop.continued_epoch(*self.registry.last_registrations.get(&broker)?)?;
+        self.count("leader epochs kept");
+        Some(epoch)
     }
 
     /// Makes the next write of a broker's withdrawal; true once there is none.

@@ -40,6 +40,8 @@ pub struct Registry {
     owners: BTreeMap<BrokerId, u64>,
     /// The version of each broker's incarnations node, and their names.
     incarnations: BTreeMap<BrokerId, (i32, Vec<String>)>,
+    /// Each broker's last epoch, until its incarnations node changes again.
+    pub last_registrations: BTreeMap<BrokerId, BrokerEpoch>,
     leaders: BTreeMap<(PartitionId, LeaderEpoch), BrokerId>,
     zxid: i64,
 }
@@ -74,6 +76,7 @@ impl Registry {
             owners: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             leaders: BTreeMap::new(),
+            last_registrations: BTreeMap::new(),
             zxid: 0,
         };
         for (id, PartitionView { replicas, .. }) in partitions {
@@ -183,6 +186,7 @@ impl Registry {
 
     /// Raises the version of a broker's incarnations node, and returns it.
     pub fn fence_incarnations(&mut self, broker: BrokerId) -> i32 {
+        self.last_registrations.remove(&broker);
         let (version, _) = self.incarnations.entry(broker).or_default();
         *version += 1;
         *version
@@ -194,7 +198,13 @@ impl Registry {
     }
 
     /// Registers a broker whose directory holds the incarnations `held`.
-    pub fn register(&mut self, broker: BrokerId, session: u64, held: Vec<String>) -> BrokerEpoch {
+    pub fn register(
+        &mut self,
+        broker: BrokerId,
+        session: u64,
+        held: Vec<String>,
+        continues: Option<BrokerEpoch>,
+    ) -> BrokerEpoch {
         let count = self.fence_incarnations(broker);
         let (_, names) = self.incarnations.get_mut(&broker).unwrap();
         names.extend(held.last().cloned());
@@ -208,10 +218,12 @@ impl Registry {
             rack: None,
             features: features::SUPPORTED.iter().map(|(name, _)| (*name).to_owned()).collect(),
             epoch,
+            continues,
             incarnation_count: count,
             incarnations: held,
         };
         self.edit().brokers.insert(broker, registration);
+        self.last_registrations.insert(broker, epoch);
         epoch
     }
 

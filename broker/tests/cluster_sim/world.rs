@@ -173,6 +173,7 @@ impl World {
         let Plan { seed, scenario, is_tiered, has_wrong_clock, .. } = plan;
         let mut rng = SmallRng::seed_from_u64(seed);
         let (count, factor, min_in_sync) = match scenario {
+            _ if plan.is_lone => (1, 1, 1),
             Scenario::Storm => (rng.random_range(3..=4), rng.random_range(2..=3), rng.random_range(1..=2)),
             _ => (3, 3, 2),
         };

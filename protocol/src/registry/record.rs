@@ -8,7 +8,7 @@ use thiserror::Error;
 use super::endpoints::{Endpoint, Endpoints, REPLICATION};
 use super::placement::PlacementNotes;
 use crate::address;
-use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
+use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// A node's value that can't be decoded.
 #[derive(Debug, Error)]
@@ -67,6 +67,9 @@ pub struct BrokerRecord {
     /// The incarnations whose data its data directory holds completely, this one last (ours).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lives: Vec<String>,
+    /// An earlier broker epoch since which it has lost no offset, so that it keeps its leader epochs (ours).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continues: Option<BrokerEpoch>,
     /// Ours, as [`Endpoints::inter_broker`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     inter_broker_listener: Option<String>,
@@ -103,6 +106,7 @@ impl BrokerRecord {
             rack,
             features: BTreeMap::new(),
             lives: Vec::new(),
+            continues: None,
             inter_broker_listener: None,
             token_digest: None,
             topic_defaults: BTreeMap::new(),
@@ -112,6 +116,12 @@ impl BrokerRecord {
     /// Sets the incarnations whose data the broker's data directory holds completely.
     pub fn with_lives(mut self, lives: &[String]) -> Self {
         self.lives = lives.to_vec();
+        self
+    }
+
+    /// Sets the earlier broker epoch whose leaderships the broker continues.
+    pub const fn with_continued_epoch(mut self, continues: Option<BrokerEpoch>) -> Self {
+        self.continues = continues;
         self
     }
 

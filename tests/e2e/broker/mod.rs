@@ -4,6 +4,7 @@ mod advertised_addresses_as_root;
 mod api_versions;
 mod bad_batches;
 mod bad_input;
+mod clean_start;
 mod cluster_admin;
 mod configs;
 mod coordinator_outage;

@@ -65,6 +65,15 @@ mod system_tests {
         })
     }
 
+    /// A lone server that has clean stops, over which it keeps its leader epochs, and power cuts.
+    fn small_seed_with_lone_stops() -> u64 {
+        first_small_seed(|plan| {
+            let is_lone = plan.founders == 1 && plan.life.is_empty();
+            let has_both = plan.faults.contains(&Fault::Stop) && plan.faults.contains(&Fault::PowerCut);
+            is_lone && has_both && plan.differences == Differences::default()
+        })
+    }
+
     /// Three servers in zones get a fourth with a shorter retention, and then one of them retires.
     fn small_seed_with_differences() -> u64 {
         first_small_seed(|plan| {
@@ -110,7 +119,7 @@ mod system_tests {
         let seeds = Seeds::first(0);
         let mut chosen = Vec::from_iter(seeds.all());
         if chosen.is_empty() {
-            chosen = vec![small_seed(1, 0), small_seed(3, 1), small_seed_with_differences()];
+            chosen = vec![small_seed_with_lone_stops(), small_seed(3, 1), small_seed_with_differences()];
         }
 
         seeds.run(chosen, |seed| scenario::run(&World::new(seed, seeds.is_replay())));

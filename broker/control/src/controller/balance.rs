@@ -60,6 +60,7 @@ mod tests {
                 rack: None,
                 features: Default::default(),
                 epoch: BrokerEpoch::new(1),
+                continues: None,
                 incarnation_count: 1,
                 incarnations: Vec::new(),
             };

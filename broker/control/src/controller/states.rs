@@ -164,13 +164,13 @@ pub fn due_completions(view: &View, topic: &TopicView) -> Vec<(PartitionId, Step
     steps.collect()
 }
 
-/// Whether the leader is online, and was elected in its present broker epoch.
+/// Whether the leader is online, and was elected in its present broker epoch or in one that it continues.
 fn has_working_leader(view: &View, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
     view.is_online(partition.leader, topic, id) && !has_restarted_leader(view, partition)
 }
 
 fn has_restarted_leader(view: &View, partition: &PartitionView) -> bool {
-    view.brokers.get(&partition.leader).is_some_and(|leader| partition.is_older_than(leader.epoch))
+    view.brokers.get(&partition.leader).is_some_and(|leader| partition.is_older_than(leader.leads_since()))
 }
 
 fn needs_election(view: &View, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
@@ -292,7 +292,7 @@ mod tests {
     use std::sync::Arc;
 
     use loggos_planner::BrokerState;
-    use loggos_protocol::ids::{LeaderEpoch, TopicName, Zxid};
+    use loggos_protocol::ids::{BrokerEpoch, LeaderEpoch, TopicName, Zxid};
 
     use super::*;
     use crate::metadata::links::tests::{A, B, C, cluster, set_aside};
@@ -375,6 +375,18 @@ mod tests {
             ..PartitionView::default()
         };
         topic
+    }
+
+    #[test]
+    fn a_restarted_leader_keeps_only_the_states_since_the_broker_epoch_that_it_continues() {
+        let topic = led_by_b(&[B], &[B]);
+        for (continues, elected) in [(None, Some((B, None))), (Some(10), Some((B, None))), (Some(8), None)] {
+            let mut view = cluster(3);
+            let leader = view.brokers.get_mut(&B).expect("a broker");
+            leader.epoch = BrokerEpoch::new(20);
+            leader.continues = continues.map(BrokerEpoch::new);
+            assert_eq!(due(&view, &topic), elected, "{continues:?}");
+        }
     }
 
     #[test]

@@ -219,6 +219,7 @@ async fn read(
                         rack: record.rack,
                         incarnations: record.lives,
                         epoch: stored.epoch,
+                        continues: record.continues,
                         incarnation_count: stored.lives,
                     };
                     (id, broker)

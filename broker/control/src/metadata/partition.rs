@@ -88,8 +88,8 @@ impl PartitionView {
         self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
     }
 
-    /// Whether a broker registered with `epoch` after this state was written. It may have lost records that
-    /// it served in this leader epoch, and must not lead in it (decision 0005).
+    /// Whether this state was written before the `epoch` since which a broker has lost no offset. It may have
+    /// lost records that it served in this leader epoch, and must not lead in it (decision 0005).
     pub fn is_older_than(&self, epoch: BrokerEpoch) -> bool {
         self.state_written.raw() < epoch.raw() && !Bug::KeepsEpochAfterRestart.is_planted()
     }

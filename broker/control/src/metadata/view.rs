@@ -28,6 +28,8 @@ pub struct BrokerView {
     pub rack: Option<String>,
     pub features: BTreeSet<String>,
     pub epoch: BrokerEpoch,
+    /// An earlier broker epoch since which it has lost no offset (decision 0005).
+    pub continues: Option<BrokerEpoch>,
     /// How many times its id has been registered.
     pub incarnation_count: i32,
     /// The incarnations whose data its directory has completely.
@@ -99,6 +101,11 @@ pub struct View {
 }
 
 impl BrokerView {
+    /// It may lead under the partition states that were written since this broker epoch.
+    pub fn leads_since(&self) -> BrokerEpoch {
+        self.continues.unwrap_or(self.epoch)
+    }
+
     /// A broker without addresses or features.
     #[cfg(test)]
     pub(crate) fn in_epoch(epoch: BrokerEpoch) -> Self {
@@ -110,6 +117,7 @@ impl BrokerView {
             rack: None,
             features: BTreeSet::new(),
             epoch,
+            continues: None,
             incarnation_count: 1,
             incarnations: Vec::new(),
         }
@@ -141,6 +149,12 @@ impl TopicView {
 impl View {
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicView>> {
         self.names.get(&id).and_then(|name| self.topics.get(name))
+    }
+
+    /// [`BrokerView::leads_since`] of a broker's registration in `epoch`. One that this view doesn't show
+    /// continues nothing.
+    pub fn leads_since(&self, broker: BrokerId, epoch: BrokerEpoch) -> BrokerEpoch {
+        self.brokers.get(&broker).filter(|live| live.epoch == epoch).map_or(epoch, BrokerView::leads_since)
     }
 
     /// Whether a broker is live, and has not reported its replica of this topic partition as offline.

@@ -8,7 +8,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 
 use super::age::{Age, Stop};
 use super::custody::{Custody, Holding, most_common};
@@ -93,6 +93,8 @@ pub(crate) struct Remembered {
     pub incarnation: String,
     /// How often it has registered.
     pub registrations: i32,
+    /// The broker epoch of its last registration, or the transaction of a later attempt's fence.
+    pub last_registration: BrokerEpoch,
     /// Whether the last incarnation has stopped cleanly.
     pub has_stopped: bool,
     /// The incarnations that partitions wait for. Read only if a directory lacks the last one.
@@ -112,6 +114,8 @@ pub(crate) struct Plan {
     pub remembered: Remembered,
     pub is_lone: bool,
     pub coordinator: Option<FileId>,
+    /// The broker epoch whose leaderships go on without elections, if recovery finds each replica complete.
+    pub continued_epoch: Option<BrokerEpoch>,
 }
 
 #[derive(Clone, Debug)]
@@ -221,6 +225,7 @@ pub(crate) fn decide(survey: &Survey) -> Result<Plan, BrokerError> {
     }
 
     check_clones(&plan.open)?;
+    plan.continued_epoch = comparison.continued_epoch();
     plan.remembered = remembered;
     plan.is_lone = registry.is_lone;
     Ok(plan)
@@ -448,6 +453,32 @@ impl Comparison<'_> {
         let is_copied_alone = was_coordinator_copied.is_some_and(|was_copied| was_copied != identity.is_copy)
             || others.any(|other| other.incarnations.contains(last) && other.is_copy != identity.is_copy);
         (names.is_begun() && is_copied_alone).then_some(AgeDifference::CopiedApart)
+    }
+
+    /// The broker epoch that a lone server may continue, because all parts are as its clean stop left them.
+    fn continued_epoch(&self) -> Option<BrokerEpoch> {
+        let Remembered { incarnation: last, has_stopped, .. } = self.remembered;
+        let are_all_here = self.offline == 0 && self.usable.len() == incarnations::directories_of(last);
+        if !(self.is_lone && *has_stopped && are_all_here) {
+            return None;
+        }
+
+        let mut epochs = self.usable.iter().map(|(_, parts)| self.continued_epoch_of(parts));
+        let first = epochs.next()??;
+        epochs.all(|other| other == Some(first)).then_some(first)
+    }
+
+    fn continued_epoch_of(&self, parts: &Parts) -> Option<BrokerEpoch> {
+        let identity = self.identity_of(parts)?;
+        let age = self.age_of(parts)?;
+        let is_closed = !identity.incarnations.is_begun() && self.difference(parts).is_none();
+        // The original of a copy may have gone on in the same leader epochs.
+        let is_original = !identity.is_copy && age.coordinator?.is_same(self.coordinator?);
+        if !(is_closed && is_original) {
+            return None;
+        }
+
+        age.clean_stop?.continued_epoch(self.remembered.last_registration)
     }
 
     /// Whether a directory with these `names`, which lack the last incarnation, takes the place of one that

@@ -1,11 +1,14 @@
 //! The first table of docs/internals/starts.md, over all combinations of its inputs.
 
 use super::*;
+use crate::lifecycle::clean_stop::CleanStop;
 
 const ME: BrokerId = BrokerId::new(1);
 const CLUSTER: &str = "ours";
 const FIRST: &str = "first+2";
 const LAST: &str = "last+2";
+const FIRST_EPOCH: BrokerEpoch = BrokerEpoch::new(10);
+const LAST_EPOCH: BrokerEpoch = BrokerEpoch::new(20);
 
 /// A moment in the life of a server that has run twice, with two log directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,6 +16,12 @@ enum Moment {
     FirstStop,
     Running,
     LastStop,
+}
+
+impl Moment {
+    fn broker_epoch(self) -> BrokerEpoch {
+        if self == Self::FirstStop { FIRST_EPOCH } else { LAST_EPOCH }
+    }
 }
 
 const MOMENTS: [Moment; 3] = [Moment::FirstStop, Moment::Running, Moment::LastStop];
@@ -61,11 +70,13 @@ fn directory(path: &str, disk: Disk) -> SurveyedDirectory {
             let known = identity(CLUSTER, moment, is_copy);
             let stop = if moment == Moment::Running { Stop::None } else { Stop::Recorded };
             let incarnation = known.incarnations.last().to_owned();
+            let clean_stop = CleanStop { broker_epoch: moment.broker_epoch(), leads_since: FIRST_EPOCH };
             parts.age = has_age.then_some(Age {
                 incarnation,
                 registrations: 2,
                 stop,
                 coordinator: Some(FileId::numbered(1)),
+                clean_stop: (moment != Moment::Running).then_some(clean_stop),
             });
             parts.odd_journal =
                 has_odd_journal.then(|| OddJournal { path: "/journal".into(), is_younger: true });
@@ -90,7 +101,10 @@ fn survey(disks: [Disk; 2], tree: Tree, is_lone: bool) -> Survey {
             let incarnation = if moment == Moment::FirstStop { FIRST } else { LAST }.to_owned();
             let has_stopped = moment != Moment::Running;
             registry.cluster_id = Some(CLUSTER.to_owned());
-            registry.brokers.insert(ME, Remembered { incarnation, has_stopped, ..Remembered::default() });
+            let last_registration = moment.broker_epoch();
+            let remembered =
+                Remembered { incarnation, last_registration, has_stopped, ..Remembered::default() };
+            registry.brokers.insert(ME, remembered);
             if !is_copy {
                 coordinator = FileId::numbered(1);
             }
@@ -276,4 +290,43 @@ fn a_disk_that_was_away_when_the_registry_changed_brings_its_replicas_back() {
         Vec::from_iter(plan.open.iter().map(|dir| dir.registry_behind_at.as_deref())),
         [None, Some(FIRST)]
     );
+}
+
+#[test]
+fn only_the_original_parts_of_a_lone_servers_clean_stop_continue_a_broker_epoch() {
+    for (disks, tree, is_lone) in all_starts() {
+        let is_as_stopped = |moment| {
+            let disk = Disk::Ours { moment, is_copy: false, has_age: true, has_odd_journal: false };
+            disks == [disk; 2] && tree == Tree::Ours { moment, is_copy: false }
+        };
+        let continues = is_lone && (is_as_stopped(Moment::FirstStop) || is_as_stopped(Moment::LastStop));
+
+        let continued = decide(&survey(disks, tree, is_lone)).ok().and_then(|plan| plan.continued_epoch);
+        assert_eq!(continued, continues.then_some(FIRST_EPOCH), "{disks:?} on {tree:?}, lone: {is_lone}");
+    }
+}
+
+#[test]
+fn a_clean_stop_counts_only_if_each_directory_has_it_and_no_registration_has_followed() {
+    let moment = Moment::LastStop;
+    let disk = Disk::Ours { moment, is_copy: false, has_age: true, has_odd_journal: false };
+    let stopped = survey([disk; 2], Tree::Ours { moment, is_copy: false }, true);
+    let continued = |survey: &Survey| decide(survey).expect("a plan").continued_epoch;
+    assert_eq!(continued(&stopped), Some(FIRST_EPOCH));
+
+    // As after a failed flush, a power cut during the stop, or the stop of an earlier release.
+    let mut unproven = stopped.clone();
+    let Contents::Logs(parts) = &mut unproven.dirs[1].contents else { panic!("a log directory") };
+    parts.age.as_mut().expect("an age").clean_stop = None;
+    assert_eq!(continued(&unproven), None);
+
+    let mut unlisted = stopped.clone();
+    unlisted.dirs.truncate(1);
+    assert_eq!(continued(&unlisted), None);
+
+    // A rebuilt registry has the same names, but numbers its transactions anew.
+    let mut rebuilt = stopped;
+    let brokers = &mut rebuilt.registry.as_mut().expect("a registry").brokers;
+    brokers.get_mut(&ME).expect("the broker").last_registration = BrokerEpoch::new(3);
+    assert_eq!(continued(&rebuilt), None);
 }

@@ -248,6 +248,7 @@ impl Table {
     ) -> (usize, usize) {
         let config = topic_config(topic, &self.configs());
         let epoch = self.epoch();
+        let leads_since = self.view().leads_since(self.me, epoch);
         let mut taken = 0;
         let mut given = 0;
         let mut changed = Vec::new();
@@ -259,11 +260,11 @@ impl Table {
                 partition.set_config(Arc::clone(&config));
             }
 
-            // A leader that was elected in an earlier broker epoch waits for a new leader epoch
+            // A leader that may have lost offsets since its election waits for a new leader epoch
             // (decision 0005). So does one that has moved, as it has forgotten the ISR changes in
             // flight.
             let has_moved = partition.moved_in.get().is_some_and(|ended| view.leader_epoch <= *ended);
-            let stale = view.leader == self.me && (view.is_older_than(epoch) || has_moved);
+            let stale = view.leader == self.me && (view.is_older_than(leads_since) || has_moved);
             let led = partition.leads();
             partition.set_role(Role {
                 leader: if stale { BrokerId::NONE } else { view.leader },

@@ -181,6 +181,7 @@ impl World {
             rack: self.machines[&broker].rack.clone(),
             features: Default::default(),
             epoch: BrokerEpoch::new(self.next_zxid()),
+            continues: None,
             incarnation_count: 1,
             incarnations: Vec::new(),
         };

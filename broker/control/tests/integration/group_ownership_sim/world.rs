@@ -65,6 +65,7 @@ fn view(live: usize) -> Arc<View> {
         rack: None,
         features,
         epoch: BrokerEpoch::new(0),
+        continues: None,
         incarnation_count: 1,
         incarnations: held,
     };
