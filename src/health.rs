@@ -12,7 +12,7 @@ pub const SPLIT: &str = "a server in --servers belongs to another cluster, so th
 /// Whether this server is a cluster of its own beside another, although `--servers` lists both. Records would
 /// get one replica, in whichever cluster a client reaches. A larger ensemble replicates, and stays ready.
 pub fn is_split(status: &EnsembleStatus) -> bool {
-    let mut voters = status.members.iter().filter(|member| matches!(member.role, "voter" | "witness"));
+    let mut voters = status.members.iter().filter(|member| member.votes());
     !status.in_other_ensembles.is_empty() && voters.all(|voter| voter.server == status.server)
 }
 
@@ -22,7 +22,7 @@ pub fn coordinator_behind(status: &EnsembleStatus) -> Option<NotReady> {
     let own = members().find(|member| member.server == status.server);
     let is_replacement = own.is_some_and(|own| {
         matches!(own.role, "learner" | "aspirant")
-            && members().any(|other| other.peer == own.peer && matches!(other.role, "voter" | "witness"))
+            && members().any(|other| other.peer == own.peer && other.votes())
     });
     let reason = match status.mode {
         // It has no vote to lose.
@@ -79,7 +79,7 @@ fn link_obstacle(broker: &StopCheck) -> Option<StopObstacle> {
 /// beside a risk to the quorum, which they may explain.
 fn network_obstacle(status: &EnsembleStatus, is_quorum_at_risk: bool) -> Option<StopObstacle> {
     let remains = |server: i32| {
-        let mut voters = status.members.iter().filter(|member| matches!(member.role, "voter" | "witness"));
+        let mut voters = status.members.iter().filter(|member| member.votes());
         server != i32::from(status.server) && voters.any(|voter| i32::from(voter.server) == server)
     };
 

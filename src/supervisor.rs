@@ -232,9 +232,7 @@ impl Parts {
             kafka: broker.map(BrokerHandle::kafka_addr),
             listeners: listeners.map(|one| (one.name.clone(), one.listen)).collect(),
             coordinator: coordinator.filter(|own| own.takes_clients()).map(CoordinatorHandle::client_addr),
-            external_coordinator: options
-                .filter(|options| options.local_coordinator.is_none())
-                .map(|options| options.coordinator.clone()),
+            external_coordinator: options.and_then(BrokerOptions::external_coordinator),
             peer: coordinator.map(CoordinatorHandle::peer_addr),
             http: self.port.address(),
             api: self.api,

@@ -413,7 +413,7 @@ impl Wiring {
             groups.clone(),
             shares.clone(),
         )
-        .with_external_coordinator(options.local_coordinator.is_none().then(|| options.coordinator.clone()));
+        .with_external_coordinator(options.external_coordinator());
 
         if let Err(reason) = admin.require(Feature::Transactions).await {
             tracing::info!(%reason, "transactions are not enabled yet");

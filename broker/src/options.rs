@@ -145,6 +145,11 @@ impl BrokerOptions {
         Ok(all)
     }
 
+    /// The coordinator's address, unless one of its servers runs in this process.
+    pub fn external_coordinator(&self) -> Option<String> {
+        self.local_coordinator.is_none().then(|| self.coordinator.clone())
+    }
+
     /// Whether the coordinator in this process is one of several.
     pub fn has_peer_servers(&self) -> bool {
         self.local_coordinator.as_ref().is_some_and(|local| local.address != self.coordinator)

@@ -56,7 +56,9 @@ pub use groups::{
     Claim, CommitPart, GroupChange, GroupFence, GroupNodes, GroupSession, GroupStore, Place, RoundFailure,
     SeenGroup, SessionCall, StoredOffsets,
 };
-pub use session::{Done, Op, RegistrySecurity, Session, SessionOptions, TreeWatch, Znode};
+pub use session::{
+    Done, Op, RegistrySecurity, Session, SessionOptions, TreeWatch, Znode, send_four_letter_word,
+};
 pub use states::{Fate, NewState};
 pub use topics::{Assignment, NewTopic, StoredPartition, StoredState, StoredTopic};
 pub use transactions::{StoredTransaction, TransactionRead, TransactionWrite};

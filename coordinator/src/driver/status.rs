@@ -31,6 +31,13 @@ pub struct MemberStatus {
     pub dismissed: bool,
 }
 
+impl MemberStatus {
+    /// Whether the member counts towards a quorum.
+    pub fn votes(&self) -> bool {
+        matches!(self.role, "voter" | "witness")
+    }
+}
+
 /// The status of a server and its ensemble, as that server sees it.
 #[derive(Clone, Debug, Serialize)]
 pub struct EnsembleStatus {

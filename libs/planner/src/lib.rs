@@ -42,6 +42,6 @@ mod traffic;
 pub use capacity::unabsorbed_brokers;
 pub use cluster::{Broker, BrokerState, Cluster, Disk, Partition, Presence, Replicas, RoomPerDisk, Topic};
 pub use commands::{check_retirement, drain_leaders, drain_replicas, spread_topic};
-pub use place::place;
+pub use place::{REPLICAS, place};
 pub use plan::{Cause, Load, Move, Obstacle, Plan, Reason, Scope};
 pub use rounds::{loads, next_moves, whole_plan};

@@ -12,6 +12,10 @@ use loggos_protocol::ids::{BrokerId, PartitionId};
 use crate::cluster::{Broker, BrokerState, Disk, Presence};
 use crate::plan::Load;
 
+/// The default replication factor, which survives the loss of one broker. Topics that are marked as short of
+/// replicas grow to it, and with fewer, brokers imply no `min.insync.replicas`.
+pub const REPLICAS: usize = 3;
+
 /// A tier is used only if those before it have too few brokers for the replication factor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Tier {

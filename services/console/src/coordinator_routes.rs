@@ -216,8 +216,7 @@ async fn configuration(operator: &Operator, status: &EnsembleStatus) -> Value {
 }
 
 fn voting_view(status: &EnsembleStatus) -> Value {
-    let votes = |role: &str| role == "voter" || role == "witness";
-    let voters = status.members.iter().filter(|member| votes(member.role)).map(|member| {
+    let voters = status.members.iter().filter(|member| member.votes()).map(|member| {
         let about = json!({
             "server_addresses": [member.peer],
             "election_addresses": [address::with_port(&member.peer, member.bulk_port)],

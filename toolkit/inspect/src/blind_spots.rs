@@ -99,10 +99,15 @@ impl Inspector {
         self.noted()
     }
 
+    /// The brokers that are reported to hold hidden replicas; `None` if no broker tells.
+    pub(super) fn reported_hidden_replicas(&self) -> Option<BTreeSet<BrokerId>> {
+        let reports = self.extra.values().filter_map(|extra| extra.hidden_replicas.clone());
+        reports.reduce(|all, more| &all | &more)
+    }
+
     pub(super) async fn hidden_replicas(&self) -> HiddenReplicas {
-        let reports = Vec::from_iter(self.extra.values().filter_map(|extra| extra.hidden_replicas.as_ref()));
-        if !reports.is_empty() {
-            return HiddenReplicas::On(reports.into_iter().flatten().copied().collect());
+        if let Some(holders) = self.reported_hidden_replicas() {
+            return HiddenReplicas::On(holders);
         }
         self.hidden_in_log_dirs().await.unwrap_or(HiddenReplicas::Unknown)
     }

@@ -98,7 +98,7 @@ impl Inspector {
     /// An external coordinator may keep its state to itself.
     fn note_if_unreported(&self, has_voters: bool, has_balance: bool) {
         // Brokers tell of hidden replicas since 0.5.0. Their process takes the same right as the reports.
-        let is_recent = self.extra.values().any(|extra| extra.hidden_replicas.is_some());
+        let is_recent = self.reported_hidden_replicas().is_some();
         let is_owed = is_recent && self.responsive.values().flatten().any(|facts| facts.broker.is_some());
         if !is_owed || self.lacks_quorum() {
             return;
@@ -137,8 +137,8 @@ impl Inspector {
             let Some(mut finding) = health::broker_finding(broker, self.now) else { continue };
             // Without a quorum, no server can join or retire.
             if finding.kind == Kind::BrokerDown && !self.lacks_quorum() {
-                let mut hidden = self.extra.values().filter_map(|extra| extra.hidden_replicas.as_ref());
-                let has_hidden = hidden.any(|holders| holders.contains(&broker.broker));
+                let holders = self.reported_hidden_replicas().unwrap_or_default();
+                let has_hidden = holders.contains(&broker.broker);
                 let ways_out = replacement::ways_out(broker, brokers, &self.metadata, ensemble, has_hidden);
                 finding.remedy += &format!(" {ways_out}");
             }

@@ -12,7 +12,7 @@ use indicatif::ProgressBar;
 use loggos_boxed::boxed;
 use loggos_client::admin::{Admin, Election, Outcome};
 use loggos_planner::messages::Pin;
-use loggos_planner::{BrokerState, Cause, Move, Obstacle};
+use loggos_planner::{BrokerState, Cause, Move, Obstacle, REPLICAS};
 use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::exit::Failure;
@@ -25,8 +25,6 @@ use crate::inspector::Inspector;
 use crate::layout::Layout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// With fewer replicas, brokers imply no `min.insync.replicas`.
-const DEFAULT_REPLICAS: usize = 3;
 
 /// A topic's current and target replicas.
 pub struct ReassignPlan {
@@ -92,7 +90,7 @@ impl ReassignPlan {
         moves.retain(|id, replicas| current.get(id) != Some(replicas));
         let pin = if brokers.is_empty() { Pin::Release } else { Pin::Set };
 
-        let is_lowered = factor.is_some_and(|factor| factor < DEFAULT_REPLICAS);
+        let is_lowered = factor.is_some_and(|factor| factor < REPLICAS);
         let terms = layout.status.as_ref().and_then(|status| status.topics.get(name));
         let config_change = (is_lowered && terms.is_some_and(|terms| terms.has_implied_min_in_sync))
             .then_some(

@@ -6,15 +6,16 @@ use std::time::{Duration, Instant};
 use loggos_config::{BalanceMode, BrokerConfig, keys};
 use loggos_planner::messages::{Lack, Unfit, Wait};
 use loggos_planner::{
-    Broker, BrokerState, Cluster, Disk, Move, Partition, Plan, Presence, Reason, Replicas, Scope, Topic,
+    Broker, BrokerState, Cluster, Disk, Move, Partition, Plan, Presence, REPLICAS, Reason, Replicas, Scope,
+    Topic,
 };
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 
 use super::history::History;
 use super::report::{Report, Reports};
 use super::stalls::Stalls;
+use crate::controller::election;
 use crate::controller::reassignment::{self, TopicSteps};
-use crate::controller::{REPLICAS, election};
 use crate::metadata::{Fitness, PartitionView, TopicView, View};
 
 /// Replicas fall behind all the time. A status mentions a stall from this fraction of the timeout on.

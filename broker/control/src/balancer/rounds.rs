@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_planner::messages::{Status, Wait};
-use loggos_planner::{Cause, Move};
+use loggos_planner::{Cause, Move, REPLICAS};
 use loggos_registry::RegistryError;
 use tokio::time::Instant;
 
 use super::{Balancer, REPORT_TIMEOUT, Survey, decision};
-use crate::controller::{AdminError, REPLICAS};
+use crate::controller::AdminError;
 use crate::metadata::View;
 
 loggos_metrics::declare! {

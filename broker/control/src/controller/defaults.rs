@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_planner::REPLICAS;
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::registry::path;
 
-use super::durability::{
-    ClusterSize, GROW, MIN_INSYNC_REPLICAS, REPLICAS, fit_to_lowered, require_two_in_sync,
-};
+use super::durability::{ClusterSize, GROW, MIN_INSYNC_REPLICAS, fit_to_lowered, require_two_in_sync};
 use super::reassignment::Step;
 use super::{Admin, AdminError, Entity, Placement, TopicSpec, placement, schemas};
 use crate::metadata::{TopicView, View};

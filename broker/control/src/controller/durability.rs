@@ -2,9 +2,8 @@
 //! (decision 0030). Pure.
 
 use loggos_config::{Configs, keys, layers};
+use loggos_planner::REPLICAS;
 
-/// The replication factor that survives the loss of one broker.
-pub const REPLICAS: usize = 3;
 const MIN_IN_SYNC: usize = 2;
 /// The topic config that marks a topic as short of replicas.
 pub(super) const GROW: &str = keys::topic::loggos_replicas_grow.name;

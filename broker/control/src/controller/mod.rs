@@ -59,7 +59,6 @@ use tiering::check_tier_store;
 pub use active::Controller;
 pub use configs::Entity;
 pub use declared_topics::DeclaredTopics;
-pub use durability::REPLICAS;
 pub use moves::{Target, Terms, TopicPartition};
 pub use upgrade::FeatureError;
 

@@ -48,6 +48,7 @@ use super::RegistryError;
 use calls::{CALL_DEADLINE, call, call_raw, error_of};
 use capabilities::{Capabilities, Capability};
 pub(crate) use established::Established;
+pub use four_letter::send_four_letter_word;
 pub use node::{Done, Op, Znode};
 use request_size::op_bytes;
 pub(crate) use request_size::{REQUEST_BYTES_MAX, TOO_LARGE};

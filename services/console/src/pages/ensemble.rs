@@ -6,15 +6,13 @@ use std::time::Duration;
 use axum::response::Response;
 use futures::future::join_all;
 use loggos_coordinator::{EnsembleStatus, MemberHealth};
-use loggos_dial::Addresses;
 use loggos_inspect::Severity;
 use loggos_inspect::model::humanize::joined;
-use loggos_registry::Znode;
+use loggos_registry::{Znode, send_four_letter_word};
 use loggos_search::encoding::Encoded;
 use maud::{Markup, html};
 use serde::Serialize;
 use serde_json::json;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::record;
 use crate::link::Link;
@@ -25,8 +23,6 @@ use crate::{actions, layout};
 
 /// How long a server may take to respond to `srvr`.
 const SERVER_TIMEOUT: Duration = Duration::from_millis(600);
-/// The most of that response that is read.
-const RESPONSE_MAX: u64 = 4096;
 
 /// A coordination server.
 #[derive(Default, Serialize)]
@@ -43,18 +39,12 @@ struct Server {
 }
 
 impl Server {
-    async fn query(mut self, word: &[u8; 4]) -> Self {
-        let srvr = async {
-            // A word only reads figures, and they are needed most while lookups fail.
-            let dialled = loggos_dial::dial(&self.address, Addresses::Remembered, SERVER_TIMEOUT).await;
-            let mut socket = dialled.ok()?.socket;
-            let mut text = String::new();
-            socket.write_all(word).await.ok()?;
-            socket.take(RESPONSE_MAX).read_to_string(&mut text).await.ok()?;
+    async fn query(mut self, word: &str) -> Self {
+        let response = send_four_letter_word(&self.address, word, None, SERVER_TIMEOUT).await;
+        self.report = response.map(|text| {
             let lines = text.lines().filter_map(|line| line.split_once(": "));
-            Some(lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
-        };
-        self.report = tokio::time::timeout(SERVER_TIMEOUT, srvr).await.ok().flatten();
+            lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+        });
         self
     }
 
@@ -104,7 +94,7 @@ pub async fn show(request: &Request) -> Result<Response> {
     };
     let servers = servers(status.as_ref(), ensemble.connect_string.as_deref().unwrap_or_default());
     // A secured server reports to anonymous clients only that it is up.
-    let word = if ensemble.trust.mode() == loggos_trust::Mode::Required { b"ruok" } else { b"srvr" };
+    let word = if ensemble.trust.mode() == loggos_trust::Mode::Required { "ruok" } else { "srvr" };
     let servers = join_all(servers.into_iter().map(|server| server.query(word))).await;
 
     let down = servers.iter().filter(|server| server.is_down());
@@ -150,7 +140,7 @@ pub async fn show(request: &Request) -> Result<Response> {
 }
 
 fn figures(request: &Request, status: &EnsembleStatus) -> Markup {
-    let voters = status.members.iter().filter(|member| matches!(member.role, "voter" | "witness"));
+    let voters = status.members.iter().filter(|member| member.votes());
     let voters = joined(&Vec::from_iter(voters.map(|member| member.server)));
     let field = widgets::field("Servers that vote", "servers", &voters, "");
     let explained = |name: &str, value: String, meaning: &str| {

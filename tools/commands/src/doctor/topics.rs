@@ -7,14 +7,13 @@ use loggos_inspect::model::config;
 use loggos_inspect::model::health::Overview;
 use loggos_inspect::model::humanize::some_of;
 use loggos_inspect::{Inspector, Kind};
+use loggos_planner::REPLICAS;
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::printable::shell_word;
 use serde::Serialize;
 
 use super::check::Check;
 
-/// The replication factor to which marked topics grow.
-const REPLICAS: usize = 3;
 /// Topics whose configs are described in one request.
 const TOPICS_AT_ONCE: usize = 200;
 /// Topics for which one remedy has a command.
