@@ -89,7 +89,8 @@ impl Registry {
             servers.push(EnsembleServer { id: id.unwrap_or_default(), ..standalone });
         }
 
-        join_all(servers.iter_mut().map(|server| server.query_state(security))).await;
+        let peers = Vec::from_iter(servers.iter().filter_map(|server| server.peer.clone()));
+        join_all(servers.iter_mut().map(|server| server.query_state(security, &peers))).await;
         let mut reports = join_all(servers.iter().map(|server| server.query_report(security))).await;
         let in_other_ensembles = listed(&reports, "zk_loggos_listed_in_other_ensembles");
         let not_joined = listed(&reports, "zk_loggos_listed_not_joined");
@@ -113,13 +114,30 @@ impl Registry {
 }
 
 impl EnsembleServer {
-    async fn query_state(&mut self, security: &RegistrySecurity) {
+    /// Queries its mode and zxid. It counts as silent if another ensemble than that of `peers` responds at its
+    /// address, whose leader would otherwise hide the real one's report.
+    async fn query_state(&mut self, security: &RegistrySecurity, peers: &[String]) {
         let response = self.query(security, "srvr").await;
+        let version = field(&response, "Zookeeper version:");
+        self.is_zookeeper = version.is_some_and(|name| !name.contains("loggos"));
+
+        // Each ZooKeeper may spell the members differently, and a sole member has no others to compare.
+        let is_comparable = version.is_some() && !self.is_zookeeper && peers.len() > 1;
+        if is_comparable && self.shows_other_ensemble(&self.query(security, "conf").await, peers) {
+            return;
+        }
+
         self.leads = matches!(field(&response, "Mode:"), Some("leader" | "standalone"));
-        self.is_zookeeper =
-            field(&response, "Zookeeper version:").is_some_and(|name| !name.contains("loggos"));
         self.zxid =
             field(&response, "Zxid: 0x").and_then(|hex| i64::from_str_radix(hex, 16).ok()).map(Zxid::new);
+    }
+
+    /// Whether the response to `conf` from its address lists none of the other `peers`. A member that lags
+    /// behind a change of the membership still knows some of them.
+    fn shows_other_ensemble(&self, conf: &str, peers: &[String]) -> bool {
+        let mut listed = members(conf, None).into_iter().filter_map(|member| member.peer);
+        let is_other_member = |peer: String| peers.contains(&peer) && self.peer.as_ref() != Some(&peer);
+        field(conf, "serverId=").is_some() && !listed.any(is_other_member)
     }
 
     /// The response to `mntr`. A server that didn't serve `srvr` costs no second timeout.
@@ -195,6 +213,20 @@ pub(crate) fn members(config: &str, default_port: Option<u16>) -> Vec<EnsembleSe
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_responder_that_knows_no_other_member_is_of_another_ensemble() {
+        let peers = ["a:1", "b:1", "c:1"].map(str::to_owned);
+        let server = EnsembleServer { peer: Some("a:1".to_owned()), ..EnsembleServer::default() };
+        let with = |other: &str| {
+            format!("serverId=1\nserver.1=a:1:2:participant;a:3\nserver.2={other}:1:2:participant;{other}:3")
+        };
+
+        assert!(server.shows_other_ensemble("serverId=1\n", &peers), "it is standalone");
+        assert!(server.shows_other_ensemble(&with("x"), &peers));
+        assert!(!server.shows_other_ensemble(&with("b"), &peers));
+        assert!(!server.shows_other_ensemble("", &peers), "no response is no evidence");
+    }
 
     #[test]
     fn members_are_read_as_both_kinds_of_ensemble_list_them() {

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use loggos_harness::{Server, binary, eventually, loggos, until};
+use loggos_harness::{Server, binary, eventually, until, wrapped};
 pub use loggos_inspect::Kind;
 use serde_json::Value;
 
@@ -12,6 +12,8 @@ pub struct Doctor {
     arguments: Vec<String>,
     /// The variables by which the remedies' commands find that cluster.
     variables: Vec<(&'static str, String)>,
+    /// The command that wraps the binary.
+    wrapper: Vec<String>,
 }
 
 /// A finding that `doctor` has printed.
@@ -21,6 +23,8 @@ pub struct Found {
     /// The name of the finding that is shown in its place.
     pub cause: Option<String>,
     kind: Kind,
+    /// Whether it is only a remark, whose status is `ok`.
+    is_remark: bool,
     doctor: Doctor,
 }
 
@@ -35,6 +39,7 @@ impl Doctor {
                 ("LOGGOS_BOOTSTRAP", server.bootstrap()),
                 ("LOGGOS_HTTP", server.addresses().http.to_string()),
             ],
+            wrapper: Vec::new(),
         }
     }
 
@@ -53,13 +58,19 @@ impl Doctor {
         Self {
             arguments: arguments.iter().map(|&argument| argument.to_owned()).collect(),
             variables: arguments.chunks(2).map(variable).collect(),
+            wrapper: Vec::new(),
         }
     }
 
+    /// The same, run through a command such as that of a faulty disk.
+    pub fn through(self, wrapper: Vec<String>) -> Self {
+        Self { wrapper, ..self }
+    }
+
     fn checks(&self) -> (Option<i32>, Vec<Value>) {
-        let mut arguments = vec!["doctor", "--json"];
-        arguments.extend(self.arguments.iter().map(String::as_str));
-        let output = loggos(&arguments);
+        let mut command = wrapped(&self.wrapper);
+        command.args(["doctor", "--json"]).args(&self.arguments).stdin(Stdio::null());
+        let output = command.output().expect("the binary runs");
         let checks = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON: {output:?}"));
         (output.status.code(), checks)
     }
@@ -83,8 +94,31 @@ impl Doctor {
             remedy: text(&check["remedy"]),
             cause: check["cause"].as_str().map(str::to_owned),
             kind,
+            is_remark: false,
             doctor: self.clone(),
         }
+    }
+
+    /// Waits for a remark of this kind. It has no remedy, so any command is in its text.
+    pub fn remarks(&self, kind: Kind) -> Found {
+        let find = || self.checks().1.into_iter().find(|check| check["name"] == kind.name());
+        let finding = text(&until(&format!("doctor remarks {kind}"), find)["finding"]);
+        Found { remedy: finding.clone(), finding, cause: None, kind, is_remark: true, doctor: self.clone() }
+    }
+
+    /// Waits until it reaches the cluster, and has no advice, warning or error of this kind.
+    pub fn no_longer_finds(&self, kind: Kind) {
+        // A warning of a full disk may be about the machine that runs the test.
+        let is_tolerated = |check: &Value| kind == Kind::DiskFull && check["status"] == "warning";
+        self.await_none(kind, |check| has_remedy(check) && !is_tolerated(check));
+    }
+
+    /// Waits until it reaches the cluster, and no check of this kind `counts`.
+    fn await_none(&self, kind: Kind, counts: impl Fn(&Value) -> bool) {
+        let is_left = |check: &Value| {
+            check["name"] == Kind::Cluster.name() || (check["name"] == kind.name() && counts(check))
+        };
+        eventually(&format!("{kind} goes"), || !self.checks().1.iter().any(is_left));
     }
 }
 
@@ -118,13 +152,11 @@ impl Found {
 
     /// Waits until `doctor` reaches the cluster, and no longer has a finding of this kind.
     pub fn goes(&self) {
-        // A warning of a full disk may be about the machine that runs the test.
-        let is_tolerated = |check: &Value| self.kind == Kind::DiskFull && check["status"] == "warning";
-        let is_left = |check: &Value| {
-            let is_its = check["name"] == self.kind.name() || check["name"] == Kind::Cluster.name();
-            is_its && has_remedy(check) && !is_tolerated(check)
-        };
-        eventually(&format!("{} goes", self.kind), || !self.doctor.checks().1.iter().any(is_left));
+        if self.is_remark {
+            self.doctor.await_none(self.kind, |_| true);
+        } else {
+            self.doctor.no_longer_finds(self.kind);
+        }
     }
 }
 

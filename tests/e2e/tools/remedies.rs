@@ -179,3 +179,24 @@ fn a_broker_gets_the_address_and_the_tier_that_it_lacks() {
     second.restart_with(&[&without_tier[..], &["--tier", &tier]].concat());
     unfit.goes();
 }
+
+#[test]
+fn a_broker_whose_address_leads_to_another_cluster_gets_its_own() {
+    let stranger = Server::start(&[&["--broker-id", "2"], &STEADY[..]].concat());
+    let (first, mut second) = Server::pair(&STEADY);
+    let own = second.arguments();
+    second.stop();
+    second.set_arguments([own.clone(), vec!["--advertise".to_owned(), stranger.bootstrap()]].concat());
+    second.restart();
+
+    let doctor = Doctor::of(&first);
+    eventually("the other cluster is named", || {
+        doctor.finds(Kind::BrokerUnresponsive).finding.contains("another cluster")
+    });
+
+    second.stop();
+    second.set_arguments(own);
+    second.restart();
+    await_brokers(&first, 2);
+    doctor.no_longer_finds(Kind::BrokerUnresponsive);
+}

@@ -32,6 +32,7 @@ impl Inspector {
         let mut brokers = broker::summaries(&self.metadata);
         for broker in &mut brokers {
             broker.responds = self.responsive.contains_key(&broker.broker);
+            broker.other_cluster = self.other_clusters.get(&broker.broker).cloned();
             broker.state =
                 balance.and_then(|status| status.brokers.get(&broker.broker)).map(|known| known.broker.state);
             if let Some(address) = &mut broker.address

@@ -52,6 +52,8 @@ pub struct Inspector {
     pub(super) responsive: BTreeMap<BrokerId, Option<Facts>>,
     /// The extra facts of the brokers that have them.
     pub(super) extra: BTreeMap<BrokerId, ExtraFacts>,
+    /// The brokers at whose address another cluster responds, with that cluster's id.
+    pub(super) other_clusters: BTreeMap<BrokerId, String>,
     /// Whether a broker has failed to list or describe its groups.
     pub(super) lacks_groups: AtomicBool,
     /// The addresses that clients are given. Those in `metadata` may be redirected.
@@ -73,6 +75,7 @@ impl Inspector {
             now: clock::now(),
             responsive: BTreeMap::new(),
             extra: BTreeMap::new(),
+            other_clusters: BTreeMap::new(),
             lacks_groups: AtomicBool::new(false),
             advertised: BTreeMap::new(),
             seen,
@@ -141,6 +144,13 @@ impl Inspector {
     }
 
     fn note_response(&mut self, id: BrokerId, response: &DescribeClusterResponse) {
+        // Another cluster's response says nothing about this broker, which so counts as silent.
+        let responder = response.cluster_id.as_str();
+        if !responder.is_empty() && self.metadata.cluster_id.as_deref().is_some_and(|own| own != responder) {
+            self.other_clusters.insert(id, responder.to_owned());
+            return;
+        }
+
         let facts = facts_of(response);
         if let Some(facts) = &facts {
             self.now = facts.now;

@@ -25,6 +25,9 @@ pub struct BrokerSummary {
     pub rack: Option<String>,
     pub controller: bool,
     pub responds: bool,
+    /// The id of another cluster that responds at its address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_cluster: Option<String>,
     /// `None` in a cluster without a balancer.
     pub state: Option<BrokerState>,
     pub leads: usize,

@@ -287,6 +287,29 @@ fn unhealthy_disk(broker: &BrokerSummary) -> Finding {
     Finding::new(Critical, kind, message, &format!("{remedy}. A Loggos broker comes back by itself."))
 }
 
+/// The finding about a broker that is registered with `address`, and doesn't respond there.
+fn unresponsive(broker: &BrokerSummary, address: &str) -> Finding {
+    let name = broker.name();
+    let (message, remedy) = match &broker.other_cluster {
+        Some(cluster) => (
+            format!(
+                "Broker {name} is registered, but another cluster, {cluster}, responds at its address, {address}. \
+                 Clients that go there see other topics and records."
+            ),
+            "Start it with an --advertise that leads to it, or correct the name or port mapping of that address."
+                .to_owned(),
+        ),
+        None => (
+            format!("Broker {name} is registered, but doesn't respond."),
+            format!(
+                "Check its process, and that this machine reaches {address}. If that address is wrong, start it \
+                 with another --advertise."
+            ),
+        ),
+    };
+    Finding::new(Warning, Kind::BrokerUnresponsive, message, &remedy)
+}
+
 /// The finding about a broker that is down, doesn't respond, or has a sick disk.
 fn out_of_service(broker: &BrokerSummary) -> Option<Finding> {
     let name = broker.name();
@@ -295,14 +318,7 @@ fn out_of_service(broker: &BrokerSummary) -> Option<Finding> {
             let message = format!("Broker {name} is down; it holds {}.", count(broker.keeps, "replica"));
             Finding::new(Warning, Kind::BrokerDown, message, "Start it again.")
         }
-        Some(address) if !broker.responds => {
-            let message = format!("Broker {name} is registered, but doesn't respond.");
-            let remedy = format!(
-                "Check its process, and that this machine reaches {address}. If that address is wrong, start it \
-                 with another --advertise."
-            );
-            Finding::new(Warning, Kind::BrokerUnresponsive, message, &remedy)
-        }
+        Some(address) if !broker.responds => unresponsive(broker, address),
         Some(_) if broker.disk_health.state.is_sick() => return Some(unhealthy_disk(broker)),
         Some(_) => return None,
     };
