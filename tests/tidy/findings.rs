@@ -10,16 +10,12 @@ const KINDS: &str = "toolkit/inspect/src/model/kind.rs";
 /// The kinds that no end-to-end test takes all the way, each with the reason.
 const EXEMPT: &[(&str, &[&str])] = &[
     ("it never fails", &["Machine"]),
-    ("it depends on the machine that runs the test", &["Descriptors", "DiskLatency", "DiskSpace"]),
-    ("it depends on the machine's mounts or cgroup", &["FileSystem", "Memory", "NoRoomForRepair"]),
-    ("it takes a broker of another version", &["BalancerOff", "Stray", "Versions"]),
-    ("it comes or goes only after ten minutes or more", &["BalanceStalled", "RefusedClient"]),
-    ("it takes ten minutes, or a gigabyte", &["TierBacklog", "TierStaleSnapshot"]),
-    ("brokers repair it by themselves", &["StrayUnverified", "TierGarbage", "TierMissingObjects"]),
-    ("it is a remark that needs no remedy", &["CatchingUp", "DiskFilling", "MaybeStuck", "Unassigned"]),
-    ("only ZooKeeper's tools can leave an even number of voters", &["Voters"]),
-    ("its remedy is a change in the application", &["TooManyWaiting"]),
-    ("it is left only after a failure that no finding explains", &["Incomplete"]),
+    ("it takes a new control group on the machine that runs the test", &["Memory"]),
+    ("it takes a broker of a later version, with a cause of strays that this one lacks", &["Stray"]),
+    ("it takes the binary of another release", &["Versions"]),
+    ("it comes only after ten minutes on the controller's monotonic clock", &["BalanceStalled"]),
+    ("it goes only after 15 minutes on the broker's monotonic clock", &["RefusedClient"]),
+    ("it takes more than a GiB of records that wait for their upload", &["TierBacklog"]),
 ];
 
 /// The variants in the table of [`KINDS`], whose lines are like `NoQuorum = "no_quorum",`.

@@ -153,6 +153,38 @@ fn groups_that_are_not_stuck_get_a_remark() {
 }
 
 #[test]
+fn remarks_go_with_a_faster_consumer_a_commit_and_a_wider_subscription() {
+    const PROMPT: (&str, &str) = ("heartbeat.interval.ms", "500");
+
+    let (_server, api) = start(&[]);
+    for (name, records) in [("backlog", 300), ("pausing", 3), ("narrow", 1), ("forgotten", 3)] {
+        api.topic(name, 1, records);
+    }
+    api.commit("narrow", "forgotten", 1);
+    let slow = api.member("backlog", Slow, &[]);
+    let pausing = api.member("pausing", BlocksAt(3), &[]);
+    let _narrow = api.member("narrow", Healthy, &[PROMPT]);
+
+    api.finding("groups/backlog", Kind::CatchingUp, "catches up");
+    drop(slow);
+    let _fast = api.member("backlog", Healthy, &[]);
+
+    // A member that stops at a record which came after its last commit may only be pausing.
+    api.wait("groups/pausing", |group| group["partitions"][0]["committed"] == 3);
+    fill(&api.producer(&[]), "pausing", 3..4);
+    api.finding("groups/pausing", Kind::MaybeStuck, "record 3");
+    drop(pausing);
+    let _committing = api.member("pausing", Healthy, &[]);
+
+    api.finding("groups/narrow", Kind::Unassigned, "forgotten-0");
+    let _wider = api.member("forgotten", Healthy, &[("group.id", "narrow"), PROMPT]);
+
+    for group in ["backlog", "pausing", "narrow"] {
+        catches_up(&api, group);
+    }
+}
+
+#[test]
 fn partitions_that_wait_for_a_slow_member_are_not_blamed() {
     let (_server, api) = start(&["--set", "loggos.group.stall.ms=4000"]);
     api.topic("clicks", 3, 0);

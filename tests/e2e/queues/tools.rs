@@ -1,6 +1,6 @@
 //! `loggos consume --share`, `loggos group`, the console and the metrics on share groups.
 
-use loggos_harness::share::{ACCEPT, REJECT, RELEASE, ack};
+use loggos_harness::share::{ACCEPT, Ack, REJECT, RELEASE, ack};
 use loggos_harness::{STEADY, Server, eventually, http_get, loggos, until};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordHeader, RecordView};
 
@@ -197,6 +197,20 @@ fn the_remedies_of_a_stuck_queue_end_its_findings() {
     queue.wait_until_found(Kind::RetentionNear, true);
     queue.cli("topic alter stuck --config retention.ms=7d");
     queue.wait_until_found(Kind::RetentionNear, false);
+}
+
+#[test]
+fn a_queue_with_too_many_waiting_records_goes_on_once_its_member_succeeds() {
+    let queue = Queue::alone("failing", &["loggos.share.state.max.bytes=4000"], &[]);
+    queue.produce(0..100);
+    let mut member = queue.join();
+    member.acquire(100);
+    member.acknowledge(&[Ack { first: 0, last: 99, types: [RELEASE, ACCEPT].repeat(50) }]);
+    queue.wait_until_found(Kind::TooManyWaiting, true);
+
+    let retried = member.acquire(50).into_iter();
+    member.acknowledge(&Vec::from_iter(retried.map(|(offset, _)| ack(offset..=offset, ACCEPT))));
+    queue.wait_until_found(Kind::TooManyWaiting, false);
 }
 
 #[test]

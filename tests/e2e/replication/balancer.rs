@@ -15,6 +15,7 @@ use loggos_protocol::registry::path;
 use loggos_registry::Registry;
 use serde_json::Value;
 
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 const PARTITIONS: i32 = 8;
@@ -113,6 +114,10 @@ fn a_cluster_that_was_not_founded_with_a_balancer_moves_nothing_until_it_is_told
     tool(first, "balance --execute");
     let holders: BTreeSet<String> = replica_lists(&cluster, "old").into_iter().flatten().collect();
     assert_eq!(holders.len(), 3, "{holders:?}");
+
+    let off = Doctor::of(first).remarks(Kind::BalancerOff);
+    off.run("balance mode");
+    off.goes();
 }
 
 #[test]

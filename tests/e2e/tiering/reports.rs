@@ -119,3 +119,37 @@ fn a_server_without_the_option_has_no_tier_and_then_no_backup() {
     server.restart_with(&["--tier", &scratch.path("tier").to_string_lossy()]);
     no_backup.goes();
 }
+
+#[test]
+fn the_findings_about_a_store_go_once_it_is_repaired() {
+    let scratch = Scratch::new();
+    fs::create_dir(scratch.path("store")).expect("a directory");
+    scratch.write("store/snapshots", "no directory");
+    let often = "loggos.tier.snapshot.interval.ms=200;loggos.tier.orphan.scan.interval.ms=200";
+    let tiered = Tiered::start(1, Some(&scratch.path("store").to_string_lossy()), &["--set", often]);
+    let doctor = Doctor::with(&["--bootstrap", &tiered.bootstrap()]);
+
+    let stale = doctor.finds(Kind::TierStaleSnapshot);
+    fs::remove_file(scratch.path("store/snapshots")).expect("removed");
+    doctor.no_longer_finds(Kind::TierRefused);
+    stale.run("tier snapshot");
+    stale.goes();
+
+    scratch.write("store/parts", "no directory");
+    let garbage = doctor.finds(Kind::TierGarbage);
+    fs::remove_file(scratch.path("store/parts")).expect("removed");
+    garbage.goes();
+
+    // The part is evicted, so no broker can upload it again.
+    tiered.create("a", "");
+    tiered.produce("a", 10);
+    tiered.wait_until_evicted("a");
+    let part = tiered.objects("parts").pop().expect("a part");
+    fs::rename(&part, scratch.path("aside")).expect("moved");
+    let missing = doctor.finds(Kind::TierMissingObjects);
+    let verify = missing.command("tier verify").trim_start_matches("loggos ");
+    let name = part.file_name().expect("a name").to_string_lossy();
+    scratch.run(&format!("{verify} --bootstrap {}", tiered.bootstrap()), 1, &[&name]);
+    fs::rename(scratch.path("aside"), &part).expect("put back");
+    missing.goes();
+}

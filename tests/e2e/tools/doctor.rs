@@ -130,8 +130,8 @@ fn bash_completes_commands_topics_and_groups() {
     }
 }
 
-/// Gives a server an hour of history in which `topic` got a terabyte a second.
-fn plant_traffic(server: &Server, topic: &str) {
+/// Gives a server an hour of history in which `topic` got so many bytes a second.
+fn plant_traffic(server: &Server, topic: &str, rate: u64) {
     const STEP_MS: i64 = 300_000;
     const FILE_MS: i64 = 48 * 3_600_000;
 
@@ -140,7 +140,7 @@ fn plant_traffic(server: &Server, topic: &str) {
     for step in (2..14).rev() {
         lines += &format!("\n{}", now - step * STEP_MS);
         for series in [Series::BytesIn(None), Series::BytesIn(Some(topic.into()))] {
-            lines += &format!("\t{}=1000000000000", serde_json::json!(series));
+            lines += &format!("\t{}={rate}", serde_json::json!(series));
         }
         lines += "\t.";
     }
@@ -157,7 +157,7 @@ fn doctor_announces_a_full_disk_unless_retention_holds_the_topic() {
     let (scratch, at) = (Scratch::new(), format!("--bootstrap {}", server.bootstrap()));
     scratch.ok(&format!("topic create clicks {at}"));
     scratch.produce(&format!("clicks {at}"), "click\n");
-    plant_traffic(&server, "clicks");
+    plant_traffic(&server, "clicks", 1_000_000_000_000);
 
     let says =
         || String::from_utf8(loggos(&["doctor", "--bootstrap", &server.bootstrap()]).stdout).expect("text");
@@ -168,6 +168,22 @@ fn doctor_announces_a_full_disk_unless_retention_holds_the_topic() {
     scratch
         .ok(&format!("topic alter clicks --config retention.bytes=1000 --config segment.bytes=1048576 {at}"));
     loggos_harness::eventually("the topic levels off", || !says().contains("it will be full in"));
+
+    // On a disk that is nearly full now, the warning of that takes the remark's place.
+    let disk = rustix::fs::statvfs(server.data_dir()).expect("a file system");
+    if disk.f_bavail < disk.f_blocks / 8 {
+        loggos_harness::skip!("this machine's disk is nearly full");
+        return;
+    }
+
+    // A disk that lasts for ten more days gets only a remark.
+    scratch.ok(&format!("topic create views --config retention.ms=-1 {at}"));
+    scratch.produce(&format!("views {at}"), "view\n");
+    plant_traffic(&server, "views", disk.f_bavail * disk.f_frsize / (10 * 86_400));
+    let filling = Doctor::with(&["--bootstrap", &server.bootstrap()]).remarks(Kind::DiskFilling);
+    assert!(filling.finding.contains("views by"), "{}", filling.finding);
+    scratch.ok(&format!("topic alter views --config retention.ms=1h --config segment.bytes=1048576 {at}"));
+    filling.goes();
 }
 
 /// Runs `meanwhile` while the topic `clicks` gets text in `compression`, enough to be busy also in zstd.

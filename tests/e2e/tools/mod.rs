@@ -9,6 +9,7 @@ mod doctor;
 mod documents;
 #[cfg(feature = "librdkafka-tests")]
 mod kafka_tools;
+mod machine;
 #[cfg(feature = "librdkafka-tests")]
 mod monitoring;
 mod operations;

@@ -1,15 +1,25 @@
 //! Faults of servers: `doctor` gives one finding for each, and its remedy makes that finding go. The findings
 //! about disks, groups and the tier have their tests beside those features.
 
+use std::io::{self, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use loggos_harness::combined::form_with;
-use loggos_harness::wire::Client;
-use loggos_harness::{ANY_PORT, Coordinator, STEADY, Server, eventually, free_address, http_get, loggos_ok};
+use loggos_harness::wire::{Client, read_frame};
+use loggos_harness::zookeeper::SUPER_DIGEST;
+use loggos_harness::{
+    ANY_PORT, Coordinator, STEADY, Server, eventually, four_letter, free_address, http_get, loggos,
+    loggos_ok, until,
+};
+use zookeeper_client::EnsembleUpdate;
 
 use crate::support::doctor::{Doctor, Kind};
 use crate::support::metadata_check::in_sync_at;
 use crate::support::scratch::Scratch;
+use crate::support::tree_client;
 use crate::support::zookeeper_proxy::{Fate, Proxy};
 
 /// A dead broker is noticed soon.
@@ -199,4 +209,91 @@ fn a_broker_whose_address_leads_to_another_cluster_gets_its_own() {
     second.restart();
     await_brokers(&first, 2);
     doctor.no_longer_finds(Kind::BrokerUnresponsive);
+}
+
+#[test]
+fn a_witness_makes_an_even_number_of_voters_odd() {
+    let scratch = Scratch::new();
+    let flags = [&["--reconfig-enabled", "--super-digest", SUPER_DIGEST], &STEADY[..]].concat();
+    let mut servers = form_with(&["a", "b", "c"].map(|name| scratch.path(name)), &flags);
+    let coordinator = |server: &Server| server.addresses().coordinator.expect("a combined server");
+    let leaving = until("it tells its number", || {
+        let conf = four_letter(coordinator(&servers[2]), "conf");
+        conf.lines().find_map(|line| line.strip_prefix("serverId=")).map(str::to_owned)
+    });
+    servers[2].stop();
+
+    // Only ZooKeeper's request may leave an even number.
+    let doctor = Doctor::of(&servers[0]);
+    let runtime = tree_client::runtime();
+    eventually("the third voter is removed", || {
+        let config = runtime.block_on(async {
+            let operator = tree_client::connect(&coordinator(&servers[0]).to_string()).await;
+            operator.auth("digest", b"super:test").await.ok()?;
+            let numbers = [leaving.as_str()];
+            let joinings = numbers[..0].iter().copied();
+            let update = EnsembleUpdate::Incremental { joinings, leavings: numbers[..].iter().copied() };
+            // A change whose response is lost may have happened, so only the membership tells.
+            let _ = operator.update_ensemble(update, None).await;
+            operator.get_data("/zookeeper/config").await.ok()
+        });
+        config.is_some_and(|(text, _)| String::from_utf8_lossy(&text).matches("server.").count() == 2)
+    });
+
+    let even = doctor.finds(Kind::Voters);
+    let start = even.command("--witness").trim_start_matches("loggos ");
+    let ports = ["coordinator", "peer", "bulk", "http"].map(|port| format!("--{port}-listen {ANY_PORT}"));
+    let _witness = scratch.start(&format!("{start} --data-dir witness {}", ports.join(" ")));
+
+    let http = servers[0].addresses().http;
+    let run = |command: &str| loggos(&Vec::from_iter(format!("{command} --http {http}").split(' ').skip(1)));
+    let number = until("the witness is listed", || {
+        let members = String::from_utf8(run(even.command("members")).stdout).expect("text");
+        let row = members.lines().find(|row| row.contains("aspirant"))?;
+        row.split_whitespace().next().map(str::to_owned)
+    });
+    let add = even.command("coordinator add").replace("NUMBER", &number);
+    eventually("it has caught up, and gets its vote", || run(&add).status.success());
+    even.goes();
+}
+
+/// Relays connections to `broker`. While `is_failing`, it closes those that carry a DescribeLogDirs request.
+fn relay(listener: TcpListener, broker: SocketAddr, is_failing: Arc<AtomicBool>) {
+    const DESCRIBE_LOG_DIRS: [u8; 2] = 35_i16.to_be_bytes();
+
+    let forward = move |client: TcpStream| -> io::Result<()> {
+        let mut server = TcpStream::connect(broker)?;
+        let mut responses = server.try_clone()?;
+        let mut back = client.try_clone()?;
+        std::thread::spawn(move || io::copy(&mut responses, &mut back));
+
+        let mut request = Vec::new();
+        while read_frame(&client, &mut request).is_ok() {
+            if request.starts_with(&DESCRIBE_LOG_DIRS) && is_failing.load(Ordering::Relaxed) {
+                break;
+            }
+            server.write_all(&[&(request.len() as u32).to_be_bytes()[..], &request].concat())?;
+        }
+        server.shutdown(Shutdown::Both)?;
+        client.shutdown(Shutdown::Both)
+    };
+    std::thread::spawn(move || {
+        for client in listener.incoming().map_while(Result::ok) {
+            let forward = forward.clone();
+            std::thread::spawn(move || forward(client));
+        }
+    });
+}
+
+#[test]
+fn a_request_that_fails_leaves_the_check_incomplete_until_a_later_run() {
+    let listener = TcpListener::bind(ANY_PORT).expect("a free port");
+    let advertised = listener.local_addr().expect("an address").to_string();
+    let server = Server::start(&[&["--advertise", &advertised], &STEADY[..]].concat());
+    let is_failing = Arc::new(AtomicBool::new(true));
+    relay(listener, server.addresses().kafka, Arc::clone(&is_failing));
+
+    let incomplete = Doctor::with(&["--bootstrap", &advertised]).finds(Kind::Incomplete);
+    is_failing.store(false, Ordering::Relaxed);
+    incomplete.goes();
 }

@@ -4,7 +4,8 @@
 use std::fs;
 
 use loggos_harness::brokers::{Brokers, batch_of};
-use loggos_harness::{Server, eventually, http_get};
+use loggos_harness::wire::Client;
+use loggos_harness::{STEADY, Server, eventually, http_get};
 
 use crate::support::directories::copy;
 use crate::support::doctor::{Doctor, Kind, failed_checks};
@@ -56,4 +57,23 @@ fn a_stray_is_reported_until_the_printed_command_drops_it() {
     scratch.ok(&format!("{command} --execute"));
     assert!(!strays.join("payments-0").exists() && !is_reported());
     eventually("the gauge returns to zero", || stray_bytes(&server) == Some(0.0));
+}
+
+#[test]
+fn a_stray_of_a_live_partition_goes_once_its_leader_is_started() {
+    let (mut first, mut second) = Server::pair(&STEADY);
+    Client::connect(&first).create("orders", &[2], &[]);
+    Brokers::new(&first.bootstrap()).produce("orders", 0, &batch_of(["record"]));
+    second.stop();
+    first.stop();
+
+    let strays = first.data_dir().join("broker/stray/1000");
+    fs::create_dir_all(&strays).expect("a directory");
+    copy(&second.data_dir().join("broker/orders-0"), &strays.join("orders-0"));
+    first.restart();
+
+    let unverified = Doctor::of(&first).finds(Kind::StrayUnverified);
+    second.restart();
+    unverified.goes();
+    eventually("it is deleted", || !strays.join("orders-0").exists());
 }

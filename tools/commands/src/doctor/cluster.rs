@@ -296,8 +296,10 @@ impl Survey {
             None => {
                 let peer =
                     voters.iter().find(|voter| voter.is_in_sync()).and_then(|voter| voter.peer.as_deref());
+                // A witness gets a vote by itself only beside a sole voter.
                 format!(
-                    "on another machine, add one: `loggos coordinator --witness --join {}`",
+                    "on another machine, start a witness: `loggos coordinator --witness --join {}`. Find its \
+                     number with `loggos coordinator members`, and give it a vote: `loggos coordinator add NUMBER`",
                     peer.unwrap_or("HOST")
                 )
             }
