@@ -78,8 +78,16 @@ impl SessionExpiry {
 
     /// As [`expired`](Self::expired), but only one batch, oldest first. `nodes` counts a session's ephemeral
     /// nodes. The remaining sessions stay tracked, and a touch still saves them.
-    pub fn expired_batch(&mut self, now: Duration, nodes: impl Fn(SessionId) -> usize) -> Vec<SessionId> {
-        let now = self.own_time(now);
+    ///
+    /// Other servers may have acknowledged writes during the last `lag` that the caller has not applied. One
+    /// may move a session or lengthen its timeout, so deadlines in that time don't count yet.
+    pub fn expired_batch(
+        &mut self,
+        now: Duration,
+        lag: Duration,
+        nodes: impl Fn(SessionId) -> usize,
+    ) -> Vec<SessionId> {
+        let now = self.own_time(now).saturating_sub(lag);
         let mut weight = 0;
         let mut batch = Vec::new();
         loop {
@@ -204,18 +212,25 @@ mod tests {
     #[test]
     fn a_batch_is_bounded_by_its_nodes_and_a_waiting_session_can_be_touched() {
         let mut expiry = overdue_together(100);
-        assert_eq!(expiry.expired_batch(ms(50), |_| 10 * BATCH_WEIGHT), [A]);
+        assert_eq!(expiry.expired_batch(ms(50), Duration::ZERO, |_| 10 * BATCH_WEIGHT), [A]);
         expiry.touch(B, ms(50));
-        assert_eq!(expiry.expired_batch(ms(50), |_| 3).len(), BATCH_WEIGHT / 4);
+        assert_eq!(expiry.expired_batch(ms(50), Duration::ZERO, |_| 3).len(), BATCH_WEIGHT / 4);
         assert!(!expiry.expired(ms(50)).contains(&B));
         assert_eq!(expiry.expired(ms(100)), [B]);
+    }
+
+    #[test]
+    fn a_deadline_counts_once_all_writes_before_it_are_applied() {
+        let mut expiry = overdue_together(1);
+        assert_eq!(expiry.expired_batch(ms(100), ms(60), |_| 0), []);
+        assert_eq!(expiry.expired_batch(ms(100), ms(50), |_| 0), [A]);
     }
 
     #[test]
     fn batching_delays_no_expiry_beyond_the_limit() {
         let mut expiry = overdue_together(100);
         let last = (1..).map(|ticks| TICK * ticks).find(|now| {
-            expiry.expired_batch(*now, |_| BATCH_WEIGHT);
+            expiry.expired_batch(*now, Duration::ZERO, |_| BATCH_WEIGHT);
             expiry.is_empty()
         });
         assert_eq!(last, Some(TICK + OVERDUE_MAX));

@@ -212,8 +212,11 @@ impl Sessions {
         }
 
         let now = replica.uptime();
+        let lag = replica.engine.lag_behind_followers(clocks().at);
+        let due = self.expiry.expired_batch(now, lag, |session| replica.tree.ephemeral_count_of(session));
+
         let mut entries = Vec::new();
-        for session in self.expiry.expired_batch(now, |session| replica.tree.ephemeral_count_of(session)) {
+        for session in due {
             self.last_expiring = Some(session);
             metrics::EXPIRED.increment(1);
             tracing::info!(session = format_args!("{:#x}", session.raw()), "a session expires");

@@ -148,7 +148,8 @@ pub enum Message {
         /// The leader's chosen prefix.
         chosen_upto: Slot,
     },
-    /// Phase 2b: the sender's votes in these slots are durable.
+    /// Phase 2b: the sender's votes in these slots are durable. It goes to the ballot's owner, or from that
+    /// leader to a follower that forms a majority with it.
     Accepted {
         ballot: Ballot,
         slots: Vec<SlotRange>,
@@ -206,7 +207,8 @@ pub enum Message {
     Forward {
         entries: Vec<Bytes>,
     },
-    /// Requests the slot that a read which starts now must wait for.
+    /// Requests the slot that a read which starts now must wait for. It also confirms that the sender has
+    /// promised no ballot above the recipient's.
     ReadIndex {
         /// Echoed in the response.
         id: u64,

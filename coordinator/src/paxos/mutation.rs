@@ -32,10 +32,18 @@ pub enum Mutation {
     AcceptBelowPromise,
     /// The next id is one above the highest member's, so that a removed server's id is assigned again.
     ServerIdReused,
+    /// A follower adds its own vote to the leader's before it is on disk.
+    OwnVoteCountsEarly,
+    /// A follower's vote and the leader's choose a value, however many voters there are.
+    AnyPairChooses,
+    /// The read index is the leader's chosen prefix, although a follower may be ahead of it.
+    ReadIndexOmitsSharedVotes,
+    /// Any member's request for the read index replaces the round, even a learner's.
+    AnyMemberConfirmsRead,
 }
 
 impl Mutation {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 17] = [
         Self::PromiseNotDurable,
         Self::VoteNotDurable,
         Self::PromiseInRecordOnly,
@@ -49,6 +57,10 @@ impl Mutation {
         Self::LeaseKeptDuringTransfer,
         Self::AcceptBelowPromise,
         Self::ServerIdReused,
+        Self::OwnVoteCountsEarly,
+        Self::AnyPairChooses,
+        Self::ReadIndexOmitsSharedVotes,
+        Self::AnyMemberConfirmsRead,
     ];
 }
 

@@ -144,6 +144,11 @@ impl Outbox {
             .find_map(|(_, held)| if let Held::Vote { slot, .. } = held { Some(*slot) } else { None })
     }
 
+    /// Whether a vote in `slot` is not durable yet.
+    pub fn holds_vote(&self, slot: Slot) -> bool {
+        self.held.iter().any(|(_, held)| matches!(held, Held::Vote { slot: voted, .. } if *voted == slot))
+    }
+
     /// When the oldest write in flight was issued.
     pub fn oldest(&self) -> Option<Moment> {
         self.in_flight.front().map(|(_, since, _)| *since)

@@ -6,6 +6,7 @@ mod dialogues;
 mod differential_with_peers;
 mod engine;
 mod engine_promotion;
+mod engine_round_trips;
 mod engine_upkeep;
 mod events;
 mod four_letter_words;

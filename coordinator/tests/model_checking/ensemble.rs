@@ -109,19 +109,23 @@ impl Ensemble {
     }
 }
 
-/// A membership of these voters.
-fn config(voters: &[u16]) -> Config {
-    let member = |n: &u16| Member {
-        id: ServerId::new(*n),
-        role: Role::Voter,
+/// A member without addresses.
+pub fn member(id: u16, role: Role) -> Member {
+    Member {
+        id: ServerId::new(id),
+        role,
         peer: String::new(),
         bulk_port: 0,
         client: String::new(),
         zone: String::new(),
         token: 0,
         standing: Default::default(),
-    };
-    Config::founding(voters.iter().map(member).collect())
+    }
+}
+
+/// A membership of these voters.
+fn config(voters: &[u16]) -> Config {
+    Config::founding(voters.iter().map(|id| member(*id, Role::Voter)).collect())
 }
 
 /// A transition of the model.

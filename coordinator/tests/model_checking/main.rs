@@ -1,23 +1,25 @@
 //! Exhaustive search over small ensembles, with `stateright`.
 //!
-//! Four models: choosing (three acceptors, two proposers, one or two slots, a network that loses, doubles and
-//! reorders, crashes, corruption), a change of membership, five acceptors of which one loses its disk, and
-//! leases. The acceptors are whole engines, the proposers use the real promises, findings, tallies and
-//! membership histories.
+//! Five models: choosing (three acceptors, two proposers, one or two slots, a network that loses, doubles and
+//! reorders, crashes, corruption), a change of membership, five acceptors of which one loses its disk,
+//! leases, and a follower that forms a majority with its leader. The acceptors are whole engines, the
+//! proposers use the real promises, findings, tallies and membership histories. In the last model the leaders
+//! are whole engines too.
 //!
-//! Invariants I1 to I13 are properties of the first three, I14 and I15 of the last; a test shows of each that
-//! it can fail. The simulation checks the invariants that these models can't express, in
-//! `tests/sim/invariants/`:
+//! Invariants I1 to I13 are properties of the first three, I14 and I15 of the fourth, I8 and I16 of the last;
+//! a test shows of each that it can fail. The simulation checks the invariants that these models can't
+//! express, in `tests/sim/invariants/`:
 //! - I8, that nothing is applied out of order (here one slot is announced): `applied_is_chosen.rs`
 //! - I11, that memberships stand alpha slots apart (here one is chosen): `memberships_agree.rs`
 //! - I12, that no identity is given out again (here no server joins): `identities_are_new.rs`
-//! - I16 to I23 speak of reads, states and sessions: `mod.rs` lists them
+//! - I17 to I23 speak of states and sessions: `mod.rs` lists them
 //!
-//! mutants-covered: twelve of `paxos::mutation::Mutation`. Each is switched on below and found by the
+//! mutants-covered: sixteen of `paxos::mutation::Mutation`. Each is switched on below and found by the
 //! checker: PromiseNotDurable, VoteNotDurable, PromiseInRecordOnly, CommitIndexIgnoresBallot,
 //! RecoveryPicksLowest, CorruptionCountsAsEmpty, RejoinAfterOneInstance, NoPhaseOneAtNewVoters,
-//! LeaseFromReceipt, NoWaitAfterRestart, LeaseKeptDuringTransfer, AcceptBelowPromise. ServerIdReused needs a
-//! leader that lets servers in: `tests/sim/mutants.rs`.
+//! LeaseFromReceipt, NoWaitAfterRestart, LeaseKeptDuringTransfer, AcceptBelowPromise, OwnVoteCountsEarly,
+//! AnyPairChooses, ReadIndexOmitsSharedVotes, AnyMemberConfirmsRead. ServerIdReused needs a leader that lets
+//! servers in: `tests/sim/mutants.rs`.
 
 // Most tests plant a bug, which takes one of these.
 #![cfg(any(debug_assertions, feature = "mutants"))]
@@ -26,6 +28,7 @@ mod acceptors;
 mod ensemble;
 mod leases;
 mod moments;
+mod pairs;
 mod properties;
 mod script;
 mod state;
@@ -34,9 +37,11 @@ use bytes::Bytes;
 use ensemble::{Ensemble, Step};
 use leases::{I14, I15, Leases};
 use loggos_coordinator::paxos::event::Record;
+use loggos_coordinator::paxos::membership::Role;
 use loggos_coordinator::paxos::mutation::{Mutation, Mutations};
 use loggos_coordinator::paxos::value::Value;
 use loggos_protocol::ids::Timestamp;
+use pairs::{AHEAD, DEPOSED, I16, Pairs, SERVED, WRITTEN};
 use properties::{
     CHOSEN, HOLE_FILLED, I1, I2, I3, I4, I5, I6, I7, I8, I9, I10, I11, I12, I13, MEMBERSHIP, SURVIVES,
 };
@@ -275,6 +280,56 @@ fn without_the_lost_servers_vote_nothing_is_lost() {
     script.push(Scene::LoseMessages);
     script.push(Scene::Step(Step::Propose(0, 2)));
     holds(Ensemble { script, ..five() }, &[CHOSEN]);
+}
+
+#[test]
+fn a_pair_chooses_a_value_once_both_votes_are_durable() {
+    let pairs = Pairs { slow_disks: true, ..Pairs::new() };
+    holds(pairs.clone(), &[AHEAD, SERVED]);
+    caught(Pairs { mutations: planted(Mutation::OwnVoteCountsEarly), ..pairs.clone() }, &[I8]);
+    caught(Pairs { mutations: planted(Mutation::VoteNotDurable), ..pairs }, &[I8]);
+}
+
+#[test]
+fn what_a_pair_has_chosen_is_read_at_the_other_servers() {
+    for reader in [1, 3] {
+        let pairs = Pairs { reader, ..Pairs::new() };
+        holds(pairs.clone(), &[AHEAD, SERVED]);
+        caught(Pairs { mutations: planted(Mutation::ReadIndexOmitsSharedVotes), ..pairs }, &[I16]);
+    }
+}
+
+#[test]
+fn a_pair_beside_a_witness_is_a_majority() {
+    let roles = vec![Role::Voter, Role::Voter, Role::Witness];
+    holds(Pairs { roles, reader: 1, ..Pairs::new() }, &[AHEAD, SERVED]);
+}
+
+#[test]
+fn a_pair_of_five_voters_is_no_majority() {
+    let pairs = Pairs { roles: vec![Role::Voter; 5], cut: vec![(1, 4), (1, 5)], ..Pairs::new() };
+    holds(pairs.clone(), &[WRITTEN, SERVED]);
+    caught(Pairs { mutations: planted(Mutation::AnyPairChooses), ..pairs }, &[I8]);
+}
+
+/// Servers 2 and 3 may elect server 3, of which server 1 hears only through server 2.
+#[test]
+fn a_pair_with_a_deposed_leader_loses_no_write_and_serves_no_stale_read() {
+    holds(Pairs { challenger: Some(3), cut: vec![(1, 3)], ..Pairs::new() }, &[AHEAD, SERVED, DEPOSED]);
+}
+
+#[test]
+fn a_pair_with_a_learner_confirms_no_read() {
+    let pairs = Pairs {
+        roles: vec![Role::Voter, Role::Voter, Role::Voter, Role::Learner],
+        writer: None,
+        reader: 4,
+        challenger: Some(3),
+        cut: vec![(1, 3), (3, 4)],
+        ..Pairs::new()
+    };
+    holds(pairs.clone(), &[SERVED, DEPOSED]);
+    caught(Pairs { mutations: planted(Mutation::AnyMemberConfirmsRead), ..pairs }, &[I16]);
 }
 
 #[test]

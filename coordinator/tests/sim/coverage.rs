@@ -27,6 +27,7 @@ seen! {
     Election, Canvass, CanvassRejected, Transfer, Rejected, NoopFilled, Recovered, CertainAgain, ReadIndexRead,
     ReadRejected, SnapshotTaken, SnapshotTransferred, SnapshotBroken, SnapshotInterrupted, CaughtUpByLog,
     ConfigChosen, Joined, Promoted, Replaced, GrewTo3, GrewTo5, ShrankTo3, ChangeRejected, WitnessVoted, Touched, Repaired,
+    LearnedFromSharedVote,
     // Situations of clients.
     SessionOpened, SessionMoved, SessionExpired, SessionClosed, Written, MultiWritten, ReadLocally, SyncRead,
     OutcomeUnknown, DuplicateEntry, LockPassedOn, WatchFired, QuotaExceeded,

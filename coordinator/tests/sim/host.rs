@@ -514,8 +514,8 @@ impl Host {
         }
     }
 
-    /// Handles the host's timers.
-    pub fn tick(&mut self, now: Moment, status: &Status, replica: &Replica) {
+    /// Handles the host's timers. `lag` is the engine's lag behind its followers.
+    pub fn tick(&mut self, now: Moment, lag: Duration, status: &Status, replica: &Replica) {
         if self.in_flight.is_none() && !self.heard.is_empty() {
             self.batches += 1;
             let heard = std::mem::take(&mut self.heard);
@@ -532,7 +532,7 @@ impl Host {
         {
             // Every session fills a batch, so that some wait while they are overdue.
             let decisions: Vec<Bytes> = expiry
-                .expired_batch(monotonic(now), |_| 1000)
+                .expired_batch(monotonic(now), lag, |_| 1000)
                 .into_iter()
                 .map(|session| Command::Expire { session, epoch: epoch.raw() }.encode())
                 .collect();

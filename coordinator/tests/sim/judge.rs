@@ -34,11 +34,14 @@ impl Judge {
         if self.trace {
             self.print(seen);
         }
-        if let Observation::Stepped { server, actions, before, after, .. } = seen {
+        if let Observation::Stepped { server, event, actions, before, after, .. } = seen {
             self.note_proposals(*server, actions);
             self.count_step(actions);
             if before.uncertain && !after.uncertain {
                 self.coverage.count(Seen::CertainAgain);
+            }
+            if is_shared_vote(event) && after.chosen_upto > before.chosen_upto {
+                self.coverage.count(Seen::LearnedFromSharedVote);
             }
         }
         self.invariants.check(&self.facts, seen)
@@ -175,6 +178,12 @@ impl Judge {
         };
         self.say(|| line);
     }
+}
+
+/// Whether a follower receives its leader's own vote.
+fn is_shared_vote(event: &Event) -> bool {
+    let Event::Received(envelope) = event else { return false };
+    matches!(&envelope.message, Message::Accepted { ballot, .. } if ballot.owner() == envelope.from)
 }
 
 fn show_value(value: &Value) -> String {

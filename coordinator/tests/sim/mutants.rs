@@ -27,6 +27,10 @@ const BUGS: &[(Mutation, &str, u64)] = &[
     (Mutation::LeaseKeptDuringTransfer, "I14", 27),
     (Mutation::AcceptBelowPromise, "I2", 5),
     (Mutation::ServerIdReused, "I12", 2),
+    (Mutation::OwnVoteCountsEarly, "I8", 0),
+    (Mutation::AnyPairChooses, "I8", 0),
+    (Mutation::ReadIndexOmitsSharedVotes, "I16", 0),
+    (Mutation::AnyMemberConfirmsRead, "I16", 0),
 ];
 
 /// Makes the faults that a bug needs more frequent.
@@ -39,6 +43,8 @@ fn provoke(plan: &mut Plan, mutation: Mutation) {
         Mutation::ServerIdReused => &[Fault::Spare, Fault::Reconfigure],
         Mutation::LeaseFromReceipt => &[Fault::Pause],
         Mutation::LeaseKeptDuringTransfer => &[Fault::Transfer],
+        Mutation::ReadIndexOmitsSharedVotes => &[Fault::PartitionOneWay],
+        Mutation::AnyMemberConfirmsRead => &[Fault::PartitionFully],
         _ => &[Fault::Crash],
     };
     plan.faults.extend(more.iter().map(|fault| (*fault, 15)));
@@ -49,6 +55,14 @@ fn provoke(plan: &mut Plan, mutation: Mutation) {
         // A leader trusts no lease of a server whose clock it has seen drift or jump.
         plan.drift_ppm = plan.drift_ppm.min(2_000);
         plan.faults.retain(|(fault, _)| *fault != Fault::ClockJump);
+    }
+    if mutation == Mutation::AnyMemberConfirmsRead {
+        // A leader must keep one of four followers, while the other three elect its successor.
+        plan.founders = 5;
+        plan.witness = false;
+        plan.spares = 0;
+        plan.clients = 10;
+        plan.faults.retain(|(fault, _)| *fault == Fault::PartitionFully);
     }
 }
 

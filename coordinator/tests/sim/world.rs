@@ -490,7 +490,8 @@ impl World {
         };
         let at = server.clock.read(now);
         let process = server.process.as_mut().expect("it runs");
-        process.host.tick(at, &process.status, &process.replica);
+        let lag = process.engine.lag_behind_followers(at);
+        process.host.tick(at, lag, &process.status, &process.replica);
         self.after(HOST_TICK, SimEvent::Tick(id, incarnation));
         self.report_silences(id)?;
         self.run_host(id)

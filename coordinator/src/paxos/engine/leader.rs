@@ -12,6 +12,7 @@ use super::commit_index::Announcements;
 use super::keep_alive::KeepAlives;
 use super::read_barrier::Barriers;
 use super::reconfiguration::PendingChange;
+use super::shared_votes::SharedVotes;
 use super::transfer::Transfer;
 use super::{Engine, Outcome, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot, SlotRange};
@@ -87,6 +88,7 @@ pub(super) struct Leadership {
     /// The next periodic round. Other rounds don't postpone it, or steady reads would starve its checks.
     heartbeat_at: Moment,
     pub announcements: Announcements,
+    pub shared_votes: SharedVotes,
     prepare_at: Moment,
     /// When a majority last voted for one of its proposals.
     chosen_at: Moment,
@@ -115,6 +117,7 @@ impl Leadership {
             by_transfer,
             heartbeat_at: now.after(options.heartbeat),
             announcements: Announcements::new(),
+            shared_votes: SharedVotes::default(),
             prepare_at: now,
             chosen_at: now,
         }
@@ -182,6 +185,7 @@ impl Engine {
         if let Phase::Leader(leading) = &mut self.state {
             leading.announcements.wait(from, step.at(), &self.options);
             leading.proposer.enqueue(entries, &self.options);
+            self.await_forwarded(from);
         }
     }
 

@@ -10,6 +10,7 @@
 //! | `leader` | proposals, counting of votes, heartbeat acknowledgements (phase 2a) |
 //! | `follower` | votes (phase 2b) and acknowledgements of heartbeats |
 //! | `commit_index` | heartbeats, and the announcement of chosen slots |
+//! | `shared_votes` | a follower learns from its own vote and the leader's |
 //! | `transfer` | leadership transfer |
 //! | `reconfiguration` | membership changes |
 //! | `promotion` | automatic membership changes, and why a member has no vote |
@@ -42,6 +43,7 @@ mod reconfiguration;
 mod repair;
 mod restart;
 mod rng;
+mod shared_votes;
 mod snapshot;
 mod transfer;
 
@@ -56,7 +58,7 @@ use self::keep_alive::Touches;
 use self::leader::Leadership;
 pub use self::member_state::MemberState;
 pub use self::promotion::NotPromoted;
-use self::read_barrier::FollowerReads;
+use self::read_barrier::LocalReads;
 use self::repair::Repair;
 use self::restart::recover;
 use self::rng::Rng;
@@ -140,6 +142,8 @@ pub struct Engine {
     seen: Ballot,
     /// The latest commit index from a leader, with that leader's ballot.
     announced: (Ballot, Slot),
+    /// The latest leader that has shared its votes, and the slot up to which they are durable.
+    leader_votes: (Ballot, Slot),
     /// The election timer.
     election_at: Moment,
     /// Until when an election waits for long promises, or for disks that are as slow as this server's.
@@ -165,7 +169,7 @@ pub struct Engine {
     digests: Digests,
     stalls: Stalls,
     silences: Silences,
-    reads: FollowerReads,
+    reads: LocalReads,
     /// The number of promises sent, which distinguishes the parts of two.
     promises_sent: u64,
     /// This server's step in the staggering of snapshots.
@@ -205,6 +209,7 @@ impl Engine {
             state: Phase::Follower,
             view: LeaderView::default(),
             announced: (Ballot::NONE, Slot::ZERO),
+            leader_votes: (Ballot::NONE, Slot::ZERO),
             election_at: Moment::NEVER,
             stall_postponed: false,
             deferred: false,
@@ -220,7 +225,7 @@ impl Engine {
             digests: Digests::default(),
             stalls: Stalls::default(),
             silences: Silences::default(),
-            reads: FollowerReads::default(),
+            reads: LocalReads::default(),
             promises_sent: 0,
             reported_peers: Config::default(),
             started: false,
@@ -462,6 +467,9 @@ impl Engine {
             Message::Accept { ballot, .. } if ballot.owner() != from => {}
             Message::Accept { ballot, slot, value, chosen_upto } => {
                 return self.on_accept(step, ballot, slot, value, chosen_upto);
+            }
+            Message::Accepted { ballot, slots } if ballot.owner() == from => {
+                self.on_shared_votes(ballot, &slots);
             }
             Message::Accepted { ballot, slots } => return self.count_votes(step, from, ballot, &slots),
             Message::Reject { ballot, promised, lease_left: _, chosen_upto } => {

@@ -36,6 +36,8 @@ impl Engine {
             }
         }
 
+        self.learn_from_shared_votes(step)?;
+        self.share_votes(step);
         self.announce(step);
         Ok(())
     }

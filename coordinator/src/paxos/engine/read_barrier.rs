@@ -4,6 +4,10 @@
 //! follower requests it from the leader, and waits until it has applied that slot. Many reads share one round
 //! and one request.
 //!
+//! The round shows that a majority had promised no higher ballot when the read began, so that no successor
+//! had acknowledged a write. A follower's request shows the same of that follower. So if the two are a
+//! majority, the leader responds without a round.
+//!
 //! The leader's lease does not replace that round. Brokers rely on a `sync` for a while, even after this
 //! server has stepped down, so the next leader must be able to bound the time of the last one
 //! (`driver/sessions`).
@@ -16,6 +20,7 @@ use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::{Action, Actions, ReadId};
 use crate::paxos::message::Message;
 use crate::paxos::moment::Moment;
+use crate::paxos::mutation::Mutation;
 
 /// The most reads in one queue. Further ones are rejected.
 const READS_LIMIT: usize = 65_536;
@@ -33,7 +38,7 @@ enum Reader {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Barriers {
     waiting: Vec<Reader>,
-    /// The round in flight, the chosen prefix when it began, and its readers.
+    /// The round in flight, the read index when it began, and its readers.
     in_flight: Option<(u64, Slot, Vec<Reader>)>,
 }
 
@@ -47,9 +52,9 @@ impl Barriers {
     }
 }
 
-/// Reads at a follower.
+/// The reads of this server's clients. A leader's wait in [`Barriers`] until they have their read index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct FollowerReads {
+pub(super) struct LocalReads {
     last: u64,
     waiting: Vec<ReadId>,
     in_flight: Option<ReadIndexRequest>,
@@ -83,11 +88,45 @@ impl Engine {
     /// Handles a follower's request on behalf of its clients.
     pub(super) fn on_read_index(&mut self, step: &mut Step<'_>, from: ServerId, id: u64) {
         let reader = Reader::Remote { server: from, id };
-        if let Phase::Leader(leading) = &mut self.state {
-            leading.announcements.wait(from, step.at(), &self.options);
-            self.admit_reader(step, reader);
-        } else {
+        let is_confirmed = self.is_majority_with(from) || self.mutations.has(Mutation::AnyMemberConfirmsRead);
+        let read_index = self.read_index();
+        let Phase::Leader(leading) = &mut self.state else {
             reject(reader, step.actions, &self.addressing);
+            return;
+        };
+
+        leading.announcements.wait(from, step.at(), &self.options);
+        if is_confirmed && let Some(slot) = read_index {
+            leading.shared_votes.await_slot(from, slot);
+            self.respond(step, reader, slot);
+        } else {
+            self.admit_reader(step, reader);
+        }
+    }
+
+    /// The highest slot that any server can have applied, unless this leader has a successor. It is unknown
+    /// until the leader's `LeaderStart` is applied.
+    fn read_index(&self) -> Option<Slot> {
+        let Phase::Leader(leading) = &self.state else { return None };
+        if !leading.started {
+            return None;
+        }
+
+        let chosen_upto = self.learner.chosen_upto();
+        if self.mutations.has(Mutation::ReadIndexOmitsSharedVotes) {
+            return Some(chosen_upto);
+        }
+        Some(leading.shared_votes.learnable_upto(chosen_upto))
+    }
+
+    /// Gives a reader its read index, which a majority has confirmed.
+    fn respond(&mut self, step: &mut Step<'_>, reader: Reader, slot: Slot) {
+        match reader {
+            Reader::Local(id) if slot <= self.learner.chosen_upto() => step.act(Action::ReadReady(id)),
+            Reader::Local(id) => self.reads.indexed.entry(slot).or_default().push(id),
+            Reader::Remote { server, id } => {
+                self.addressing.send(step.actions, server, Message::ReadIndexOk { id, slot });
+            }
         }
     }
 
@@ -114,20 +153,20 @@ impl Engine {
         let confirmed = leading.leader_lease.confirmed_round(self.configs.open(self.learner.chosen_upto()));
         assert!(confirmed <= leading.leader_lease.round(), "I16: a read waits for a later round");
 
-        let barriers = &mut leading.barriers;
-        if let Some((_, slot, readers)) = barriers.in_flight.take_if(|(round, _, _)| *round <= confirmed) {
-            assert!(slot <= self.learner.chosen_upto(), "I16: a leader has applied its read index");
+        let finished = leading.barriers.in_flight.take_if(|(round, _, _)| *round <= confirmed);
+        if let Some((_, slot, readers)) = finished {
             assert!(leading.started, "I16: a leader serves reads after its `LeaderStart`");
             for reader in readers {
-                respond(reader, slot, step.actions, &self.addressing);
+                self.respond(step, reader, slot);
             }
         }
 
-        if leading.started && barriers.in_flight.is_none() && !barriers.waiting.is_empty() {
-            // The end of the chosen prefix is unknown until this leader's `LeaderStart` is applied.
+        let Some(read_index) = self.read_index() else { return };
+        let Phase::Leader(leading) = &mut self.state else { return };
+        let barriers = &mut leading.barriers;
+        if barriers.in_flight.is_none() && !barriers.waiting.is_empty() {
             let readers = std::mem::take(&mut barriers.waiting);
-            barriers.in_flight =
-                Some((leading.leader_lease.round() + 1, self.learner.chosen_upto(), readers));
+            barriers.in_flight = Some((leading.leader_lease.round() + 1, read_index, readers));
             self.begin_round(step);
         }
     }
@@ -135,6 +174,9 @@ impl Engine {
     /// Requests the read index for all waiting reads. One request is in flight at a time.
     ///
     /// A read never joins that request: its index may date from before the read began.
+    ///
+    /// The leader counts the request as this server's confirmation. That is safe, because a server that
+    /// promises a higher ballot stops following, and a server's own ballots only rise.
     fn request_read_index(&mut self, step: &mut Step<'_>) {
         let reads = &mut self.reads;
         if reads.in_flight.is_some() || reads.waiting.is_empty() {
@@ -142,6 +184,7 @@ impl Engine {
         }
 
         assert!(reads.waiting.len() <= READS_LIMIT, "waiting reads are bounded");
+        assert!(self.acceptor.promised() <= self.view.ballot, "I16: a request confirms its leader");
         reads.last += 1;
         let id = reads.last;
         let waiting = std::mem::take(&mut reads.waiting);
@@ -152,8 +195,10 @@ impl Engine {
 
     pub(super) fn on_read_index_ok(&mut self, step: &mut Step<'_>, id: u64, slot: Slot) {
         let Some(request) = self.reads.in_flight.take_if(|request| request.id == id) else { return };
-        // One trip to the leader, and the leader's round.
-        self.sample_round_trip(request.first_sent, step.at(), 2);
+        // One trip to the leader, and the leader's round if it needs one.
+        let trips = if self.is_majority_with(self.view.leader) { 1 } else { 2 };
+        self.sample_round_trip(request.first_sent, step.at(), trips);
+
         self.reads.indexed.entry(slot).or_default().extend(request.reads);
         self.release_reads(step, self.learner.chosen_upto());
         self.request_read_index(step);
@@ -211,14 +256,6 @@ impl Engine {
 
     pub(super) fn read_index_deadline(&self) -> Moment {
         self.reads.in_flight.as_ref().map_or(Moment::NEVER, |request| request.sent.after(self.options.resend))
-    }
-}
-
-fn respond(reader: Reader, slot: Slot, actions: &mut Actions, addressing: &Addressing) {
-    match reader {
-        // A leader has applied all that it knows to be chosen.
-        Reader::Local(id) => actions.push(Action::ReadReady(id)),
-        Reader::Remote { server, id } => addressing.send(actions, server, Message::ReadIndexOk { id, slot }),
     }
 }
 

@@ -181,12 +181,25 @@ fn only_a_leader_gives_a_read_index() {
     let request = Message::ReadIndex { id: 4 };
     assert_eq!(Server::follower().receive(3, request.clone()), [send(3, Message::ReadIndexNo { id: 4 })]);
 
-    let mut leader = Server::leader();
-    assert_eq!(leader.receive(3, request), broadcast(Message::Heartbeat(leader.heartbeat(OURS, 2, 1, 1))));
-    assert_eq!(
-        leader.receive(2, Message::HeartbeatAck(leader.ack(OURS, 2, 1))),
-        [send(3, Message::ReadIndexOk { id: 4, slot: slot(1) })]
-    );
+    let response = Message::ReadIndexOk { id: 4, slot: slot(1) };
+    assert_eq!(Server::leader().receive(3, request), [send(3, response)]);
+}
+
+#[test]
+fn the_vote_of_the_leader_applies_a_durable_vote_of_the_same_ballot() {
+    let mut server = Server::follower();
+    server.receive(2, accept(THEIRS, 1, batch("a"), 0));
+    assert_eq!(server.receive(2, accepted(THEIRS, 1)), []);
+    assert_eq!(server.persisted(2), [send(2, accepted(THEIRS, 1)), apply(1, batch("a"))]);
+}
+
+#[test]
+fn the_vote_of_a_leader_at_another_ballot_applies_nothing() {
+    let mut server = Server::follower();
+    server.receive(2, accept(THEIRS, 1, batch("a"), 0));
+    server.receive(3, Message::Heartbeat(server.heartbeat(HIGHER, 1, 0, 1)));
+    server.persisted(3);
+    assert_eq!(server.receive(3, accepted(HIGHER, 1)), []);
 }
 
 #[test]

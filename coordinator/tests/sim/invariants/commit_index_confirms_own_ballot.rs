@@ -1,5 +1,5 @@
-//! I10: a follower takes a slot for chosen because of a leader's commit index only if it accepted that slot
-//! at that leader's ballot.
+//! I10: a follower takes a slot for chosen because of a leader's commit index or shared vote only if it
+//! accepted that slot at that leader's ballot.
 //!
 //! Source: the classic error of Multi-Paxos, where a value of an older ballot is announced as chosen by the
 //! number of its slot alone. A restarted server trusts its own hint instead: below it the last vote, or what
@@ -21,7 +21,7 @@ struct History {
     votes: BTreeMap<Slot, BTreeSet<Ballot>>,
     /// The slots whose chosen value it has received, or has in its ledger.
     learned: BTreeSet<Slot>,
-    /// Each leader's commit index.
+    /// Each leader's commit index, or its last shared vote if that is higher.
     announced: BTreeMap<Ballot, Slot>,
     /// How far the prefix was known to go before the start.
     hint: Slot,
@@ -49,6 +49,9 @@ impl History {
         match message {
             Message::Heartbeat(beat) => self.announce(beat.ballot, beat.chosen_upto),
             Message::Accept { ballot, chosen_upto, .. } => self.announce(*ballot, *chosen_upto),
+            Message::Accepted { ballot, slots } => {
+                slots.iter().for_each(|range| self.announce(*ballot, range.last));
+            }
             Message::Chosen { first, values, .. } => {
                 self.learned.extend((0..values.len() as u64).map(|n| first.plus(n)));
             }

@@ -1,0 +1,181 @@
+//! One round trip at a follower that forms a majority with its leader, as each does among three voters.
+//!
+//! While a follower's clients wait for a slot, the leader *shares* its own durable vote with that follower,
+//! as an ordinary `Accepted`. With the follower's durable vote at the same ballot, the slot is chosen by the
+//! definition of the paper. The follower applies it without waiting for the commit index.
+//!
+//! So a client may see a slot before the leader knows that it is chosen. Whatever the leader decides from its
+//! own prefix must allow for the shared slots: the read index, the expiry of sessions, and the memberships
+//! whose majorities it relies on.
+//!
+//! Released versions ignore a vote for another server's ballot, and wait for the commit index.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::{Engine, Outcome, Phase, Step};
+use crate::paxos::ballot::{Ballot, ServerId, Slot, SlotRange};
+use crate::paxos::membership::Config;
+use crate::paxos::message::Message;
+use crate::paxos::moment::Moment;
+use crate::paxos::mutation::Mutation;
+use crate::paxos::proposer::Proposer;
+use crate::paxos::quorum::Tally;
+
+/// The votes that a leader shares. It is empty while no follower's client waits.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct SharedVotes {
+    followers: BTreeMap<ServerId, WaitingFollower>,
+    /// Each rise of the shared prefix that is still beyond the leader's chosen prefix, with its time.
+    ahead: VecDeque<(Slot, Moment)>,
+}
+
+/// A follower whose clients wait for a slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct WaitingFollower {
+    /// The number of its last forwarded entry, until that entry has a slot.
+    queued_entry: Option<u64>,
+    /// Its clients wait for no later slot than this one, apart from that of `queued_entry`.
+    awaited: Slot,
+    /// The prefix that was shared with it.
+    shared: Slot,
+}
+
+impl SharedVotes {
+    /// Records that clients of `follower` wait for `slot`.
+    pub fn await_slot(&mut self, follower: ServerId, slot: Slot) {
+        let waiting = self.followers.entry(follower).or_default();
+        waiting.awaited = waiting.awaited.max(slot);
+    }
+
+    /// The highest slot that any follower can have learned from a shared vote, or else `chosen_upto`.
+    pub fn learnable_upto(&self, chosen_upto: Slot) -> Slot {
+        self.ahead.back().map_or(chosen_upto, |(slot, _)| chosen_upto.max(*slot))
+    }
+
+    /// Follows the proposer's progress, and drops all that the chosen prefix covers.
+    fn update(&mut self, proposer: &Proposer, chosen_upto: Slot) {
+        for waiting in self.followers.values_mut() {
+            if let Some(entry) = waiting.queued_entry {
+                waiting.awaited = proposer.last_proposed();
+                waiting.queued_entry = (entry > proposer.assigned()).then_some(entry);
+            }
+        }
+
+        self.followers.retain(|_, waiting| waiting.queued_entry.is_some() || waiting.awaited > chosen_upto);
+        self.ahead.retain(|(slot, _)| *slot > chosen_upto);
+    }
+
+    /// The followers that wait for votes up to `limit`, each with the prefix to send. That counts as shared.
+    fn take_due(&mut self, limit: Slot, chosen_upto: Slot, now: Moment) -> Vec<(ServerId, Slot)> {
+        let mut due = Vec::new();
+        for (follower, waiting) in &mut self.followers {
+            let upto = waiting.awaited.min(limit);
+            if upto > waiting.shared.max(chosen_upto) {
+                waiting.shared = upto;
+                due.push((*follower, upto));
+            }
+        }
+
+        if let Some(highest) = due.iter().map(|(_, upto)| *upto).max()
+            && highest > self.learnable_upto(chosen_upto)
+        {
+            self.ahead.push_back((highest, now));
+        }
+        due
+    }
+}
+
+impl Engine {
+    /// Whether this server and `other` are a majority of every membership with an open slot.
+    pub(super) fn is_majority_with(&self, other: ServerId) -> bool {
+        let mut open = self.configs.open(self.learner.chosen_upto());
+        open.all(|config| are_majority([self.identity.server, other], config))
+    }
+
+    /// The leader has just queued entries of `follower`, whose clients wait for their slots.
+    pub(super) fn await_forwarded(&mut self, follower: ServerId) {
+        let is_useful = self.is_majority_with(follower) || self.mutations.has(Mutation::AnyPairChooses);
+        if is_useful && let Phase::Leader(leading) = &mut self.state {
+            let waiting = leading.shared_votes.followers.entry(follower).or_default();
+            waiting.queued_entry = Some(leading.proposer.enqueued());
+        }
+    }
+
+    /// At the end of a step, sends the leader's durable votes to the followers that wait for them. They are
+    /// never sent again, because the commit index follows anyway.
+    pub(super) fn share_votes(&mut self, step: &mut Step<'_>) {
+        let Phase::Leader(leading) = &mut self.state else { return };
+        let chosen_upto = self.learner.chosen_upto();
+        leading.shared_votes.update(&leading.proposer, chosen_upto);
+
+        // A leader votes for each of its proposals, in the order of their slots.
+        let durable_upto = match self.outbox.oldest_vote() {
+            Some(pending) => pending.minus(1),
+            None => leading.proposer.last_proposed(),
+        };
+        // A follower's first open slot must have a membership that this leader knows. Otherwise voters that
+        // its lease and its reads don't count could elect a successor.
+        let known_upto = chosen_upto.plus(self.options.alpha).minus(1);
+
+        let ballot = leading.proposer.ballot();
+        let limit = durable_upto.min(known_upto);
+        for (follower, last) in leading.shared_votes.take_due(limit, chosen_upto, step.at()) {
+            let slots = vec![SlotRange { first: chosen_upto.next(), last }];
+            self.addressing.send(step.actions, follower, Message::Accepted { ballot, slots });
+        }
+    }
+
+    /// For how long a follower may have known a slot that this leader has not applied; zero on a follower.
+    /// The state here has every write that was acknowledged before that time.
+    pub fn lag_behind_followers(&self, now: Moment) -> Duration {
+        let Phase::Leader(leading) = &self.state else { return Duration::ZERO };
+        leading.shared_votes.ahead.front().map_or(Duration::ZERO, |(_, since)| now.since(*since))
+    }
+
+    /// The leader at `ballot` has durable votes in `slots`, and so for all its earlier proposals too.
+    pub(super) fn on_shared_votes(&mut self, ballot: Ballot, slots: &[SlotRange]) {
+        if let Some(range) = slots.last() {
+            self.leader_votes = self.leader_votes.max((ballot, range.last));
+        }
+    }
+
+    /// At the end of a step, applies the slots that this follower's and its leader's votes have chosen.
+    ///
+    /// Clients get their acknowledgements from this. It is safe, because both votes are durable and of one
+    /// ballot, and the two servers are a majority of the slot's voters. So every later phase 1 finds the
+    /// value, even if that leader is deposed by now.
+    pub(super) fn learn_from_shared_votes(&mut self, step: &mut Step<'_>) -> Outcome {
+        let (ballot, upto) = self.leader_votes;
+        if ballot != self.view.ballot || self.is_witness() {
+            return Ok(());
+        }
+
+        let pair = [self.identity.server, ballot.owner()];
+        // One slot at a time, because only the prefix before a slot shows its membership.
+        while self.learner.chosen_upto() < upto {
+            let slot = self.learner.chosen_upto().next();
+            let Some(value) = self.acceptor.confirmed_by(slot, ballot) else { break };
+
+            let is_durable =
+                !self.outbox.holds_vote(slot) || self.mutations.has(Mutation::OwnVoteCountsEarly);
+            let is_majority =
+                are_majority(pair, self.configs.at(slot)) || self.mutations.has(Mutation::AnyPairChooses);
+            if !is_durable || !is_majority {
+                break;
+            }
+
+            self.learner.learn(slot, value.clone(), ballot)?;
+            self.deliver(step)?;
+        }
+        Ok(())
+    }
+}
+
+fn are_majority(pair: [ServerId; 2], config: &Config) -> bool {
+    let mut tally = Tally::new();
+    for server in pair {
+        tally.add(server);
+    }
+    tally.is_majority_of(&config.voters())
+}
