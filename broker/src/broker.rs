@@ -330,7 +330,7 @@ impl Wiring {
         tasks.spawn("offline-replicas", table.clone().report_offline(registry.clone(), metadata.clone()));
         tasks.spawn("producer-limit", crate::producer_limit::run(table.clone()));
         tasks.spawn("replica-fetchers", follower::run(me, metadata.clone(), table.clone(), dialer));
-        tasks.spawn("isr", isr::run(registry, metadata, table, session_timeout));
+        tasks.spawn("isr", isr::run(registry, metadata, table, self.peers(), session_timeout));
     }
 
     /// Each log directory has its own of the tasks that wait for a disk.

@@ -16,6 +16,7 @@
 //! | `scrubber`, `repair` | find and repair corrupt batches |
 //! | `strays` | drops the replicas that were set aside, once there is evidence |
 //! | [`disk_health`] | giving up leadership on a failed, full or hung disk |
+//! | `peer_disks` | requests the other brokers' disk states |
 //! | `links` | runs the probes of the links to other brokers |
 //! | [`tier_tasks`] | tiered storage: uploads, eviction, cold reads and snapshots |
 //! | [`share_delivery`] | delivery to share groups: locks, retries and dead letters |
@@ -56,6 +57,7 @@ mod offsets_topic;
 mod options;
 mod orphans;
 pub mod partition;
+mod peer_disks;
 mod producer_limit;
 mod repair;
 mod scrubber;

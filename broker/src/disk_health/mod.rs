@@ -18,8 +18,6 @@ mod monitor;
 mod stepping_aside;
 mod watchdog;
 
-use std::collections::BTreeSet;
-
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::disk_health::DiskState;
 
@@ -28,6 +26,7 @@ use crate::controller::TopicPartition;
 use crate::controller::election::{self, Elected};
 use crate::log_dirs::Directory;
 use crate::metadata::{PartitionView, View};
+pub use crate::peer_disks::PeerDisks;
 use crate::planted::Bug;
 pub(crate) use log_starts::follow_log_starts;
 pub use monitor::{Backoff, Diagnosis, Monitor};
@@ -43,29 +42,6 @@ pub(crate) fn usage(dir: &Directory) -> (f64, u64) {
         return UNKNOWN_DISK;
     };
     (disk.used as f64 / disk.used.saturating_add(disk.available).max(1) as f64, disk.total)
-}
-
-/// What the other brokers have reported of their disks.
-pub struct PeerDisks {
-    /// The brokers with a healthy disk, and none that stalls.
-    pub healthy: BTreeSet<BrokerId>,
-    /// Whether some have reported, and none of them is healthy.
-    pub are_slow: bool,
-}
-
-impl PeerDisks {
-    /// `reports` has the states of the log directories of each broker that has responded.
-    pub fn of(reports: &[(BrokerId, Vec<DiskState>)]) -> Self {
-        let mut healthy = BTreeSet::new();
-        for (broker, states) in reports {
-            let has = |state: DiskState| states.contains(&state);
-            // The replicas of a failed or full directory leave the ISRs, and so take nothing over.
-            if has(DiskState::Healthy) && !has(DiskState::Slow) && !has(DiskState::Hung) {
-                healthy.insert(*broker);
-            }
-        }
-        Self { are_slow: healthy.is_empty() && !reports.is_empty(), healthy }
-    }
 }
 
 /// The new states of the partitions that broker `me` leaves while its disk has the `fault` of

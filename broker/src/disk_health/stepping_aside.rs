@@ -4,11 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use futures::future::join_all;
 use loggos_protocol::ids::BrokerId;
-use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
+use loggos_protocol::kafka::disk_health::DiskState;
 
 use super::watchdog::Shared;
 use super::{PeerDisks, departures};
@@ -18,11 +16,6 @@ use crate::metadata::Metadata;
 use crate::partition::Table;
 use crate::tasks;
 use crate::transaction::Peers;
-
-/// A broker that takes longer to respond is not one to hand over to.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The first version of DescribeLogDirs with tagged fields.
-const VERSION: i16 = 2;
 
 pub(crate) struct SteppingAside {
     pub table: Arc<Table>,
@@ -104,18 +97,9 @@ impl SteppingAside {
     /// The other brokers that report a healthy disk, and none that stalls.
     async fn healthy_peers(&self) -> BTreeSet<BrokerId> {
         let view = self.metadata.view();
-        let request = &DiskHealth::request().with_topics(Some(Vec::new()));
-        let others = view.brokers.keys().copied().filter(|broker| *broker != self.table.me());
-        let calls = others.map(|broker| async move {
-            let response = tokio::time::timeout(PEER_TIMEOUT, self.peers.call(broker, request, VERSION))
-                .await
-                .ok()??;
-            let states: Vec<_> = response.results.iter().map(|dir| DiskHealth::of(dir).state).collect();
-            Some((broker, states))
-        });
-        let reports: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
+        let others = Vec::from_iter(view.brokers.keys().copied().filter(|broker| *broker != self.table.me()));
 
-        let peers = PeerDisks::of(&reports);
+        let peers = PeerDisks::request(&self.peers, others).await;
         self.shared.others_are_slow.store(peers.are_slow, Ordering::Relaxed);
         peers.healthy
     }

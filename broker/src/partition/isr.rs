@@ -20,6 +20,7 @@ use super::{Partition, Table, survey};
 use crate::features;
 use crate::metadata::{Metadata, View};
 use crate::planted::Bug;
+use crate::transaction::Peers;
 
 loggos_metrics::declare! {
     ISR_CHANGES_TOTAL: Counter(Count) = "loggos_isr_changes_total",
@@ -47,12 +48,18 @@ const STATES_MAX: usize = 250;
 const CHANGES_MAX: usize = 4;
 
 /// Maintains the ISRs until the task is aborted.
-pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>, session_timeout: Duration) {
+pub async fn run(
+    registry: Registry,
+    metadata: Metadata,
+    table: Arc<Table>,
+    peers: Peers,
+    session_timeout: Duration,
+) {
     // The surveys go on while a write waits for the registry.
     let (publish, surveys) = watch::channel(Verdicts::default());
     tokio::select! {
         biased;
-        () = survey::run(&metadata, &table, session_timeout, publish) => {}
+        () = survey::run(&metadata, &table, &peers, session_timeout, publish) => {}
         () = maintain(&registry, &metadata, &table, surveys) => {}
     }
 }

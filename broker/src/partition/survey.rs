@@ -18,6 +18,8 @@ use super::changes::{PartitionSet, Subscription};
 use super::fencing::Standing;
 use super::silence::{Copying, Evidence, Judge, Timeouts, Verdicts};
 use crate::metadata::{Metadata, View};
+use crate::peer_disks::PeerDisks;
+use crate::transaction::Peers;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// With very many partitions, the surveys take one part in this many of the time, up to an interval.
@@ -28,16 +30,31 @@ const INTERVAL_MAX: Duration = Duration::from_secs(2);
 pub(super) async fn run(
     metadata: &Metadata,
     table: &Table,
+    peers: &Peers,
     session_timeout: Duration,
     verdicts: watch::Sender<Verdicts>,
 ) {
     let mut surveyor = Surveyor::new(table);
+    let mut were_disks_slow = false;
     loop {
         let began = Instant::now();
         let timeouts = Timeouts::new(table.configs().replica_lag_time_max, session_timeout);
-        let found = surveyor.survey(table, &metadata.view(), timeouts).await;
+        let mut found = surveyor.survey(table, &metadata.view(), timeouts).await;
+        let pause = (began.elapsed() * REST_FACTOR).clamp(INTERVAL, INTERVAL_MAX);
 
+        // A follower whose disk hangs takes no responses, as if they were lost. It would be a worse leader.
         let before = verdicts.borrow().clone();
+        let silent = Vec::from_iter(found.silent.iter().copied());
+        let are_disks_slow =
+            found.must_resign && !before.must_resign && PeerDisks::request(peers, silent).await.are_slow;
+        if are_disks_slow {
+            found.must_resign = false;
+        }
+        if are_disks_slow && !were_disks_slow {
+            tracing::warn!("all followers wait for their disks, so this broker keeps its partitions");
+        }
+        were_disks_slow = are_disks_slow;
+
         for follower in found.silent.difference(&before.silent) {
             tracing::warn!(%follower, "a registered follower makes no progress: check its link and its disk");
         }
@@ -49,7 +66,7 @@ pub(super) async fn run(
             verdicts.send_replace(found);
         }
 
-        tokio::time::sleep((began.elapsed() * REST_FACTOR).clamp(INTERVAL, INTERVAL_MAX)).await;
+        tokio::time::sleep(pause).await;
     }
 }
 

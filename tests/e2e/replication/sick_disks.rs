@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use loggos_harness::brokers::{Brokers, batch_of};
+use loggos_harness::brokers::{Brokers, batch_of, produce_request};
 use loggos_harness::wire::{Client, name};
 use loggos_harness::{Server, eventually, free_port, http_get, loggos, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
@@ -16,7 +16,7 @@ use crate::support::disk_image::Image;
 use crate::support::doctor::{Doctor, Kind};
 use crate::support::faulty_disk::{Fault, FaultyDisk};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
-use crate::support::requests::written;
+use crate::support::requests::{code, written};
 
 const PARTITIONS: i32 = 3;
 /// With this session a busy machine changes no ISR.
@@ -289,6 +289,27 @@ fn one_slow_disk_steps_aside_and_three_do_not() {
     cluster.disks[0].heal();
     cluster.is_back(0);
     check(&cluster.plan(), &load.end());
+}
+
+#[test]
+fn a_healthy_leader_stays_while_the_disks_of_both_followers_hang() {
+    let timeouts = ["--session-timeout-ms", "3000", "--set", "replica.lag.time.max.ms=30000"];
+    let cluster = Cluster::start_with(None, &timeouts);
+    let leader = &cluster.servers[0];
+    let mut client = Client::connect(leader);
+    written(&mut client, "idle", -1);
+
+    // With so many bytes waiting for their disks, the followers take no further response.
+    cluster.disks[1..].iter().for_each(|disk| disk.inject(Fault::Hung, "/broker/"));
+    let large = produce_request("idle", 0, batch_of([vec![0_u8; 900_000]])).with_acks(1);
+    for _ in 0..16 {
+        client.call(9, &large);
+    }
+    leader.logs(&["this broker keeps its partitions"]);
+
+    assert_eq!(code(&client.call(9, &large)), ErrorCode::NONE);
+    assert!(!leader.log().contains("handed a partition over"), "{}", leader.log());
+    cluster.disks.iter().for_each(FaultyDisk::heal);
 }
 
 mod as_root {
