@@ -28,8 +28,8 @@ pub enum Part {
     Lag(BrokerId),
     /// A coordination server's vote.
     Vote(i32),
-    /// The network between the two ends of a link that fails.
-    FailingLink,
+    /// The network from a broker's machine to the other end of a link that fails.
+    LinkEnd(BrokerId),
 }
 
 #[derive(Clone, Debug, Serialize)]

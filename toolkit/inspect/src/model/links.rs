@@ -62,11 +62,10 @@ fn finding(aside: Option<BrokerId>, links: &[&BadLink], hosts: &Hosts) -> Option
         )
     };
 
+    let failing_ends = failing.iter().flat_map(|link| [link.from, link.to]).map(Part::LinkEnd);
     // Either end may be missing from the ISR of a partition that the other leads.
     let ends = links.iter().flat_map(|link| [link.from, link.to]);
-    Some(
-        Finding::new(severity, Kind::BadLink, message, &remedy).causing(ends).explaining([Part::FailingLink]),
-    )
+    Some(Finding::new(severity, Kind::BadLink, message, &remedy).causing(ends).explaining(failing_ends))
 }
 
 fn on_probation(aside: BrokerId, hosts: &Hosts) -> Finding {

@@ -32,25 +32,29 @@ pub fn findings(
 
     let (closed, slow): (Vec<_>, Vec<_>) =
         reports.into_iter().partition(|(_, problem)| problem.kind == NetworkProblemKind::ClosedPort);
-    let is_explained = quorum.is_some_and(|quorum| are_all_on_failing_links(quorum, brokers));
-    let closed = closed_port(&closed).map(|found| found.due_to(is_explained.then_some(Part::FailingLink)));
+    let cause = quorum.and_then(|quorum| cause_of_closed_ports(quorum, brokers));
+    let closed = closed_port(&closed).map(|finding| finding.due_to(cause));
     closed.into_iter().chain(slow_lookups(&slow)).collect()
 }
 
-/// Whether each closed port is between two servers whose brokers can't reach each other either.
-fn are_all_on_failing_links(quorum: &Quorum, brokers: &BTreeMap<BrokerId, ExtraFacts>) -> bool {
-    let broker_of = |id: i32| quorum.servers().find(|server| server.server == id)?.broker;
-    let fails = |one: Option<BrokerId>, other: Option<BrokerId>| {
-        let links = brokers.values().flat_map(|facts| &facts.bad_links).filter(|link| link.is_failing);
-        let mut ends = links.map(|link| (Some(link.from), Some(link.to)));
-        ends.any(|ends| ends == (one, other) || ends == (other, one))
-    };
+/// The end of a failing link, if each closed port is between servers whose brokers have such a link.
+fn cause_of_closed_ports(quorum: &Quorum, brokers: &BTreeMap<BrokerId, ExtraFacts>) -> Option<Part> {
+    let links = brokers.values().flat_map(|facts| &facts.bad_links).filter(|link| link.is_failing);
+    let failing = Vec::from_iter(links.map(|link| (link.from, link.to)));
 
-    quorum.servers().all(|server| {
-        let problems = server.network_problems.iter();
-        let mut closed = problems.filter(|problem| problem.kind == NetworkProblemKind::ClosedPort);
-        closed.all(|problem| fails(server.broker, broker_of(problem.target)))
-    })
+    let mut cause = None;
+    for server in quorum.servers() {
+        for problem in server.network_problems.iter().filter(|one| one.kind == NetworkProblemKind::ClosedPort)
+        {
+            let from = server.broker?;
+            let to = quorum.servers().find(|other| other.server == problem.target)?.broker?;
+            if !failing.contains(&(from, to)) && !failing.contains(&(to, from)) {
+                return None;
+            }
+            cause = Some(Part::LinkEnd(from));
+        }
+    }
+    cause
 }
 
 fn closed_port(reports: &[Report<'_>]) -> Option<Finding> {
@@ -97,7 +101,7 @@ mod tests {
     use crate::model::{causes, links};
 
     #[test]
-    fn closed_ports_are_an_effect_only_of_a_link_between_the_same_servers() {
+    fn a_failing_link_explains_only_the_closed_ports_and_silent_voters_at_its_ends() {
         let closed = NetworkProblem {
             kind: NetworkProblemKind::ClosedPort,
             target: 3,
@@ -105,7 +109,8 @@ mod tests {
             cause: "no response".to_owned(),
         };
         let voter = |server: i32| Voter { server, broker: Some(BrokerId::new(server)), ..Voter::default() };
-        let voters = vec![voter(1), Voter { network_problems: vec![closed], ..voter(2) }, voter(3)];
+        let second = Voter { network_problems: vec![closed], silent_ms: Some(9_000), ..voter(2) };
+        let voters = vec![voter(1), second, voter(3)];
         let quorum = Quorum { voters, ..Quorum::default() };
 
         let shown_beside_link = |from: i32, to: i32| {
@@ -119,11 +124,12 @@ mod tests {
             let hosts = Hosts::default();
             let mut found = links::findings(facts.bad_links.iter(), &hosts);
             found.extend(findings(Some(&quorum), &[(BrokerId::new(from), facts)].into(), &hosts));
+            found.extend(quorum.findings());
             causes::attribute(&mut found);
             Vec::from_iter(found.iter().filter(|one| one.cause.is_none()).map(|one| one.kind))
         };
         assert_eq!(shown_beside_link(3, 2), [Kind::BadLink]);
-        assert_eq!(shown_beside_link(1, 3), [Kind::BadLink, Kind::ClosedPort]);
+        assert_eq!(shown_beside_link(1, 3), [Kind::BadLink, Kind::ClosedPort, Kind::VoterOutOfSync]);
     }
 
     #[test]

@@ -121,7 +121,8 @@ impl Quorum {
                  or --join. Before you stop another server, run `loggos health --can-stop` there."
             )
         };
-        let parts = voter.broker.map(Part::Broker).into_iter().chain([Part::Vote(voter.server)]);
+        let of_broker = voter.broker.into_iter().flat_map(|id| [Part::Broker(id), Part::LinkEnd(id)]);
+        let parts = of_broker.chain([Part::Vote(voter.server)]);
         Some(Finding::new(Severity::Warning, Kind::VoterOutOfSync, message, &remedy).due_to(parts))
     }
 
