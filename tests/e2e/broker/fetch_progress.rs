@@ -117,7 +117,7 @@ fn every_record_arrives_with_any_limits_isolation_level_quota_rack_and_tier() {
     }
 }
 
-/// A leader in the rack "far", which is also the coordinator, and its follower in "near". They have one record.
+/// A leader in the rack "far", which is also the coordinator, and its follower in "near", with one record.
 fn leader_and_follower() -> (Server, Server) {
     let leader = Server::start(&[&EAGER[..], &["--broker-id", "1", "--rack", "far"]].concat());
     let coordinator = leader.addresses().coordinator.expect("a combined server").to_string();
