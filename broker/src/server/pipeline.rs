@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use super::gate::{Gate, Verdict};
 use super::output::{JOINED_BYTES, Output};
 use super::send::Sender;
-use super::window::{Slot, Window};
+use super::window::{PRODUCE_REQUESTS_MAX, REQUESTS_MAX, Slot, Window};
 use super::{diagnosis, request_metrics};
 use crate::api::{self, Connection, Context, Lease, Outcome, Progress};
 use crate::rejection_log::{Kind, Reason};
@@ -32,6 +32,8 @@ const LINGER: Duration = Duration::from_millis(500);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request of at least this size keeps its permit until its response, as a [`Lease`].
 const HELD_BYTES: usize = 16 << 10;
+/// After so many requests, the reader lets the writer and the thread's other connections run.
+const REQUESTS_PER_TURN: usize = 64;
 
 struct InFlight {
     progress: Progress,
@@ -107,6 +109,7 @@ impl Reader<'_, '_> {
         let limit = self.context.table.configs().socket_request_max_bytes;
         let mut received = FrameReader::new(Budget::of_process(), idle);
         let mut is_new = true;
+        let mut requests_in_turn = 0;
         // One timer serves all requests, because setting one takes a lock that all threads share.
         let mut timer = std::pin::pin!(sleep(idle));
 
@@ -130,10 +133,16 @@ impl Reader<'_, '_> {
                     stays_open = self.receive(stream, &mut received, len) => stays_open?,
                     never = report_hang_up(stream, connection) => match never {},
                 };
-                if stays_open {
-                    continue;
+                if !stays_open {
+                    return Ok(());
                 }
-                return Ok(());
+
+                requests_in_turn += 1;
+                if requests_in_turn == REQUESTS_PER_TURN {
+                    requests_in_turn = 0;
+                    tokio::task::yield_now().await;
+                }
+                continue;
             }
 
             let waiting_since = Instant::now();
@@ -161,15 +170,18 @@ impl Reader<'_, '_> {
         received: &mut FrameReader,
         len: usize,
     ) -> Result<bool, End> {
+        let head = &received.bytes()[PREFIX_LEN..];
+        let is_client = self.gate.is_accepted_client();
+        let is_produce = head.starts_with(&(ApiKey::Produce as i16).to_be_bytes());
+
         let Context { table, far_followers, .. } = self.context.as_ref();
         let bytes_max = table.dirs().connection_bytes_max() + far_followers.connection_bytes();
-        let slot = self.window.reserve(len, bytes_max).await;
+        let requests_max = if is_client && is_produce { PRODUCE_REQUESTS_MAX } else { REQUESTS_MAX };
+        let slot = self.window.reserve(len, bytes_max, requests_max).await;
         self.gate.reserve(PREFIX_LEN + len).await;
 
         let mut lane = None;
-        if len > SMALL_BYTES && self.gate.is_accepted_client() {
-            let head = &received.bytes()[PREFIX_LEN..];
-            let is_produce = head.starts_with(&(ApiKey::Produce as i16).to_be_bytes());
+        if len > SMALL_BYTES && is_client {
             lane = Some(if is_produce { Lane::Produce } else { Lane::Broker });
             let client_id = || diagnosis::client_id(head).unwrap_or_default();
             if let Some(wait) = api::throttle_time(self.context, self.connection, client_id, is_produce) {

@@ -8,8 +8,10 @@ use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 
-/// The most in-flight requests per connection.
-const REQUESTS_MAX: usize = 64;
+/// A request begins only while fewer than so many are in flight, because its response may be large.
+pub(super) const REQUESTS_MAX: usize = 64;
+/// The same for Produce. librdkafka sends a request for each partition, and all of them should share a flush.
+pub(super) const PRODUCE_REQUESTS_MAX: usize = 1024;
 
 pub(super) struct Window<T>(Mutex<Occupancy<T>>);
 
@@ -40,14 +42,20 @@ impl<T> Window<T> {
         }))
     }
 
-    /// Waits until no more than `bytes_max` are in flight, or than the request's own `bytes`, so that a
-    /// large one is received while the last is written. A request below a KiB needs only a free slot.
-    pub(super) fn reserve(&self, bytes: usize, bytes_max: usize) -> impl Future<Output = Slot> {
+    /// Waits until fewer than `requests_max` requests are in flight, and no more bytes than `bytes_max` or
+    /// the request's own `bytes`, so that a large one is received while the last is written. A request below
+    /// a KiB needs only a free slot.
+    pub(super) fn reserve(
+        &self,
+        bytes: usize,
+        bytes_max: usize,
+        requests_max: usize,
+    ) -> impl Future<Output = Slot> {
         let kib = bytes >> 10;
         poll_fn(move |task| {
             let mut state = self.0.lock();
             let fits = kib == 0 || state.kib <= kib.max(bytes_max >> 10);
-            if state.requests == REQUESTS_MAX || !fits {
+            if state.requests >= requests_max || !fits {
                 state.reader = Some(task.waker().clone());
                 return Poll::Pending;
             }
@@ -67,7 +75,11 @@ impl<T> Window<T> {
         poll_fn(|_| {
             let mut state = self.0.lock();
             match state.queue.pop_front() {
-                None if !state.is_closed => Poll::Pending,
+                None if !state.is_closed => {
+                    // An idle connection doesn't keep the memory of a burst.
+                    state.queue.shrink_to(REQUESTS_MAX);
+                    Poll::Pending
+                }
                 next => Poll::Ready(next),
             }
         })
@@ -101,7 +113,7 @@ mod tests {
     #[test]
     fn requests_are_bounded_by_bytes_and_by_count() {
         let window = Window::<()>::new();
-        let reserve = |kib: usize| window.reserve(kib << 10, 8 << 10).now_or_never();
+        let reserve = |kib: usize| window.reserve(kib << 10, 8 << 10, REQUESTS_MAX).now_or_never();
         let fetch = reserve(0).expect("empty");
         let large = reserve(20).expect("beside a small one");
         assert!(reserve(1).is_none());
@@ -112,5 +124,19 @@ mod tests {
         [first, second, fetch].into_iter().for_each(|slot| window.release(slot));
         assert!(window.is_idle());
         assert_eq!(std::iter::from_fn(|| reserve(0)).count(), REQUESTS_MAX);
+    }
+
+    #[test]
+    fn produce_requests_fill_the_window_further_and_others_wait_for_them() {
+        let window = Window::<()>::new();
+        let reserve = |requests_max| window.reserve(100, 8 << 10, requests_max).now_or_never();
+        let mut produces: Vec<_> = std::iter::from_fn(|| reserve(PRODUCE_REQUESTS_MAX)).collect();
+        assert_eq!(produces.len(), PRODUCE_REQUESTS_MAX);
+
+        while produces.len() >= REQUESTS_MAX {
+            assert!(reserve(REQUESTS_MAX).is_none());
+            window.release(produces.pop().expect("in flight"));
+        }
+        assert!(reserve(REQUESTS_MAX).is_some());
     }
 }
