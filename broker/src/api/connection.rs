@@ -35,6 +35,8 @@ pub struct Connection {
     pub(super) knows_silent: KnownSilences,
     /// Whether this broker, being cut off, has responded so that the client turns to another one.
     pub(super) is_sent_away: AtomicBool,
+    /// Whether its client has fetched with a rack, and so may be reading from a follower.
+    pub(super) is_rack_consumer: AtomicBool,
     pub(super) order: RequestOrder,
     pub(crate) producer_order: Arc<ProducerOrder>,
     pub(super) fetch_sessions: FetchSessions,
@@ -61,6 +63,7 @@ impl Connection {
             client: Arc::default(),
             knows_silent: KnownSilences::default(),
             is_sent_away: AtomicBool::new(false),
+            is_rack_consumer: AtomicBool::new(false),
             order: RequestOrder::default(),
             producer_order: Arc::default(),
             fetch_sessions: FetchSessions::default(),

@@ -7,6 +7,9 @@
 //!
 //! One that has left without closing its connections is *silent*. It is listed with port 0, because a changed
 //! address makes librdkafka give up the requests that it has in flight there.
+//!
+//! A consumer with a rack is told only of the silent ones. It can be stuck with a dead follower until it
+//! drops that broker; `fetch_redirect` says why.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 use std::convert::identity;
 use std::future::pending;
+use std::sync::atomic::Ordering;
 
 use loggos_protocol::acl::Operation::Read;
 use loggos_protocol::acl::Resource;
@@ -62,6 +63,7 @@ async fn handle(fetch: &Fetch) -> Result<Outcome, Outcome> {
 
     let mut results = collect(context, &mut session, &limits, arrived + wait, pending()).await;
     if limits.rack.is_some() {
+        connection.is_rack_consumer.store(true, Ordering::Relaxed);
         fetch_redirect::confirm_followers(context, &mut results).await;
     }
     verify_slices(context, &session, &limits, &connection.backlog, &mut results).await?;

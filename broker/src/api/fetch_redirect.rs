@@ -2,7 +2,7 @@
 //!
 //! If librdkafka applies a Metadata response just after a redirect, it moves to the follower, but records
 //! that it is at the leader. From then on no error and no closed connection makes it leave that follower. It
-//! requests metadata whenever a follower fails it, so a redirect back to that follower is likely to meet one.
+//! requests metadata when it starts and whenever a follower fails it, just when it is about to be redirected.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,7 @@
 //! Metadata: brokers, topics and leaders. Auto-creates an unknown topic if that is allowed.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::acl::Operation::{Create, Describe};
@@ -135,7 +136,10 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
         hide_unreachable_leaders(&mut topics, &brokers, context);
     }
     if departed::are_listed_for(&context.connection.client.software().0, &request) {
-        let departed = context.departed.missing_from(&view, Instant::now());
+        let mut departed = context.departed.missing_from(&view, Instant::now());
+        if context.connection.is_rack_consumer.load(Ordering::Relaxed) {
+            departed.retain(|(_, _, is_silent)| *is_silent);
+        }
         brokers.extend(departed.iter().filter_map(|(id, broker, is_silent)| {
             listed(*id, broker).map(|listed| if *is_silent { listed.with_port(0) } else { listed })
         }));

@@ -9,7 +9,8 @@ use loggos_protocol::batch::split;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
-use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
+use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
+use loggos_protocol::kafka::messages::{ApiVersionsRequest, FetchRequest, FetchResponse, MetadataRequest};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
@@ -164,6 +165,24 @@ fn a_follower_without_a_lease_redirects_only_to_the_leader_that_the_consumer_kno
     let rejected = ErrorCode::NOT_LEADER_OR_FOLLOWER.raw();
     assert_eq!((without_epoch.error_code, without_epoch.preferred_read_replica.0), (rejected, -1));
     assert_eq!((with_epoch.error_code, with_epoch.preferred_read_replica.0), (rejected, 1));
+}
+
+#[test]
+fn librdkafka_is_told_of_a_dead_follower_unless_it_consumes_in_a_rack() {
+    let (leader, mut follower) = leader_and_follower();
+    let software = ApiVersionsRequest::default()
+        .with_client_software_name("librdkafka".into())
+        .with_client_software_version("1".into());
+    let [mut producer, mut consumer] = [(); 2].map(|()| Client::connect(&leader));
+    producer.call(3, &software);
+    consumer.call(3, &software);
+    fetch_from_near(&mut consumer, -1);
+
+    let topic = MetadataRequestTopic::default().with_name(Some(name("t")));
+    let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+    follower.kill();
+    eventually("the follower is omitted", || consumer.call(12, &request).brokers.len() == 1);
+    eventually("it stays listed for others", || producer.call(12, &request).brokers.len() == 2);
 }
 
 #[test]
