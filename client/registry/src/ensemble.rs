@@ -114,8 +114,8 @@ impl Registry {
 }
 
 impl EnsembleServer {
-    /// Queries its mode and zxid. It counts as silent if another ensemble than that of `peers` responds at its
-    /// address, whose leader would otherwise hide the real one's report.
+    /// Queries the server's mode and zxid. It counts as silent if another ensemble than that of `peers`
+    /// responds at its address, whose leader would otherwise hide the real one's report.
     async fn query_state(&mut self, security: &RegistrySecurity, peers: &[String]) {
         let response = self.query(security, "srvr").await;
         let version = field(&response, "Zookeeper version:");

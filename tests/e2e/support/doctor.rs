@@ -1,6 +1,6 @@
 //! What `loggos doctor` finds in a cluster, and its remedies, run as they are printed.
 
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use loggos_harness::{Server, binary, eventually, until, wrapped};
 pub use loggos_inspect::Kind;
@@ -143,11 +143,22 @@ impl Found {
         let command = self.command(words);
         assert!(self.remedy.contains(flags), "no {flags} in: {}", self.remedy);
 
-        let mut shell = Command::new("sh");
-        shell.arg("-c").arg(format!("loggos() {{ \"$BINARY\" \"$@\"; }}; {command} {flags}"));
-        shell.env("BINARY", binary()).envs(self.doctor.variables.clone()).stdin(Stdio::null());
-        let output = shell.output().expect("a shell");
+        let output = self.shell(&format!("{command} {flags}"));
         assert!(output.status.success(), "`{command}` has failed: {output:?}");
+    }
+
+    /// Runs that command until it succeeds, for one that is refused while a new server catches up.
+    #[track_caller]
+    pub fn run_until_accepted(&self, words: &str) {
+        let command = self.command(words);
+        eventually(&format!("`{command}` succeeds"), || self.shell(command).status.success());
+    }
+
+    fn shell(&self, line: &str) -> Output {
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(format!("loggos() {{ \"$BINARY\" \"$@\"; }}; {line}"));
+        shell.env("BINARY", binary()).envs(self.doctor.variables.clone()).stdin(Stdio::null());
+        shell.output().expect("a shell")
     }
 
     /// Waits until `doctor` reaches the cluster, and no longer has a finding of this kind.

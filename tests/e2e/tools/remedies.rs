@@ -106,7 +106,7 @@ fn a_cluster_forms_and_spreads_its_votes_over_three_zones() {
 
     let _spare = start("d", &format!("--zone west --join {} --peer-listen {spare} {any_ports}", peers[0]));
     let crowded = doctor.finds(Kind::ZoneHasMajority);
-    crowded.run("coordinator replace");
+    crowded.run_until_accepted("coordinator replace");
     crowded.goes();
 }
 
