@@ -63,7 +63,7 @@ pub(super) async fn run(
     connection: &Arc<Connection>,
 ) -> Result<(), End> {
     let window = &Window::new();
-    let reader = Reader { gate, context, connection, window };
+    let reader = Reader { gate, context, connection, window, requests_in_turn: 0 };
     let idle = context.table.configs().connections_max_idle;
     let mut writing = std::pin::pin!(write(Sender { stream, timeout: idle }, window));
 
@@ -102,6 +102,8 @@ struct Reader<'a, 'client> {
     context: &'a Arc<Context>,
     connection: &'a Arc<Connection>,
     window: &'a Window<InFlight>,
+    /// The requests since the reader last yielded.
+    requests_in_turn: usize,
 }
 
 impl Reader<'_, '_> {
@@ -109,7 +111,6 @@ impl Reader<'_, '_> {
         let limit = self.context.table.configs().socket_request_max_bytes;
         let mut received = FrameReader::new(Budget::of_process(), idle);
         let mut is_new = true;
-        let mut requests_in_turn = 0;
         // One timer serves all requests, because setting one takes a lock that all threads share.
         let mut timer = std::pin::pin!(sleep(idle));
 
@@ -133,16 +134,10 @@ impl Reader<'_, '_> {
                     stays_open = self.receive(stream, &mut received, len) => stays_open?,
                     never = report_hang_up(stream, connection) => match never {},
                 };
-                if !stays_open {
-                    return Ok(());
+                if stays_open {
+                    continue;
                 }
-
-                requests_in_turn += 1;
-                if requests_in_turn == REQUESTS_PER_TURN {
-                    requests_in_turn = 0;
-                    tokio::task::yield_now().await;
-                }
-                continue;
+                return Ok(());
             }
 
             let waiting_since = Instant::now();
@@ -170,6 +165,13 @@ impl Reader<'_, '_> {
         received: &mut FrameReader,
         len: usize,
     ) -> Result<bool, End> {
+        // The caller watches for a hang-up during this yield, so abandoned commits are still dropped.
+        if self.requests_in_turn == REQUESTS_PER_TURN {
+            self.requests_in_turn = 0;
+            tokio::task::yield_now().await;
+        }
+        self.requests_in_turn += 1;
+
         let head = &received.bytes()[PREFIX_LEN..];
         let is_client = self.gate.is_accepted_client();
         let is_produce = head.starts_with(&(ApiKey::Produce as i16).to_be_bytes());

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 
 /// A request begins only while fewer than so many are in flight, because its response may be large.
 pub(super) const REQUESTS_MAX: usize = 64;
-/// The same for Produce. librdkafka sends a request for each partition, and all of them should share a flush.
+/// A Produce request begins while fewer than so many requests are in flight. librdkafka sends one for each
+/// partition, and all of them should share a flush.
 pub(super) const PRODUCE_REQUESTS_MAX: usize = 1024;
 
 pub(super) struct Window<T>(Mutex<Occupancy<T>>);
