@@ -293,7 +293,7 @@ fn a_pair_chooses_a_value_once_both_votes_are_durable() {
 #[test]
 fn what_a_pair_has_chosen_is_read_at_the_other_servers() {
     for reader in [1, 3] {
-        let pairs = Pairs { reader, ..Pairs::new() };
+        let pairs = Pairs { reader: Some(reader), ..Pairs::new() };
         holds(pairs.clone(), &[AHEAD, SERVED]);
         caught(Pairs { mutations: planted(Mutation::ReadIndexOmitsSharedVotes), ..pairs }, &[I16]);
     }
@@ -302,7 +302,7 @@ fn what_a_pair_has_chosen_is_read_at_the_other_servers() {
 #[test]
 fn a_pair_beside_a_witness_is_a_majority() {
     let roles = vec![Role::Voter, Role::Voter, Role::Witness];
-    holds(Pairs { roles, reader: 1, ..Pairs::new() }, &[AHEAD, SERVED]);
+    holds(Pairs { roles, reader: Some(1), ..Pairs::new() }, &[AHEAD, SERVED]);
 }
 
 #[test]
@@ -315,7 +315,9 @@ fn a_pair_of_five_voters_is_no_majority() {
 /// Servers 2 and 3 may elect server 3, of which server 1 hears only through server 2.
 #[test]
 fn a_pair_with_a_deposed_leader_loses_no_write_and_serves_no_stale_read() {
-    holds(Pairs { challenger: Some(3), cut: vec![(1, 3)], ..Pairs::new() }, &[AHEAD, SERVED, DEPOSED]);
+    let pairs = Pairs { challenger: Some(3), cut: vec![(1, 3)], ..Pairs::new() };
+    holds(Pairs { reader: None, ..pairs.clone() }, &[AHEAD, DEPOSED]);
+    holds(Pairs { writer: None, ..pairs }, &[SERVED, DEPOSED]);
 }
 
 #[test]
@@ -323,7 +325,7 @@ fn a_pair_with_a_learner_confirms_no_read() {
     let pairs = Pairs {
         roles: vec![Role::Voter, Role::Voter, Role::Voter, Role::Learner],
         writer: None,
-        reader: 4,
+        reader: Some(4),
         challenger: Some(3),
         cut: vec![(1, 3), (3, 4)],
         ..Pairs::new()

@@ -40,7 +40,7 @@ pub struct Pairs {
     /// The server whose client writes once.
     pub writer: Option<u16>,
     /// The server whose client reads once.
-    pub reader: u16,
+    pub reader: Option<u16>,
     /// A server that may begin phase 1, unknown to the leader.
     pub challenger: Option<u16>,
     /// The links that lose everything, each with its lower id first.
@@ -100,7 +100,7 @@ impl State {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     Write(u16),
-    Read,
+    Read(u16),
     Deliver(u64),
     /// The oldest write of a server is durable.
     Persist(u16),
@@ -112,7 +112,7 @@ impl Pairs {
         Self {
             roles: vec![Role::Voter; 3],
             writer: Some(2),
-            reader: 2,
+            reader: Some(2),
             challenger: None,
             cut: Vec::new(),
             slow_disks: false,
@@ -258,7 +258,7 @@ impl Model for Pairs {
             steps.extend(self.writer.map(Step::Write));
         }
         if state.read == Read::Unsent {
-            steps.push(Step::Read);
+            steps.extend(self.reader.map(Step::Read));
         }
 
         steps.extend(state.network.keys().copied().map(Step::Deliver));
@@ -273,10 +273,10 @@ impl Model for Pairs {
                 state.is_write_sent = true;
                 self.feed(&mut state, writer, Event::Propose(vec!["entry".into()]));
             }
-            Step::Read => {
+            Step::Read(reader) => {
                 let needed = state.servers.values().map(|one| one.applied.len()).max()?;
                 state.read = Read::Waiting(needed);
-                self.feed(&mut state, self.reader, Event::Read(ReadId(1)));
+                self.feed(&mut state, reader, Event::Read(ReadId(1)));
             }
             Step::Deliver(message) => {
                 let envelope = state.network.remove(&message)?;

@@ -1,13 +1,15 @@
 //! Deliberate bugs (`paxos::mutation`). Each must violate its rule with its seed, or the simulation proves
 //! nothing.
 
+use std::time::Duration;
+
 use loggos_coordinator::paxos::mutation::{Mutation, Mutations};
 use loggos_seeds::assert_bugs_are_caught;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use crate::catching;
-use crate::plan::{Fault, Plan};
+use crate::plan::{Fault, Plan, SECOND};
 use crate::world::World;
 
 /// So many seeds are searched when a bug's seed no longer catches it.
@@ -16,19 +18,19 @@ const SEARCHED_SEEDS: u64 = 200;
 const BUGS: &[(Mutation, &str, u64)] = &[
     (Mutation::PromiseNotDurable, "I9", 0),
     (Mutation::VoteNotDurable, "I9", 0),
-    (Mutation::PromiseInRecordOnly, "I2", 2),
-    (Mutation::CommitIndexIgnoresBallot, "I10", 0),
-    (Mutation::RecoveryPicksLowest, "I4", 5),
-    (Mutation::CorruptionCountsAsEmpty, "I13", 1),
+    (Mutation::PromiseInRecordOnly, "I2", 0),
+    (Mutation::CommitIndexIgnoresBallot, "I10", 2),
+    (Mutation::RecoveryPicksLowest, "I4", 2),
+    (Mutation::CorruptionCountsAsEmpty, "I13", 40),
     (Mutation::RejoinAfterOneInstance, "I1", 0),
-    (Mutation::NoPhaseOneAtNewVoters, "I4", 0),
-    (Mutation::LeaseFromReceipt, "I14", 18),
+    (Mutation::NoPhaseOneAtNewVoters, "I4", 10),
+    (Mutation::LeaseFromReceipt, "I14", 5),
     (Mutation::NoWaitAfterRestart, "I15", 2),
-    (Mutation::LeaseKeptDuringTransfer, "I14", 27),
+    (Mutation::LeaseKeptDuringTransfer, "I14", 7),
     (Mutation::AcceptBelowPromise, "I2", 5),
     (Mutation::ServerIdReused, "I12", 2),
     (Mutation::OwnVoteCountsEarly, "I8", 0),
-    (Mutation::AnyPairChooses, "I8", 0),
+    (Mutation::AnyPairChooses, "I8", 1),
     (Mutation::ReadIndexOmitsSharedVotes, "I16", 0),
     (Mutation::AnyMemberConfirmsRead, "I16", 0),
 ];
@@ -61,7 +63,10 @@ fn provoke(plan: &mut Plan, mutation: Mutation) {
         plan.founders = 5;
         plan.witness = false;
         plan.spares = 0;
-        plan.clients = 10;
+        plan.readers = 10;
+        plan.gap = 2 * SECOND;
+        // A leader without a majority stays for this long.
+        plan.options.election_max = Duration::from_millis(1500);
         plan.faults.retain(|(fault, _)| *fault == Fault::PartitionFully);
     }
 }

@@ -67,6 +67,8 @@ pub struct Plan {
     pub spares: u16,
     /// Clients.
     pub clients: u32,
+    /// Further clients that only read. No write holds them up on the minority's side of a partition.
+    pub readers: u32,
     /// The engines' settings.
     pub options: Options,
     /// The network.
@@ -129,6 +131,7 @@ impl Plan {
             witness,
             spares,
             clients: rng.random_range(2..6),
+            readers: 0,
             options: Options {
                 window,
                 alpha: window * [1, 1, 2, 4][rng.random_range(0..4)],

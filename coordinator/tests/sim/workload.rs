@@ -80,6 +80,7 @@ struct Client {
     versions: BTreeMap<String, i32>,
     lock: Option<String>,
     prepared: usize,
+    only_reads: bool,
 }
 
 /// All clients and their history.
@@ -99,9 +100,9 @@ pub struct Workload {
 pub type Mail = (ServerId, ToServer);
 
 impl Workload {
-    /// That many clients, none connected.
-    pub fn new(count: u32, rng: &mut SmallRng) -> Self {
-        let clients = (0..count)
+    /// `count` ordinary clients and `readers` that only read fresh, none connected.
+    pub fn new(count: u32, readers: u32, rng: &mut SmallRng) -> Self {
+        let clients = (0..count + readers)
             .map(|n| Client {
                 id: ClientId(n),
                 phase: Phase::Away { until: 0 },
@@ -116,6 +117,7 @@ impl Workload {
                 versions: BTreeMap::new(),
                 lock: None,
                 prepared: if n == 0 { 0 } else { BASE.len() },
+                only_reads: n >= count,
             })
             .collect();
         Self { clients, history: Vec::new(), fences: 0, values: 0, quiet: false, misbehaving: true }
@@ -316,6 +318,10 @@ impl Client {
             return Request::Write(create(BASE[self.prepared - 1], value, CreateKind::Persistent));
         }
         let register = REGISTERS[rng.random_range(0..REGISTERS.len())].to_owned();
+        if self.only_reads {
+            return Request::Get { path: register, fresh: true, watch: false };
+        }
+
         let known = self.versions.get(&register).copied().unwrap_or(0);
         let node = format!("/d/n{}", rng.random_range(0..6));
         let limited = LIMITED[rng.random_range(0..LIMITED.len())];

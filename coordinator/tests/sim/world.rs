@@ -121,7 +121,7 @@ impl World {
         let founding = Config::founding((1..=count).map(member).collect());
         let mut facts = Facts::new(founding.clone(), plan.options.alpha, plan.options.lease);
         facts.clocks_bounded = !plan.wild_clocks;
-        let workload = Workload::new(plan.clients, &mut rng);
+        let workload = Workload::new(plan.clients, plan.readers, &mut rng);
         let network = Network::new(plan.conditions.clone());
         let mut world = Self {
             operator: Operator::new(plan.spares),
