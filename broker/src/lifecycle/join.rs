@@ -252,7 +252,9 @@ async fn try_register(
     // Keeping the leader epochs is safe if the stop has flushed every offset, and no replica has lost one
     // since. A deferred log takes its end from the checkpoint, so it reuses none even if it proves corrupt.
     let are_all_complete = Withdrawal::due(id, &plan.remembered.incarnation, &registration.custody).is_none();
-    registration.continued_epoch = plan.continued_epoch.filter(|_| are_all_complete);
+    if are_all_complete {
+        registration.continued_epoch = plan.continued_epoch;
+    }
 
     let registered = registration.register(registry, &plan.remembered.incarnation).await;
     if let Err(BrokerError::DuplicateId { .. }) = &registered {
