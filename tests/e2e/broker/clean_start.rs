@@ -125,7 +125,8 @@ fn the_record_of_an_earlier_stop_keeps_no_epoch() {
 }
 
 #[test]
-fn a_downgrade_and_an_upgrade_each_end_the_epoch() {
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_and_downgrade_each_end_the_epoch() {
     let Some(released) = released_binary(Release::Last) else { return };
     let mut server = lone_server();
     server.stop();

@@ -64,6 +64,9 @@ fn a_consumer_keeps_its_position_when_its_epoch_was_deleted_before_a_restart() {
     assert_eq!(delete_all(&mut client, "t", 0), (ErrorCode::NONE, 3));
     server.stop();
     server.restart();
+    // A lone server keeps its leader epochs over a clean stop.
+    server.kill();
+    server.restart();
     let mut client = Client::connect(&server);
     write(&mut client, "t", 2);
     assert_eq!(end_of_epoch_0(&mut client, "t"), (ErrorCode::NONE, 0, 3));
