@@ -174,6 +174,23 @@ fn a_write_that_only_a_follower_has_applied_survives_that_follower() {
     ensemble.check();
 }
 
+/// The successor of a silent leader deducts a lease from the sessions of that leader's process, which may be
+/// connected to a follower.
+#[test]
+fn a_majority_that_confirms_a_read_elects_no_successor_for_a_lease() {
+    let mut ensemble = led(&THREE, Options::default());
+    let ballot = ensemble.status(id(1)).promised;
+    ensemble.lost.insert("Heartbeat");
+    ensemble.run(Duration::from_millis(200));
+
+    let began = ensemble.at;
+    assert_eq!(read(&mut ensemble, 2), 1);
+    ensemble.isolate(id(1));
+    ensemble.until("a promise to a successor", |ensemble| ensemble.status(id(2)).promised > ballot);
+
+    assert!(ensemble.at.since(began) >= ensemble.options.lease);
+}
+
 /// One slot further, a membership that the leader has not applied could elect its successor.
 #[test]
 fn the_first_open_slot_of_a_follower_stays_within_alpha_of_the_leader() {

@@ -10,7 +10,8 @@
 //!
 //! The leader's lease does not replace that round. Brokers rely on a `sync` for a while, even after this
 //! server has stepped down, so the next leader must be able to bound the time of the last one
-//! (`driver/sessions`).
+//! (`driver/sessions`). For that bound, the majority that confirms a read refuses other candidates for a
+//! whole lease afterwards, with or without a round.
 
 use std::collections::BTreeMap;
 
@@ -97,6 +98,11 @@ impl Engine {
 
         leading.announcements.wait(from, step.at(), &self.options);
         if is_confirmed && let Some(slot) = read_index {
+            // The leader counts itself towards the majority, so it extends its grant as it does in a round.
+            if !leading.leader_lease.is_given_up() {
+                self.grant.extend(leading.proposer.ballot(), step.at(), &self.options);
+            }
+
             leading.shared_votes.await_slot(from, slot);
             self.respond(step, reader, slot);
         } else {
@@ -198,6 +204,9 @@ impl Engine {
         // One trip to the leader, and the leader's round if it needs one.
         let trips = if self.is_majority_with(self.view.leader) { 1 } else { 2 };
         self.sample_round_trip(request.first_sent, step.at(), trips);
+
+        // The request may have replaced a round, whose heartbeat would have extended the grant.
+        self.grant.extend(self.view.ballot, step.at(), &self.options);
 
         self.reads.indexed.entry(slot).or_default().extend(request.reads);
         self.release_reads(step, self.learner.chosen_upto());
