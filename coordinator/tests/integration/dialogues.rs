@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use loggos_coordinator::paxos::ballot::{ServerId, SlotRange};
 use loggos_coordinator::paxos::event::{Event, ReadId};
-use loggos_coordinator::paxos::message::{Message, Report};
+use loggos_coordinator::paxos::message::{EXTENDS_GRANT, Message, Report};
 use loggos_coordinator::paxos::value::Value;
 
 use crate::support::hand::{Ensemble, id};
@@ -201,8 +201,8 @@ fn describe(message: &Message) -> String {
             let values: Vec<_> = values.iter().map(value_of).collect();
             format!("{name} from {first}: {}; chosen to {chosen_upto}", values.join(" "))
         }
-        Message::ReadIndex { id } | Message::ReadIndexNo { id } => format!("{name} {id}"),
-        Message::ReadIndexOk { id, slot } => format!("{name} {id}: {slot}"),
+        Message::ReadIndex { id } | Message::ReadIndexNo { id } => format!("{name} {}", id & !EXTENDS_GRANT),
+        Message::ReadIndexOk { id, slot } => format!("{name} {}: {slot}", id & !EXTENDS_GRANT),
         Message::SnapOffer { slot, .. }
         | Message::SnapFetch { slot, .. }
         | Message::SnapChunk { slot, .. } => {

@@ -19,7 +19,7 @@ use super::addressing::Addressing;
 use super::{Engine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::{Action, Actions, ReadId};
-use crate::paxos::message::Message;
+use crate::paxos::message::{EXTENDS_GRANT, Message};
 use crate::paxos::moment::Moment;
 use crate::paxos::mutation::Mutation;
 
@@ -89,7 +89,8 @@ impl Engine {
     /// Handles a follower's request on behalf of its clients.
     pub(super) fn on_read_index(&mut self, step: &mut Step<'_>, from: ServerId, id: u64) {
         let reader = Reader::Remote { server: from, id };
-        let is_confirmed = self.is_majority_with(from) || self.mutations.has(Mutation::AnyMemberConfirmsRead);
+        let is_majority = self.is_majority_with(from) || self.mutations.has(Mutation::AnyMemberConfirmsRead);
+        let is_confirmed = is_majority && id & EXTENDS_GRANT != 0;
         let read_index = self.read_index();
         let Phase::Leader(leading) = &mut self.state else {
             reject(reader, step.actions, &self.addressing);
@@ -192,7 +193,7 @@ impl Engine {
         assert!(reads.waiting.len() <= READS_LIMIT, "waiting reads are bounded");
         assert!(self.acceptor.promised() <= self.view.ballot, "I16: a request confirms its leader");
         reads.last += 1;
-        let id = reads.last;
+        let id = reads.last | EXTENDS_GRANT;
         let waiting = std::mem::take(&mut reads.waiting);
         reads.in_flight =
             Some(ReadIndexRequest { id, reads: waiting, first_sent: step.at(), sent: step.at(), tries: 0 });

@@ -1,8 +1,11 @@
 //! `Event::Read`: read barriers.
 
+use loggos_coordinator::paxos::message::EXTENDS_GRANT;
+
 use super::fixture::*;
 
 const READ: ReadId = ReadId(7);
+const FIRST_REQUEST: u64 = EXTENDS_GRANT | 1;
 
 #[test]
 fn a_leader_waits_for_a_later_round_with_or_without_a_lease() {
@@ -20,8 +23,8 @@ fn a_leader_waits_for_a_later_round_with_or_without_a_lease() {
 fn a_follower_waits_until_it_has_applied_the_read_index() {
     let mut server = Server::follower();
     server.receive(2, accept(THEIRS, 1, batch("a"), 0));
-    assert_eq!(server.step(Event::Read(READ)), [send(2, Message::ReadIndex { id: 1 })]);
-    assert_eq!(server.receive(2, Message::ReadIndexOk { id: 1, slot: slot(1) }), []);
+    assert_eq!(server.step(Event::Read(READ)), [send(2, Message::ReadIndex { id: FIRST_REQUEST })]);
+    assert_eq!(server.receive(2, Message::ReadIndexOk { id: FIRST_REQUEST, slot: slot(1) }), []);
     assert_eq!(server.receive(2, chosen(1, batch("a"))), [apply(1, batch("a")), Action::ReadReady(READ)]);
 }
 
@@ -29,7 +32,7 @@ fn a_follower_waits_until_it_has_applied_the_read_index() {
 fn a_rejection_by_the_leader_is_passed_on() {
     let mut server = Server::follower();
     server.step(Event::Read(READ));
-    assert_eq!(server.receive(2, Message::ReadIndexNo { id: 1 }), [Action::ReadRejected(READ)]);
+    assert_eq!(server.receive(2, Message::ReadIndexNo { id: FIRST_REQUEST }), [Action::ReadRejected(READ)]);
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use loggos_coordinator::paxos::message::EXTENDS_GRANT;
+
 use super::fixture::*;
 
 const HIGHER: Ballot = Ballot::of(2, id(3));
@@ -178,11 +180,22 @@ fn only_a_leader_takes_forwarded_entries() {
 
 #[test]
 fn only_a_leader_gives_a_read_index() {
-    let request = Message::ReadIndex { id: 4 };
-    assert_eq!(Server::follower().receive(3, request.clone()), [send(3, Message::ReadIndexNo { id: 4 })]);
+    let id = EXTENDS_GRANT | 4;
+    let request = Message::ReadIndex { id };
+    assert_eq!(Server::follower().receive(3, request.clone()), [send(3, Message::ReadIndexNo { id })]);
 
-    let response = Message::ReadIndexOk { id: 4, slot: slot(1) };
+    let response = Message::ReadIndexOk { id, slot: slot(1) };
     assert_eq!(Server::leader().receive(3, request), [send(3, response)]);
+}
+
+#[test]
+fn a_follower_of_a_released_version_gets_its_read_index_after_a_round() {
+    let mut server = Server::leader();
+    let round = broadcast(Message::Heartbeat(server.heartbeat(OURS, 2, 1, 1)));
+    assert_eq!(server.receive(3, Message::ReadIndex { id: 4 }), round);
+
+    let actions = server.receive(2, Message::HeartbeatAck(server.ack(OURS, 2, 1)));
+    assert_eq!(actions, [send(3, Message::ReadIndexOk { id: 4, slot: slot(1) })]);
 }
 
 #[test]
