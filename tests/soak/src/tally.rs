@@ -167,7 +167,9 @@ mod system_tests {
 
     #[test]
     fn the_seeds_of_real_servers_are_named_if_any_were_to_run() {
-        let (servers, cluster) = (&SOAK[0], &SOAK[3]);
+        let named = |name: &str| SOAK.iter().find(|entry| entry.name == name).expect("an entry");
+        let servers = named("servers");
+        let cluster = named("cluster");
         for (entries, expected) in [
             (&[servers, cluster][..], "4 seeds passed (3 on real servers)"),
             (&[servers], "4 seeds passed (4 on real servers)"),
