@@ -10,8 +10,8 @@ use super::digests::Digest;
 use super::moment::Moment;
 use super::value::Value;
 
-/// This bit in the id of a `ReadIndex` says that its sender extends its granted lease on the response, so that
-/// the request can replace a round. Released versions never set it, and echo it like the rest of the id.
+/// This bit in the id of a `ReadIndex` says that its sender extends its granted lease on the response, so
+/// that the request can replace a round. Released versions never set it, and echo it with the id.
 pub const EXTENDS_GRANT: u64 = 1 << 63;
 
 /// A message with its addresses.
