@@ -23,10 +23,6 @@ const VALID_FOR: Duration = Duration::from_secs(60);
 /// The pause after a failed trial doubles between these.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(120);
-/// Syncs are spaced so that those of this size just fill the disk's bandwidth.
-const SYNC_BYTES: f64 = 65_536.0;
-/// A bound on that spacing, against a rate that was measured while the disk stalled.
-const SYNC_INTERVAL_MAX: Duration = Duration::from_millis(2);
 
 /// What a log directory has written in a period, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -82,10 +78,8 @@ impl Trial {
 }
 
 impl Scarcity {
-    /// While bandwidth is scarce: the disk's time to leave for each sync, so that batches add up meanwhile.
-    pub(super) fn sync_interval(&self) -> Option<Duration> {
-        let trial = self.trial.as_ref()?;
-        Some(Duration::from_secs_f64(SYNC_BYTES / trial.bandwidth().max(1.0)).min(SYNC_INTERVAL_MAX))
+    pub(super) const fn is_bandwidth_scarce(&self) -> bool {
+        self.trial.is_some()
     }
 
     pub(super) fn observe(&mut self, sample: &Sample) {
@@ -154,7 +148,7 @@ mod tests {
 
         for _ in 0..PERIODS {
             let mut sample = Sample { period: PERIOD, ..Sample::default() };
-            if scarcity.sync_interval().is_some() {
+            if scarcity.is_bandwidth_scarce() {
                 sample.bypassed = load.offered.min(load.by_syncs) * MB;
                 written_once += 1;
             } else {
@@ -207,11 +201,11 @@ mod tests {
         let mut scarcity = Scarcity::default();
         for burst in 0..10 {
             scarcity.observe(&congested(PERIOD));
-            assert!(scarcity.sync_interval().is_some(), "burst {burst}");
+            assert!(scarcity.is_bandwidth_scarce(), "burst {burst}");
 
             let period = Duration::from_secs(3);
             scarcity.observe(&Sample { period, bypassed: 30 * MB, ..Sample::default() });
-            assert_eq!(scarcity.sync_interval(), None, "burst {burst}");
+            assert!(!scarcity.is_bandwidth_scarce(), "burst {burst}");
         }
     }
 
@@ -220,7 +214,7 @@ mod tests {
         // The times of overlapping writes add up, so a short burst can be congested for seconds.
         let mut scarcity = Scarcity::default();
         scarcity.observe(&congested(Duration::from_secs(3)));
-        assert_eq!(scarcity.sync_interval(), None);
+        assert!(!scarcity.is_bandwidth_scarce());
     }
 
     #[test]
@@ -232,6 +226,6 @@ mod tests {
         for _ in 0..MISSES_MAX {
             scarcity.observe(&Sample { bypassed: 25 * MB, written_back: 31 * MB, ..empty });
         }
-        assert!(scarcity.sync_interval().is_some());
+        assert!(scarcity.is_bandwidth_scarce());
     }
 }

@@ -14,7 +14,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures::channel::oneshot;
 use loggos_storage::sizing::WINDOW_BYTES_MIN;
@@ -150,8 +149,8 @@ impl SyncPool {
             let is_busy = state.round.is_some() || state.has_timer || state.running.len() >= self.depth();
             if is_busy || state.queue.is_empty() {
                 self.requested.wait(state);
-            } else if let Some(interval) = self.throughput.sync_interval() {
-                self.begin_round(state, interval);
+            } else if self.throughput.is_bandwidth_scarce() {
+                self.begin_round(state);
             } else {
                 self.sync_alone(state);
             }
@@ -168,7 +167,7 @@ impl SyncPool {
     }
 
     /// Waits for the next round's time, and begins it with all logs that are queued by then.
-    fn begin_round(self: &Arc<Self>, state: &mut Locked<'_>, interval: Duration) {
+    fn begin_round(self: &Arc<Self>, state: &mut Locked<'_>) {
         let backlog = self.backlog.load(Ordering::Acquire);
         if let Some(due) = state.pacing.delayed_until(state.queue.len(), backlog, Instant::now()) {
             state.has_timer = true;
@@ -180,7 +179,6 @@ impl SyncPool {
         let logs: Vec<_> = state.queue.drain(..).collect();
         let size = logs.len();
         state.round = Some(Round { size, ready: Vec::new(), synced: Vec::new() });
-        state.pacing.note_begin(size, interval, Instant::now());
 
         // With all data under way, the first sync's commit also has the other files' new lengths.
         for log in &logs {

@@ -3,7 +3,7 @@
 //!
 //! Every flush ends with a write of the journal, so those writes take the samples, and no timer is needed.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use loggos_storage::sizing::{WINDOW_BYTES_MIN, largest_window_bytes};
@@ -34,8 +34,8 @@ pub(super) struct Throughput {
     history: Mutex<History>,
     /// The highest recent rate, in bytes per second. The disk's bandwidth is at least that.
     bandwidth: AtomicU64,
-    /// [`Scarcity::sync_interval`] in nanoseconds, or 0.
-    sync_interval: AtomicU64,
+    /// The verdict of [`Scarcity`], for readers that take no lock.
+    is_bandwidth_scarce: AtomicBool,
 }
 
 /// The bytes of the next [`Sample`].
@@ -78,7 +78,7 @@ impl Throughput {
     pub(super) fn assumed(is_bandwidth_scarce: bool) -> Self {
         let assumed = Self::new(false, usize::MAX);
         if is_bandwidth_scarce {
-            assumed.publish_sync_interval(Some(Duration::from_millis(1)));
+            assumed.is_bandwidth_scarce.store(true, Ordering::Relaxed);
         } else {
             assumed.bandwidth.store(FAST_BYTES_PER_SECOND, Ordering::Relaxed);
         }
@@ -100,16 +100,7 @@ impl Throughput {
 
     #[inline]
     pub(super) fn is_bandwidth_scarce(&self) -> bool {
-        self.sync_interval().is_some()
-    }
-
-    /// As [`Scarcity::sync_interval`].
-    #[inline]
-    pub(super) fn sync_interval(&self) -> Option<Duration> {
-        match self.sync_interval.load(Ordering::Relaxed) {
-            0 => None,
-            nanos => Some(Duration::from_nanos(nanos)),
-        }
+        self.is_bandwidth_scarce.load(Ordering::Relaxed)
     }
 
     pub(super) fn note_sync(&self, took: Duration) {
@@ -127,7 +118,7 @@ impl Throughput {
         if self.is_journal_shared {
             flushed += sample.journalled;
             history.scarcity.observe(&sample);
-            self.publish_sync_interval(history.scarcity.sync_interval());
+            self.is_bandwidth_scarce.store(history.scarcity.is_bandwidth_scarce(), Ordering::Relaxed);
         }
 
         let mut rate = (flushed as f64 / sample.period.as_secs_f64()) as u64;
@@ -142,7 +133,7 @@ impl Throughput {
             self.bandwidth.store(rate, Ordering::Relaxed);
             history.bandwidth_age = Duration::ZERO;
         }
-        tracing::trace!(?sample, sync_interval = ?self.sync_interval(), "measured the disk");
+        tracing::trace!(?sample, is_bandwidth_scarce = self.is_bandwidth_scarce(), "measured the disk");
     }
 
     /// Ends the current sample, if it is long enough.
@@ -164,9 +155,5 @@ impl Throughput {
             bypassed: self.counts.bypassed.take(),
             congested: std::mem::take(&mut history.congested),
         })
-    }
-
-    fn publish_sync_interval(&self, interval: Option<Duration>) {
-        self.sync_interval.store(interval.unwrap_or_default().as_nanos() as u64, Ordering::Relaxed);
     }
 }
