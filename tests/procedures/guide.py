@@ -65,7 +65,7 @@ class Reader:
             self.run_block(f"{name}$ kill $!; wait\n")
             self.serve(name)
             self.traffic.await_progress()
-        self.run_block("a$ loggos balance status\nThe mode is off\n")
+        self.run_block("a$ loggos balance status\nThe mode is balance\n")
 
     def serve(self, name):
         self.run_block(f"{name}$ loggos serve {self.flags[name]} &\n{name}$ until loggos health --in-sync; do sleep 1; done\n")
