@@ -1,0 +1,264 @@
+//! Opens a log directory: finds its journal and its checkpoint, replays the journal into the logs, and makes
+//! the result durable before any client is served.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use loggos_protocol::ids::Timestamp;
+use loggos_storage::disk::Disk;
+use loggos_storage::journal::{Journal, JournalError, JournalOptions, Lsn, Space};
+use loggos_storage::reserve::Reserve;
+use loggos_storage::sizing::WINDOW_BYTES_MIN;
+use loggos_sync::{Condvar, Mutex, RwLock};
+
+use super::journal_age::{OddJournal, Relation};
+use super::journal_location::{JOURNAL, JournalLocation, LOCK_FILE, NEW_JOURNAL};
+use super::{Inner, LogDir, LogDirOptions, deferred, probing, remover, strays, without_space, writeback};
+use crate::checkpoint::{self, Checkpoint};
+use crate::commit::Commit;
+use crate::open_files::OpenFiles;
+use crate::recovery::{Found, Recovered, Recovery};
+use crate::room::CheckpointLock;
+use crate::segment::is_corruption;
+use crate::{LogError, replay_fence};
+
+/// A new journal is written in so many files at least, so that a small ring has small ones.
+const RING_FILES: u64 = 8;
+const FILE_BYTES_MIN: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// The journal's largest write, and so the size of its buffer.
+const GROUP_BYTES_MAX: usize = 2 << 20;
+/// The journal's queue holds so many windows of a slow disk.
+const QUEUED_WINDOWS: usize = 4;
+
+impl LogDir {
+    /// Opens or creates the directory, and recovers its logs. `clock` gives timestamps.
+    ///
+    /// # Errors
+    /// `Io`, with `WouldBlock` inside if another process holds the directory.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        options: LogDirOptions,
+        clock: fn() -> Timestamp,
+    ) -> Result<Self, LogError> {
+        Self::open_with_journal(disk, path, None, options, clock)
+    }
+
+    /// As [`LogDir::open`], with the journal in a subdirectory of `journal_dir`. A journal that is elsewhere
+    /// is moved there first, or into the log directory for `None`.
+    ///
+    /// # Errors
+    /// Also `JournalMissing`, before anything is changed.
+    pub fn open_with_journal(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        journal_dir: Option<&Path>,
+        options: LogDirOptions,
+        clock: fn() -> Timestamp,
+    ) -> Result<Self, LogError> {
+        // An attempt that finds the disk full leaves no more than a crash at that step would.
+        let reserve = Reserve::new(Arc::clone(&disk), path);
+        let dir = reserve
+            .spend_on(|| Self::try_open(Arc::clone(&disk), path, journal_dir, &reserve, options, clock))
+            .map_err(|error| without_space::with_remedy(error, disk.as_ref(), path, options))?;
+        dir.inner.keep_reserve();
+        Ok(dir)
+    }
+
+    fn try_open(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        journal_dir: Option<&Path>,
+        reserve: &Reserve,
+        options: LogDirOptions,
+        clock: fn() -> Timestamp,
+    ) -> Result<Self, LogError> {
+        let failed = |what| move |error| LogError::io(what, path, error);
+        disk.create_dir_durably(path).map_err(failed("make"))?;
+        let lock = disk.lock(&path.join(LOCK_FILE)).map_err(failed("lock"))?;
+        let journal_location = JournalLocation::open(&disk, path, journal_dir)?;
+
+        let fence = match replay_fence::read(disk.as_ref(), &journal_location.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            fence => fence.map_err(failed("list the journal of"))?,
+        };
+        let checkpoint = read_checkpoint(disk.as_ref(), path, fence)?;
+        let from = match &checkpoint {
+            Found::Intact(checkpoint) => Some(checkpoint.lsn),
+            Found::Nothing => Some(Lsn::default()),
+            Found::Corrupt => None,
+        };
+        let fence = fence.unwrap_or_default();
+
+        let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
+        let is_checkpoint_intact = matches!(checkpoint, Found::Intact(_));
+        let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
+        match journal_location.relation {
+            Relation::Needless if is_checkpoint_intact => recovery.begin_new_journal(),
+            // Without its checkpoint, the log directory may be an old snapshot that lacks earlier entries.
+            Relation::Same if from.is_some() || !journal_location.is_separate() => {}
+            _ => recovery.lose_entries()?,
+        }
+        journal_location.advance_age(disk.as_ref(), path, false)?;
+
+        let journal = replay_journal(&disk, &journal_location, options, from, &mut recovery)?;
+        // The fence names a position that was durable, so a journal that ends before it has lost entries.
+        let is_short = journal.durable_end() < fence;
+        let is_found = journal_location.is_separate() && journal_location.relation == Relation::Same;
+        if is_short || (is_found && may_be_stale(&journal, from, fence)) {
+            recovery.lose_entries()?;
+        }
+
+        let is_journal_shared = !journal_location.has_own_volume;
+        let commit =
+            Arc::new(Commit::new(path, journal, is_journal_shared, reserve.clone(), fence, &options)?);
+        if commit.journal().durable_end() > Lsn::default() {
+            // The last process may have ended before an erasure.
+            commit.erasure.request();
+        }
+
+        let Recovered { logs, deferred, untouched, unowned, changed, needs_checkpoint, unrecorded, tails } =
+            recovery.finish(&commit)?;
+        let incarnations = logs.keys().chain(deferred.keys()).map(|replica| replica.incarnation);
+        let inner = Arc::new(Inner {
+            remover: remover::Remover::new(Arc::clone(&disk)),
+            structure: CheckpointLock::new(incarnations.max().unwrap_or(0)),
+            disk,
+            files,
+            path: path.to_owned(),
+            journal_location,
+            options,
+            commit,
+            logs: RwLock::new(logs),
+            deferred: deferred::Deferred::new(&deferred),
+            recorded: Mutex::new(deferred::recorded(deferred)),
+            untouched,
+            checkpointing: CheckpointLock::new(()),
+            is_checkpoint_outdated: AtomicBool::new(false),
+            strays: strays::Strays::default(),
+            probing: probing::Probing::default(),
+            progress: writeback::Progress::default(),
+            stop: Mutex::new(false),
+            wake: Condvar::new(),
+            clock,
+            _lock: lock,
+        });
+
+        let unowned = unowned.into_iter().map(|dir| (dir, clock())).collect();
+        inner.find_replica_strays(unowned).into_iter().for_each(|stray| inner.strays.insert(stray));
+
+        // Tails are the batches that segments had after their last journal entry. If recovery has repaired
+        // and truncated nothing, journalling them can take the place of a checkpoint.
+        let is_durable = match tails {
+            Some(tails) if changed => inner.resume(&tails)?,
+            _ => !changed,
+        };
+        if !is_durable {
+            // Replayed and kept data is made durable before any client is served.
+            match inner.checkpoint() {
+                // What a full disk has dropped can't be read before a checkpoint has rewritten it.
+                Err(error @ LogError::Full { .. }) if !needs_checkpoint && !inner.has_lost() => {
+                    inner.postpone_checkpoint(&unrecorded)?;
+                    tracing::warn!(%error, "disk full at start: no checkpoint written; serving reads and retrying");
+                }
+                done => done?,
+            }
+        }
+
+        let maintenance = if options.inline { None } else { Some(Inner::start_maintenance(&inner)?) };
+        Ok(Self { inner, maintenance: Mutex::new(maintenance) })
+    }
+
+    /// Whether a log directory at `path` has neither a journal nor a checkpoint: it is new, or was emptied by
+    /// hand.
+    pub fn is_blank(disk: &dyn Disk, path: &Path) -> bool {
+        [JOURNAL, NEW_JOURNAL, checkpoint::FILE]
+            .iter()
+            .all(|name| disk.exists(&path.join(name)).is_ok_and(|exists| !exists))
+    }
+
+    /// The journal of the log directory at `path`, if it is on another volume and from another moment. A
+    /// directory that was closed cleanly needs no later one. Changes nothing.
+    ///
+    /// # Errors
+    /// `JournalMissing`, and the disk's.
+    pub fn odd_journal(
+        disk: &dyn Disk,
+        path: &Path,
+        journal_dir: Option<&Path>,
+    ) -> Result<Option<OddJournal>, LogError> {
+        JournalLocation::survey(disk, path, journal_dir)
+    }
+}
+
+/// A checkpoint from before the replay `fence` counts as corrupt.
+fn read_checkpoint(disk: &dyn Disk, path: &Path, fence: Option<Lsn>) -> Result<Found, LogError> {
+    Ok(match Checkpoint::read(disk, path) {
+        Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => Found::Intact(checkpoint),
+        Ok(None) if fence.is_none() => Found::Nothing,
+        Ok(_) => {
+            tracing::error!(path = %path.display(), "the checkpoint is missing or outdated; scanning all logs");
+            Found::Corrupt
+        }
+        Err(error) if error.get_ref().is_some_and(|inner| inner.is::<checkpoint::NewerVersion>()) => {
+            return Err(LogError::NewerFormat { path: path.join(checkpoint::FILE) });
+        }
+        Err(error) if is_corruption(&error) => {
+            tracing::error!(path = %path.display(), "the checkpoint is corrupt; scanning all logs");
+            Found::Corrupt
+        }
+        Err(error) => return Err(LogError::io("read the checkpoint of", path, error)),
+    })
+}
+
+/// Whether the journal may be a snapshot from before the checkpoint at `from`, unnoticed by the replay. That
+/// looks for the checkpoint's last group, except at the end of a file, which may have been reused.
+fn may_be_stale(journal: &Journal, from: Option<Lsn>, fence: Lsn) -> bool {
+    let end = journal.durable_end();
+    from == Some(end) && fence < end && end.position().is_multiple_of(journal.file_bytes())
+}
+
+fn replay_journal(
+    disk: &Arc<dyn Disk>,
+    location: &JournalLocation,
+    options: LogDirOptions,
+    from: Option<Lsn>,
+    recovery: &mut Recovery,
+) -> Result<Journal, LogError> {
+    let dir = &location.path;
+    let replay = |recovery: &mut Recovery| {
+        Journal::replay(Arc::clone(disk), dir, journal_options(options), from, &mut |replayed| {
+            recovery.replay(replayed)
+        })
+    };
+
+    let resume = match replay(recovery) {
+        Err(error @ JournalError::Id { .. }) => {
+            tracing::error!(%error, "the journal is unreadable; setting it aside and recovering from the segments");
+            recovery.lose_entries()?;
+            location.set_aside(disk.as_ref()).map_err(|error| LogError::io("set aside", dir, error))?;
+            replay(recovery)?
+        }
+        replayed => replayed?,
+    };
+    recovery.check_replay(dir)?;
+
+    Ok(resume(Some(location.reserve.clone()))?)
+}
+
+pub(super) fn journal_options(options: LogDirOptions) -> JournalOptions {
+    // A simulation writes only small entries, and copies every file at a crash.
+    let file_bytes_min = if options.inline { 4096 } else { FILE_BYTES_MIN };
+    let file_bytes = (options.journal_bytes / RING_FILES).clamp(file_bytes_min, FILE_BYTES_MAX) / 4096 * 4096;
+    JournalOptions {
+        space: Space::Ring { bytes: options.journal_bytes },
+        file_bytes,
+        group_bytes_max: GROUP_BYTES_MAX,
+        pending_bytes_max: QUEUED_WINDOWS * options.window_bytes_max.min(WINDOW_BYTES_MIN),
+        inline: options.inline,
+        ..JournalOptions::default()
+    }
+}
