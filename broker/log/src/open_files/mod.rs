@@ -6,31 +6,25 @@
 //! So a file with unsynced bytes is left to a sync of the file system, which still reports that error; where
 //! there is none, it is synced before it is closed. A closed file is never opened again for a sync: retention
 //! may have removed it.
-//!
-//! A file with a second name, such as a segment that Kafka still has, is opened for reading only. A write
-//! first replaces it by a copy (decision 0036).
+
+mod durability;
+mod unsharing;
+mod writeback;
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use loggos_storage::contention::{Device, STEP_BYTES};
-use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full, is_out_of_descriptors, read_lossy};
+use loggos_storage::contention::Device;
+use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors};
 use loggos_storage::write_behind::WriteBehind;
 use loggos_sync::Mutex;
 
 use crate::Isolation;
-use crate::file_names::COPY_EXTENSION;
 use crate::file_system_sync::FileSystemSync;
-use crate::removal::{self, Evidence};
-use crate::throughput::ByteCount;
-
-const COPY_BYTES: u64 = 1 << 20;
-/// The bounds of one writeback, for which timed flushes may wait.
-const WRITEBACK_STEPS: u64 = 4;
-const WRITEBACK_STEP_BYTES_MAX: u64 = 1 << 20;
+pub(super) use durability::Unsynced;
 
 /// Runs work that waits for the disk, so that the other tasks of the calling thread don't wait with it.
 pub type RunBlocking = fn(&mut dyn FnMut());
@@ -71,13 +65,6 @@ pub(super) struct SegmentFile {
     broken: AtomicBool,
     /// Whether a sync has found the disk full: the unsynced bytes must be rewritten before a sync counts.
     lost: AtomicBool,
-}
-
-/// What a file held before a sync of the file system began.
-#[derive(Clone, Copy)]
-pub(super) struct Unsynced {
-    len: u64,
-    rewrites: u64,
 }
 
 impl OpenFiles {
@@ -223,63 +210,6 @@ impl SegmentFile {
         self.open_unshared(self.len())
     }
 
-    /// Opens the file; a shared one is replaced by a copy of its first `len` bytes.
-    fn open_unshared(self: &Arc<Self>, len: u64) -> io::Result<Arc<WriteBehind>> {
-        let file = self.open()?;
-        if self.is_shared() { self.files.blocking(|| self.unshare(&file, len)) } else { Ok(file) }
-    }
-
-    /// Whether the file was shared when it was last opened.
-    pub(super) fn is_shared(&self) -> bool {
-        self.is_shared.load(Ordering::Acquire)
-    }
-
-    fn unshare(&self, shared: &WriteBehind, len: u64) -> io::Result<Arc<WriteBehind>> {
-        let disk = self.disk();
-        let temporary = self.path.with_extension(COPY_EXTENSION);
-        let replace = || -> io::Result<Arc<dyn DiskFile>> {
-            let copy =
-                self.open_own(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-            let len = len.min(shared.len()?);
-            for position in (0..len).step_by(COPY_BYTES as usize) {
-                let mut bytes = vec![0; COPY_BYTES.min(len - position) as usize];
-
-                // Unreadable pages become zeros, so their batches fail their checksums like any corrupt ones.
-                read_lossy(shared, &mut bytes, position)?;
-                copy.write_all_at(&[IoSlice::new(&bytes)], position)?;
-            }
-
-            copy.sync_data()?;
-            disk.rename(&temporary, &self.path)?;
-            // No later sync of the copy would make its name durable.
-            if let Some(dir) = self.path.parent() {
-                disk.sync_dir(dir)?;
-            }
-            Ok(copy)
-        };
-
-        let replaced = replace();
-        if replaced.is_err() {
-            let _ = removal::remove_records(disk.as_ref(), &temporary, Evidence::UnfinishedCopy);
-        }
-        let copy = Arc::new(WriteBehind::new(replaced?));
-        *self.slot.lock() = Some(Arc::clone(&copy));
-        self.is_shared.store(false, Ordering::Release);
-        Ok(copy)
-    }
-
-    /// Opens a file for writing, unless it is shared. One that is to be empty only loses this name.
-    fn open_own(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let mode = OpenMode { unshared: true, ..mode };
-        match self.files.open(path, mode) {
-            Err(error) if mode.truncate && error.kind() == io::ErrorKind::TooManyLinks => {
-                removal::remove_records(self.disk().as_ref(), path, Evidence::Truncated)?;
-                self.files.open(path, mode)
-            }
-            opened => opened,
-        }
-    }
-
     /// As [`OpenFiles::blocking`].
     pub(super) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
         self.files.blocking(work)
@@ -359,247 +289,13 @@ impl SegmentFile {
         }
         may_close
     }
-
-    /// Whether a sync of the file system can make this file durable. Its path is looked up once.
-    pub(super) fn is_covered_by(&self, file_system: &FileSystemSync) -> bool {
-        // Only a file that was covered has ever awaited such a sync.
-        let was_covered = self.awaited_sync.load(Ordering::Acquire) > 0;
-        if was_covered { !file_system.has_failed() } else { file_system.covers(&self.path) }
-    }
-
-    /// Performs a change of the open `file`, which has to wait for the disk if a direct write is in flight.
-    pub(super) fn after_direct_write<T>(&self, file: &WriteBehind, change: impl FnOnce() -> T) -> T {
-        if file.is_writing() { self.files.blocking(change) } else { change() }
-    }
-
-    /// How many of its bytes a sync has covered.
-    pub(super) fn synced_len(&self) -> u64 {
-        self.synced.load(Ordering::Acquire)
-    }
-
-    /// Notes that an append has extended the file to `len` bytes.
-    pub(super) fn appended(&self, len: u64) {
-        debug_assert!(len > self.len(), "an append extends the file");
-        self.len.store(len, Ordering::Release);
-    }
-
-    /// Notes that the file has `len` bytes, which were written and synced through another descriptor.
-    pub(super) fn set_synced(&self, len: u64) {
-        for position in [&self.len, &self.synced, &self.written_back] {
-            position.store(len, Ordering::Release);
-        }
-    }
-
-    /// These bytes were written again, or by a replay, and no sync has covered them.
-    pub(super) fn written_again(&self, from: u64, end: u64) {
-        let mut rewrites = self.syncing.lock();
-        *rewrites += 1;
-        self.len.fetch_max(end, Ordering::AcqRel);
-        self.synced.fetch_min(from, Ordering::AcqRel);
-        self.rewritten.store(true, Ordering::Release);
-    }
-
-    pub(super) fn truncate(self: &Arc<Self>, len: u64) -> io::Result<()> {
-        let file = self.open_unshared(len)?;
-        let mut rewrites = self.syncing.lock();
-        *rewrites += 1;
-        self.len.store(len, Ordering::Release);
-        file.set_len(len)?;
-
-        // A shorter file is a change to be synced like any other, even an empty one.
-        self.rewritten.store(true, Ordering::Release);
-        self.synced.fetch_min(len, Ordering::AcqRel);
-        self.written_back.fetch_min(len, Ordering::AcqRel);
-        Ok(())
-    }
-
-    /// Moves queued appends into the page cache.
-    pub(super) fn drain(&self) -> io::Result<()> {
-        let Some(file) = self.if_open() else { return Ok(()) };
-        self.after_direct_write(&file, || file.drain_buffered()).inspect_err(|error| self.invalidate(error))
-    }
-
-    /// Whether there is something that no finished sync has covered.
-    pub(super) fn is_unsynced(&self) -> bool {
-        self.rewritten.load(Ordering::Acquire)
-            || self.syncing.is_locked()
-            || self.synced.load(Ordering::Acquire) < self.len()
-    }
-
-    /// Makes all that is in the file now durable.
-    pub(super) fn sync(&self) -> io::Result<()> {
-        if !self.is_unsynced() {
-            return Ok(());
-        }
-
-        // The file isn't closed while this lock is held.
-        let _syncing = self.syncing.lock();
-        self.check()?;
-        let len = self.len();
-        self.sync_while_closed()?;
-        let was_rewritten = self.rewritten.swap(false, Ordering::AcqRel);
-        if !was_rewritten && self.synced.load(Ordering::Acquire) >= len {
-            return Ok(());
-        }
-
-        // A closed file was synced when it was closed, or by `sync_while_closed` above.
-        if let Some(file) = self.if_open() {
-            file.drain_direct()
-                .and_then(|()| file.sync_data())
-                .inspect_err(|error| self.invalidate(error))?;
-        }
-        self.note_synced(len);
-        Ok(())
-    }
-
-    /// Makes the bytes durable that the file was closed with. If that fails, they have to be written again.
-    pub(super) fn sync_while_closed(&self) -> io::Result<()> {
-        let number = self.awaited_sync.load(Ordering::Acquire);
-        let Some(file_system) = &self.files.file_system else { return Ok(()) };
-        if file_system.complete(number) {
-            return Ok(());
-        }
-
-        // Whether this file's write has failed shows when it is synced by itself afterwards.
-        let lost = io::ErrorKind::StorageFull.into();
-        self.invalidate(&lost);
-        Err(lost)
-    }
-
-    fn note_synced(&self, len: u64) {
-        debug_assert!(self.syncing.is_locked(), "no truncation comes between a sync and its note");
-        debug_assert!(len <= self.len(), "only written bytes are synced");
-        self.synced.fetch_max(len, Ordering::AcqRel);
-        self.written_back.fetch_max(len, Ordering::AcqRel);
-    }
-
-    /// Before a sync of the file system: hands all appends to the kernel. `None` if the file has failed.
-    pub(super) fn begin_shared_sync(&self) -> Option<Unsynced> {
-        let rewrites = self.syncing.lock();
-        self.check().ok()?;
-        let len = self.len();
-        if let Some(file) = self.if_open() {
-            file.drain_direct().inspect_err(|error| self.invalidate(error)).ok()?;
-        }
-        Some(Unsynced { len, rewrites: *rewrites })
-    }
-
-    /// Notes that a sync of the file system has succeeded; false if the file still needs one of its own.
-    pub(super) fn end_shared_sync(&self, before: Unsynced) -> bool {
-        let rewrites = self.syncing.lock();
-        let is_covered = *rewrites == before.rewrites && self.check().is_ok();
-        if is_covered {
-            self.rewritten.store(false, Ordering::Release);
-            self.note_synced(before.len);
-        }
-        is_covered
-    }
-
-    /// Notes that something could not be written to the disk. The kernel reports it once, and then marks the
-    /// pages clean.
-    pub(super) fn invalidate(&self, error: &io::Error) {
-        self.rewritten.store(true, Ordering::Release);
-        // Only a full disk is transient.
-        let flag = if is_full(error) { &self.lost } else { &self.broken };
-        flag.store(true, Ordering::Release);
-    }
-
-    /// Fails if a sync has failed.
-    pub(super) fn check(&self) -> io::Result<()> {
-        if self.broken.load(Ordering::Acquire) {
-            return Err(io::Error::other("an earlier sync of it failed"));
-        }
-        if self.lost.load(Ordering::Acquire) {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        Ok(())
-    }
-
-    /// The position from which a full disk may have dropped bytes, if it has.
-    pub(super) fn lost_from(&self) -> Option<u64> {
-        self.lost.load(Ordering::Acquire).then(|| self.synced.load(Ordering::Acquire))
-    }
-
-    /// All that was lost has been written again, and waits for a sync.
-    pub(super) fn refilled(&self) {
-        self.awaited_sync.store(0, Ordering::Release);
-        self.rewritten.store(true, Ordering::Release);
-        self.lost.store(false, Ordering::Release);
-    }
-
-    /// Sends the unsynced bytes on their way. The following sync reports any error.
-    pub(super) fn start_writeback(&self) {
-        let from = self.synced_len();
-        let len = self.len();
-        if from < len
-            && let Some(file) = self.if_open()
-        {
-            file.start_writeback(from, len - from);
-        }
-    }
-
-    /// Writes back the unsynced bytes and waits, so that the following sync is short. Returns how many.
-    pub(super) fn write_out(&self) -> io::Result<u64> {
-        let Some(file) = self.if_open() else { return Ok(0) };
-        if !self.is_unsynced() {
-            return Ok(0);
-        }
-
-        let _syncing = self.syncing.lock();
-        self.check()?;
-        self.write_out_before(&file, self.len())
-    }
-
-    /// Writes back the bulk of a long backlog, and reports the bytes of each step. A volume serves its queue
-    /// in order, so all at once would stall the journal for seconds.
-    pub(super) fn write_out_in_steps(&self, on_step: &dyn Fn(u64)) -> io::Result<()> {
-        let Some(file) = self.if_open() else { return Ok(()) };
-        let backlog = self.written_back.load(Ordering::Acquire)..self.len();
-
-        for end in backlog.step_by(WRITEBACK_STEP_BYTES_MAX as usize).skip(1) {
-            let _syncing = self.syncing.lock();
-            self.check()?;
-            on_step(self.write_out_before(&file, end)?);
-        }
-        Ok(())
-    }
-
-    fn write_out_before(&self, file: &WriteBehind, end: u64) -> io::Result<u64> {
-        file.write_out(end).inspect_err(|error| self.invalidate(error))?;
-
-        let end = end.min(self.len());
-        let before = self.written_back.fetch_max(end, Ordering::AcqRel);
-        Ok(end.saturating_sub(before))
-    }
-
-    /// Writes back the whole steps that were appended, one after the other, so that the journal waits for
-    /// only one. A disk that falls behind gets larger steps. Returns whether more are due.
-    pub(super) fn write_back(&self, written: &ByteCount) -> io::Result<bool> {
-        let Some(file) = self.if_open() else { return Ok(false) };
-        let len = self.len();
-        let begun = self.written_back.load(Ordering::Acquire);
-        let step = (len.saturating_sub(begun) / WRITEBACK_STEPS)
-            .next_power_of_two()
-            .clamp(STEP_BYTES as u64, WRITEBACK_STEP_BYTES_MAX);
-        let mut ends = (begun / step + 1..=len / step).map(|count| count * step);
-
-        for end in ends.by_ref().take(WRITEBACK_STEPS as usize) {
-            // A sync in progress writes it anyway.
-            let Some(_syncing) = self.syncing.try_lock() else { return Ok(false) };
-            if self.check().is_err() {
-                return Ok(false);
-            }
-
-            written.add(self.write_out_before(&file, end)?);
-        }
-        Ok(ends.next().is_some())
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use loggos_storage::disk::FsDisk;
+    use std::io::IoSlice;
 
     fn descriptors_in(dir: &Path) -> usize {
         let open = std::fs::read_dir("/proc/self/fd").expect("our descriptors");

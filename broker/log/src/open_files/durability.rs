@@ -1,0 +1,188 @@
+//! Which bytes of a segment's file are durable: the changes that need a sync, the syncs of the file or of its
+//! file system, and what a failed one leaves.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use loggos_storage::disk::{DiskFile, is_full};
+use loggos_storage::write_behind::WriteBehind;
+
+use super::SegmentFile;
+use crate::file_system_sync::FileSystemSync;
+
+/// What a file held before a sync of the file system began.
+#[derive(Clone, Copy)]
+pub(crate) struct Unsynced {
+    len: u64,
+    rewrites: u64,
+}
+
+impl SegmentFile {
+    /// Whether a sync of the file system can make this file durable. Its path is looked up once.
+    pub(crate) fn is_covered_by(&self, file_system: &FileSystemSync) -> bool {
+        // Only a file that was covered has ever awaited such a sync.
+        let was_covered = self.awaited_sync.load(Ordering::Acquire) > 0;
+        if was_covered { !file_system.has_failed() } else { file_system.covers(&self.path) }
+    }
+
+    /// Performs a change of the open `file`, which has to wait for the disk if a direct write is in flight.
+    pub(crate) fn after_direct_write<T>(&self, file: &WriteBehind, change: impl FnOnce() -> T) -> T {
+        if file.is_writing() { self.files.blocking(change) } else { change() }
+    }
+
+    /// How many of its bytes a sync has covered.
+    pub(crate) fn synced_len(&self) -> u64 {
+        self.synced.load(Ordering::Acquire)
+    }
+
+    /// Notes that an append has extended the file to `len` bytes.
+    pub(crate) fn appended(&self, len: u64) {
+        debug_assert!(len > self.len(), "an append extends the file");
+        self.len.store(len, Ordering::Release);
+    }
+
+    /// Notes that the file has `len` bytes, which were written and synced through another descriptor.
+    pub(crate) fn set_synced(&self, len: u64) {
+        for position in [&self.len, &self.synced, &self.written_back] {
+            position.store(len, Ordering::Release);
+        }
+    }
+
+    /// These bytes were written again, or by a replay, and no sync has covered them.
+    pub(crate) fn written_again(&self, from: u64, end: u64) {
+        let mut rewrites = self.syncing.lock();
+        *rewrites += 1;
+        self.len.fetch_max(end, Ordering::AcqRel);
+        self.synced.fetch_min(from, Ordering::AcqRel);
+        self.rewritten.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn truncate(self: &Arc<Self>, len: u64) -> io::Result<()> {
+        let file = self.open_unshared(len)?;
+        let mut rewrites = self.syncing.lock();
+        *rewrites += 1;
+        self.len.store(len, Ordering::Release);
+        file.set_len(len)?;
+
+        // A shorter file is a change to be synced like any other, even an empty one.
+        self.rewritten.store(true, Ordering::Release);
+        self.synced.fetch_min(len, Ordering::AcqRel);
+        self.written_back.fetch_min(len, Ordering::AcqRel);
+        Ok(())
+    }
+
+    /// Moves queued appends into the page cache.
+    pub(crate) fn drain(&self) -> io::Result<()> {
+        let Some(file) = self.if_open() else { return Ok(()) };
+        self.after_direct_write(&file, || file.drain_buffered()).inspect_err(|error| self.invalidate(error))
+    }
+
+    /// Whether there is something that no finished sync has covered.
+    pub(crate) fn is_unsynced(&self) -> bool {
+        self.rewritten.load(Ordering::Acquire)
+            || self.syncing.is_locked()
+            || self.synced.load(Ordering::Acquire) < self.len()
+    }
+
+    /// Makes all that is in the file now durable.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        if !self.is_unsynced() {
+            return Ok(());
+        }
+
+        // The file isn't closed while this lock is held.
+        let _syncing = self.syncing.lock();
+        self.check()?;
+        let len = self.len();
+        self.sync_while_closed()?;
+        let was_rewritten = self.rewritten.swap(false, Ordering::AcqRel);
+        if !was_rewritten && self.synced.load(Ordering::Acquire) >= len {
+            return Ok(());
+        }
+
+        // A closed file was synced when it was closed, or by `sync_while_closed` above.
+        if let Some(file) = self.if_open() {
+            file.drain_direct()
+                .and_then(|()| file.sync_data())
+                .inspect_err(|error| self.invalidate(error))?;
+        }
+        self.note_synced(len);
+        Ok(())
+    }
+
+    /// Makes the bytes durable that the file was closed with. If that fails, they have to be written again.
+    pub(crate) fn sync_while_closed(&self) -> io::Result<()> {
+        let number = self.awaited_sync.load(Ordering::Acquire);
+        let Some(file_system) = &self.files.file_system else { return Ok(()) };
+        if file_system.complete(number) {
+            return Ok(());
+        }
+
+        // Whether this file's write has failed shows when it is synced by itself afterwards.
+        let lost = io::ErrorKind::StorageFull.into();
+        self.invalidate(&lost);
+        Err(lost)
+    }
+
+    fn note_synced(&self, len: u64) {
+        debug_assert!(self.syncing.is_locked(), "no truncation comes between a sync and its note");
+        debug_assert!(len <= self.len(), "only written bytes are synced");
+        self.synced.fetch_max(len, Ordering::AcqRel);
+        self.written_back.fetch_max(len, Ordering::AcqRel);
+    }
+
+    /// Before a sync of the file system: hands all appends to the kernel. `None` if the file has failed.
+    pub(crate) fn begin_shared_sync(&self) -> Option<Unsynced> {
+        let rewrites = self.syncing.lock();
+        self.check().ok()?;
+        let len = self.len();
+        if let Some(file) = self.if_open() {
+            file.drain_direct().inspect_err(|error| self.invalidate(error)).ok()?;
+        }
+        Some(Unsynced { len, rewrites: *rewrites })
+    }
+
+    /// Notes that a sync of the file system has succeeded; false if the file still needs one of its own.
+    pub(crate) fn end_shared_sync(&self, before: Unsynced) -> bool {
+        let rewrites = self.syncing.lock();
+        let is_covered = *rewrites == before.rewrites && self.check().is_ok();
+        if is_covered {
+            self.rewritten.store(false, Ordering::Release);
+            self.note_synced(before.len);
+        }
+        is_covered
+    }
+
+    /// Notes that something could not be written to the disk. The kernel reports it once, and then marks the
+    /// pages clean.
+    pub(crate) fn invalidate(&self, error: &io::Error) {
+        self.rewritten.store(true, Ordering::Release);
+        // Only a full disk is transient.
+        let flag = if is_full(error) { &self.lost } else { &self.broken };
+        flag.store(true, Ordering::Release);
+    }
+
+    /// Fails if a sync has failed.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        if self.broken.load(Ordering::Acquire) {
+            return Err(io::Error::other("an earlier sync of it failed"));
+        }
+        if self.lost.load(Ordering::Acquire) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
+    /// The position from which a full disk may have dropped bytes, if it has.
+    pub(crate) fn lost_from(&self) -> Option<u64> {
+        self.lost.load(Ordering::Acquire).then(|| self.synced.load(Ordering::Acquire))
+    }
+
+    /// All that was lost has been written again, and waits for a sync.
+    pub(crate) fn refilled(&self) {
+        self.awaited_sync.store(0, Ordering::Release);
+        self.rewritten.store(true, Ordering::Release);
+        self.lost.store(false, Ordering::Release);
+    }
+}

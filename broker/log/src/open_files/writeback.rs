@@ -1,0 +1,86 @@
+//! Writes back the dirty pages of a segment's file ahead of its sync, so that the sync is short. A writeback
+//! makes nothing durable.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use loggos_storage::contention::STEP_BYTES;
+use loggos_storage::disk::DiskFile;
+use loggos_storage::write_behind::WriteBehind;
+
+use super::SegmentFile;
+use crate::throughput::ByteCount;
+
+/// The bounds of one writeback, for which timed flushes may wait.
+const WRITEBACK_STEPS: u64 = 4;
+const WRITEBACK_STEP_BYTES_MAX: u64 = 1 << 20;
+
+impl SegmentFile {
+    /// Sends the unsynced bytes on their way. The following sync reports any error.
+    pub(crate) fn start_writeback(&self) {
+        let from = self.synced_len();
+        let len = self.len();
+        if from < len
+            && let Some(file) = self.if_open()
+        {
+            file.start_writeback(from, len - from);
+        }
+    }
+
+    /// Writes back the unsynced bytes and waits, so that the following sync is short. Returns how many.
+    pub(crate) fn write_out(&self) -> io::Result<u64> {
+        let Some(file) = self.if_open() else { return Ok(0) };
+        if !self.is_unsynced() {
+            return Ok(0);
+        }
+
+        let _syncing = self.syncing.lock();
+        self.check()?;
+        self.write_out_before(&file, self.len())
+    }
+
+    /// Writes back the bulk of a long backlog, and reports the bytes of each step. A volume serves its queue
+    /// in order, so all at once would stall the journal for seconds.
+    pub(crate) fn write_out_in_steps(&self, on_step: &dyn Fn(u64)) -> io::Result<()> {
+        let Some(file) = self.if_open() else { return Ok(()) };
+        let backlog = self.written_back.load(Ordering::Acquire)..self.len();
+
+        for end in backlog.step_by(WRITEBACK_STEP_BYTES_MAX as usize).skip(1) {
+            let _syncing = self.syncing.lock();
+            self.check()?;
+            on_step(self.write_out_before(&file, end)?);
+        }
+        Ok(())
+    }
+
+    fn write_out_before(&self, file: &WriteBehind, end: u64) -> io::Result<u64> {
+        file.write_out(end).inspect_err(|error| self.invalidate(error))?;
+
+        let end = end.min(self.len());
+        let before = self.written_back.fetch_max(end, Ordering::AcqRel);
+        Ok(end.saturating_sub(before))
+    }
+
+    /// Writes back the whole steps that were appended, one after the other, so that the journal waits for
+    /// only one. A disk that falls behind gets larger steps. Returns whether more are due.
+    pub(crate) fn write_back(&self, written: &ByteCount) -> io::Result<bool> {
+        let Some(file) = self.if_open() else { return Ok(false) };
+        let len = self.len();
+        let begun = self.written_back.load(Ordering::Acquire);
+        let step = (len.saturating_sub(begun) / WRITEBACK_STEPS)
+            .next_power_of_two()
+            .clamp(STEP_BYTES as u64, WRITEBACK_STEP_BYTES_MAX);
+        let mut ends = (begun / step + 1..=len / step).map(|count| count * step);
+
+        for end in ends.by_ref().take(WRITEBACK_STEPS as usize) {
+            // A sync in progress writes it anyway.
+            let Some(_syncing) = self.syncing.try_lock() else { return Ok(false) };
+            if self.check().is_err() {
+                return Ok(false);
+            }
+
+            written.add(self.write_out_before(&file, end)?);
+        }
+        Ok(ends.next().is_some())
+    }
+}
