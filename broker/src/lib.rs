@@ -32,7 +32,7 @@
 //! | `blocking` | lets a task wait for the disk without holding up the others of its thread |
 //! | `tasks` | supervises the background tasks |
 //! | `options` | what a broker is started with |
-//! | [`broker`] | the wiring: [`Broker::start`] |
+//! | [`broker`] | the start, the wiring and the shutdown: [`Broker::start`] |
 
 pub mod api;
 mod blocking;

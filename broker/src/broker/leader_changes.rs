@@ -1,0 +1,45 @@
+//! The task that creates and deletes a log directory's partitions and sets their roles, as the metadata says.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::log_dirs::Directory;
+use crate::metadata::Metadata;
+use crate::partition::Table;
+use crate::tasks;
+
+/// The pause before a failed change of the partition table is retried.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Applies the latest metadata to the partitions of `dir`, whenever it or the broker epoch changes.
+pub(super) async fn follow(metadata: Metadata, table: Arc<Table>, dir: Arc<Directory>) {
+    let mut views = metadata.changes();
+    let mut epochs = table.epochs();
+    loop {
+        let view = Arc::clone(&views.borrow_and_update());
+        let table_for_task = Arc::clone(&table);
+        let own = Arc::clone(&dir);
+        let done = tasks::spawn_blocking(move || table_for_task.apply_in(&own, &view)).await;
+        match done {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                if error.takes_offline() {
+                    tracing::error!(%error, "can't create or delete partitions: the log directory is offline; check the disk");
+                } else {
+                    tracing::warn!(%error, "can't create or delete partitions; retrying");
+                }
+                // Only a restart recovers a failed directory, which until then just follows the roles.
+                if dir.failure().is_none() {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+            }
+            Err(_) => return,
+        }
+
+        tokio::select! {
+            changed = views.changed() => if changed.is_err() { return },
+            _ = epochs.changed() => {}
+        }
+    }
+}

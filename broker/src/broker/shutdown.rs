@@ -1,0 +1,86 @@
+//! Shuts a broker down in order, from the transfer of its leadership to the closing of its log directories.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use loggos_tier::catalog::Purpose;
+
+use super::BrokerHandle;
+use crate::api::Context;
+use crate::lifecycle::clean_stop::CleanStop;
+use crate::lifecycle::hung_disks::hang_timeout;
+use crate::lifecycle::{controlled_shutdown, directories};
+
+/// How long closing the session may take.
+const CLOSE_SESSION_DEADLINE: Duration = Duration::from_millis(200);
+/// How long the last requests may take at shutdown.
+const STOP_DEADLINE: Duration = Duration::from_secs(10);
+
+impl BrokerHandle {
+    /// Shuts down: transfers leadership, stops serving, closes the session, flushes and checkpoints.
+    pub fn shutdown(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.end())
+    }
+
+    async fn end(mut self) {
+        let Context { me, registry, metadata, admin, security, table, tier, shares, .. } = &*self.context;
+        security.audit.flush().await;
+
+        // In a cluster the snapshot needs this broker as a leader. Alone, it can follow the last request.
+        let is_alone = metadata.view().brokers.keys().all(|broker| broker == me);
+        // An older registry is not worth a snapshot, and no view would show a handover in it.
+        let is_current = !metadata.has_gone_back();
+        if !is_alone && is_current {
+            tier.snapshot_before(Purpose::Shutdown).await;
+        }
+
+        if is_current {
+            controlled_shutdown::run(*me, admin, metadata, table, || self.controlling.abort()).await;
+        }
+        self.controlling.abort();
+
+        self.tasks.begin_shutdown();
+        shares.begin_shutdown();
+        self.stop.send_replace(true);
+        let _ = tokio::time::timeout(STOP_DEADLINE, self.served).await;
+        if is_alone && is_current {
+            tier.snapshot_before(Purpose::Shutdown).await;
+        }
+
+        // Ending the tasks drops their handles on the session.
+        let ending = self.tasks.shutdown();
+        if table.dirs().are_several() {
+            // A task can't be aborted while it waits for a hung disk.
+            let _ = tokio::time::timeout(STOP_DEADLINE, ending).await;
+        } else {
+            ending.await;
+        }
+        shares.report();
+
+        // Taken while the view still shows the registration.
+        let clean_stop = CleanStop::of(&metadata.view(), *me, table.epoch());
+        if let Err(error) = registry.resign().await {
+            tracing::debug!(%error, "the controller's node is left to expire");
+        }
+        let deregistered = registry.deregister_broker(*me).await;
+        if let Err(error) = &deregistered {
+            tracing::debug!(%error, "the registration is left to expire");
+        }
+
+        if metadata.has_gone_back() {
+            self.registered.outlive_registry();
+        } else if deregistered.is_ok() {
+            self.registered.record_stop(table.dirs(), registry).await;
+        }
+
+        let registry = registry.clone();
+        let table = Arc::clone(table);
+        drop((self.authentication, self.context));
+        registry.end(CLOSE_SESSION_DEADLINE).await;
+
+        let stops = self.watchdogs.into_iter().map(|watchdog| move || watchdog.stop()).collect();
+        let hang_timeout = hang_timeout(table.configs().loggos_disk_timeout);
+        directories::close(table.dirs(), self.registered, clean_stop, stops, hang_timeout).await;
+    }
+}

@@ -1,0 +1,69 @@
+//! Reads what a start needs from the broker's options: its configs, authentication and log options.
+
+use std::sync::Arc;
+
+use loggos_trust::Trust;
+
+use crate::authentication::{Reloadable, Settings};
+use crate::config::{BrokerConfig, IGNORED_KEYS, Journal};
+use crate::dialer::BrokerCredentials;
+use crate::error::BrokerError;
+use crate::lifecycle::deferred_logs;
+use crate::listeners::ListenerSpec;
+use crate::log::{JournalMode, LogDirOptions};
+use crate::log_dirs::windows;
+use crate::options::BrokerOptions;
+use crate::server::Descriptors;
+
+pub(super) fn read_configs(options: &BrokerOptions) -> Result<BrokerConfig, BrokerError> {
+    let configs = BrokerConfig::from_startup(options.startup_configs())?;
+    if let Ok(bytes @ 1..) = usize::try_from(configs.queued_max_request_bytes) {
+        loggos_budget::Budget::of_process().set_limit(bytes);
+    }
+
+    for key in IGNORED_KEYS.iter().filter(|key| configs.sources().is_set(key)) {
+        tracing::info!(target: "loggos_broker::config", config = %key.name, "config is accepted but has no effect: {}", key.doc);
+    }
+
+    Ok(configs)
+}
+
+pub(super) fn read_authentication(
+    options: &BrokerOptions,
+    configs: &BrokerConfig,
+    listeners: &[ListenerSpec],
+    trust: &Trust,
+) -> Result<(Vec<Settings>, BrokerCredentials), BrokerError> {
+    let expects_secret = options.local_coordinator.is_some() || trust.credentials().is_some();
+    let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &options.config_files));
+    let settings = Settings::read_all(&reloadable, listeners, expects_secret)?;
+    let credentials =
+        BrokerCredentials::new(&reloadable, listeners).map_err(BrokerError::InterBrokerListener)?;
+    Ok((settings, credentials))
+}
+
+pub(super) fn log_options(configs: &BrokerConfig, descriptors: Descriptors, dirs: usize) -> LogDirOptions {
+    LogDirOptions {
+        journal: match configs.loggos_journal {
+            Journal::Direct => JournalMode::Journal,
+            Journal::None => JournalMode::None,
+        },
+        bypass_bytes: fixed_bypass_bytes(),
+        is_bandwidth_scarce: false,
+        journal_bytes: configs.loggos_journal_bytes,
+        checkpoint_interval: configs.loggos_checkpoint_interval,
+        open_files: descriptors.segments(0),
+        window_bytes_max: windows::bytes_max(dirs),
+        defer_from: deferred_logs::DEFER_FROM,
+        inline: false,
+    }
+}
+
+/// In a debug build, `LOGGOS_BYPASS_BYTES` sets the bypass threshold, and the disk then counts as fast.
+/// The load of a test is too light to reach direct writes otherwise.
+fn fixed_bypass_bytes() -> Option<usize> {
+    if !cfg!(debug_assertions) {
+        return None;
+    }
+    std::env::var("LOGGOS_BYPASS_BYTES").ok()?.parse().ok()
+}
