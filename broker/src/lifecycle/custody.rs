@@ -27,7 +27,7 @@ pub enum Verdict {
     /// The records may be in a directory that isn't here. The partition waits for that one.
     Absent,
     /// The replica may lack acknowledged records. It leads only if there is no other candidate.
-    Doubtful,
+    Unconfirmed,
     Complete,
 }
 
@@ -97,14 +97,14 @@ impl Holding {
 
         self.copies.insert(key, LocalCopy { condition: Condition::Sound, latest_epoch: log.latest_epoch() });
         if log.integrity().is_suspect() {
-            self.doubt(&id.topic, key, Condition::Suspect);
+            self.mark_unsound(&id.topic, key, Condition::Suspect);
         } else if self.is_suspect || log.integrity().is_corrupt() {
-            self.doubt(&id.topic, key, Condition::Corrupt);
+            self.mark_unsound(&id.topic, key, Condition::Corrupt);
         }
     }
 
     /// Notes that a sound copy is in another condition after all.
-    pub fn doubt(&mut self, topic: &TopicName, key: PartitionKey, condition: Condition) {
+    pub fn mark_unsound(&mut self, topic: &TopicName, key: PartitionKey, condition: Condition) {
         if let Some(copy) = self.copies.get_mut(&key).filter(|copy| copy.condition == Condition::Sound) {
             copy.condition = condition;
             self.unsound_topics.insert(topic.clone());
@@ -124,7 +124,7 @@ impl Custody {
         if self.is_registry_behind || !self.is_whole(incarnation) {
             Verdict::Absent
         } else if self.holdings.iter().any(|one| one.is_suspect) {
-            Verdict::Doubtful
+            Verdict::Unconfirmed
         } else {
             // Every log of that incarnation is here, so this replica never had a record.
             Verdict::Complete
@@ -136,7 +136,7 @@ impl Custody {
         match condition {
             Condition::Sound => Verdict::Complete,
             Condition::Suspect if self.may_return(incarnation) => Verdict::Absent,
-            Condition::Suspect | Condition::Corrupt => Verdict::Doubtful,
+            Condition::Suspect | Condition::Corrupt => Verdict::Unconfirmed,
         }
     }
 
@@ -147,7 +147,7 @@ impl Custody {
     }
 
     /// The topics in which a verdict on `incarnation` may be less than complete; `None` for all.
-    pub fn topics_in_doubt(&self, incarnation: &str) -> Option<BTreeSet<TopicName>> {
+    pub fn unconfirmed_topics(&self, incarnation: &str) -> Option<BTreeSet<TopicName>> {
         if self.is_registry_behind
             || !self.is_whole(incarnation)
             || self.holdings.iter().any(|one| one.is_suspect)
@@ -472,10 +472,10 @@ mod tests {
                     _ if !knows => Verdict::Absent,
                     (Some(Sound), _) => Verdict::Complete,
                     (Some(Suspect), Sibling::Offline | Sibling::Replaced) => Verdict::Absent,
-                    (Some(Corrupt | Suspect), _) => Verdict::Doubtful,
+                    (Some(Corrupt | Suspect), _) => Verdict::Unconfirmed,
                     (None, _) if is_registry_behind || is_given_up => Verdict::Absent,
                     (None, Sibling::Here) => Verdict::Complete,
-                    (None, Sibling::Suspect) => Verdict::Doubtful,
+                    (None, Sibling::Suspect) => Verdict::Unconfirmed,
                     (None, _) => Verdict::Absent,
                 };
                 let name = if is_given_up { incarnations::without_replica(NAME) } else { NAME.to_owned() };
@@ -485,9 +485,9 @@ mod tests {
     }
 
     #[test]
-    fn a_doubtful_copy_never_beats_a_complete_one() {
-        for doubt in [Condition::Corrupt, Condition::Suspect] {
-            let holdings = vec![holding(true, Some(Condition::Sound)), holding(true, Some(doubt))];
+    fn an_unconfirmed_copy_never_beats_a_complete_one() {
+        for unsound in [Condition::Corrupt, Condition::Suspect] {
+            let holdings = vec![holding(true, Some(Condition::Sound)), holding(true, Some(unsound))];
             let mut custody = Custody { holdings, is_shared: true, ..Custody::default() };
             assert_eq!(custody.keep_one(KEY, vec![(0, 1), (1, 2)], NAME), [1]);
         }

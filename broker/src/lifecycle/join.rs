@@ -242,8 +242,8 @@ async fn try_register(
     }
     registration.custody = renewing(registry, custody(succession, dirs, early_metadata.as_ref())).await?;
     if early_metadata.is_some() {
-        let in_doubt = registration.custody.topics_in_doubt(&registry.number(id).await?.life);
-        if in_doubt.is_none_or(|topics| !topics.is_empty()) {
+        let unconfirmed = registration.custody.unconfirmed_topics(&registry.number(id).await?.life);
+        if unconfirmed.is_none_or(|topics| !topics.is_empty()) {
             // The registration changes partition states, which the first view must show.
             early_metadata = None;
         }
@@ -354,7 +354,7 @@ async fn custody(
     let view = metadata.view();
     for (dir, holding) in dirs.open.iter().zip(&mut custody.holdings) {
         for key in deferred_logs::contested(dir, &view, id) {
-            holding.doubt(&view.names[&key.0], key, Condition::Corrupt);
+            holding.mark_unsound(&view.names[&key.0], key, Condition::Corrupt);
         }
     }
     Ok(custody)

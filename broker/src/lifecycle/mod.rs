@@ -8,7 +8,7 @@
 //! | `survey`, `decision` | the paths, identities and ages of all parts; what follows from them |
 //! | `identity`, `age`, `mounts` | the files that say whose a log directory is, how old, and on which disk |
 //! | [`incarnations`] | which incarnations of the broker a log directory has the data of |
-//! | [`custody`] | each replica's verdict: complete, doubtful or absent |
+//! | [`custody`] | each replica's verdict: complete, unconfirmed or absent |
 //! | `directories`, `hung_disks` | opens and closes the log directories, without waiting for a hung one |
 //! | [`deferred_logs`] | the logs that are recovered after the log directory is open |
 //! | `older_registry` | brings back what was set aside since the registry's moment |

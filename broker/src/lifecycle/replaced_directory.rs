@@ -4,7 +4,7 @@
 //! | Verdict | The replica |
 //! |---|---|
 //! | Absent | Leaves the ISR and the ELR. Without another leader, the partition awaits its directory |
-//! | Doubtful | Leaves the ISR, the ELR and the awaited replicas, unless it is the last candidate (decision 0028) |
+//! | Unconfirmed | Leaves the ISR, the ELR and the awaited replicas, unless it is the last candidate (decision 0028) |
 //! | Complete | Stays |
 //!
 //! # Why this is safe
@@ -54,7 +54,7 @@ pub struct Withdrawal<'a> {
 impl<'a> Withdrawal<'a> {
     /// `None` if each replica of the id's `last_incarnation` is complete.
     pub fn due(me: BrokerId, last_incarnation: &'a str, custody: &'a Custody) -> Option<Self> {
-        let topics = custody.topics_in_doubt(last_incarnation);
+        let topics = custody.unconfirmed_topics(last_incarnation);
         let is_due = topics.as_ref().is_none_or(|topics| !topics.is_empty());
         is_due.then_some(Self { me, last_incarnation, custody, topics })
     }
@@ -71,7 +71,7 @@ impl<'a> Withdrawal<'a> {
             Verdict::Absent if !Bug::TrustsAnyDirectory.is_planted() => {
                 self.without_replica(state, needed, is_alive)
             }
-            Verdict::Doubtful if !Bug::TrustsCorruptLogs.is_planted() => {
+            Verdict::Unconfirmed if !Bug::TrustsCorruptLogs.is_planted() => {
                 election::distrust(state, self.me, is_alive)
             }
             _ => None,
@@ -146,8 +146,8 @@ pub(super) async fn withdraw(
 /// Lets partitions await the registered `incarnation` in place of an earlier one that isn't whole, if their
 /// own directory is back. The controller then elects them.
 ///
-/// That is safe because the directory has the awaited records, and knows the new incarnation too. A doubtful
-/// replica is still awaited only as the last candidate.
+/// That is safe because the directory has the awaited records, and knows the new incarnation too. An
+/// unconfirmed replica is still awaited only as the last candidate.
 pub(super) async fn reclaim(
     registry: &Registry,
     view: &View,

@@ -69,7 +69,8 @@ impl Succession {
             for log in
                 self.incomplete.iter().filter_map(|(topic_id, partition)| dir.log(*topic_id, *partition))
             {
-                holding.doubt(&log.id().topic, (log.id().topic_id, log.id().partition), Condition::Corrupt);
+                let key = (log.id().topic_id, log.id().partition);
+                holding.mark_unsound(&log.id().topic, key, Condition::Corrupt);
             }
             holdings.push(holding);
         }

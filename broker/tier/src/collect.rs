@@ -10,7 +10,8 @@
 //! 2. `scan` runs only on request. It lists the store for *orphans*, the garbage that no release has found,
 //!    such as the upload of a deposed leader.
 //!
-//! Doubt always keeps an object. If something that stays is unreadable, whatever it might reach stays too.
+//! An object that may be in use always stays. If something that stays is unreadable, whatever it might reach
+//! stays too.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, btree_map};

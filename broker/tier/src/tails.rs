@@ -147,7 +147,7 @@ impl Converter {
                     let cause = format!("a transaction of producer {producer} is aborted, since {error}");
                     losses.push(Loss { offsets: head.end..tail.end, cause });
                     // With the decision's marker before the tail, `finish` takes the open records for a later
-                    // transaction. So doubt never commits them.
+                    // transaction. So an unknown outcome never commits them.
                     Ok(decisions.own_marker(producer))
                 }
                 found => found,

@@ -74,7 +74,7 @@ pub fn choose(candidates: &[(&str, Guid)], own: &str, usage: Usage) -> Option<(u
     });
     let (rank, is_elsewhere, relation, index, guid) = ranked.clone().min()?;
 
-    let doubt = if ranked.any(|(other_rank, .., other)| other_rank == rank && other != guid) {
+    let ambiguity = if ranked.any(|(other_rank, .., other)| other_rank == rank && other != guid) {
         Some("its id has several schemas that may be this topic's; name the context in --schema-registry")
     } else if relation >= Relation::OtherTopic && is_elsewhere {
         Some("its id is only that of another topic in another context; name the context in --schema-registry")
@@ -85,7 +85,7 @@ pub fn choose(candidates: &[(&str, Guid)], own: &str, usage: Usage) -> Option<(u
     } else {
         None
     };
-    Some((index, doubt))
+    Some((index, ambiguity))
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
         ] {
             let candidates = Vec::from_iter(subjects.split(' ').map(|name| (name, Guid::of(name, [], &[]))));
             assert_eq!(
-                choose(&candidates, own, usage).map(|(index, doubt)| (index, doubt.is_some())),
+                choose(&candidates, own, usage).map(|(index, ambiguity)| (index, ambiguity.is_some())),
                 expected,
                 "{subjects}"
             );

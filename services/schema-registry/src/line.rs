@@ -16,7 +16,7 @@ impl Resolved {
 
     pub fn decode<'a>(&'a self, payload: &Payload<'a>) -> Result<Partial<'a>, Invalid> {
         let Partial { value, skipped } = self.schema.decode_partial(payload)?;
-        Ok(Partial { value, skipped: self.doubt.clone().or(skipped) })
+        Ok(Partial { value, skipped: self.ambiguity.clone().or(skipped) })
     }
 
     pub fn to_json(&self, record: &Record, part: Part) -> Decoded {

@@ -143,8 +143,9 @@ impl Resolver {
             Err(DecodeError::NotFound(_)) if matches!(usage, Usage::Key | Usage::LongKey) => Ok(None),
             // A number can look like the id of any schema, also of one that is closed to the user.
             Err(DecodeError::Denied(_) | DecodeError::Undecodable(_)) if usage == Usage::LongKey => Ok(None),
-            // A doubtful key stays a number, unless it decodes completely by another schema than the value's.
-            Ok(found) if usage == Usage::LongKey && found.doubt.is_some() => {
+            // An ambiguous key stays a number, unless it decodes completely by another schema than the
+            // value's.
+            Ok(found) if usage == Usage::LongKey && found.ambiguity.is_some() => {
                 let is_of_value =
                     matches!(Part::Value.frame(record), Some(Ok(value)) if value.id == frame.id);
                 let fits = frame

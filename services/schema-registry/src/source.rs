@@ -64,7 +64,7 @@ pub struct Resolved {
     pub context: String,
     pub schema: Arc<Schema>,
     /// Why the id may mean another schema.
-    pub doubt: Option<String>,
+    pub ambiguity: Option<String>,
 }
 
 pub enum Source {
@@ -99,7 +99,7 @@ impl Source {
         };
 
         let name = path_segment(subject);
-        let (json, doubt) = match id {
+        let (json, ambiguity) = match id {
             None => (api.get(&format!("/subjects/{name}/versions/latest")).await?, None),
             Some((SchemaId::Guid(guid), _)) => {
                 (api.get(&format!("/schemas/guids/{guid}?subject={name}")).await?, None)
@@ -109,7 +109,7 @@ impl Source {
 
         let context = subject::context(json.subject.as_deref().unwrap_or(subject)).to_owned();
         let stored = Stored::new(&context, json).map_err(Error::from)?;
-        Ok(Resolved { id: stored.id, context, schema: Arc::new(api.parse(&stored).await?), doubt })
+        Ok(Resolved { id: stored.id, context, schema: Arc::new(api.parse(&stored).await?), ambiguity })
     }
 }
 
@@ -119,7 +119,7 @@ async fn stored(
     id: Option<(SchemaId, Usage)>,
     rights: &dyn Rights,
 ) -> Result<Resolved, Error> {
-    let (version, doubt) = match id {
+    let (version, ambiguity) = match id {
         Some((id, usage)) => {
             store.resolve(Lookup { usage: Some(usage), ..Lookup::new(id, subject) }, rights).await?
         }
@@ -129,7 +129,7 @@ async fn stored(
     let id = version.schema.id;
     let context = version.schema.context.clone();
     let schema = store.compute(store.state(), move |view| (view.parsed)(&version.schema)).await?;
-    Ok(Resolved { id, context, schema, doubt: doubt.map(str::to_owned) })
+    Ok(Resolved { id, context, schema, ambiguity: ambiguity.map(str::to_owned) })
 }
 
 /// A way to Confluent's API.
@@ -173,7 +173,8 @@ impl Api<'_> {
             #[serde(flatten)]
             json: NewSchema,
             /// Absent if the server doesn't know `usage`.
-            doubts: Option<Vec<String>>,
+            #[serde(rename = "doubts")]
+            ambiguities: Option<Vec<String>>,
         }
         #[derive(Deserialize)]
         struct Version {
@@ -181,7 +182,7 @@ impl Api<'_> {
         }
 
         let mut query = format!("subject={}&usage={usage}", path_segment(subject));
-        let Found { json, doubts } = match self.get(&format!("/schemas/ids/{id}?{query}")).await {
+        let Found { json, ambiguities } = match self.get(&format!("/schemas/ids/{id}?{query}")).await {
             // Some schema registries take the subject for a condition.
             Err(DecodeError::NotFound(_)) if matches!(self, Self::Remote(_)) => {
                 query.clear();
@@ -199,20 +200,20 @@ impl Api<'_> {
 
         // `usage` is Loggos' own parameter. With another server, the id's subjects show here whether the
         // bytes are likely to be an id at all. They share one schema, so any common GUID will do.
-        let doubt = match doubts {
-            Some(mut doubts) => doubts.pop(),
+        let ambiguity = match ambiguities {
+            Some(mut ambiguities) => ambiguities.pop(),
             None if usage == Usage::Framed => None,
             None => {
                 let versions: Vec<Version> =
                     self.get(&format!("/schemas/ids/{id}/versions?deleted=true&{query}")).await?;
                 let candidates: Vec<_> =
                     versions.iter().map(|one| (subject::split(&one.subject).1, Guid([0; 16]))).collect();
-                let (_, doubt) =
+                let (_, ambiguity) =
                     choose(&candidates, subject, usage).ok_or(Error::IdNotFound(SchemaId::Id(id)))?;
-                doubt.map(str::to_owned)
+                ambiguity.map(str::to_owned)
             }
         };
-        Ok((NewSchema { id: Some(id), ..json }, doubt))
+        Ok((NewSchema { id: Some(id), ..json }, ambiguity))
     }
 
     /// Fetches all that a schema refers to, and parses it.

@@ -325,7 +325,7 @@ impl Catalog {
         let choice = match usage {
             Some(usage) if !is_guid => {
                 let candidates: Vec<_> = found.iter().map(|one| (&*one.subject, one.schema.guid)).collect();
-                choose(&candidates, subject, usage).map(|(index, doubt)| (found[index], doubt))
+                choose(&candidates, subject, usage).map(|(index, ambiguity)| (found[index], ambiguity))
             }
             _ => {
                 // In another context, the references of the same GUID name other schemas.
@@ -335,7 +335,7 @@ impl Catalog {
                 nearest.filter(|one| is_guid || distance(one) != (true, true)).map(|one| (one, None))
             }
         };
-        let (chosen, doubt) = choice.ok_or(Error::IdNotFound(id))?;
+        let (chosen, ambiguity) = choice.ok_or(Error::IdNotFound(id))?;
 
         let is_same = |one: &&Version| {
             one.schema.guid == chosen.schema.guid && (is_guid || one.schema.context == chosen.schema.context)
@@ -343,7 +343,7 @@ impl Catalog {
         let readable =
             [chosen].into_iter().chain(found).filter(is_same).find(|one| self.may_read(one, rights));
         readable
-            .map(|one| (one.clone(), doubt))
+            .map(|one| (one.clone(), ambiguity))
             .ok_or_else(|| Error::SchemaDenied(id, Permission::describe(&chosen.subject)))
     }
 

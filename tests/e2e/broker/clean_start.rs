@@ -1,4 +1,4 @@
-//! A lone server keeps its leader epochs over a clean stop. Any doubt about its offsets begins new ones.
+//! A lone server keeps its leader epochs over a clean stop. It begins new ones if its offsets are uncertain.
 
 use std::fs;
 

@@ -34,7 +34,7 @@ const READ_PAUSE: Duration = Duration::from_secs(5);
 enum Outcome {
     NotCommitted,
     /// The commit was requested, and has not been acknowledged.
-    InDoubt,
+    Unacknowledged,
     Committed,
 }
 
@@ -111,7 +111,7 @@ impl Ledger {
                 producer.abort_transaction(CALL)?;
                 continue;
             }
-            set(Outcome::InDoubt);
+            set(Outcome::Unacknowledged);
             producer.commit_transaction(CALL)?;
             set(Outcome::Committed);
             if self.is_over.load(SeqCst) {
@@ -153,7 +153,7 @@ impl Ledger {
         };
         let views = self.read(last);
         let is_visible = |number: &usize| match outcomes[*number] {
-            Outcome::InDoubt => views[0].own.binary_search(number).is_ok(),
+            Outcome::Unacknowledged => views[0].own.binary_search(number).is_ok(),
             outcome => outcome == Outcome::Committed,
         };
         let due: Vec<usize> = (0..=last).filter(is_visible).collect();

@@ -116,7 +116,7 @@ fn a_record_is_decoded_by_its_own_schema_and_the_pipe_changes_nothing() {
     let (code, _, said) = texts(&site.tool("produce moved --json --encode", &lines));
     assert!(code == Some(1) && said.contains("1 of 3 records") && said.contains("only in part"), "{said}");
 
-    // Eight bytes under a subject of another name: in doubt, but the target's schema confirms them.
+    // Eight bytes under a subject of another name: ambiguous, but the target's schema confirms them.
     site.http.register("ids", "AVRO", r#""long""#);
     site.http.register("counts", "AVRO", r#""int""#);
     assert!(site.tool("produce keyed --key-subject ids -k 50000", "x").status.success());

@@ -55,7 +55,7 @@ impl HiddenReplicas {
     }
 
     /// Why the topics that the user sees may not be all that `broker` holds, or without one all that exist.
-    pub fn doubt(&self, broker: Option<BrokerId>) -> Option<String> {
+    pub fn caveat(&self, broker: Option<BrokerId>) -> Option<String> {
         match (self, broker) {
             (Self::Unknown, _) => Some(
                 "the brokers don't tell whether there are topics that this user may not describe".to_owned(),
@@ -78,8 +78,8 @@ impl HiddenReplicas {
 #[boxed]
 pub async fn warn_of_hidden_topics(cluster: &Cluster, broker: Option<BrokerId>, consequence: &str) {
     let hidden = HiddenReplicas::of(cluster).await.unwrap_or(HiddenReplicas::Unknown);
-    if let Some(doubt) = hidden.doubt(broker) {
-        complain(&format!("warning: {doubt}; {consequence}"));
+    if let Some(caveat) = hidden.caveat(broker) {
+        complain(&format!("warning: {caveat}; {consequence}"));
     }
 }
 
@@ -174,15 +174,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_evidence_of_no_hidden_replica_leaves_no_doubt() {
+    fn only_evidence_rules_out_a_hidden_replica() {
         let [one, two] = [1, 2].map(BrokerId::new);
-        let doubts =
-            |hidden: HiddenReplicas| [None, Some(one), Some(two)].map(|id| hidden.doubt(id).is_some());
+        let caveats =
+            |hidden: HiddenReplicas| [None, Some(one), Some(two)].map(|id| hidden.caveat(id).is_some());
 
-        assert_eq!(doubts(HiddenReplicas::On(BTreeSet::new())), [false, false, false]);
-        assert_eq!(doubts(HiddenReplicas::On(BTreeSet::from([two]))), [true, false, true]);
+        assert_eq!(caveats(HiddenReplicas::On(BTreeSet::new())), [false, false, false]);
+        assert_eq!(caveats(HiddenReplicas::On(BTreeSet::from([two]))), [true, false, true]);
         let without_two = HiddenReplicas::Among { holders: BTreeSet::new(), searched: BTreeSet::from([one]) };
-        assert_eq!(doubts(without_two), [false, false, true]);
-        assert_eq!(doubts(HiddenReplicas::Unknown), [true, true, true]);
+        assert_eq!(caveats(without_two), [false, false, true]);
+        assert_eq!(caveats(HiddenReplicas::Unknown), [true, true, true]);
     }
 }

@@ -72,21 +72,21 @@ impl Inspector {
         }
 
         // Each broker applies its own defaults to its replicas.
-        let (brokers, doubt) = match owner {
+        let (brokers, caveat) = match owner {
             Some(ConfigOwner::Topic(_)) => (vec![self.any_broker()], None),
-            Some(ConfigOwner::Broker(id)) => (vec![*id], self.hidden_replicas().await.doubt(Some(*id))),
+            Some(ConfigOwner::Broker(id)) => (vec![*id], self.hidden_replicas().await.caveat(Some(*id))),
             None => {
-                let doubt = self.hidden_replicas().await.doubt(None);
-                (Vec::from_iter(self.metadata.brokers.keys().copied()), doubt)
+                let caveat = self.hidden_replicas().await.caveat(None);
+                (Vec::from_iter(self.metadata.brokers.keys().copied()), caveat)
             }
         };
 
         for broker in brokers {
             let mut sentences = self.losses_on(broker, owner, &settings).await;
-            if let Some(doubt) = &doubt
+            if let Some(caveat) = &caveat
                 && self.may_tighten_defaults(broker, &settings).await
             {
-                sentences.push(format!("This may delete records that could not be counted: {doubt}."));
+                sentences.push(format!("This may delete records that could not be counted: {caveat}."));
             }
             if !sentences.is_empty() {
                 return sentences;

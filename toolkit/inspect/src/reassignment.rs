@@ -221,9 +221,9 @@ pub async fn require_visible_replicas(admin: &Admin, brokers: &[BrokerId]) -> Re
     }
 
     let hidden = HiddenReplicas::of(admin.cluster()).await?;
-    let Some(doubt) = brokers.iter().find_map(|id| hidden.doubt(Some(*id))) else { return Ok(()) };
+    let Some(caveat) = brokers.iter().find_map(|id| hidden.caveat(Some(*id))) else { return Ok(()) };
     Err(Failure::Failed(format!(
-        "can't drain: {doubt}. Run it as a user who may describe all topics, or use `loggos broker \
+        "can't drain: {caveat}. Run it as a user who may describe all topics, or use `loggos broker \
          maintenance` or `loggos broker retire`, which need no rights on topics"
     )))
 }

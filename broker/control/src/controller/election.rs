@@ -127,8 +127,8 @@ pub fn disown(
     Some(next)
 }
 
-/// The state of a partition once the replica of `broker` is doubtful: it is neither in sync, eligible nor
-/// awaited. `None` when it was none of these, or when no other replica could ever lead.
+/// The state of a partition once the replica of `broker` is unconfirmed: it is neither in sync, eligible
+/// nor awaited. `None` when it was none of these, or when no other replica could ever lead.
 pub fn distrust(
     state: &PartitionState,
     broker: BrokerId,
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubtful_replica_yields_to_every_other_candidate_and_stays_as_the_last() {
+    fn an_unconfirmed_replica_yields_to_every_other_candidate_and_stays_as_the_last() {
         let [me, other] = [1, 2].map(BrokerId::new);
         let state = |isr: &[BrokerId], awaited: &[BrokerId]| {
             let mut state = PartitionState::new(BrokerId::NONE, LeaderEpoch::new(5), 1, isr.to_vec());

@@ -25,7 +25,7 @@ struct History {
     bad_at: Instant,
     reported_at: Instant,
     /// The last time at which the link was reported, or could not be probed.
-    doubted_at: Instant,
+    suspected_at: Instant,
     probation: Duration,
 }
 
@@ -79,7 +79,7 @@ impl Judge {
                 was_recorded: false,
                 bad_at: now,
                 reported_at: now,
-                doubted_at: now,
+                suspected_at: now,
                 probation: PROBATION.first,
             };
             let history = self.histories.entry(*link).or_insert(first);
@@ -100,9 +100,9 @@ impl Judge {
             let is_awaited =
                 link.ends().iter().any(is_absent) && now.duration_since(history.reported_at) < FORGET_AFTER;
             if is_reported || is_awaited {
-                history.doubted_at = now;
+                history.suspected_at = now;
             }
-            now.duration_since(history.doubted_at) < history.probation
+            now.duration_since(history.suspected_at) < history.probation
         });
         links
     }

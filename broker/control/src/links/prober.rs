@@ -57,7 +57,7 @@ pub(super) struct Prober {
     /// The last peer that has had its turn.
     turn: BrokerId,
     /// The peers that stand aside or report this broker, in the last view.
-    doubtful: BTreeSet<BrokerId>,
+    suspected: BTreeSet<BrokerId>,
     unreachable: watch::Sender<BTreeMap<BrokerId, LinkFailure>>,
 }
 
@@ -76,7 +76,7 @@ impl Prober {
             peers: BTreeMap::new(),
             probes: FuturesUnordered::new(),
             turn: me,
-            doubtful: BTreeSet::new(),
+            suspected: BTreeSet::new(),
             unreachable,
         }
     }
@@ -120,7 +120,7 @@ impl Prober {
         }
     }
 
-    /// Probes the peers that are new in `view`, or newly in doubt, and forgets those that have left.
+    /// Probes the peers that are new in `view`, or newly suspected, and forgets those that have left.
     fn follow(&mut self, view: &View) {
         let me = self.me;
         let is_peer = |id: &BrokerId| *id != me && view.brokers.contains_key(id) && !view.lacks(*id, LINKS);
@@ -142,12 +142,12 @@ impl Prober {
             self.begin_probe(*id, false);
         }
 
-        let mut doubtful = view.links.verdict.aside.clone();
-        doubtful.extend(view.links.reports.keys().filter(|id| view.links.failure(**id, me).is_some()));
-        for peer in &doubtful - &self.doubtful {
+        let mut suspected = view.links.verdict.aside.clone();
+        suspected.extend(view.links.reports.keys().filter(|id| view.links.failure(**id, me).is_some()));
+        for peer in &suspected - &self.suspected {
             self.suspect(peer, Symptom::Silence);
         }
-        self.doubtful = doubtful;
+        self.suspected = suspected;
     }
 
     /// Peers refuse the new connections of a broker without a registration, and keep its open ones. So small

@@ -35,7 +35,7 @@ struct Writes {
     lacks_file: bool,
     /// From where the file had unsynced bytes when it refused a write. Some file systems report an earlier
     /// write's failure at a later write, and only once.
-    doubtful_from: Option<u64>,
+    suspect_from: Option<u64>,
     /// The bytes by their position. No two overlap.
     pieces: BTreeMap<u64, Bytes>,
 }
@@ -58,7 +58,7 @@ impl Writes {
     fn truncate(&mut self, len: u64) {
         self.split_at(len);
         self.pieces.retain(|start, _| *start < len);
-        self.doubtful_from = self.doubtful_from.filter(|from| *from < len);
+        self.suspect_from = self.suspect_from.filter(|from| *from < len);
     }
 
     /// Splits the piece that spans `position`, if there is one.
@@ -133,7 +133,7 @@ impl Segment {
 
             let from = self.file.synced_len();
             if self.file.is_unsynced() && from < position {
-                self.postponed.change(|writes| writes.doubtful_from = Some(from));
+                self.postponed.change(|writes| writes.suspect_from = Some(from));
                 self.unchecked.lock().invalidate(from, position);
             }
         }
@@ -189,8 +189,8 @@ impl Segment {
         for (position, bytes) in &writes.pieces {
             self.restore(*position, bytes)?;
         }
-        if let Some(from) = writes.doubtful_from {
-            self.rewrite_doubtful(from)?;
+        if let Some(from) = writes.suspect_from {
+            self.rewrite_suspect(from)?;
         }
         self.postponed.clear();
         Ok(())
@@ -198,7 +198,7 @@ impl Segment {
 
     /// Rewrites the batches from `from` on. If one is dropped, they count as lost, and the journal restores
     /// them.
-    fn rewrite_doubtful(&self, from: u64) -> io::Result<()> {
+    fn rewrite_suspect(&self, from: u64) -> io::Result<()> {
         let full = io::Error::from(io::ErrorKind::StorageFull);
         self.file.written_again(from, from);
         self.file.invalidate(&full);

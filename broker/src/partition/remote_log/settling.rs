@@ -186,12 +186,12 @@ impl Settler {
             let tiered_end = self.head.end;
             tracing::warn!(%topic, %partition, %end, %tiered_end, "the new leader's log lacks records of the tier; restarting it from the tier");
 
-            // Records after the tiered end are doubtful, and so is a last epoch that isn't the tier's.
+            // Records after the tiered end are suspect, and so is a last epoch that isn't the tier's.
             let last_epoch = self.log.epoch_of(end.plus(-1)).filter(|last| *last != self.head.last_epoch);
             let before = last_epoch.map(|last| self.log.epoch_end(LeaderEpoch::new(last.raw() - 1)));
             // Only the manifest shows where the logs part, and an election never waits for the store.
-            let doubtful = before.map_or(self.head.end, |before| before.map_or(start, |(_, end)| end));
-            self.replica.put_aside(doubtful.min(self.head.end).max(start))?;
+            let suspect_from = before.map_or(self.head.end, |before| before.map_or(start, |(_, end)| end));
+            self.replica.put_aside(suspect_from.min(self.head.end).max(start))?;
         }
 
         let is_whole = self.replica.config().cleanup_policy.compact;

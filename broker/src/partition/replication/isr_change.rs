@@ -113,7 +113,7 @@ impl Replication {
 
         // A joining replica becomes electable, so it needs all that we or an earlier leader have committed.
         let required_end = self.high_watermark.max(self.epoch_start);
-        let mut doubtful = Vec::new();
+        let mut last_resorts = Vec::new();
         for (&broker, known) in &self.followers {
             let has_caught_up = !isr.contains(&broker)
                 && broker_epoch_of(broker) == Some(known.broker_epoch)
@@ -125,14 +125,14 @@ impl Replication {
             }
 
             if verdicts.barred.contains(&broker) || self.is_stalled(broker, verdicts) {
-                doubtful.push(broker);
+                last_resorts.push(broker);
             } else {
                 isr.insert(broker);
             }
         }
 
         let missing = self.min_in_sync().saturating_sub(isr.len());
-        isr.extend(doubtful.into_iter().take(missing));
+        isr.extend(last_resorts.into_iter().take(missing));
     }
 
     /// Removes silent and stalled followers, as long as `min.insync.replicas` remain. If all are silent, the

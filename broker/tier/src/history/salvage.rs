@@ -108,7 +108,7 @@ impl History {
         Ok((Head { end, bytes: root.entries.iter().map(|entry| entry.bytes).sum(), ..*head }, root))
     }
 
-    /// All that a lost page can have listed, with its own part last; `None` if that is in doubt.
+    /// All that a lost page can have listed, with its own part last; `None` if that is uncertain.
     ///
     /// A page lies in the last part that it covers, and the root before that part lists all earlier ones. The
     /// result may list more parts than the page did, so it serves only to keep parts.

@@ -124,8 +124,8 @@ fn indexes_count_the_messages_of_the_stored_text() {
     assert_eq!(file.record_name(&[0, 1]).as_deref(), Some("A.B"));
     assert_eq!(file.decode(&[0, 2], &[]).err(), Some(DecodeError::InvalidMessageIndexes));
     let two = parse(&proto3("message A { map<string, int32> m = 1; message B {} message C {} }"));
-    let is_in_doubt = |index| two.decode(&[0, index], &[]).expect("a message").skipped.is_some();
-    assert_eq!([0, 1, 2].map(is_in_doubt), [false, true, false]);
+    let is_ambiguous = |index| two.decode(&[0, index], &[]).expect("a message").skipped.is_some();
+    assert_eq!([0, 1, 2].map(is_ambiguous), [false, true, false]);
 }
 
 #[test]

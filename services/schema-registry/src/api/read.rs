@@ -111,7 +111,7 @@ async fn by_id(
 ) -> Result<Value, Error> {
     let usage = serde_json::from_value(call.query.text("usage").into()).ok();
     let subject = &call.subject(call.query.text("subject"));
-    let (found, doubt) =
+    let (found, ambiguity) =
         store.resolve(Lookup { id, subject, is_confined: call.context.is_some(), usage }, rights).await?;
 
     let context = &found.schema.context;
@@ -119,7 +119,7 @@ async fn by_id(
         [] => {
             let mut json = json!(NewSchema { deleted: None, ..render(store, call, rights, &found).await? });
             if usage.is_some() {
-                json["doubts"] = json!(doubt.as_slice());
+                json["doubts"] = json!(ambiguity.as_slice());
             }
             if call.flag("fetchMaxId") {
                 json["maxId"] = json!(store.current().await?.greatest_ids.get(context));

@@ -21,7 +21,7 @@ struct Tenure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Commit {
     /// It has no response, or one that leaves its effect open, and may still take effect.
-    InDoubt,
+    Unacknowledged,
     Acknowledged,
     Refused,
 }
@@ -53,7 +53,7 @@ impl GroupPartition {
     /// Returns the offset of a new commit.
     pub fn begin_commit(&mut self, member: MemberNumber) -> i64 {
         let offset = self.commits.len() as i64;
-        self.commits.insert(offset, (member, Commit::InDoubt));
+        self.commits.insert(offset, (member, Commit::Unacknowledged));
         offset
     }
 
@@ -73,7 +73,7 @@ impl GroupPartition {
             Some((_, Commit::Refused)) => false,
             Some((_, Commit::Acknowledged)) => fetched >= acknowledged,
             // Only its own member's later commits can be overtaken by it. A new owner fences it.
-            Some((member, Commit::InDoubt)) => {
+            Some((member, Commit::Unacknowledged)) => {
                 fetched >= acknowledged || self.commits[&acknowledged].0 == *member
             }
         };

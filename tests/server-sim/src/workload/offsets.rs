@@ -23,11 +23,11 @@ struct Group<'a> {
     last_sent: i64,
     acknowledged: i64,
     /// Commits without an acknowledgement, which may take effect at any later time.
-    in_doubt: BTreeSet<i64>,
+    unacknowledged: BTreeSet<i64>,
 }
 
 pub async fn run(world: &World, topic: &TopicPlan) {
-    let mut group = Group { topic, last_sent: 0, acknowledged: NO_OFFSET, in_doubt: BTreeSet::new() };
+    let mut group = Group { topic, last_sent: 0, acknowledged: NO_OFFSET, unacknowledged: BTreeSet::new() };
     loop {
         world.pause(50..300).await;
         let Some(mut coordinator) = routing::coordinator(world, Coordinator::Group, &topic.name).await else {
@@ -95,7 +95,7 @@ pub fn commit_request(group: &str, topic: &TopicPlan, partition: i32, offset: i6
 impl Group<'_> {
     async fn check(&self, coordinator: &mut Connection<'_>) -> Option<()> {
         let offset = fetch(coordinator, &self.topic.name, self.topic, false).await?[0];
-        let is_possible = offset == self.acknowledged || self.in_doubt.contains(&offset);
+        let is_possible = offset == self.acknowledged || self.unacknowledged.contains(&offset);
         assert!(
             is_possible,
             "group {} has committed {}, and server-{} says {offset}",
@@ -106,14 +106,14 @@ impl Group<'_> {
 
     async fn commit(&mut self, coordinator: &mut Connection<'_>) -> Option<()> {
         self.last_sent += 1;
-        self.in_doubt.insert(self.last_sent);
+        self.unacknowledged.insert(self.last_sent);
 
         let request = commit_request(&self.topic.name, self.topic, 0, self.last_sent);
         if coordinator.call(8, &request).await?.topics[0].partitions[0].error_code != 0 {
             return None;
         }
 
-        self.in_doubt.remove(&self.last_sent);
+        self.unacknowledged.remove(&self.last_sent);
         self.acknowledged = self.last_sent;
         Some(())
     }

@@ -118,10 +118,10 @@ mod tests {
 
         let found = findings_at(60_000, &strays);
         assert_eq!(found.len(), expected.len());
-        for (finding, (_, severity, doubts_registry)) in found.iter().zip(expected) {
+        for (finding, (_, severity, suspects_registry)) in found.iter().zip(expected) {
             assert_eq!(finding.severity, severity, "{finding:?}");
             assert!(finding.message.starts_with("Broker 2 has set aside 3 B of records of a, b in "));
-            assert_eq!(finding.remedy.starts_with("If the registry is an old copy"), doubts_registry);
+            assert_eq!(finding.remedy.starts_with("If the registry is an old copy"), suspects_registry);
 
             let commands: Vec<&str> = finding.remedy.split('`').skip(1).step_by(2).collect();
             let read = "loggos dump-log --records '/my data/stray/0/b-0'/*.log";

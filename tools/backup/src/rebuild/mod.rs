@@ -162,12 +162,12 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     }
 
     report::print(&plan)?;
-    if !plan.doubts.is_empty() && !options.force {
+    if !plan.warnings.is_empty() && !options.force {
         let message = "nothing was changed; add what is missing, or --force to go on despite these";
-        return Err(Failure::Listed(message.to_owned(), plan.doubts));
+        return Err(Failure::Listed(message.to_owned(), plan.warnings));
     }
-    for doubt in &plan.doubts {
-        say(&format!("warning: {doubt}"))?;
+    for warning in &plan.warnings {
+        say(&format!("warning: {warning}"))?;
     }
     if !options.execute {
         return say("nothing was changed; add --execute to make it so");

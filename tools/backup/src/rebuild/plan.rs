@@ -67,7 +67,7 @@ pub struct Plan {
     pub enforces_acls: bool,
     pub highest_producer_id: ProducerId,
     /// What may be missing. The operator has to accept these.
-    pub doubts: Vec<String>,
+    pub warnings: Vec<String>,
     /// The topics that have lost their name to another, each with its id.
     pub displaced: Vec<(TopicName, TopicId)>,
 }
@@ -125,7 +125,7 @@ impl Plan {
             security,
             enforces_acls: security.is_required || summaries.iter().any(Summary::has_audit_log),
             highest_producer_id: highest_producer_id.unwrap_or(ProducerId::NONE),
-            doubts: Vec::new(),
+            warnings: Vec::new(),
             displaced: Vec::new(),
         };
         plan.check_servers(&servers);
@@ -163,10 +163,10 @@ impl Plan {
             return Err(PlanError::MoreBrokers { stated, found });
         }
         if stated > found {
-            self.doubts.push(format!("only {found} of the {stated} brokers are summarized"));
+            self.warnings.push(format!("only {found} of the {stated} brokers are summarized"));
         }
         if let Some(members) = members.filter(|members| *members > found) {
-            self.doubts.push(format!("only {found} of the coordinator's {members} servers are summarized"));
+            self.warnings.push(format!("only {found} of the coordinator's {members} servers are summarized"));
         }
         Ok(())
     }
@@ -178,7 +178,8 @@ impl Plan {
             let unused = id - previous - 1;
             if (1..=UNUSED_IDS_MAX).contains(&unused) {
                 let missing = some_of(previous + 1..id);
-                self.doubts.push(format!("no summary is of broker {missing}, although a later id is in use"));
+                self.warnings
+                    .push(format!("no summary is of broker {missing}, although a later id is in use"));
             }
             previous = id;
         }
@@ -186,11 +187,11 @@ impl Plan {
         for (id, server) in servers {
             if server.missing_log_dirs > 0 {
                 let count = server.missing_log_dirs;
-                self.doubts.push(format!("broker {id} had more log directories: --log-dirs lacks {count}"));
+                self.warnings.push(format!("broker {id} had more log directories: --log-dirs lacks {count}"));
             }
             if !server.unidentified.is_empty() {
                 let dirs = some_of(&server.unidentified);
-                self.doubts
+                self.warnings
                     .push(format!("broker {id} has records without a readable replica.json in {dirs}"));
             }
         }
@@ -209,7 +210,7 @@ impl Plan {
 
         let factors = BTreeSet::from_iter(partitions.values().map(|partition| partition.replicas.len()));
         if factors.len() > 1 {
-            self.doubts.push(format!(
+            self.warnings.push(format!(
                 "the partitions of {name} differ in their number of replicas ({}), so a server may be missing",
                 some_of(factors)
             ));
@@ -268,7 +269,7 @@ impl Plan {
         isr.rotate_left(first);
 
         for longer in copies.iter().filter(|copy| copy.replica.end > best.end) {
-            self.doubts.push(format!(
+            self.warnings.push(format!(
                 "{name}-{number} will end at offset {} as on broker {}, whose copy is newer or in use; a copy on \
                  broker {} ends at {}, and its other records are set aside",
                 best.end, isr[0], longer.broker, longer.replica.end
@@ -295,7 +296,7 @@ impl Plan {
             end: Offset::ZERO,
             is_corrupt: false,
         };
-        self.doubts
+        self.warnings
             .push(format!("no server has partition {} of {name}, which will be empty", some_of(&missing)));
         partitions.extend(missing.into_iter().map(|number| (number, empty.clone())));
     }

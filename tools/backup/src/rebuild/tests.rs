@@ -64,12 +64,12 @@ fn first_partition(plan: &Plan) -> &Partition {
     &plan.topics[&TopicName::new("t")].partitions[&FIRST]
 }
 
-/// The first partition's ISR and replicas, and the number of doubts.
+/// The first partition's ISR and replicas, and the number of warnings.
 fn choice(replicas: &[FoundReplica]) -> (Vec<i32>, Vec<i32>, usize) {
     let plan = plan_of(replicas);
     let raw = |ids: &[BrokerId]| Vec::from_iter(ids.iter().map(|id| id.raw()));
     let partition = first_partition(&plan);
-    (raw(&partition.isr), raw(&partition.replicas), plan.doubts.len())
+    (raw(&partition.isr), raw(&partition.replicas), plan.warnings.len())
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_stray_is_a_replica_only_if_it_is_needed() {
 
     // The broker would serve its log, and not its longer stray.
     let both = plan(&[server(1, vec![stray(0, 1, 9), replica(0, 1, 5)])]);
-    assert_eq!((first_partition(&both).end.raw(), both.doubts.len()), (5, 1));
+    assert_eq!((first_partition(&both).end.raw(), both.warnings.len()), (5, 1));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn no_shorter_replica_leads_silently_and_the_order_of_summaries_does_not_matter(
 
         let first = plan(&summaries);
         let longest = summaries.iter().flat_map(|one| &one.replicas).map(|one| one.end).max();
-        assert_eq!(Some(first_partition(&first).end) == longest, first.doubts.is_empty(), "seed {seed}");
+        assert_eq!(Some(first_partition(&first).end) == longest, first.warnings.is_empty(), "seed {seed}");
 
         summaries.shuffle(&mut rng);
         summaries.push(summaries[0].clone());
@@ -128,17 +128,17 @@ fn no_shorter_replica_leads_silently_and_the_order_of_summaries_does_not_matter(
 }
 
 #[test]
-fn signs_of_a_missing_server_or_disk_are_doubts() {
-    let doubts = |summaries: &[Summary]| plan(summaries).doubts.join("\n");
+fn signs_of_a_missing_server_or_disk_are_warnings() {
+    let warnings = |summaries: &[Summary]| plan(summaries).warnings.join("\n");
     let both = || vec![replica(0, 0, 1), replica(1, 0, 1)];
 
-    assert_eq!(doubts(&[server(1001, both()), server(1002, both()), server(2003, both())]), "");
-    assert!(doubts(&[server(1001, both()), server(1003, both())]).contains("broker 1002"));
-    assert!(doubts(&[server(1, both()), server(2, vec![replica(0, 0, 1)])]).contains("number of replicas"));
-    assert!(doubts(&[Summary { missing_log_dirs: 1, ..server(1, both()) }]).contains("--log-dirs"));
+    assert_eq!(warnings(&[server(1001, both()), server(1002, both()), server(2003, both())]), "");
+    assert!(warnings(&[server(1001, both()), server(1003, both())]).contains("broker 1002"));
+    assert!(warnings(&[server(1, both()), server(2, vec![replica(0, 0, 1)])]).contains("number of replicas"));
+    assert!(warnings(&[Summary { missing_log_dirs: 1, ..server(1, both()) }]).contains("--log-dirs"));
 
     let gap = plan_of(&[replica(1, 0, 1)]);
-    assert!(gap.doubts[0].contains("partition 0 of t"));
+    assert!(gap.warnings[0].contains("partition 0 of t"));
     assert_eq!(first_partition(&gap).isr, [BrokerId::new(1)]);
 }
 
@@ -212,19 +212,19 @@ fn an_open_data_directory_proves_nothing_beside_an_audit_log() {
 
 #[test]
 fn forgotten_summaries_are_noticed() {
-    let doubts = |ensemble_members: Option<usize>, stated: Option<usize>| {
+    let warnings = |ensemble_members: Option<usize>, stated: Option<usize>| {
         let summaries = [Summary { ensemble_members, ..server(1, Vec::new()) }];
         let mut planned = plan(&summaries);
-        planned.check_broker_count(&summaries, stated).map(|()| planned.doubts.len())
+        planned.check_broker_count(&summaries, stated).map(|()| planned.warnings.len())
     };
 
-    assert_eq!(doubts(Some(1), None), Ok(0));
-    assert_eq!(doubts(None, Some(1)), Ok(0));
-    assert_eq!(doubts(None, None), Err(PlanError::UnknownBrokerCount));
-    assert_eq!(doubts(Some(3), None), Err(PlanError::UnknownBrokerCount));
-    assert_eq!(doubts(Some(3), Some(1)), Ok(1));
-    assert_eq!(doubts(None, Some(3)), Ok(1));
-    assert_eq!(doubts(None, Some(0)), Err(PlanError::MoreBrokers { stated: 0, found: 1 }));
+    assert_eq!(warnings(Some(1), None), Ok(0));
+    assert_eq!(warnings(None, Some(1)), Ok(0));
+    assert_eq!(warnings(None, None), Err(PlanError::UnknownBrokerCount));
+    assert_eq!(warnings(Some(3), None), Err(PlanError::UnknownBrokerCount));
+    assert_eq!(warnings(Some(3), Some(1)), Ok(1));
+    assert_eq!(warnings(None, Some(3)), Ok(1));
+    assert_eq!(warnings(None, Some(0)), Err(PlanError::MoreBrokers { stated: 0, found: 1 }));
 }
 
 #[test]

@@ -366,12 +366,12 @@ impl Restore {
         self.check_is_silent(newest, probe.clone(), timeout).await?;
 
         let age = humanize::elapsed(newest.time, clock::now());
-        let doubt = if newest.owner.is_some() {
+        let also_silent = if newest.owner.is_some() {
             "a cluster that can't reach the store"
         } else {
             "an idle cluster of release 0.2.0"
         };
-        say(&format!("Its last snapshot is {age} old. It doesn't respond, but neither does {doubt}"));
+        say(&format!("Its last snapshot is {age} old. It doesn't respond, but neither does {also_silent}"));
         if blocking(confirm_takeover).await { Ok(probe) } else { Err(RestoreError::Unconfirmed) }
     }
 

@@ -173,7 +173,7 @@ impl Groups {
         self.remove_offsets(id, &committed, obsolete).await.is_ok()
     }
 
-    /// The time since which an offset must be unused to expire; `None` while the clock is in doubt.
+    /// The time since which an offset must be unused to expire; `None` while the clock is unconfirmed.
     pub fn retention_start(&self) -> Option<Timestamp> {
         let retention = (self.configs)().offsets_retention_minutes.saturating_mul(60_000);
         Some(Timestamp::new(clock::confirmed()?.raw().saturating_sub(retention)))

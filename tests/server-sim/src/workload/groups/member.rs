@@ -241,7 +241,7 @@ impl<'a> Member<'a> {
 
         let outcome = match error {
             ErrorCode::NONE => Commit::Acknowledged,
-            _ if error.retriable() => Commit::InDoubt,
+            _ if error.retriable() => Commit::Unacknowledged,
             _ => Commit::Refused,
         };
         self.with_oracle(partition, |oracle| oracle.end_commit(offset, outcome));
