@@ -610,9 +610,10 @@ impl Cluster {
     fn expected_at(&self, address: &str) -> Option<Responder> {
         #[cfg(feature = "security")]
         {
-            // Without TLS, the address's new owner would get the login.
             let settings = self.security().settings();
-            if settings.sasl.is_some() && settings.tls.is_none() {
+            let (has_tls, sends_secret) = (settings.tls.is_some(), settings.sasl.is_some());
+            let peer_check = loggos_dial::PeerCheck::Ids { has_tls, sends_secret };
+            if !peer_check.allows_remembered() {
                 return None;
             }
         }

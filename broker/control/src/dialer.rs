@@ -12,6 +12,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use loggos_boxed::boxed;
 use loggos_client::connection::{Connection, Responder};
 use loggos_client::{ClientError, Security};
+use loggos_dial::PeerCheck;
 use loggos_protocol::ids::BrokerId;
 use loggos_trust::client::{ConfigError, Sasl};
 use loggos_trust::password::Password;
@@ -168,10 +169,10 @@ impl Dialer {
             }
         }
 
-        // The login precedes the check of who responds, and a remembered address may be a stranger's.
         let security = self.by_token(&[&peer]);
-        let exposes_secret = self.credentials.is_token_secret && security.settings().tls.is_none();
-        let expected = if exposes_secret { None } else { expected };
+        let has_tls = security.settings().tls.is_some();
+        let check = PeerCheck::Ids { has_tls, sends_secret: self.credentials.is_token_secret };
+        let expected = if check.allows_remembered() { expected } else { None };
         Connection::open_expecting(address, &client_id, &security, expected, deadline).await
     }
 

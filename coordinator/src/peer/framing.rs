@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use loggos_dial::Addresses;
+use loggos_dial::{Addresses, PeerCheck};
 use loggos_protocol::frame::{FrameDecoder, make_room, put_frame};
 use loggos_trust::stream::Stream;
 use loggos_trust::{Credentials, any_server};
@@ -39,9 +39,10 @@ impl FramedSocket {
         accepted: Addresses,
         credentials: Option<&Credentials>,
     ) -> io::Result<Self> {
-        // A remembered address may be a stranger's by now. Only TLS shows that before the first frame, which
-        // could stop a newly founded server there, or lead to a grant of the secret.
-        let accepted = if credentials.is_some() { accepted } else { Addresses::Current };
+        // The ids in a welcome come too late: at a stranger's address, the first frame could stop a newly
+        // founded server, or lead to a grant of the secret.
+        let check = PeerCheck::Certificate { has_tls: credentials.is_some() };
+        let accepted = if check.allows_remembered() { accepted } else { Addresses::Current };
         let tcp = loggos_dial::dial(address, accepted, DIAL_DEADLINE).await?.socket;
         configure(&tcp)?;
 

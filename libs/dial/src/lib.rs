@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `names` | the lookups of this process, and their results |
+//! | `peer_check` | which callers may use a remembered address |
 //! | `race` | connects to the first of several addresses that responds |
 //! | `error` | the step that failed |
 //!
@@ -11,6 +12,7 @@
 
 mod error;
 mod names;
+mod peer_check;
 mod race;
 
 use std::net::SocketAddr;
@@ -23,6 +25,7 @@ use tokio::time::Instant;
 pub use error::{DialError, LookupError, Step};
 use names::Names;
 pub use names::{Addresses, LookupTrouble, Unconfirmed};
+pub use peer_check::PeerCheck;
 
 static NAMES: LazyLock<Names> = LazyLock::new(Names::of_system);
 

@@ -37,9 +37,8 @@ const STACK_BYTES: usize = 512 << 10;
 pub enum Addresses {
     /// Only those that the name has now.
     Current,
-    /// Also the last good ones, while lookups are slow or fail. They may have a new owner. So **the caller
-    /// must check who responds** before it sends a secret or acts on a response. Only TLS can check that
-    /// before a login.
+    /// Also the last good ones, while lookups are slow or fail. They may have a new owner. So a caller that
+    /// sends a secret or acts on a response **must let [`PeerCheck`](crate::PeerCheck) decide**.
     Remembered,
 }
 

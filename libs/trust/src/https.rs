@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_dial::Addresses;
+use loggos_dial::PeerCheck;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use ureq::config::Config;
@@ -57,14 +57,14 @@ impl Resolver for SharedLookups {
         _: &Config,
         timeout: NextTimeout,
     ) -> Result<ResolvedSocketAddrs, ureq::Error> {
-        // Only TLS checks who responds at a remembered address.
-        let (default_port, accepted) = match uri.scheme_str() {
-            Some("https") => (443, Addresses::Remembered),
-            Some("http") => (80, Addresses::Current),
+        let (default_port, has_tls) = match uri.scheme_str() {
+            Some("https") => (443, true),
+            Some("http") => (80, false),
             _ => return Err(ureq::Error::BadUri("it must begin with http:// or https://".to_owned())),
         };
         let host = uri.host().ok_or(ureq::Error::HostNotFound)?.trim_matches(['[', ']']);
         let port = uri.port_u16().unwrap_or(default_port);
+        let accepted = PeerCheck::Certificate { has_tls }.accepted_addresses();
         let found = loggos_dial::lookup_blocking(host, port, accepted, *timeout.after)
             .map_err(std::io::Error::other)?;
 

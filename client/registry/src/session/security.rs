@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::SystemTime;
 
-use loggos_dial::Addresses;
+use loggos_dial::{Addresses, PeerCheck};
 use loggos_trust::client::properties::{Properties, PropertiesError};
 use loggos_trust::keystore::{KeyStore, StoreError, TrustStore, certificate_to_pem, system_certificates};
 use loggos_trust::password::Password;
@@ -104,8 +104,8 @@ impl RegistrySecurity {
     /// The addresses that a session may use. It checks whose registry it has reached, but only after its
     /// login.
     pub(super) const fn accepted_addresses(&self) -> Addresses {
-        let exposes_password = self.digest.is_some() && (!self.has_tls() || self.is_tls_optional);
-        if exposes_password { Addresses::Current } else { Addresses::Remembered }
+        let has_tls = self.has_tls() && !self.is_tls_optional;
+        PeerCheck::Ids { has_tls, sends_secret: self.digest.is_some() }.accepted_addresses()
     }
 
     /// Connects to `host:port,…[/chroot]`.

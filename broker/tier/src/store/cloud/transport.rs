@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use loggos_dial::Addresses;
+use loggos_dial::{Addresses, PeerCheck};
 use md5::{Digest, Md5};
 use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
 use object_store::client::{
@@ -95,11 +95,10 @@ struct SharedLookups {
 impl SharedLookups {
     fn new(options: &ClientOptions) -> Self {
         let is_off = |key| options.get_config_value(&key).is_some_and(|value| value == "false");
-        // Only a verified certificate shows who responds at a remembered address.
         let is_verified =
             is_off(ClientConfigKey::AllowHttp) && is_off(ClientConfigKey::AllowInvalidCertificates);
         Self {
-            accepted: if is_verified { Addresses::Remembered } else { Addresses::Current },
+            accepted: PeerCheck::Certificate { has_tls: is_verified }.accepted_addresses(),
             shuffles: !is_off(ClientConfigKey::RandomizeAddresses),
         }
     }
