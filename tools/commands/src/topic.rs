@@ -78,7 +78,7 @@ pub struct Create {
 
 const FORK_EXAMPLES: &str = "Examples:
   loggos topic fork orders orders-test             all that orders has now
-  loggos topic fork orders orders-before --at 2h   as it was two hours ago
+  loggos topic fork orders orders-before --at 2h   from its last snapshot before then
   loggos topic fork orders orders --at now         undelete orders";
 
 /// Options of `fork`.
