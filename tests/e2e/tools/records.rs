@@ -101,6 +101,20 @@ fn consume_reads_several_topics_and_says_which_are_absent() {
 }
 
 #[test]
+fn consume_says_why_it_waits_and_goes_on_afterwards() {
+    let mut site = Site::new();
+    let consumer = site.dir.start(&site.line("consume t --from beginning -f [%s]"));
+    eventually("it has read the topic", || consumer.log().contains("[e]"));
+
+    site.server.kill();
+    eventually("it warns", || consumer.log().contains("fetching records failed"));
+
+    site.server.restart();
+    site.produce("t", "later\n", &[]);
+    eventually("it reads on", || consumer.log().contains("[later]"));
+}
+
+#[test]
 fn produce_reads_what_consume_and_load_write() {
     let site = Site::new();
     site.produce(

@@ -17,6 +17,8 @@ pub const DEFAULT_FILTER: &str = "info";
 /// A tool's default log filter, which keeps its output free of log lines. A group consumer warns when there
 /// are more consumers than partitions, or when others don't release theirs.
 const TOOL_FILTER: &str = "error,loggos_client::consumer=warn";
+/// Selects the client's warnings of failures that it retries. It logs one for each cause that persists.
+const RETRIED_FAILURES: &str = "loggos_client::cluster=warn";
 /// The directives without a target. A target of ours may also stand without a level.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// The word in `--log` that selects one JSON object per line.
@@ -146,10 +148,25 @@ pub fn set_level(target: &str, level: Option<LevelFilter>) {
 /// Starts logging for a short-lived command. An invalid `LOGGOS_LOG` is ignored: it is meant for another
 /// program.
 pub fn start_for_tool() {
-    let text = std::env::var("LOGGOS_LOG").ok().filter(|text| !text.is_empty());
-    let given = text.as_deref().and_then(|text| LogOptions::parse(text).ok());
-    let filter = given.as_ref().and_then(|options| options.filter().ok());
-    start(filter.unwrap_or_else(|| EnvFilter::new(TOOL_FILTER)), given.is_some_and(|options| options.json));
+    let (filter, json) = log_of_environment().unwrap_or_else(|| (EnvFilter::new(TOOL_FILTER), false));
+    start(filter, json);
+}
+
+/// Has a tool say why the client keeps retrying, unless `LOGGOS_LOG` chooses the log. Without a deadline, a
+/// command would otherwise wait in silence for a cluster that is gone, or that refuses its login.
+pub fn report_retried_failures() {
+    if log_of_environment().is_none()
+        && let Some(set_filter) = SET_FILTER.get()
+    {
+        set_filter(EnvFilter::new(format!("{TOOL_FILTER},{RETRIED_FAILURES}")));
+    }
+}
+
+/// The filter in a valid `LOGGOS_LOG`, and whether it asks for JSON.
+fn log_of_environment() -> Option<(EnvFilter, bool)> {
+    let text = std::env::var("LOGGOS_LOG").ok().filter(|text| !text.is_empty())?;
+    let options = LogOptions::parse(&text).ok()?;
+    Some((options.filter().ok()?, options.json))
 }
 
 fn start(filter: EnvFilter, json: bool) {

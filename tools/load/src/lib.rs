@@ -155,6 +155,8 @@ pub fn run(options: &Options) -> ExitCode {
 
 fn start(options: &Options) -> Result<ExitCode, LoadError> {
     telemetry::start_for_tool();
+    telemetry::report_retried_failures();
+
     if !TopicName::is_valid(&options.topic) {
         return Err(LoadError::InvalidTopic(options.topic.clone()));
     }

@@ -18,6 +18,7 @@ use clap::Args;
 use loggos_client::{ConsumerConfig, Isolation, OffsetReset, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{GroupId, PartitionId};
 use loggos_runtime::options::{Bootstrap, now, partition, position};
+use loggos_runtime::telemetry;
 use loggos_schema_registry::DecodeOptions;
 
 use self::range::{Bounds, Start};
@@ -145,6 +146,8 @@ impl Options {
 }
 
 pub async fn run(options: Options) -> Result<(), Failure> {
+    telemetry::report_retried_failures();
+
     let topics = options.topics.topics()?;
     let Bounds { start, until } = options.bounds()?;
     let isolation = if options.read_committed { Isolation::ReadCommitted } else { options.isolation_level };
