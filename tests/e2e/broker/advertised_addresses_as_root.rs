@@ -50,7 +50,7 @@ fn run(network: &Network, host: usize, arguments: &[&str]) -> String {
 
 #[test]
 fn a_wildcard_listener_goes_by_the_clients_address_only_until_it_has_a_peer() {
-    let Some(network) = Network::make(7, 2) else { return };
+    let Some(network) = Network::make(2) else { return };
     let dir = TempDir::with_prefix("loggos-endpoints-").expect("a temporary directory");
     let mut first = server(&network, 0, &dir, [9092, 2181], &[]);
     let outside = SocketAddr::new(network.hosts[0].parse().expect("an address"), 9092);
@@ -88,7 +88,7 @@ fn a_wildcard_listener_goes_by_the_clients_address_only_until_it_has_a_peer() {
 
 #[test]
 fn a_second_server_on_one_machine_finds_a_port_for_peers_and_keeps_it() {
-    let Some(network) = Network::make(8, 1) else { return };
+    let Some(network) = Network::make(1) else { return };
     let dir = TempDir::with_prefix("loggos-endpoints-").expect("a temporary directory");
     let peer = |server: &Server| {
         let text = std::fs::read_to_string(server.data_dir().join("addresses.json")).expect("it is up");

@@ -20,7 +20,7 @@ fn a_group_reads_each_line_of_three_log_files_exactly_once() {
     if !have("kcat") {
         return;
     }
-    let Some(network) = Network::make(21, 4) else { return };
+    let Some(network) = Network::make(4) else { return };
     let dir = TempDir::with_prefix("loggos-named-").expect("a temporary directory");
     let names = dir.path().join("hosts");
     let entries = network.hosts.iter().zip(NAMES).map(|(address, name)| format!("{address} {name}\n"));

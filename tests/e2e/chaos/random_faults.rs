@@ -69,26 +69,26 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn make(number: u8, count: usize) -> Option<Self> {
-        Self::start(None, (number, count), false)
+    pub(super) fn make(count: usize) -> Option<Self> {
+        Self::start(None, count, false)
     }
 
     /// The same, with servers of a release.
-    pub(super) fn released(release: Release, number: u8, count: usize) -> Option<Self> {
-        Self::start(Some(release), (number, count), false)
+    pub(super) fn released(release: Release, count: usize) -> Option<Self> {
+        Self::start(Some(release), count, false)
     }
 
     /// The same, with a directory store. Topics are tiered, and keep a second of records locally.
-    pub(super) fn tiered(number: u8, count: usize) -> Option<Self> {
-        Self::start(None, (number, count), true)
+    pub(super) fn tiered(count: usize) -> Option<Self> {
+        Self::start(None, count, true)
     }
 
-    fn start(release: Option<Release>, (number, count): (u8, usize), is_tiered: bool) -> Option<Self> {
+    fn start(release: Option<Release>, count: usize, is_tiered: bool) -> Option<Self> {
         let binary = release.map_or_else(|| Some(binary()), released_binary)?;
         if !is_root() {
             return None;
         }
-        let network = Network::make(number, count)?;
+        let network = Network::make(count)?;
         let images: Vec<Image> = (0..count).map(|_| Image::new(IMAGE_MIB)).collect::<Option<_>>()?;
         let logs =
             TempDir::with_prefix_in("chaos-", env!("CARGO_TARGET_TMPDIR")).expect("a directory for logs");

@@ -104,8 +104,8 @@ fn count_moves(world: &World) {
     }
 }
 
-fn chaos(number: u8, servers: usize) {
-    let Some(world) = World::make(number, servers) else { return };
+fn chaos(servers: usize) {
+    let Some(world) = World::make(servers) else { return };
     let (seed, events) = planned_faults(servers);
     let workload = if has_disk_faults() { Workload::Queues } else { Workload::Groups };
     survive(world, seed, workload, |world, progress| world.run(&events, progress));
@@ -114,19 +114,19 @@ fn chaos(number: u8, servers: usize) {
 #[test]
 #[ignore = "minutes of faults: make chaos"]
 fn chaos_of_three_servers_loses_nothing() {
-    chaos(3, 3);
+    chaos(3);
 }
 
 #[test]
 #[ignore = "minutes of faults: make chaos"]
 fn chaos_of_five_servers_loses_nothing() {
-    chaos(4, 5);
+    chaos(5);
 }
 
 #[test]
 #[ignore = "minutes of faults: make chaos"]
 fn chaos_of_tiered_topics_loses_nothing() {
-    let Some(world) = World::tiered(13, 3) else { return };
+    let Some(world) = World::tiered(3) else { return };
     let (seed, events) = planned_faults_with_store(3);
     survive(world, seed, Workload::Queues, |world, progress| {
         eventually("the cluster owns its store", || world.is_tiered());
@@ -147,7 +147,7 @@ fn upgrade_a_cluster_of_e2f3fbe_upgrades_one_server_at_a_time() {
 }
 
 fn upgrade_under_load(release: Release, workload: Workload) {
-    let Some(world) = World::released(release, 9, 3) else { return };
+    let Some(world) = World::released(release, 3) else { return };
     survive(world, 0, workload, |world, progress| {
         let work = || {
             let goal = progress() + 3_000;

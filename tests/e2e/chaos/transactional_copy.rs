@@ -275,7 +275,7 @@ fn status(bootstrap: &str) -> String {
 fn a_transactional_copy_is_exact_under_faults() {
     // Every other fault is left out, so that the rest meet transactions in full flow.
     let faults: Vec<_> = planned_faults(3).1.into_iter().step_by(2).collect();
-    copy_under(5, &faults, &[]);
+    copy_under(&faults, &[]);
 }
 
 /// Compaction can hide a duplicate from a verifier that lags, so this test does not replace the one above.
@@ -283,11 +283,11 @@ fn a_transactional_copy_is_exact_under_faults() {
 #[ignore = "minutes of faults: make chaos"]
 fn a_transactional_copy_is_exact_on_compacted_topics() {
     let configs = ["cleanup.policy=compact", "max.compaction.lag.ms=2000", "delete.retention.ms=1000"];
-    copy_under(10, &planned_faults_of(3, &RECOPYING).1, &configs);
+    copy_under(&planned_faults_of(3, &RECOPYING).1, &configs);
 }
 
-fn copy_under(network: u8, faults: &[Event], configs: &[&str]) {
-    let Some(mut world) = World::make(network, 3) else { return };
+fn copy_under(faults: &[Event], configs: &[&str]) {
+    let Some(mut world) = World::make(3) else { return };
     let installed = [(KAFKAJS, "node/node_modules"), (FRANZ_GO, "go/copier")]
         .into_iter()
         .filter(|(_, path)| fetched(path).is_some());

@@ -66,7 +66,7 @@ impl NamedHosts {
 
 #[test]
 fn a_machine_that_comes_back_at_another_address_is_found_by_its_name() {
-    let Some(network) = Network::make(3, 5) else { return };
+    let Some(network) = Network::make(5) else { return };
     let dir = TempDir::with_prefix("loggos-names-").expect("a temporary directory");
     let town = NamedHosts { network, names: dir.path().join("hosts") };
     town.name([0, 1, MOVES, ALONE]);

@@ -7,7 +7,7 @@ use crate::support::tree_client::{Writer, check, connect};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_leader_is_replaced_and_follows_when_it_is_back() {
-    let Some(network) = Network::make(1, 3) else { return };
+    let Some(network) = Network::make(3) else { return };
     let ensemble = Ensemble::form_in(&network.hosts, &network.namespaces);
     let writer = Writer::start(connect(&ensemble.addresses()).await, "/cut-off");
     writer.wait_for(50).await;
@@ -38,7 +38,7 @@ async fn an_isolated_leader_is_replaced_and_follows_when_it_is_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_receives_nothing_disrupts_no_leader() {
-    let Some(network) = Network::make(2, 3) else { return };
+    let Some(network) = Network::make(3) else { return };
     let ensemble = Ensemble::form_in(&network.hosts, &network.namespaces);
     let leader = ensemble.wait_for_leader();
     let deaf = (leader + 1) % 3;

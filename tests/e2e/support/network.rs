@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use loggos_harness::{have, is_root, skip};
 
@@ -10,6 +11,9 @@ use loggos_harness::{have, is_root, skip};
 const COORDINATOR: &str = "2181,2888,3888";
 /// The port of the broker.
 const KAFKA: &str = "9092";
+
+/// Distinguishes the networks of this process, whose tests may run side by side.
+static NEXT_NUMBER: AtomicU8 = AtomicU8::new(0);
 
 /// Namespaces on a bridge; gone when it is dropped.
 pub struct Network {
@@ -50,13 +54,15 @@ fn run(program: &str, arguments: &str) -> bool {
 }
 
 impl Network {
-    /// Creates `count` hosts, if this machine allows it. `number` distinguishes the networks of this process.
-    pub fn make(number: u8, count: usize) -> Option<Self> {
+    /// Creates `count` hosts, if this machine allows it.
+    pub fn make(count: usize) -> Option<Self> {
         if !is_root() || !have("ip") || !have("iptables") {
             return None;
         }
+
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
         let id = std::process::id();
-        let tag = format!("{id}{number}");
+        let tag = format!("{id}-{number}");
         // Another run may have the subnet that the process id suggests.
         let taken = Command::new("ip").args(["-4", "addr"]).output().expect("ip starts").stdout;
         let mut nets = (id..id + 200).map(|id| format!("10.{}.{}", 90 + number, id % 200 + 20));
