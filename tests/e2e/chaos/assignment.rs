@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use loggos_harness::wire::{Client, name};
 use loggos_harness::{Server, eventually};
+use loggos_planner::messages::{Pin, Request, TAG};
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
 use loggos_protocol::kafka::messages::metadata_response::MetadataResponsePartition;
 use loggos_protocol::kafka::messages::{AlterPartitionReassignmentsRequest, BrokerId};
+use loggos_protocol::tiering::Tagged;
 
 use crate::support::metadata_check::metadata;
 
@@ -57,8 +59,14 @@ impl Assignment {
         });
         let topic =
             ReassignableTopic::default().with_name(name(self.topic)).with_partitions(partitions.collect());
-        let request =
-            AlterPartitionReassignmentsRequest::default().with_timeout_ms(4_000).with_topics(vec![topic]);
+
+        // Otherwise the balancer could move a partition that had these replicas already.
+        let terms = Request::Reassign { pin: Pin::Set, throttle: None, sets_factor: false };
+        let request = AlterPartitionReassignmentsRequest::default()
+            .with_timeout_ms(4_000)
+            .with_topics(vec![topic])
+            .with_unknown_tagged_field(TAG, terms.to_bytes());
+
         eventually("the reassignment is accepted", || {
             clients(servers).filter_map(|mut client| client.try_call(0, &request).ok()).any(|response| {
                 let mut results = response.responses.iter().flat_map(|topic| &topic.partitions);
