@@ -1,6 +1,7 @@
 //! The course of a run: several processes on one disk, each with a plan of its own.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -107,12 +108,21 @@ impl Machine {
         self.set_capacity(Some(self.disk.used_bytes()), &process.plan);
         sleep(plan::delay(&mut self.rng));
 
+        // A power cut during an earlier deletion may have kept a segment, but not the mark beside it. Without
+        // that evidence it is a stray, which the broker sets aside.
+        let mut strays = self.files_of_operator();
+        strays.retain(|path| path.to_string_lossy().contains(".deleted/"));
+
         self.operator.perform(process, Operation::DeleteTopic).unwrap();
-        let name = self.operator.name.as_str();
-        while self.disk.files().iter().any(|(path, _)| path.to_string_lossy().contains(name)) {
+        while !self.files_of_operator().is_subset(&strays) {
             sleep(POLL_INTERVAL);
         }
         reached("deleted from a full disk", 1);
+    }
+
+    fn files_of_operator(&self) -> BTreeSet<PathBuf> {
+        let paths = self.disk.files().into_iter().map(|(path, _)| path);
+        paths.filter(|path| path.to_string_lossy().contains(self.operator.name.as_str())).collect()
     }
 
     fn end(&mut self, process: &Process) {
