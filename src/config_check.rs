@@ -7,6 +7,7 @@ use std::sync::Arc;
 use loggos_broker::BrokerError;
 use loggos_broker::authentication::{Reloadable, Settings};
 use loggos_broker::config::BrokerConfig;
+use loggos_broker::lifecycle::check_directory_paths;
 use loggos_broker::listeners::{ListenerSpec, Protocol};
 use loggos_broker::security::authorizer::{Policy, SuperUsersError};
 use loggos_import::foreign_data;
@@ -77,9 +78,11 @@ pub fn for_import(file: &Path) -> Result<loggos_import::kafka::Settings, Failure
     })
 }
 
-/// Reads the configs and stores as a starting broker does.
+/// Checks the paths, and reads the configs and stores, as a starting broker does.
 fn check_broker(options: &ServeOptions) -> Result<(), StartError> {
     let broker = roles::broker_options(options)?;
+    check_directory_paths(&broker)?;
+
     let configs = BrokerConfig::from_startup(broker.configs.clone()).map_err(BrokerError::from)?;
     let policy = Policy::new(&configs.super_users, false).map_err(BrokerError::from)?;
 

@@ -45,4 +45,4 @@ mod server_names;
 mod succession;
 pub(crate) mod survey;
 
-pub use survey::check_coordinator_directory;
+pub use survey::{check_coordinator_directory, check_directory_paths};

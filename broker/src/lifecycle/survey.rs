@@ -15,7 +15,8 @@ use loggos_storage::disk::FsDisk;
 
 use super::age::Age;
 use super::decision::{
-    Contents, DefaultDirectory, Fault, Parts, Remembered, Survey, SurveyedDirectory, SurveyedRegistry, decide,
+    Contents, DefaultDirectory, Fault, Location, Parts, Remembered, Survey, SurveyedDirectory,
+    SurveyedRegistry, check_nesting, decide,
 };
 use super::hung_disks::within;
 use super::identity::{FileId, IdentityFiles};
@@ -159,6 +160,22 @@ fn real_path(path: &Path) -> PathBuf {
     let resolve =
         |existing: &Path| Some(fs::canonicalize(existing).ok()?.join(path.strip_prefix(existing).ok()?));
     path.ancestors().find_map(resolve).map_or_else(|| path.clone(), |real| real.components().collect())
+}
+
+/// Checks the paths of the log and journal directories as a start does, without reading their contents.
+///
+/// # Errors
+/// A log directory contains another one, or the journal directory.
+pub fn check_directory_paths(options: &BrokerOptions) -> Result<(), BrokerError> {
+    let paths =
+        if options.log_dirs.is_empty() { std::slice::from_ref(&options.data_dir) } else { &options.log_dirs };
+    let locations: Vec<_> = paths
+        .iter()
+        .map(|path| Location { path: name_of(path).into(), real_path: real_path(path) })
+        .collect();
+
+    let journal_dir = options.journal_dir.as_deref().map(real_path);
+    Ok(check_nesting(&locations, journal_dir.as_deref())?)
 }
 
 /// Refuses another cluster's coordinator directory before it runs, as which it would vote in that cluster.

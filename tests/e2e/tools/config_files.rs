@@ -71,3 +71,20 @@ fn a_misspelt_variable_is_named_by_the_check_and_at_the_start() {
         assert!(variables[1..].iter().all(|(name, _)| !log.contains(name)), "{log}");
     }
 }
+
+#[test]
+fn the_check_refuses_nested_directories_as_a_start_does() {
+    let dir = Scratch::new();
+    std::fs::create_dir(dir.path("a")).expect("a directory");
+    std::os::unix::fs::symlink("a", dir.path("link")).expect("a link");
+
+    for (nested, cause) in [
+        ("--log-dirs a,b --journal-dir b/journal", "must be outside"),
+        ("--log-dirs a,b --journal-dir link/journal", "must be outside"),
+        ("--data-dir data --journal-dir data/broker/journal", "must be outside"),
+        ("--log-dirs a,a/inner", "a/inner"),
+    ] {
+        dir.run(&format!("config check {nested}"), 2, &[cause, "A server doesn't start"]);
+    }
+    dir.run("config check --log-dirs a,b --journal-dir b", 0, &["are valid"]);
+}

@@ -6,7 +6,7 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 
@@ -232,21 +232,12 @@ pub(crate) fn decide(survey: &Survey) -> Result<Plan, BrokerError> {
 }
 
 fn check_paths(survey: &Survey) -> Result<(), BrokerError> {
-    // A log directory renames and removes its subdirectories, so none may hold a journal or another one.
-    if let Some(journal_dir) = &survey.journal_dir
-        && let Some(dir) = survey
-            .dirs
-            .iter()
-            .find(|dir| journal_dir.starts_with(&dir.real_path) && *journal_dir != dir.real_path)
-    {
-        return Err(DirectoryError::JournalInside {
-            journal_dir: journal_dir.clone(),
-            log_dir: dir.path.clone(),
-        }
-        .into());
-    }
-    check_apart(survey.dirs.iter().map(|dir| &dir.path))?;
-    check_apart(survey.dirs.iter().map(|dir| &dir.real_path))?;
+    let locations: Vec<_> = survey
+        .dirs
+        .iter()
+        .map(|dir| Location { path: dir.path.clone(), real_path: dir.real_path.clone() })
+        .collect();
+    check_nesting(&locations, survey.journal_dir.as_deref())?;
 
     for SurveyedDirectory { path, contents, .. } in &survey.dirs {
         match contents {
@@ -270,6 +261,29 @@ fn check_paths(survey: &Survey) -> Result<(), BrokerError> {
         return Err(DirectoryError::Forgotten { last: last_listed.clone(), default: name.clone() }.into());
     }
     Ok(())
+}
+
+/// Where a log directory is: as configured, and without links.
+pub(super) struct Location {
+    pub path: PathBuf,
+    pub real_path: PathBuf,
+}
+
+/// A log directory renames and removes its subdirectories, so none may hold a journal or another one.
+pub(super) fn check_nesting(log_dirs: &[Location], journal_dir: Option<&Path>) -> Result<(), DirectoryError> {
+    if let Some(journal_dir) = journal_dir
+        && let Some(dir) = log_dirs
+            .iter()
+            .find(|dir| journal_dir.starts_with(&dir.real_path) && journal_dir != dir.real_path)
+    {
+        return Err(DirectoryError::JournalInside {
+            journal_dir: journal_dir.to_owned(),
+            log_dir: dir.path.clone(),
+        });
+    }
+
+    check_apart(log_dirs.iter().map(|dir| &dir.path))?;
+    check_apart(log_dirs.iter().map(|dir| &dir.real_path))
 }
 
 fn check_apart<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Result<(), DirectoryError> {
