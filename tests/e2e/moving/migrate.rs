@@ -277,6 +277,32 @@ fn resets_and_revocations_follow_until_the_promotion_and_a_lost_cluster_fails_ov
     assert_eq!(records(new, "retired").len(), 4);
 }
 
+#[test]
+fn a_mirrors_copy_with_a_prefix_is_an_orphan_only_once_its_original_is_deleted() {
+    let (here, there) = (Server::start(&STEADY), Server::start(&STEADY));
+    let it = Move::new(here.bootstrap(), &there);
+    for topic in ["orders", "bills"] {
+        it.change(&it.old, &format!("topic create {topic}"));
+        it.produce(&it.old, topic, "a:1\n");
+    }
+    let route = format!("--from {} --to {}", it.old, it.new);
+    it.dir.ok(&format!("mirror {route} --topics orders --prefix eu. --once"));
+
+    let is_called_deleted = || {
+        let line = format!("migrate start --once --exclude orders {route}");
+        let output = loggos(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).contains("deleted in the old cluster")
+    };
+    assert!(!is_called_deleted());
+    it.run("failover --yes", 1, &["left to their mirror", "eu.orders", "still serves"]);
+    it.run("failover --topics eu.orders --yes", 1, &["without a prefix"]);
+
+    it.change(&it.old, "topic delete orders");
+    eventually("the copy is an orphan", is_called_deleted);
+    it.run("failover --yes", 0, &["eu.orders-0", "opened 1 topic"]);
+}
+
 /// The values that `Counting.java` has committed, each a count and a number.
 fn counts(cluster: &str) -> Vec<(usize, usize)> {
     let parse = |line: &String| {

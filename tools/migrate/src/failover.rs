@@ -1,10 +1,10 @@
 //! `failover`: opens the copies of topics that the old cluster no longer serves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::error::{MigrateError, require_none};
 use crate::migration::{Migration, cluster_id};
-use crate::model::{APPEND_OFFSETS, Names, OPEN, Stage, Topic};
+use crate::model::{APPEND_OFFSETS, Names, OPEN, Snapshot, Stage, Topic};
 use crate::output::{self, count};
 use crate::{checks, state};
 
@@ -25,20 +25,29 @@ pub async fn failover(migration: &Migration<'_>, is_confirmed: bool) -> Result<(
         return Err(MigrateError::SeveralSources);
     }
 
-    let mut topics: Names = origins.keys().cloned().collect();
     let served = match old_id {
         Ok(_) => old.topics(&|topic| origins.contains_key(topic)).await,
         Err(error) => Err(error),
     };
     let served = match served {
-        Ok(snapshot) => snapshot.topics,
+        Ok(snapshot) => snapshot,
         Err(error) => {
             output::section("unreachable", [error]);
-            BTreeMap::new()
+            Snapshot::default()
         }
     };
-    output::section("left for promote", served.keys());
-    topics.retain(|topic| !served.contains_key(topic));
+
+    let (prefixed, mut topics): (Names, Names) =
+        origins.keys().cloned().partition(|copy| served.has_renamed_original(copy, &origins[copy]));
+    let heading =
+        format!("left to their mirror, since they have a prefix; {APPEND_OFFSETS}={OPEN} opens one");
+    output::section(&heading, &prefixed);
+    if topics.is_empty() {
+        return Err(MigrateError::NoTopic("is a closed copy without a prefix"));
+    }
+
+    output::section("left for promote", served.topics.keys());
+    topics.retain(|topic| !served.topics.contains_key(topic));
     if topics.is_empty() {
         return Err(MigrateError::SourceIsUp);
     }

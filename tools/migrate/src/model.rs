@@ -89,6 +89,16 @@ pub struct Snapshot {
     /// Topics that exist but can't be described, each with its error.
     pub unreadable: BTreeMap<TopicName, String>,
     pub groups: Groups,
+    /// All topics in the cluster's metadata, also those that were not chosen, by the id that an origin has.
+    pub names_by_id: BTreeMap<String, TopicName>,
+}
+
+impl Snapshot {
+    /// Whether the original of `copy` is here under another name, as after `loggos mirror --prefix`.
+    pub fn has_renamed_original(&self, copy: &TopicName, origin: &Origin) -> bool {
+        let original = origin.ids.source.as_ref().and_then(|id| self.names_by_id.get(id));
+        original.is_some_and(|original| original != copy)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,9 +177,12 @@ pub struct Survey {
 impl Survey {
     /// The closed copies whose originals were deleted.
     pub fn orphans(&self) -> impl Iterator<Item = &TopicName> {
-        self.origins
-            .keys()
-            .filter(|name| !self.old.topics.contains_key(*name) && !self.old.unreadable.contains_key(*name))
+        let has_original = |copy: &TopicName| {
+            self.old.topics.contains_key(copy)
+                || self.old.unreadable.contains_key(copy)
+                || self.old.has_renamed_original(copy, &self.origins[copy])
+        };
+        self.origins.keys().filter(move |copy| !has_original(copy))
     }
 
     /// Whether the copy is of an earlier topic by that name.

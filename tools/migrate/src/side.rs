@@ -107,7 +107,9 @@ impl Side {
             tokio::join!(ends, list(OffsetSpec::Earliest, Isolation::ReadUncommitted), configs);
         let configs = configs?;
 
-        let mut snapshot = Snapshot { brokers: metadata.brokers.len(), ..Snapshot::default() };
+        let names_by_id =
+            metadata.topics.iter().map(|(name, topic)| (topic.id.to_string(), name.clone())).collect();
+        let mut snapshot = Snapshot { brokers: metadata.brokers.len(), names_by_id, ..Snapshot::default() };
         for (name, found) in chosen {
             let describe = || -> Result<Topic, ClientError> {
                 let mut partitions = BTreeMap::new();
