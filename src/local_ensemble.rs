@@ -13,6 +13,7 @@ use loggos_broker::{BrokerOptions, LocalCoordinator};
 use loggos_coordinator::recovery::Survivor;
 use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus};
 use loggos_protocol::address::host_and_port;
+use loggos_runtime::host_address::is_loopback;
 use loggos_runtime::http::Port;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
@@ -101,10 +102,4 @@ pub fn broker_options(
         descriptors: handle.client_descriptors(),
     });
     BrokerOptions { coordinator, local_coordinator, host, ..options }
-}
-
-/// Whether a host resolves to loopback on every machine.
-pub fn is_loopback(host: &str) -> bool {
-    host.eq_ignore_ascii_case("localhost")
-        || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }

@@ -27,7 +27,7 @@ use crate::config::{CommonOptions, CoordinatorRoleOptions, EnsembleOptions, Serv
 use crate::coordinator::{Deployment, coordinator_options, start_coordinator};
 use crate::declared::Declared;
 use crate::error::StartError;
-use crate::local_ensemble::{self, is_loopback};
+use crate::local_ensemble;
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts};
 use crate::{address_space, endpoints, panics, reload, variables, wildcard};
@@ -400,7 +400,7 @@ async fn stop(mut parts: Parts) -> ExitCode {
 /// Warns if a loopback address is advertised to brokers on other machines, which can't replicate from it.
 fn warn_if_loopback(given: &BrokerOptions, listener: &ListenerSpec) {
     let (host, port) = given.replication_advertise.clone().unwrap_or_else(|| given.advertised(listener));
-    if is_loopback(&host) {
+    if host_address::is_loopback(&host) {
         tracing::warn!(
             "brokers on other machines are given {}, which leads them to themselves: give --listen 0.0.0.0:{}, or \
              --replication-advertise HOST:PORT",

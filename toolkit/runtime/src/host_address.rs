@@ -36,12 +36,31 @@ fn source_address_for(server: &str) -> Option<IpAddr> {
     // Nothing is sent there, so a remembered address is safe.
     let at =
         *loggos_dial::lookup_blocking(host, port, Addresses::Remembered, LOOKUP_TIMEOUT).ok()?.first()?;
+    source_address(at).filter(|source| !is_local_route(*source, at))
+}
+
+/// Whether a host resolves to loopback on every machine.
+pub fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+/// Whether `server`, a `host:port`, is known to be on this machine.
+pub async fn is_this_machine(server: &str, timeout: Duration) -> bool {
+    let Some((host, port)) = host_and_port(server) else { return false };
+    let addresses = loggos_dial::lookup(host, port, Addresses::Current, timeout).await.unwrap_or_default();
+    addresses.into_iter().any(|at| source_address(at).is_some_and(|source| is_local_route(source, at)))
+}
+
+/// The source address of the route to `at`; `None` without a route.
+fn source_address(at: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if at.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     // Connecting a datagram socket only consults the routing table.
     socket.connect(at).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
 
-    let own = socket.local_addr().ok()?.ip();
-    let is_local = own.is_loopback() || own.is_unspecified() || own == at.ip();
-    if is_local { None } else { Some(own) }
+fn is_local_route(source: IpAddr, destination: SocketAddr) -> bool {
+    source.is_loopback() || source.is_unspecified() || source == destination.ip()
 }

@@ -1,12 +1,14 @@
 //! Requests to a server's HTTP port, with the TLS and the login that the tool would use for Kafka's.
 
 use clap::Args;
+use loggos_runtime::client_config::Target;
 use loggos_runtime::credentials::{Access, Credentials};
 use loggos_runtime::http::client::connect;
 pub use loggos_runtime::http::client::{Error, Request, Response, send};
 use loggos_trust::stream::Stream;
+use tokio::sync::OnceCell;
 
-use crate::Failure;
+use crate::{Failure, local_broker};
 
 pub const DEFAULT_PORT: u16 = 9644;
 
@@ -19,12 +21,16 @@ pub struct Server {
 
     #[command(flatten)]
     credentials: Credentials,
+
+    /// Whether the client config's cluster has a broker on this machine. Found out once for all requests.
+    #[arg(skip)]
+    local_broker: OnceCell<Result<(), local_broker::NotFound>>,
 }
 
 impl Server {
     /// For a command that has these options itself.
     pub const fn new(http: Option<String>, credentials: Credentials) -> Self {
-        Self { http, credentials }
+        Self { http, credentials, local_broker: OnceCell::const_new() }
     }
 
     /// Sends a request without a body. A rejected login is a failure; any other status is a response.
@@ -35,6 +41,10 @@ impl Server {
     /// Sends a request. A rejected login is a failure; any other status is a response.
     pub async fn send(&self, request: Request<'_>) -> Result<Response, Failure> {
         let access = self.credentials.resolve()?;
+        if self.http.is_none() {
+            self.check_default_address(&access).await?;
+        }
+
         let failed = |why: String| Failure::Failed(format!("--http: {} {why}", self.address(&access)));
         let response = self.exchange(&access, request).await;
         let response = response.map_err(|error| failed(format!("can't be reached: {error}")))?;
@@ -47,6 +57,25 @@ impl Server {
                 response.body.trim()
             ))),
             _ => Ok(response),
+        }
+    }
+
+    /// Refuses this machine's server if the client config names a cluster that isn't known to run here.
+    /// Otherwise `schema delete --profile prod` would delete in whichever cluster has the default port.
+    async fn check_default_address(&self, access: &Access) -> Result<(), Failure> {
+        let Some(bootstrap) = access.file.bootstrap() else { return Ok(()) };
+        // The handshake fails unless the client config trusts the server's certificate.
+        if access.file.security.settings().tls.is_some() {
+            return Ok(());
+        }
+
+        let search = || local_broker::find(Target::new(&access.file, None));
+        match self.local_broker.get_or_init(search).await {
+            Ok(()) => Ok(()),
+            Err(why) => Err(Failure::Failed(format!(
+                "name a server's HTTP port with --http HOST:PORT, because the client config's cluster at \
+                 {bootstrap} is not known to run on this machine: {why}"
+            ))),
         }
     }
 

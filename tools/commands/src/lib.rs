@@ -12,7 +12,7 @@
 //! | `consume`, `output`, `template` | `loggos consume`: records to lines; the printing; its templates |
 //! | `schema` | `loggos schema list, get, register, check, delete, adopt, import` |
 //! | `user` | `loggos user create, renew, refresh, list, describe, delete` |
-//! | `http` | requests to the HTTP port |
+//! | `http`, `local_broker` | requests to the HTTP port; whether a cluster runs on this machine |
 //! | `perf` | `loggos perf`, `loggos perf produce, consume` |
 //! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
 //! | `registry_user` | `loggos registry user` |
@@ -47,6 +47,7 @@ mod group_reset;
 mod health;
 mod http;
 mod kubernetes;
+mod local_broker;
 mod output;
 mod perf;
 mod preview;
