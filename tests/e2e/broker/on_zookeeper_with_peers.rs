@@ -1,7 +1,7 @@
 //! The same broker on Debian's ZooKeeper: it works the same on any ensemble.
 
 use loggos_harness::zookeeper::ZooKeeper;
-use loggos_harness::{Server, loggos, loggos_ok};
+use loggos_harness::{STEADY, Server, loggos, loggos_ok};
 
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
@@ -9,7 +9,7 @@ use crate::support::produce_load::{Plan, ProduceLoad, check};
 fn a_broker_runs_on_a_real_zookeeper_as_on_our_own_coordinator() {
     let Some(zookeeper) = ZooKeeper::start() else { return };
     let ensemble = format!("{}/kafka/one", zookeeper.address);
-    let mut server = Server::start(&["--coordinator", &ensemble]);
+    let mut server = Server::start(&[["--coordinator", &ensemble], STEADY].concat());
     assert_eq!(server.addresses().coordinator, None, "there is none of our own");
     let bootstrap = server.bootstrap();
     loggos_ok(&[
@@ -60,8 +60,8 @@ fn two_clusters_share_an_ensemble_and_a_foreign_data_directory_is_rejected() {
     let Some(zookeeper) = ZooKeeper::start() else { return };
     let one = format!("{}/one", zookeeper.address);
     let two = format!("{}/two", zookeeper.address);
-    let mut first = Server::start(&["--coordinator", &one]);
-    let second = Server::start(&["--coordinator", &two]);
+    let mut first = Server::start(&[["--coordinator", &one], STEADY].concat());
+    let second = Server::start(&[["--coordinator", &two], STEADY].concat());
     loggos_ok(&["topic", "create", "mine", "--bootstrap", &first.bootstrap()]);
     assert!(!loggos_ok(&["topic", "list", "--bootstrap", &second.bootstrap()]).contains("mine"));
     assert_eq!(first.stop(), Some(0));
