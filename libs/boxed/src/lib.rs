@@ -57,7 +57,7 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
     let path = is_method.then(|| quote!(Self::));
     // The mutex is never locked: it only keeps the future `Sync`, which callers may rely on.
     let call = quote! {
-        let mut future = ::std::sync::Mutex::new(#path #name(#(#arguments),*));
+        let mut future = ::std::sync::Mutex::new(#path #name(#(#arguments,)* ::std::marker::PhantomData));
         ::std::future::poll_fn(|context| match future.get_mut() {
             Ok(future) => future.as_mut().poll(context),
             Err(_) => unreachable!(),
@@ -123,8 +123,14 @@ fn boxed_signature(mut sig: Signature, is_method: bool) -> (Signature, syn::Type
     lifetimes.visit_type_mut(&mut output);
     let declared = sig.generics.lifetimes().map(|declared| &declared.lifetime);
     let all: Vec<_> = declared.chain(&lifetimes.named).collect();
-    sig.generics = parse_quote!(<'future, #(#all: 'future),*>);
-    sig.generics.where_clause = is_method.then(|| parse_quote!(where Self: 'future));
+
+    // The type of a last argument implies that all lifetimes outlive the future. With written bounds, the compiler
+    // proves `Send` anew for each function, which takes a quarter of the client's compilation.
+    let receiver = is_method.then(|| quote!(&'future Self,));
+    let implied_bounds: FnArg = parse_quote!(_: ::std::marker::PhantomData<(#receiver #(&'future &#all (),)*)>);
+    sig.generics = parse_quote!(<'future, #(#all),*>);
+    sig.inputs.push(implied_bounds);
+
     sig.asyncness = None;
     sig.ident = format_ident!("{}_boxed", sig.ident);
     sig.output = parse_quote!(-> ::std::pin::Pin<Box<dyn Future<Output = #output> + Send + 'future>>);
