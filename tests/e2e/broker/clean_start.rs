@@ -125,9 +125,9 @@ fn the_record_of_an_earlier_stop_keeps_no_epoch() {
 }
 
 #[test]
-#[ignore = "needs the released binary: make upgrades"]
+#[ignore = "needs the binary of 56f79ce: make upgrades"]
 fn upgrade_and_downgrade_each_end_the_epoch() {
-    let Some(released) = released_binary(Release::Last) else { return };
+    let Some(released) = released_binary(Release::V0_4) else { return };
     let mut server = lone_server();
     server.stop();
     server.binary = released;

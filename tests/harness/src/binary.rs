@@ -22,6 +22,8 @@ pub fn binary() -> PathBuf {
 pub enum Release {
     /// The baseline of the rolling upgrade.
     Last,
+    /// 56f79ce, the last one whose lone server begins a new leader epoch at each start.
+    V0_4,
     /// c5d2196, the last one without layers of configs.
     V0_3,
     /// 42ba16d, the last one that stores each member of a group in a single node.
@@ -34,6 +36,7 @@ pub enum Release {
 pub fn released_binary(release: Release) -> Option<PathBuf> {
     let variable = match release {
         Release::Last => "LOGGOS_RELEASED_BINARY",
+        Release::V0_4 => "LOGGOS_RELEASED_BINARY_56F79CE",
         Release::V0_3 => "LOGGOS_RELEASED_BINARY_C5D2196",
         Release::V0_2 => "LOGGOS_RELEASED_BINARY_42BA16D",
         Release::E2f3fbe => "LOGGOS_RELEASED_BINARY_E2F3FBE",
