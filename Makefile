@@ -10,11 +10,22 @@ E2E := $(LONG_TESTS) --test e2e
 released = $(1)=$${$(1):-$$(tests/released/build $(2))} && export $(1) &&
 LAST_RELEASE = $(call released,LOGGOS_RELEASED_BINARY)
 
-.PHONY: verify check dist fmt lint docs fix build setup soak sim interop chaos failover compose bench fuzz
+.PHONY: help verify check dist fmt lint docs fix build setup soak sim interop chaos failover compose bench fuzz
 
-# What CI runs. It needs root.
+# The first target, and so what plain `make` does.
+help:
+	@echo 'cargo test -p CRATE   the tests of one crate, such as loggos-log'
+	@echo 'make check            before a commit: formatting, clippy, unit tests and the house rules'
+	@echo 'make test             also simulations and end-to-end tests; installs nothing'
+	@echo 'make fix              applies the fixes of rustfmt and clippy'
+	@echo 'make build            the release binary, target/release/loggos'
+	@echo 'make soak             20 minutes of simulations with fresh seeds'
+	@echo 'make verify           the whole gate; needs root, and installs packages'
+	@echo 'docs/internals/testing.md describes these and all other targets.'
+
+# The gate, or with PART=quick, system or peers one of its parts. It needs root.
 verify:
-	.ci/run
+	.ci/run $(PART)
 
 # All that `verify` leaves out and a release needs, in turn and with a line for each. It needs root, and takes hours.
 .PHONY: long-runs
@@ -45,8 +56,14 @@ lint-programs:
 deny:
 	tests/deny
 
+# The client and the crates that it re-exports, which programs link. The last package selects the features of `lint`.
+.PHONY: all-docs
+docs all-docs: export RUSTDOCFLAGS = -D warnings
 docs:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --all-features --no-deps --quiet
+	$(CARGO) doc --all-features --no-deps --quiet -p loggos-client -p loggos-protocol -p loggos-registry -p loggos-trust -p loggos-shared-build
+
+all-docs:
+	$(CARGO) doc --workspace --all-features --no-deps --quiet
 
 # Before a commit: format, lints, and the unit tests and house rules of `make test`. Installs nothing.
 check: fmt
@@ -73,6 +90,11 @@ test-root:
 	@[ "$$(id -u)" -eq 0 ] || { echo "make $@ needs: root" >&2; exit 1; }
 	-tests/setup
 	tests/run $@
+
+# The gate's tests again, with the larger inputs and further rounds that its costliest ones have (root).
+.PHONY: full-size
+full-size:
+	LOGGOS_FULL_SIZE=true LOGGOS_FULL_BUILD=true $(MAKE) --keep-going test test-system test-peers test-root
 
 # Checks that everything compiles for macOS, and runs `make test` on Linux with the code that macOS uses.
 .PHONY: portable
@@ -191,6 +213,7 @@ endif
 .PHONY: upgrades
 upgrades: setup
 	$(LAST_RELEASE) \
+	$(call released,LOGGOS_RELEASED_BINARY_56F79CE,56f79ce) \
 	$(call released,LOGGOS_RELEASED_BINARY_C5D2196,c5d2196) \
 	$(call released,LOGGOS_RELEASED_BINARY_42BA16D,42ba16d) \
 	$(call released,LOGGOS_RELEASED_BINARY_E2F3FBE,e2f3fbe) \

@@ -91,8 +91,9 @@ fn assert_shared(shipped: &Build, selection: &str) {
     let lines = rebuilt(shipped, &libraries(&format!("--edges normal,build,dev {selection}")));
     assert!(
         lines.is_empty(),
-        "`cargo test {selection}` compiles libraries again. Add a missing feature to \
-         tests/shared-build/Cargo.toml, or remove a further one from the dev-dependency that has it:\n{}",
+        "`cargo test {selection}` compiles libraries again. Give the crate the dev-dependency loggos-shared-build, \
+         add a missing feature to tests/shared-build/Cargo.toml, or remove a further one from the \
+         dev-dependency that has it:\n{}",
         lines.join("\n")
     );
 }
@@ -175,12 +176,11 @@ mod system_tests {
     #[test]
     #[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64")), ignore = "features differ by platform")]
     fn the_tests_of_one_crate_share_the_whole_build() {
-        let mut users = packages();
-        users.retain(|_, (_, manifest)| manifest.contains("loggos-shared-build.workspace"));
-        assert!(users.contains_key("loggos-broker"));
+        let packages = packages();
+        assert!(packages.contains_key("loggos-broker"));
 
         let shipped = shipped();
-        users.keys().for_each(|name| assert_shared(&shipped, &format!("-p {name}")));
+        packages.keys().for_each(|name| assert_shared(&shipped, &format!("-p {name}")));
     }
 
     #[test]

@@ -8,7 +8,6 @@ mod errors;
 mod findings;
 mod imports;
 mod layers;
-mod long_runs;
 mod platform;
 mod removals;
 mod replacements;
