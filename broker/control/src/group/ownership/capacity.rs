@@ -21,6 +21,15 @@ loggos_metrics::declare! {
 /// How long a request evicts while its group's heartbeats wait. Its retry goes on from there.
 const EVICTION_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// The most brokers that divide the limit. A group lies whole on one broker, so a share that shrank with every new
+/// broker would evict groups from a cluster that is far below its limit.
+const DIVISOR_MAX: usize = 3;
+
+/// The part of `loggos.group.offsets.max` that each of these brokers may hold.
+fn share_of(limit: usize, brokers: usize) -> usize {
+    limit / brokers.clamp(1, DIVISOR_MAX)
+}
+
 /// The time by which a group is ordered for eviction. A mirror works without its `COPIED_PREFIX` groups, so
 /// they take only spare room: they are evicted first, even while in use, and evict no other group.
 fn rank(id: &GroupId, last_used: Timestamp) -> Timestamp {
@@ -53,8 +62,9 @@ impl Group {
 impl Groups {
     /// The offsets of this broker's groups, and its share of the limit.
     pub fn offset_usage(&self) -> (usize, usize) {
-        let limit = (self.configs)().loggos_group_offsets_max
-            / self.metadata.view().group_coordinators().count().max(1);
+        let brokers = self.metadata.view().group_coordinators().count();
+        let limit = share_of((self.configs)().loggos_group_offsets_max, brokers);
+
         let inventory = self.inventory.lock();
         (inventory.offsets() + self.offset_count.load(Ordering::Relaxed), limit)
     }
@@ -138,5 +148,16 @@ impl Groups {
         );
         GROUPS_EVICTED_TOTAL.increment(1);
         self.delete_locked(id, group).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growing_beyond_three_brokers_lowers_no_share() {
+        let shares = [0, 1, 2, 3, 4, 9, 100].map(|brokers| share_of(600, brokers));
+        assert_eq!(shares, [600, 600, 300, 200, 200, 200, 200]);
     }
 }
