@@ -221,7 +221,7 @@ impl Mover {
         loop {
             let table = Arc::clone(&self.table);
             let source = Arc::clone(partition);
-            let copy = Arc::clone(&copy);
+            let copy = copy.clone();
             match blocking(LogError::Closed, move || table.finish_switch(&source, &copy)).await {
                 Ok(epoch) => {
                     tracing::info!(log = %partition.log().id(), dir = self.target.name, "moved a replica to another log directory");

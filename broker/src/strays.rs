@@ -20,7 +20,7 @@ use crate::config::TopicConfig;
 use crate::dialer::Dialer;
 use crate::log::{Comparison, Evidence, LeaderRead, LogId, Stray, StrayKind};
 use crate::log_dirs::Directory;
-use crate::metadata::{Metadata, PartitionView, View, deleted_among};
+use crate::metadata::{Metadata, PartitionView, View};
 use crate::partition::Table;
 use crate::repair::{FETCH_TIMEOUT, FETCH_VERSION, request_for};
 use crate::tasks::spawn_blocking;
@@ -109,16 +109,17 @@ impl StraySweeper {
 
         let ids = strays.iter().filter_map(|stray| Some(stray.id.as_ref()?.topic_id));
         let unknown: BTreeSet<_> = ids.filter(|id| view.topic_by_id(*id).is_none()).collect();
-        let deleted = deleted_among(&self.registry, &unknown).await.unwrap_or_else(|error| {
+        let deleted = view.deleted.among(self.registry.session(), &unknown).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "can't read the deleted topics; retrying");
-            BTreeSet::new()
+            BTreeMap::new()
         });
 
         let mut connections = Connections::new();
         for stray in strays {
             let Some(id) = &stray.id else { continue };
-            if deleted.contains(&id.topic_id) {
-                self.drop_stray(stray, Evidence::TopicDeleted).await;
+            let deletion = deleted.get(&id.topic_id);
+            if let Some(evidence) = deletion.and_then(|deletion| Evidence::of_deletion(id, *deletion)) {
+                self.drop_stray(stray, evidence).await;
                 continue;
             }
 
@@ -126,13 +127,10 @@ impl StraySweeper {
             if stray.kind != StrayKind::Replica || self.awaits_adoption(id, partition) {
                 continue;
             }
-            if stray.bytes > 0 {
-                if is_due(attempts, &stray, partition) {
-                    self.compare(stray, view, &mut connections).await;
-                }
-            } else if !stray.origin.is_registry_behind {
-                // Under another registry even an empty log is missed, because it shows that nothing is lost.
-                self.drop_stray(stray, Evidence::Empty).await;
+            if let Some(evidence) = Evidence::of_empty_stray(&stray) {
+                self.drop_stray(stray, evidence).await;
+            } else if stray.bytes > 0 && is_due(attempts, &stray, partition) {
+                self.compare(stray, view, &mut connections).await;
             }
         }
 

@@ -1,6 +1,6 @@
 //! A broker deletes files only through `broker/log/src/removal.rs`, which takes the evidence.
 
-use crate::sources::{code_lines, is_test, production};
+use crate::sources::{code_lines, is_test, names_after, production};
 
 const DOOR: &str = "broker/log/src/removal.rs";
 const REMOVALS: [&str; 3] = ["remove_file(", "remove_dir(", "remove_dir_all("];
@@ -24,4 +24,38 @@ fn a_broker_removes_files_only_through_one_door() {
         }
     }
     assert!(broken.is_empty(), "these must use {DOOR}, or are listed and remove nothing: {broken:?}");
+}
+
+/// The files of `broker/log/src` that check each fact. No other crate can name a variant.
+const CHECKERS: &[(&str, &[&str])] = &[
+    ("BeforeLogStart", &["restore/finish.rs", "restore/mod.rs", "segment_list.rs"]),
+    ("Compacted", &["swap.rs"]),
+    ("Decided", &["dir/remover.rs", "dir/replicas.rs", "recovery/mod.rs"]),
+    ("Empty", &["dir/future.rs", "replica_dir.rs", "segment_list.rs"]),
+    ("HeldByReplicas", &["dir/stray_comparison.rs"]),
+    ("HeldByTier", &["cached_part.rs"]),
+    ("HeldLocally", &["dir/adoption.rs", "dir/future.rs", "dir/journal_location.rs"]),
+    ("NeverFlushed", &["restore/finish.rs"]),
+    ("Truncated", &["aside.rs", "open_files/unsharing.rs", "restore/mod.rs", "segment_list.rs"]),
+    (
+        "UnfinishedCopy",
+        &["compaction/output.rs", "dir/future.rs", "open_files/unsharing.rs", "removal.rs", "swap.rs"],
+    ),
+];
+
+#[test]
+fn only_the_code_that_checks_a_fact_names_its_evidence() {
+    let mut broken = Vec::new();
+    for (file, text) in production().filter(|(file, _)| !is_test(file)) {
+        let Some(module) = file.strip_prefix("broker/log/src").ok().and_then(|path| path.to_str()) else {
+            continue;
+        };
+
+        for variant in code_lines(text).flat_map(|(_, line)| names_after(line, "Evidence::")) {
+            if !CHECKERS.iter().any(|(fact, files)| *fact == variant && files.contains(&module)) {
+                broken.push(format!("{module}: {variant}"));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "get the evidence from the code that checks the fact: {broken:?}");
 }

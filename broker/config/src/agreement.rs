@@ -3,12 +3,16 @@
 //!
 //! Each default is settled by itself, under the name of its topic config and in a form that is equal for all
 //! spellings of a value. The registry keeps the values on which all brokers last agreed.
+//!
+//! The *participants* are the brokers that run or hold replicas. They change without an operator, so their
+//! agreement alone never makes a default [delete more](deletes_more).
 
 use std::collections::BTreeSet;
 
 use crate::keys::topic::{
-    flush_messages, flush_ms, local_retention_bytes, local_retention_ms, min_insync_replicas,
-    retention_bytes, retention_ms,
+    cleanup_policy, delete_retention_ms, flush_messages, flush_ms, local_retention_bytes, local_retention_ms,
+    max_compaction_lag_ms, min_compaction_lag_ms, min_insync_replicas, retention_bytes, retention_ms,
+    unclean_leader_election_enable,
 };
 use crate::value::list_items;
 use crate::{ConfigSources, Configs, Key, Source, Synonym, TOPIC_KEYS};
@@ -55,6 +59,22 @@ fn size(value: &str) -> Option<i64> {
     if value == "-1" { Some(i64::MAX) } else { value.parse().ok() }
 }
 
+/// Whether a topic can lose records under the value `to` that it keeps under `from`. A change between
+/// `compact` and `delete` does so in both directions.
+pub fn deletes_more(key: &Key, from: &str, to: &str) -> bool {
+    let delays = [delete_retention_ms, max_compaction_lag_ms, min_compaction_lag_ms];
+    if is_retention(key) || delays.iter().any(|delay| delay.name == key.name) {
+        size(from).zip(size(to)).is_some_and(|(from, to)| to < from)
+    } else if key.name == cleanup_policy.name {
+        let before = list_items(from);
+        list_items(to).iter().any(|policy| !before.contains(policy))
+    } else if key.name == unclean_leader_election_enable.name {
+        !from.eq_ignore_ascii_case("true") && to.eq_ignore_ascii_case("true")
+    } else {
+        false
+    }
+}
+
 /// The value that `synonym` gives the topic config `key`, in the form that agreements have.
 pub(crate) fn comparable(key: &Key, synonym: &Synonym) -> String {
     if synonym.source == Source::Default && differs_when_unset(key) {
@@ -88,12 +108,30 @@ pub(crate) fn agreed_value(agreed: &Configs, key: &Key) -> Option<String> {
 pub struct Proposal {
     published: Configs,
     dynamic: ConfigSources,
+    is_running: bool,
 }
 
 impl Proposal {
     /// `published` is empty for a broker that has never run, or last ran a version that publishes nothing.
     pub fn new(published: Configs, broker: Configs, cluster_default: Configs) -> Self {
-        Self { published, dynamic: ConfigSources { broker, cluster_default, ..ConfigSources::default() } }
+        let dynamic = ConfigSources { broker, cluster_default, ..ConfigSources::default() };
+        Self { published, dynamic, is_running: true }
+    }
+
+    #[must_use]
+    pub fn stopped(self) -> Self {
+        Self { is_running: false, ..self }
+    }
+
+    pub const fn published(&self) -> &Configs {
+        &self.published
+    }
+
+    /// The defaults for which the broker has another value than in a run that `published` these.
+    pub fn changed_since(&self, published: &Configs) -> Changed {
+        let earlier = Self { published: published.clone(), ..self.clone() };
+        let has_changed = |key: &&Key| earlier.value(key).is_some_and(|value| Some(value) != self.value(key));
+        keys().filter(has_changed).map(|key| key.name).collect()
     }
 
     /// The broker's default for a topic config; `None` if it is unknown.
@@ -115,49 +153,89 @@ impl Proposal {
     }
 }
 
-/// The agreement that follows the `last` one, among all `brokers` that are live or hold replicas.
+/// The defaults that an operator has just changed, by the names of their topic configs.
+pub type Changed = BTreeSet<&'static str>;
+
+/// The defaults that a request sets or resets, which applies `change` to the dynamic configs `stored`. One that
+/// it sets to the stored value counts too: that value may not be in effect.
+pub fn changed_by_request(stored: &Configs, change: impl Fn(Configs) -> Option<Configs>) -> Changed {
+    let Some(after) = change(stored.clone()) else { return Changed::new() };
+
+    let mut without_defaults = stored.clone();
+    for synonym in keys().flat_map(|key| key.synonyms) {
+        without_defaults.remove(synonym.name);
+    }
+    let set = change(without_defaults).unwrap_or_default();
+
+    let is_named = |name: &str| set.contains_key(name) || stored.get(name) != after.get(name);
+    let changed = keys().filter(|key| key.synonyms.iter().any(|synonym| is_named(synonym.name)));
+    changed.map(|key| key.name).collect()
+}
+
+/// The agreement that follows the `last` one without an operator.
+pub fn next(last: &Configs, participants: &[Proposal]) -> Configs {
+    next_after(last, participants, &Changed::new())
+}
+
+/// The agreement that follows the `last` one, when an operator has just `changed` some defaults.
 ///
-/// A value changes only to one that every broker would apply by itself, except that a retention rises to the
-/// shortest that any broker has. So no single broker's configs make the cluster delete a record.
-pub fn next(last: &Configs, brokers: &[Proposal]) -> Configs {
+/// A default takes the value that every participant would apply by itself; one that deletes more only if it
+/// is among the `changed`. A retention also rises to the shortest that a majority of running brokers has.
+pub fn next_after(last: &Configs, participants: &[Proposal], changed: &Changed) -> Configs {
     let mut agreed = last.clone();
-    if brokers.is_empty() {
+    if participants.is_empty() {
         return agreed;
     }
 
     // After a rollback of all brokers, none has followed the agreement, and their configs may have changed.
-    agreed.retain(|name, _| brokers.iter().any(|broker| broker.publishes(name)));
+    agreed.retain(|name, _| participants.iter().any(|broker| broker.publishes(name)));
 
     for key in keys() {
-        let is_known_to_all = brokers.iter().all(|broker| broker.publishes(key.name));
-        if !is_known_to_all && !agreed.contains_key(key.name) {
-            continue;
-        }
-
-        let mut values: BTreeSet<_> = brokers.iter().map(|broker| broker.value(key)).collect();
-        if values.len() == 1
-            && let Some(Some(value)) = values.pop_first()
-        {
-            agreed.insert(key.name.to_owned(), value);
-        } else if is_retention(key)
-            && let Some(Some(shortest)) = values.iter().min_by_key(|value| value.as_deref().and_then(size))
-            && agreed.get(key.name).is_some_and(|held| size(held) < size(shortest))
-        {
-            agreed.insert(key.name.to_owned(), shortest.clone());
-        }
+        let unanimous = unanimous_value(key, participants);
+        let new = match agreed.get(key.name) {
+            None => unanimous.filter(|_| participants.iter().all(|broker| broker.publishes(key.name))),
+            Some(held) => unanimous
+                .filter(|value| changed.contains(key.name) || !deletes_more(key, held, value))
+                .or_else(|| raised_retention(key, held, participants)),
+        };
+        agreed.extend(new.map(|value| (key.name.to_owned(), value)));
     }
     agreed
 }
 
-/// A value for all brokers that settles a difference among their `values`: the one in effect, so that nothing
-/// changes; or else the greatest, which of a retention deletes least. No dynamic config can stand for
-/// [`UNSET`].
-pub fn settlement<'a>(agreed: Option<&'a str>, values: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    if agreed.is_some_and(|value| value != UNSET) {
-        return agreed;
+fn unanimous_value(key: &Key, participants: &[Proposal]) -> Option<String> {
+    let (first, others) = participants.split_first()?;
+    let value = first.value(key)?;
+    others.iter().all(|other| other.value(key).as_ref() == Some(&value)).then_some(value)
+}
+
+/// The shortest retention of the participants, if that is longer than the one `held`. A minority that is
+/// stopped doesn't count, so a dead broker can't make the others delete what they would all keep.
+fn raised_retention(key: &Key, held: &str, participants: &[Proposal]) -> Option<String> {
+    if !is_retention(key) {
+        return None;
     }
 
-    values.filter(|value| *value != UNSET).max_by_key(|value| size(value))
+    let running = participants.iter().filter(|broker| broker.is_running).count();
+    let is_majority_running = 2 * running > participants.len();
+    let counted = participants.iter().filter(|broker| broker.is_running || !is_majority_running);
+
+    let values: Vec<String> = counted.map(|broker| broker.value(key)).collect::<Option<_>>()?;
+    let shortest = values.into_iter().min_by_key(|value| size(value))?;
+    (size(held) < size(&shortest)).then_some(shortest)
+}
+
+/// A value for all brokers that settles a difference among their `values`. It is one that deletes no more than
+/// any other, if there is one. Among equals it is the one in effect, so that nothing changes, or else the
+/// greatest. No dynamic config can stand for [`UNSET`].
+pub fn settlement<'a>(
+    key: &Key,
+    agreed: Option<&'a str>,
+    values: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let candidates: Vec<&str> = values.chain(agreed).filter(|value| *value != UNSET).collect();
+    let deletes_least = |value: &str| !candidates.iter().any(|other| deletes_more(key, other, value));
+    candidates.iter().copied().max_by_key(|value| (deletes_least(value), Some(*value) == agreed, size(value)))
 }
 
 #[cfg(test)]
@@ -267,10 +345,66 @@ mod tests {
     }
 
     #[test]
-    fn a_settlement_keeps_what_is_in_effect_or_else_deletes_least() {
-        assert_eq!(settlement(Some("5"), ["5", "-1"].into_iter()), Some("5"));
-        assert_eq!(settlement(None, ["5", "-1", "70"].into_iter()), Some("-1"));
-        assert_eq!(settlement(Some(UNSET), ["2", UNSET].into_iter()), Some("2"));
+    fn a_retention_rises_to_that_of_the_running_brokers_if_they_are_a_majority() {
+        let last = configs(&[("retention.ms", "5")]);
+        let with = |value: &str| started_with(&[("log.retention.ms", value)]);
+
+        assert_eq!(next(&last, &[with("5").stopped(), with("70"), with("-1")])["retention.ms"], "70");
+        assert_eq!(next(&last, &[with("5").stopped(), with("70")])["retention.ms"], "5");
+        assert_eq!(next(&last, &[with("5"), with("70"), with("-1")])["retention.ms"], "5");
+    }
+
+    #[test]
+    fn only_an_operators_change_of_that_default_makes_it_delete_more() {
+        for (name, setting, held, proposed) in [
+            ("retention.ms", "log.retention.ms", "-1", "5"),
+            ("retention.bytes", "log.retention.bytes", "70", "5"),
+            ("cleanup.policy", "log.cleanup.policy", "compact", "delete"),
+            ("cleanup.policy", "log.cleanup.policy", "delete", "compact"),
+            ("cleanup.policy", "log.cleanup.policy", "compact", "compact,delete"),
+            ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms", "70", "5"),
+            ("unclean.leader.election.enable", "unclean.leader.election.enable", "false", "true"),
+        ] {
+            let last = published(&configs(&[(setting, held)]));
+            let agreeing = started_with(&[(setting, proposed)]);
+            let changed = agreeing.changed_since(&last);
+            assert_eq!(changed, Changed::from([name]));
+
+            let all = [agreeing.clone(), agreeing.clone()];
+            assert_eq!(next(&last, &all), last);
+            assert_eq!(next_after(&last, &all, &Changed::from(["segment.ms"])), last);
+            assert_eq!(next_after(&last, &all, &changed)[name], proposed);
+
+            let with_dissenter = [agreeing, started_with(&[(setting, held)]).stopped()];
+            assert_eq!(next_after(&last, &with_dissenter, &changed), last);
+        }
+    }
+
+    #[test]
+    fn a_request_changes_the_defaults_that_it_sets_or_resets() {
+        let stored = configs(&[("log.retention.ms", "5"), ("log.retention.bytes", "5")]);
+        let changed_by = |name: &str, value: Option<&str>| {
+            Vec::from_iter(changed_by_request(&stored, |mut configs| {
+                configs.remove(name);
+                configs.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+                Some(configs)
+            }))
+        };
+
+        assert_eq!(changed_by("log.retention.ms", Some("5")), ["retention.ms"]);
+        assert_eq!(changed_by("log.retention.bytes", None), ["retention.bytes"]);
+        assert!(changed_by("log.cleanup.policy", None).is_empty());
+        assert!(changed_by("max.connections", Some("5")).is_empty());
+    }
+
+    #[test]
+    fn a_settlement_deletes_least_or_else_keeps_what_is_in_effect() {
+        assert_eq!(settlement(retention_ms, Some("5"), ["5", "-1"].into_iter()), Some("-1"));
+        assert_eq!(settlement(retention_ms, Some("70"), ["5"].into_iter()), Some("70"));
+        assert_eq!(settlement(retention_ms, None, ["5", "-1", "70"].into_iter()), Some("-1"));
+        assert_eq!(settlement(cleanup_policy, Some("compact"), ["delete"].into_iter()), Some("compact"));
+        assert_eq!(settlement(min_insync_replicas, Some("1"), ["1", "2"].into_iter()), Some("1"));
+        assert_eq!(settlement(min_insync_replicas, Some(UNSET), ["2", UNSET].into_iter()), Some("2"));
     }
 
     proptest! {
@@ -291,11 +425,13 @@ mod tests {
                     let is_unanimous = proposals.iter().all(|one| one.value(key).as_ref() == agreed.get(key.name));
                     let keeps_more = is_retention(key) && size(&agreed[key.name]) > size(&last[key.name]);
                     prop_assert!(is_unanimous || keeps_more);
+                    prop_assert!(!deletes_more(key, &last[key.name], &agreed[key.name]));
                 }
 
                 let topic = topic_under(&agreed, &brokers[0], &overrides);
                 if let [lone] = &brokers[..] {
-                    prop_assert_eq!(&topic, &topic_under(&Configs::new(), lone, &overrides));
+                    let changed = next_after(&last, &proposals, &keys().map(|key| key.name).collect());
+                    prop_assert_eq!(topic_under(&changed, lone, &overrides), topic_under(&Configs::new(), lone, &overrides));
                 }
                 for sources in &brokers {
                     prop_assert_eq!(&topic_under(&agreed, sources, &overrides), &topic);

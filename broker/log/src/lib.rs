@@ -14,7 +14,7 @@
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
 //! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
 //! | `aside` | copies of truncated records |
-//! | `removal`, `stray`, `keeping` | the evidence with which records are deleted; those that are kept for lack of it |
+//! | `evidence`, `removal`, `stray`, `keeping` | the evidence with which records are deleted; those that are kept for lack of it |
 //! | `scrub`, `integrity`, `survey`, `repair` | scanning for corruption; what is known of it; finding and filling holes |
 //! | `reader`, `checksums` | reads, which return slices of files; checking what comes from the disk |
 //! | `read_positions` | where readers will continue |
@@ -50,6 +50,7 @@ mod entry;
 mod epochs;
 mod erasure;
 mod error;
+mod evidence;
 mod file_names;
 mod file_system_sync;
 mod flush;
@@ -109,11 +110,13 @@ pub use cached_part::{CachedPart, PartFiles, PartWriter};
 pub use commit::{Backpressure, JournalMode};
 pub use compaction::{Cleaned, Cleaner, CleanerResources, CleaningBounds, Compaction};
 pub use dir::{
-    Comparison, DiskStatus, FutureLog, LeaderRead, LogDir, LogDirOptions, OddJournal, ScrubPosition,
+    Comparison, CompleteCopy, DiskStatus, FutureLog, LeaderRead, LogDir, LogDirOptions, OddJournal,
+    ScrubPosition,
 };
 pub use direct_read::{DirectRead, Prefetched};
 pub use epochs::Epochs;
 pub use error::LogError;
+pub use evidence::{Evidence, Unassignment};
 pub use integrity::LogIntegrity;
 pub use isolation::Isolation;
 pub use keeping::Origin;
@@ -128,7 +131,7 @@ pub use producers::{
     ProducerState, Producers, SequenceError, Verdict,
 };
 pub use reader::{LogSlice, ReadAhead};
-pub use removal::{Evidence, remove_metadata};
+pub use removal::remove_metadata;
 pub use repair::{Repairer, Supply};
 pub use retention::Retention;
 pub use scrub::Scrubbed;

@@ -1,44 +1,13 @@
-//! The one door through which a broker deletes files. Records go only with [`Evidence`]; `tidy` keeps other
-//! removals out of the broker.
-//!
-//! These are no evidence: absence from the registry or from a checkpoint, a directory's name, and a later
-//! leader epoch. Records about which no more is known are [set aside](crate::Stray).
+//! The one door through which a broker deletes files. Records go only with [`Evidence`], which is logged;
+//! `tidy` keeps other removals out of the broker.
 
 use std::io;
 use std::path::Path;
 
 use loggos_storage::disk::{DirEntry, Disk};
 
+pub(crate) use crate::evidence::Evidence;
 use crate::file_names::{self, LOG_SUFFIX, is_description};
-
-/// Why records may be deleted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Evidence {
-    /// A user has deleted their topic.
-    TopicDeleted,
-    /// They lie before a durable log start, which only retention, DeleteRecords and the tier's eviction move.
-    BeforeLogStart,
-    /// A cleaned segment, which is durable, takes their place.
-    Compacted,
-    /// The replicas in sync hold these very batches.
-    HeldByReplicas,
-    /// Another durable file of this broker holds these very batches.
-    HeldLocally,
-    /// They are a cached copy of what the tier holds.
-    HeldByTier,
-    /// They are an unfinished copy, whose source is intact.
-    UnfinishedCopy,
-    /// They are truncated, and a copy is in `aside/` as far as decision 0015 asks for one.
-    Truncated,
-    /// They follow the flushed end after a crash, and don't continue the log.
-    NeverFlushed,
-    /// The files have no record.
-    Empty,
-    /// The deletion was begun with other evidence, as a journal entry or a mark in the directory shows.
-    Decided,
-    /// An operator has named them, and has asked for their deletion.
-    Operator,
-}
 
 /// Removes a file that may have records. One that is absent is no error.
 pub(crate) fn remove_records(disk: &dyn Disk, path: &Path, evidence: Evidence) -> io::Result<()> {

@@ -71,8 +71,8 @@ pub(super) async fn drop_requested(table: &Table, request: &Bytes) -> Bytes {
     for listed in requested {
         // The request only selects among this broker's own strays, so no path of a client reaches the disk.
         let result = match in_directory(table, &listed.directory) {
-            Some(kept) if kept.facts == listed => drop_stray(kept).await,
-            _ => Err(DropError::Changed),
+            Some(kept) => drop_stray(kept, &listed).await,
+            None => Err(DropError::Changed),
         };
         match result {
             Ok(()) => response.dropped += 1,
@@ -84,10 +84,12 @@ pub(super) async fn drop_requested(table: &Table, request: &Bytes) -> Bytes {
 
 /// This may delete the last copy of acknowledged records. An operator who may alter the cluster has asked for
 /// that, and has named the stray with its present size and cause.
-async fn drop_stray(kept: KeptStray) -> Result<(), DropError> {
-    let KeptStray { dir, stray, .. } = kept;
+async fn drop_stray(kept: KeptStray, listed: &StrayFacts) -> Result<(), DropError> {
+    let KeptStray { dir, stray, facts } = kept;
+    let evidence = Evidence::of_request(listed, &facts).ok_or(DropError::Changed)?;
+
     let owner = Arc::clone(&dir);
-    let delete = move || owner.drop_stray(&stray, Evidence::Operator).map_err(DropError::Log);
+    let delete = move || owner.drop_stray(&stray, evidence).map_err(DropError::Log);
 
     let outcome = dir.unless_hung(tasks::blocking(DropError::Interrupted, delete)).await;
     outcome.unwrap_or(Err(DropError::Hung))

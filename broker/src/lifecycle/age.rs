@@ -19,7 +19,7 @@ use loggos_storage::disk::{Disk, FsDisk};
 use serde::{Deserialize, Serialize};
 
 use super::clean_stop::CleanStop;
-use super::identity::FileId;
+use super::file_id::FileId;
 use crate::log::AGE_FILE;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,11 +12,9 @@
 //! refused.json       the id that this directory was denied because a live broker had it
 //! ```
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io::{self, Seek, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use loggos_protocol::ids::BrokerId;
 use loggos_storage::disk::{FsDisk, is_full};
@@ -24,6 +22,7 @@ use loggos_storage::reserve::Reserve;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::file_id::{FileId, FoundFile, Provenance};
 use super::incarnations::Incarnations;
 use crate::error::{BrokerError, IdentityError};
 use crate::log::remove_metadata;
@@ -48,37 +47,9 @@ pub struct Identity {
     /// The checksum of the other fields. Earlier versions wrote none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     crc: Option<u32>,
-    /// Whether the file that this was read from is a copy of the one that was written.
+    /// Whether the file that this was read from is the one that was written.
     #[serde(skip)]
-    pub is_copy: bool,
-}
-
-/// Distinguishes a file from its copies, even after its disk has moved to another machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileId {
-    inode: u64,
-    /// Its creation time in nanoseconds since 1970, if the file system has one.
-    #[serde(default)]
-    born: Option<u64>,
-}
-
-impl FileId {
-    pub fn of(metadata: &Metadata) -> Self {
-        let born = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        Self { inode: metadata.ino(), born: born.and_then(|since| u64::try_from(since.as_nanos()).ok()) }
-    }
-
-    #[cfg(test)]
-    pub const fn numbered(inode: u64) -> Self {
-        Self { inode, born: None }
-    }
-
-    pub fn is_same(self, other: Self) -> bool {
-        match (self.born, other.born) {
-            (Some(one), Some(other)) => one == other,
-            _ => self.inode == other.inode,
-        }
-    }
+    pub provenance: Provenance,
 }
 
 /// The record of a start that was rejected for a duplicate broker id.
@@ -147,21 +118,21 @@ impl IdentityFiles {
     }
 
     fn identity(&self, name: &str) -> Result<Option<Identity>, BrokerError> {
-        let Some((found, file_id)) = self.read::<Identity>(name)? else { return Ok(None) };
+        let Some((found, file)) = self.read::<Identity>(name)? else { return Ok(None) };
         if found.crc.is_some_and(|crc| crc != found.checksum()) {
             return Err(BrokerError::Identity { path: self.dir.join(name), source: IdentityError::Checksum });
         }
 
-        let is_copy = found.file.is_some_and(|file| !file.is_same(file_id));
-        Ok(Some(Identity { is_copy, ..found }))
+        let provenance = found.file.map_or(Provenance::Original, |recorded| file.provenance(recorded));
+        Ok(Some(Identity { provenance, ..found }))
     }
 
-    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<(T, FileId)>, BrokerError> {
+    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<(T, FoundFile)>, BrokerError> {
         let path = self.dir.join(name);
-        let read = || -> io::Result<(T, FileId)> {
+        let read = || -> io::Result<(T, FoundFile)> {
             let file = File::open(&path)?;
-            let file_id = FileId::of(&file.metadata()?);
-            Ok((serde_json::from_reader(io::BufReader::new(file))?, file_id))
+            let found = FoundFile::at(&path, &file.metadata()?);
+            Ok((serde_json::from_reader(io::BufReader::new(file))?, found))
         };
         match read() {
             Ok(read) => Ok(Some(read)),
@@ -289,8 +260,12 @@ impl Identity {
             directory_id: None,
             file: None,
             crc: None,
-            is_copy: false,
+            provenance: Provenance::Original,
         }
+    }
+
+    pub fn may_be_copy(&self) -> bool {
+        self.provenance != Provenance::Original
     }
 
     fn checksum(&self) -> u32 {
@@ -332,13 +307,13 @@ mod tests {
             let done = cp.arg("-a").arg(dir.path().join(FILE)).arg(copy.path()).status();
             assert!(done.expect("cp").success());
             let copied = known(copy.path()).expect("it has the file");
-            assert!(copied.is_copy);
+            assert!(copied.may_be_copy());
             copied.incarnations.in_copy()
         };
         let files = IdentityFiles::new(dir.path());
         let identity = identity(&["a"]);
         files.prepare(&identity).and_then(|()| files.commit()).expect("registered");
-        assert!(!copied().contains("a") && !known(dir.path()).expect("registered").is_copy);
+        assert!(!copied().contains("a") && !known(dir.path()).expect("registered").may_be_copy());
         files.complete(&identity).expect("stopped");
         assert!(copied().contains("a"));
     }

@@ -21,6 +21,7 @@ use super::age::{Age, Stop};
 use super::custody::{Condition, Custody};
 use super::decision::{Plan, Survey, decide};
 use super::directories::{self, Opened, Registered};
+use super::file_id::Provenance;
 use super::identity::{Identity, IdentityFiles, Rejection};
 use super::previous_session::PreviousSession;
 use super::registration::Registration;
@@ -165,7 +166,7 @@ async fn plan(start: &Startup<'_>, registry: &Registry, mut surveyed: Survey) ->
         );
     }
     let mut identities = plan.open.iter().filter_map(|dir| dir.found.known.as_ref());
-    if identities.any(|known| known.is_copy && known.incarnations.is_begun()) {
+    if identities.any(|known| known.provenance == Provenance::Copy && known.incarnations.is_begun()) {
         tracing::warn!(
             "this data directory was copied from a running server; serving it without the writes made after the copy"
         );
@@ -278,6 +279,11 @@ async fn try_register(
     };
     // This start may have completed an agreement, which the next broker to register must find.
     metadata.view().topic_defaults.record(registry).await?;
+    // Only an operator restarts a broker with other defaults. A replacement may just lack the old ones.
+    if plan.is_restart() {
+        let changed = metadata.view().topic_defaults.changed_by_restart(id, &plan.remembered.topic_defaults);
+        renewing(registry, TopicDefaults::apply_change(registry, &metadata, &changed)).await?;
+    }
 
     // A partition may wait for a replica of an earlier incarnation. If that replica's directory is back, it
     // has the awaited records and can be elected, even while other directories are still missing.

@@ -7,12 +7,13 @@
 //! |---|---|
 //! | `survey`, `decision` | the paths, identities and ages of all parts; what follows from them |
 //! | `identity`, `age`, `mounts` | the files that say whose a log directory is, how old, and on which disk |
+//! | `file_id` | whether such a file is a copy |
 //! | [`incarnations`] | which incarnations of the broker a log directory has the data of |
 //! | [`custody`] | each replica's verdict: complete, unconfirmed or absent |
 //! | `directories`, `hung_disks` | opens and closes the log directories, without waiting for a hung one |
 //! | [`deferred_logs`] | the logs that are recovered after the log directory is open |
 //! | `older_registry` | brings back what was set aside since the registry's moment |
-//! | `succession` | the directories' step into the next incarnation |
+//! | `succession`, `duplicates` | the directories' step into the next incarnation, with one copy of each partition |
 //! | `join` | runs the steps of a start, up to the registration |
 //! | `server_names` | the id that a replaced server inherits |
 //! | `previous_session` | the session that a restart after a crash may close |
@@ -31,6 +32,8 @@ mod decision;
 pub mod deferred_logs;
 pub(crate) mod directories;
 mod duplicate_id;
+mod duplicates;
+mod file_id;
 pub(crate) mod hung_disks;
 mod identity;
 pub mod incarnations;

@@ -5,7 +5,7 @@
 //! start: `remove_duplicates`, so that no outdated copy gains that trust; `prepare`, so that no crash leaves
 //! the name only in the registry; the registration; and `commit`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use loggos_protocol::ids::BrokerId;
@@ -15,9 +15,8 @@ use super::custody::{Condition, Custody, Holding};
 use super::decision::Plan;
 use super::identity::{Found, Identity, IdentityFiles};
 use super::incarnations::{self, Incarnations};
-use super::older_registry;
+use super::{duplicates, older_registry};
 use crate::error::{BrokerError, DirectoryError};
-use crate::log::{Evidence, Log};
 use crate::log_dirs::{Directory, LogDirs, PartitionKey};
 use crate::tasks;
 
@@ -98,70 +97,24 @@ impl Succession {
         Ok(())
     }
 
-    /// Leaves one copy of each partition, and sets the others aside as strays.
+    /// Leaves one copy of each partition.
     pub async fn remove_duplicates(&self, dirs: &LogDirs, registry: &Registry) -> Result<(), BrokerError> {
         if !dirs.are_several() {
             return Ok(());
         }
 
-        let duplicates = self.custody(dirs).duplicates();
-        if duplicates.is_empty() {
+        let keys = Vec::from_iter(self.custody(dirs).duplicates().into_keys());
+        if keys.is_empty() {
             return Ok(());
         }
         for dir in &dirs.open {
             let dir = Arc::clone(dir);
-            let keys = Vec::from_iter(duplicates.keys().copied());
+            let keys = keys.clone();
             tasks::blocking(BrokerError::Interrupted, move || Ok(dir.recover(&keys)?)).await?;
         }
 
         // Their recovery may have changed the verdicts.
-        let mut custody = self.custody(dirs);
-        let me = self.identities[0].broker_id;
-        let last = registry.number(me).await?.life;
-        let mut topics = BTreeMap::new();
-        let mut strays = vec![Vec::new(); dirs.open.len()];
-        let mut moved = vec![Vec::new(); dirs.open.len()];
-        for (key @ (topic_id, partition), holders) in duplicates {
-            let log_in = |dir: usize| Some((dir, dirs.open[dir].log(topic_id, partition)?));
-            let logs: BTreeMap<_, _> = holders.into_iter().filter_map(log_in).collect();
-            let Some(name) = logs.values().next().map(|log| &log.id().topic) else { continue };
-            if !topics.contains_key(name) {
-                topics.insert(name.clone(), registry.topic(name).await?);
-            }
-
-            let topic = topics[name].as_ref().filter(|topic| topic.id == topic_id);
-            let stored = topic.and_then(|topic| topic.partitions.get(&partition)?.state.as_ref());
-            let needed = stored.and_then(|stored| stored.state.awaited.get(&me)).unwrap_or(&last);
-            let copies = logs.iter().map(|(dir, log)| (*dir, rank(log))).collect();
-            // Sound and equal copies are the two sides of an interrupted move, whose source may be on a full
-            // disk.
-            let is_move =
-                !self.is_registry_behind && custody.are_all_complete(key, needed) && are_equal(&logs);
-            for dir in custody.keep_one(key, copies, needed) {
-                if is_move {
-                    moved[dir].push(Arc::clone(&logs[&dir]));
-                    continue;
-                }
-                tracing::warn!(log = %logs[&dir].id(), dir = dirs.open[dir].name, "another log directory has the current copy of a replica");
-                strays[dir].push(Arc::clone(&logs[&dir]));
-            }
-        }
-
-        for ((dir, strays), moved) in dirs.open.iter().cloned().zip(strays).zip(moved) {
-            let set_aside = move || {
-                dir.delete(&moved, Evidence::HeldLocally)?;
-                match strays.first() {
-                    // The directory must not learn of the new incarnation, or it would vouch for this copy.
-                    Some(first) if !dir.set_aside(&strays) => {
-                        Err(DirectoryError::Duplicate { dir: dir.name.clone(), log: first.id().to_string() }
-                            .into())
-                    }
-                    _ => Ok(()),
-                }
-            };
-            tasks::blocking(BrokerError::Interrupted, set_aside).await?;
-        }
-        Ok(())
+        duplicates::remove(dirs, self.custody(dirs), registry, self.identities[0].broker_id).await
     }
 
     /// Writes the identities that are about to be registered. Waits for the disks.
@@ -186,18 +139,6 @@ fn unprepared(dirs: &LogDirs, dir: &Directory, error: BrokerError) -> BrokerErro
         return error;
     }
     DirectoryError::Unprepared { path: dir.path().to_owned(), source: Box::new(error) }.into()
-}
-
-fn are_equal(logs: &BTreeMap<usize, Arc<Log>>) -> bool {
-    let extents: BTreeSet<_> =
-        logs.values().map(|log| (log.log_start(), log.log_end(), log.latest_epoch())).collect();
-    extents.len() == 1
-}
-
-/// Among copies with one verdict, the one with the most records stays, or else a move's target.
-fn rank(log: &Log) -> (i64, u64) {
-    let missing: i64 = log.integrity().holes().iter().map(|hole| hole.end.raw() - hole.start.raw()).sum();
-    (log.log_end().raw() - missing, log.id().incarnation)
 }
 
 /// Commits the identities that are registered. Waits for the disks.

@@ -18,8 +18,9 @@ use super::decision::{
     Contents, DefaultDirectory, Fault, Location, Parts, Remembered, Survey, SurveyedDirectory,
     SurveyedRegistry, check_nesting, decide,
 };
+use super::file_id::FoundFile;
 use super::hung_disks::within;
-use super::identity::{FileId, IdentityFiles};
+use super::identity::IdentityFiles;
 use super::mounts::Mounts;
 use crate::error::{BrokerError, DirectoryError};
 use crate::log::{LogDir, LogError};
@@ -91,16 +92,16 @@ fn data_directory(options: &BrokerOptions) -> (Survey, Mounts) {
         are_listed: !options.log_dirs.is_empty(),
         default_dir,
         journal_dir: options.journal_dir.as_deref().map(real_path),
-        coordinator: coordinator_id(options),
+        coordinator: coordinator_directory(options),
         dirs: Vec::new(),
         registry: None,
     };
     (survey, mounts)
 }
 
-fn coordinator_id(options: &BrokerOptions) -> Option<FileId> {
-    let metadata = fs::metadata(options.data_dir.with_file_name("coordinator")).ok()?;
-    Some(FileId::of(&metadata))
+fn coordinator_directory(options: &BrokerOptions) -> Option<FoundFile> {
+    let path = options.data_dir.with_file_name("coordinator");
+    Some(FoundFile::at(&path, &fs::metadata(&path).ok()?))
 }
 
 /// Surveys one log directory; one of `--log-dirs` has `mounts`. Waits for the disk.
@@ -225,6 +226,7 @@ pub(crate) async fn registry(
         let life = life.filter(|node| !node.data.is_empty());
         let life =
             life.map(|node| LifeRecord::from_bytes(&node.data)).transpose().map_err(RegistryError::from)?;
+        let topic_defaults = life.as_ref().map(|record| record.topic_defaults().clone()).unwrap_or_default();
         let incarnation = life.map(|record| record.life).unwrap_or_default();
 
         let stop = nodes.next().flatten();
@@ -233,8 +235,17 @@ pub(crate) async fn registry(
         if survey.has_directory_without(&incarnation) {
             awaited = awaited_incarnations(registry, id).await?;
         }
-        brokers
-            .insert(id, Remembered { incarnation, registrations, last_registration, has_stopped, awaited });
+        brokers.insert(
+            id,
+            Remembered {
+                incarnation,
+                registrations,
+                last_registration,
+                has_stopped,
+                awaited,
+                topic_defaults,
+            },
+        );
     }
     Ok(SurveyedRegistry { cluster_id, is_lone, brokers })
 }

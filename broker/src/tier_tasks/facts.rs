@@ -123,8 +123,10 @@ impl Reporter {
             .collection
             .missing
             .map(|(_, count)| format!("objects are missing: {count}, at the last listing"));
+        let vanished = status.collection.vanished.iter().map(|id| format!("a vanished topic is kept: {id}"));
+        let of_collection = garbage.into_iter().chain(missing).chain(vanished);
         store.snapshot_problems =
-            status.obstacle.into_iter().chain(status.inexact).chain(garbage).chain(missing).collect();
+            status.obstacle.into_iter().chain(status.inexact).chain(of_collection).collect();
         store
     }
 

@@ -135,6 +135,9 @@ pub struct Collection {
     pub missing: Option<(Timestamp, usize)>,
     /// Why the last collection left garbage behind.
     pub obstacle: Option<String>,
+    /// The first few ids of topics that are gone without a deletion, and whose heads are kept.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub vanished: Vec<String>,
 }
 
 /// A record with its node's version; the default and `None` without a node.

@@ -12,7 +12,12 @@ use crate::Head;
 /// The parent of all topics' heads.
 pub const HEADS: &str = "/tier/heads";
 /// The heads in one request.
-const READ_BATCH: usize = 1000;
+pub const READ_BATCH: usize = 1000;
+
+/// The value of a [topic's node](topic_path) once the topic was seen to exist without a part of its own.
+pub const CREATED: &[u8] = b"created";
+/// The value that an operator gives that node to give up the heads of a topic that has vanished.
+pub const GIVEN_UP: &[u8] = b"deleted";
 
 /// A head as it was read or written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

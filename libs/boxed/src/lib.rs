@@ -127,7 +127,8 @@ fn boxed_signature(mut sig: Signature, is_method: bool) -> (Signature, syn::Type
     // The type of a last argument implies that all lifetimes outlive the future. With written bounds, the compiler
     // proves `Send` anew for each function, which takes a quarter of the client's compilation.
     let receiver = is_method.then(|| quote!(&'future Self,));
-    let implied_bounds: FnArg = parse_quote!(_: ::std::marker::PhantomData<(#receiver #(&'future &#all (),)*)>);
+    let implied_bounds: FnArg =
+        parse_quote!(_: ::std::marker::PhantomData<(#receiver #(&'future &#all (),)*)>);
     sig.generics = parse_quote!(<'future, #(#all),*>);
     sig.inputs.push(implied_bounds);
 

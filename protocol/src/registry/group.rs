@@ -135,6 +135,11 @@ impl OffsetRecord {
         serde_json::from_slice(bytes).ok()
     }
 
+    /// The id of the topic that it was committed for; `None` if its writer recorded none.
+    pub fn topic_id(&self) -> Option<TopicId> {
+        TopicId::parse(self.topic_id.as_deref()?)
+    }
+
     /// Whether it is an offset of the topic that has this identity now.
     pub fn is_of(&self, topic: TopicId) -> bool {
         self.topic_id.as_ref().is_none_or(|id| **id == topic.to_string())

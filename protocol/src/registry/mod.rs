@@ -7,11 +7,13 @@
 //! | [`policy_path`] | the paths of the security policy |
 //! | [`record`] | every node's value, to JSON and back |
 //! | [`placement`] | what a topic's node notes about its replica lists |
+//! | [`deletion`] | the proof that a topic is deleted |
 //! | [`access`] | paths and values of ACLs, users and quotas |
 //! | [`group`] | values of consumer groups |
 //! | [`transaction`] | the value of a transactional id |
 
 pub mod access;
+pub mod deletion;
 pub mod endpoints;
 pub mod group;
 pub mod path;

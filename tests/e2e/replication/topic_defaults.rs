@@ -81,3 +81,39 @@ fn an_unknown_cordoned_directory_is_named_at_a_start_and_refused_later() {
     );
     found.goes();
 }
+
+#[test]
+fn neither_a_departure_nor_a_replacement_shortens_the_retention() {
+    let first = Server::start(&first_broker_with("log.retention.hours=-1"));
+    Client::connect(&first).create("ledger", &[1], &[]);
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    let second_with = |setting| {
+        [&["--broker-id", "2", "--coordinator", &coordinator, "--set", setting], &STEADY[..]].concat()
+    };
+    let mut second = Server::start(&second_with("log.retention.hours=-1"));
+    let all_have_an_hour = || {
+        let doctor = Doctor::of(&first);
+        until("no broker dissents", || {
+            Some(doctor.finds(Kind::TopicDefaults)).filter(|found| found.finding.contains("no broker has"))
+        })
+    };
+
+    // The second broker is the last dissenter, and holds no replica.
+    expect(&first, "config set log.retention.ms=1h --broker 1 --allow-data-loss", 0, &[]);
+    assert_eq!(second.stop(), Some(0));
+    assert!(all_have_an_hour().remedy.contains("deletes records"));
+    assert_eq!(retention(&first), "-1");
+
+    let mut replacement = Server::start(&second_with("log.retention.hours=1"));
+    assert_eq!(replacement.stop(), Some(0));
+    replacement.restart();
+    all_have_an_hour();
+    assert_eq!(retention(&replacement), "-1");
+
+    for setting in ["log.retention.hours=2", "log.retention.hours=1"] {
+        assert_eq!(retention(&first), "-1");
+        assert_eq!(replacement.stop(), Some(0));
+        replacement.restart_with(&second_with(setting));
+    }
+    eventually("the last dissenter's restart applies it", || retention(&first) == HOUR);
+}

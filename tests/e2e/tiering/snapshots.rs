@@ -21,6 +21,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use super::fixture::{EAGER, EARLIEST, EARLIEST_LOCAL, LATEST, Tiered, files};
+use crate::support::doctor::{Doctor, Kind};
 use crate::support::scratch::Scratch;
 
 const FREQUENT: [&str; 2] = ["--set", "loggos.tier.snapshot.interval.ms=200"];
@@ -188,6 +189,51 @@ fn a_deleted_topics_objects_go_with_the_last_snapshot_that_has_them() {
     with_registry(&coordinator(&tiered), async |registry| {
         assert_eq!(registry.session().latest_children(heads::HEADS).await.unwrap(), [""; 0]);
     });
+}
+
+/// Removes a node and all below it in one write, and returns the writes that put them back.
+async fn remove_by_hand(registry: &Registry, root: &str) -> Vec<Op> {
+    let session = registry.session();
+    let mut paths = vec![root.to_owned()];
+    let mut backup = Vec::new();
+    while let Some(path) = paths.get(backup.len()).cloned() {
+        paths.extend(session.children(&path).await.unwrap().iter().map(|child| format!("{path}/{child}")));
+        backup.push(Op::create(&path, session.get(&path).await.unwrap().unwrap().data));
+    }
+
+    let removals: Vec<_> = paths.into_iter().rev().map(|path| Op::Delete { path, version: None }).collect();
+    session.multi(&removals).await.unwrap();
+    backup
+}
+
+#[test]
+fn a_topic_whose_nodes_vanish_keeps_its_history_and_offsets_until_an_operator_gives_them_up() {
+    let tiered = Tiered::lone(&[&FORGETFUL[..], &SCANNING].concat());
+    let server = &tiered.servers[0];
+    tiered.create("orders", "");
+    let end = tiered.produce("orders", 300);
+    tiered.wait_until_evicted("orders");
+    tiered.cli("group reset-offsets billing --topic orders:0 --to-offset 123 --execute");
+    let remove = || {
+        with_registry(&coordinator(&tiered), async |registry| {
+            remove_by_hand(registry, "/brokers/topics/orders").await
+        })
+    };
+
+    let backup = remove();
+    assert!(Doctor::of(server).finds(Kind::TierGarbage).finding.contains("vanished"));
+    with_registry(&coordinator(&tiered), async |registry| registry.session().multi(&backup).await.unwrap());
+    eventually("the topic is back", || tiered.cli("topic list").contains("orders"));
+    tiered.assert_history("orders", 0..end);
+    assert!(tiered.cli("group describe billing").contains("123"));
+    Doctor::of(server).no_longer_finds(Kind::TierGarbage);
+
+    remove();
+    let found = Doctor::of(server).finds(Kind::TierGarbage);
+    let command = found.command("registry set").trim_start_matches("loggos ");
+    Scratch::new().ok(&format!("{command} --coordinator {}", coordinator(&tiered)));
+    found.goes();
+    eventually("its parts are gone", || tiered.objects("parts").is_empty());
 }
 
 #[test]

@@ -148,7 +148,7 @@ impl Inspector {
     /// Whether some topic, whatever its own configs, could delete sooner under these defaults.
     async fn may_tighten_defaults(&self, broker: BrokerId, settings: &[Setting]) -> bool {
         // While brokers differ, the defaults in effect may be laxer than this broker's.
-        if self.extra.values().any(|extra| !extra.differing_defaults.is_empty()) {
+        if self.do_defaults_differ() {
             return true;
         }
 
@@ -162,6 +162,10 @@ impl Inspector {
             }
         }
         settings.iter().any(|setting| setting.may_tighten(defaults))
+    }
+
+    fn do_defaults_differ(&self) -> bool {
+        self.extra.values().any(|extra| !extra.differing_defaults.is_empty())
     }
 
     fn unknown_loss(&self) -> String {
@@ -192,12 +196,13 @@ impl Inspector {
         ranges.len() < ids.len() || ranges.iter().any(|(_, range)| !range.is_empty())
     }
 
-    /// The topic itself, those with a replica on the broker, or all without an owner.
+    /// The topic itself, those with a replica on the broker, or all without an owner. While brokers differ, one
+    /// broker's default may complete an agreement, and so apply to all.
     fn topics_of(&self, owner: Option<&ConfigOwner>) -> Vec<ConfigOwner> {
         let broker = match owner {
             Some(topic @ ConfigOwner::Topic(_)) => return vec![topic.clone()],
-            Some(ConfigOwner::Broker(id)) => Some(id),
-            None => None,
+            Some(ConfigOwner::Broker(id)) if !self.do_defaults_differ() => Some(id),
+            _ => None,
         };
         let kept = self.metadata.topics.iter().filter(|(_, topic)| {
             broker.is_none_or(|id| topic.partitions.values().any(|one| one.replicas.contains(id)))

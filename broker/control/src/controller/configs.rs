@@ -1,14 +1,14 @@
 //! Changes the configs of topics, brokers and groups in the registry.
 
-use loggos_config::Configs;
 use loggos_config::change::ConfigResourceType;
+use loggos_config::{Configs, agreement};
 use loggos_protocol::ids::{BrokerId, GroupId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_registry::RegistryError;
 
 use super::{ATTEMPTS, Admin, AdminError, schemas};
-use crate::metadata::View;
+use crate::metadata::{TopicDefaults, View};
 
 static NO_CONFIGS: Configs = Configs::new();
 
@@ -73,7 +73,16 @@ impl Admin {
         validate_only: bool,
     ) -> Result<Option<Configs>, AdminError> {
         let topic = if let Entity::Topic(name) = entity { Some(name) } else { None };
-        self.change_node(&entity.path(), topic, change, validate_only).await
+        let path = entity.path();
+        if validate_only || !matches!(entity, Entity::Broker(_)) {
+            return self.change_node(&path, topic, change, validate_only).await;
+        }
+
+        let (stored, _) = self.registry.configs_at(&path).await?;
+        let defaults = agreement::changed_by_request(&stored, |configs| change(configs).ok());
+        let after = self.change_node(&path, topic, change, validate_only).await?;
+        TopicDefaults::apply_change(&self.registry, &self.metadata, &defaults).await?;
+        Ok(after)
     }
 
     /// Like [`Admin::change_configs`], for the configs in the node at `path`.
@@ -95,7 +104,14 @@ impl Admin {
     ) -> Result<Option<Configs>, AdminError> {
         for _ in 0..ATTEMPTS {
             // The write requires this version, so the checks hold for exactly the configs that it replaces.
-            let (before, version) = self.registry.configs_at(path).await?;
+            let (mut before, version) = self.registry.configs_at(path).await?;
+            // A topic whose node has vanished keeps the configs that the view has given it.
+            if version.is_none()
+                && let Some(known) = topic.and_then(|name| self.metadata.view().topics.get(name).cloned())
+            {
+                before.clone_from(&known.configs);
+            }
+
             let mut after = change(before.clone())?;
             if let Some(topic) = topic {
                 let partitions =

@@ -1,15 +1,17 @@
-//! The ids of deleted topics. A broker that has missed a deletion can't tell it from an older registry, and
-//! keeps the records as strays. These ids are its evidence.
+//! The deleted topics. A topic that is gone may have been removed by hand, or the registry may be an older
+//! one. So its records, tiered history and committed offsets go only with a [`Deletion`]: its id is recorded
+//! in the registry, or this broker has seen its mark.
 //!
 //! An id is in one of [`SHARDS`] children of [`ROOT`], so that a deletion rewrites only a small node. Each
 //! has one id per line, the newest first. So has the root, in which brokers of 0.4.0 record their deletions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{TopicId, TopicName};
+use loggos_protocol::registry::deletion::Deletion;
 use loggos_protocol::registry::path;
-use loggos_registry::{Fence, Op, Registry, RegistryError};
+use loggos_registry::{Fence, GroupSession, Op, Registry, RegistryError};
 
 const ROOT: &str = "/cluster/deleted_topics";
 const SHARDS: u8 = 64;
@@ -17,28 +19,73 @@ const SHARDS: u8 = 64;
 const KEPT: usize = 256;
 const ATTEMPTS: usize = 10;
 
-fn parse(data: &[u8]) -> Vec<TopicId> {
-    String::from_utf8_lossy(data).lines().filter_map(TopicId::parse).collect()
-}
-
 fn shard_of(id: TopicId) -> String {
     format!("{ROOT}/{}", id.to_bytes()[15] % SHARDS)
 }
 
-/// Those of `ids` whose topics a user has deleted.
-#[boxed]
-pub async fn deleted_among(
-    registry: &Registry,
-    ids: &BTreeSet<TopicId>,
-) -> Result<BTreeSet<TopicId>, RegistryError> {
-    if ids.is_empty() {
-        return Ok(BTreeSet::new());
+/// The latest deletions that this broker has witnessed. A clone shares their memory.
+#[derive(Clone, Debug, Default)]
+pub struct DeletedTopics {
+    by_id: imbl::OrdMap<TopicId, Deletion>,
+    /// The names whose last topic is one of them.
+    names: imbl::OrdSet<TopicName>,
+    /// The oldest first.
+    order: imbl::Vector<(TopicId, Option<TopicName>)>,
+}
+
+impl DeletedTopics {
+    pub fn get(&self, id: TopicId) -> Option<Deletion> {
+        self.by_id.get(&id).copied()
     }
 
-    let paths: BTreeSet<_> = ids.iter().copied().map(shard_of).chain([ROOT.to_owned()]).collect();
-    let nodes = registry.session().get_many(&Vec::from_iter(paths)).await?;
-    let recorded = nodes.into_iter().flatten().flat_map(|node| parse(&node.data));
-    Ok(recorded.filter(|id| ids.contains(id)).collect())
+    /// Whether the last topic of this name is deleted, for what names no topic id.
+    pub fn has_name(&self, name: &TopicName) -> bool {
+        self.names.contains(name)
+    }
+
+    /// The deletions among `ids` that this broker has witnessed, or that the registry has recorded.
+    #[boxed]
+    pub async fn among(
+        &self,
+        session: &dyn GroupSession,
+        ids: &BTreeSet<TopicId>,
+    ) -> Result<BTreeMap<TopicId, Deletion>, RegistryError> {
+        let mut found: BTreeMap<_, _> = ids.iter().filter_map(|id| Some((*id, self.get(*id)?))).collect();
+        if found.len() == ids.len() {
+            return Ok(found);
+        }
+
+        let paths: BTreeSet<_> = ids.iter().copied().map(shard_of).chain([ROOT.to_owned()]).collect();
+        let reads = Vec::from_iter(paths.iter().map(|path| session.get(path)));
+        let nodes = futures::future::try_join_all(reads).await?;
+        for deletion in nodes.into_iter().flatten().flat_map(|node| Deletion::recorded_in(&node.data)) {
+            if ids.contains(&deletion.topic_id()) {
+                found.insert(deletion.topic_id(), deletion);
+            }
+        }
+        Ok(found)
+    }
+
+    pub(super) fn insert(&mut self, deletion: Deletion, freed_name: Option<TopicName>) {
+        self.by_id.insert(deletion.topic_id(), deletion);
+        self.names.extend(freed_name.clone());
+        self.order.push_back((deletion.topic_id(), freed_name));
+
+        if self.order.len() > usize::from(SHARDS) * KEPT
+            && let Some((id, name)) = self.order.pop_front()
+        {
+            self.by_id.remove(&id);
+            if let Some(name) = name {
+                self.names.remove(&name);
+            }
+        }
+    }
+
+    /// No earlier deletion counts against a topic that exists.
+    pub(super) fn forget(&mut self, name: &TopicName, id: TopicId) {
+        self.by_id.remove(&id);
+        self.names.remove(name);
+    }
 }
 
 /// Records the deletion of a marked topic, and then removes its nodes and its mark. So no broker can find the
@@ -59,7 +106,7 @@ pub(crate) async fn complete_deletion(
     {
         match record_deletion(registry, id).await {
             Err(error) if error.retriable() || matches!(error, RegistryError::Conflict) => return Err(error),
-            // A registry that is full must still be freed.
+            // A registry that is full must still be freed. The running brokers have seen the mark.
             Err(error) => {
                 tracing::warn!(topic = %name, %error, "can't record a deletion; absent brokers keep the records as strays")
             }
@@ -87,7 +134,8 @@ async fn record_deletion(registry: &Registry, id: TopicId) -> Result<(), Registr
     let shard = shard_of(id);
     for _ in 0..ATTEMPTS {
         let node = session.get_latest(&shard).await?;
-        let earlier = node.as_ref().map(|node| parse(&node.data)).unwrap_or_default();
+        let recorded = node.iter().flat_map(|node| Deletion::recorded_in(&node.data));
+        let earlier: Vec<TopicId> = recorded.map(Deletion::topic_id).collect();
         if earlier.contains(&id) {
             return Ok(());
         }

@@ -11,23 +11,24 @@ mod partition;
 mod tests;
 mod topic_defaults;
 mod view;
+mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use loggos_boxed::boxed;
 use loggos_config::Configs;
-use loggos_protocol::ids::{BrokerId, GroupId, PartitionId, TopicName};
+use loggos_protocol::ids::{GroupId, PartitionId, TopicName};
 use loggos_protocol::registry::path::{self, Subject};
-use loggos_registry::{Registry, RegistryError, TreeWatch};
-use tokio::sync::{mpsc, watch};
+use loggos_registry::{Registry, RegistryError};
+use tokio::sync::watch;
 
 pub use broker_states::BrokerStates;
+pub use deleted_topics::DeletedTopics;
 pub(crate) use deleted_topics::complete_deletion;
-pub use deleted_topics::deleted_among;
 pub use fitness::Fitness;
 pub use links::{Link, LinkFailure, LinkReport, LinkVerdict, Links};
 pub use offline::OfflineReplicas;
@@ -35,20 +36,23 @@ pub use partition::PartitionView;
 pub use topic_defaults::TopicDefaults;
 use view::topic_view;
 pub use view::{BrokerView, Partitions, ReplicaCounts, TopicChange, TopicView, View};
+use watcher::{Watcher, Watches};
 
-/// The capacity of the queue of changes; a watcher waits when it is full.
-const CHANGES_MAX: usize = 8192;
-/// This many changes at once are likely to be followed by more, as when a broker joins or leaves.
-const BURST_CHANGES: usize = 100;
-/// Some readers of a view visit all partitions, so a burst is collected for one millisecond per this many.
-const BURST_PARTITIONS_PER_MS: usize = 5000;
 /// Topics that are read at the same time.
 const TOPIC_READS: usize = 4;
 /// Topics whose versions are checked at the same time.
 const VERSION_READS: usize = 64;
 /// Groups whose configs are read at the same time.
 const GROUP_READS: usize = 64;
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Topics whose config nodes are looked for in one request.
+const CONFIG_READS: usize = 500;
+/// The configs of a topic whose own are lost.
+const KEEPING_ALL: [(&str, &str); 4] = [
+    ("cleanup.policy", "delete"),
+    ("retention.bytes", "-1"),
+    ("retention.ms", "-1"),
+    ("unclean.leader.election.enable", "false"),
+];
 
 #[derive(Clone)]
 pub struct Metadata {
@@ -68,14 +72,14 @@ impl Metadata {
     #[boxed]
     pub async fn start(registry: Registry, cluster_id: String) -> Result<Self, RegistryError> {
         // The watches come before the reads, so that no change falls between them.
-        let (changes, watches) = watch_all(&registry).await?;
+        let watches = Watches::set(&registry).await?;
         let given = View { cluster_id, ..View::default() };
         let view = read_all(&registry, &given).await?;
 
         let (publish, views) = watch::channel(Arc::new(view));
         let metadata = Self::from(views);
-        let watcher = Watcher { registry, publish, has_gone_back: Arc::clone(&metadata.has_gone_back) };
-        tokio::spawn(watcher.run(changes, watches));
+        let watcher = Watcher::new(registry, watches, publish, Arc::clone(&metadata.has_gone_back));
+        tokio::spawn(watcher.run());
         Ok(metadata)
     }
 
@@ -120,30 +124,7 @@ impl Metadata {
     }
 }
 
-/// Tasks that end with the session that they watch.
-type Watches = tokio::task::JoinSet<()>;
-
-/// Watches everything that a view holds; each change comes as a path.
-async fn watch_all(registry: &Registry) -> Result<(mpsc::Receiver<String>, Watches), RegistryError> {
-    let (sender, changes) = mpsc::channel(CHANGES_MAX);
-    let mut tasks = Watches::new();
-    for root in ["/brokers", "/config", "/controller", "/admin"] {
-        let watch = registry.session().watch_tree(root).await?;
-        // The events of one write are to make one view. The bounded channel makes the task yield.
-        tasks.spawn(tokio::task::coop::unconstrained(forward(watch, sender.clone())));
-    }
-    Ok((changes, tasks))
-}
-
-async fn forward(mut watch: TreeWatch, sender: mpsc::Sender<String>) {
-    while let Some(path) = watch.changed().await {
-        if sender.send(path).await.is_err() {
-            return;
-        }
-    }
-}
-
-/// The view after `before`, of which it keeps only what is not in the registry.
+/// The view after `before`, of which it keeps only what the registry may lack.
 async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryError> {
     let session = Some(registry.session().id());
     let mut view = View {
@@ -151,20 +132,19 @@ async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryEr
         session,
         read_whole_at: before.version + 1,
         cluster_id: before.cluster_id.clone(),
+        topic_defaults: Arc::clone(&before.topic_defaults),
+        deleted: before.deleted.clone(),
         ..View::default()
     };
 
-    read(registry, &mut view, BTreeSet::from([Subject::Brokers, Subject::Topics])).await?;
-    read(
-        registry,
-        &mut view,
-        BTreeSet::from([Subject::BrokerConfigs, Subject::Controller, Subject::Deletions]),
-    )
-    .await?;
+    read(registry, &mut view, BTreeSet::from([Subject::Brokers, Subject::Topics, Subject::BrokerConfigs]))
+        .await?;
+    read(registry, &mut view, BTreeSet::from([Subject::Controller, Subject::Deletions])).await?;
 
     let groups = registry.session().children(path::GROUP_CONFIGS).await?;
     read_group_configs(registry, &mut view, groups.iter().filter_map(|name| path::group_of(name)).collect())
         .await?;
+    keep_vanished_configs(registry, before, &mut view).await?;
     Ok(view)
 }
 
@@ -272,7 +252,7 @@ async fn read(
 
     // The defaults are read after the topics, which show the stopped brokers that must agree.
     if concerns_defaults || topic_defaults::has_other_participants(view) {
-        view.topic_defaults = Arc::new(topic_defaults::read(registry, view).await?);
+        topic_defaults::read(registry, view).await?;
     }
 
     if view.session.is_some_and(|session| session != registry.session().id()) {
@@ -323,160 +303,40 @@ async fn read_topic(registry: &Registry, name: &TopicName) -> Result<Option<Topi
     Ok(found.map(|(stored, notes)| topic_view(name, stored, notes)))
 }
 
-/// Consecutive failures, of which only the first is a warning.
-#[derive(Default)]
-struct Failures {
-    is_logged: bool,
-}
-
-impl Failures {
-    fn log(&mut self, error: &RegistryError) {
-        if self.is_logged {
-            tracing::debug!(%error, "the registry still can't be read");
-        } else {
-            self.is_logged = true;
-            tracing::warn!(%error, "can't read metadata from the registry; retrying");
-        }
-    }
-}
-
-struct Watcher {
-    registry: Registry,
-    publish: watch::Sender<Arc<View>>,
-    has_gone_back: Arc<AtomicBool>,
-}
-
-impl Watcher {
-    async fn run(self, mut changes: mpsc::Receiver<String>, mut watches: Watches) {
-        let mut generation = self.registry.generation();
-        generation.mark_unchanged();
-        loop {
-            let mut subjects = BTreeSet::new();
-            let mut groups = BTreeSet::new();
-            let mut note = |path: String| match path::group_of_config(&path) {
-                Some(group) => groups.insert(group),
-                None if path.starts_with(offline::ROOT) || path == broker_states::NODE => {
-                    subjects.insert(Subject::Brokers)
-                }
-                None if path.starts_with(links::ROOT) => subjects.insert(Subject::Brokers),
-                None if path == topic_defaults::NODE => subjects.insert(Subject::BrokerConfigs),
-                None => subjects.insert(path::subject(&path)),
-            };
-
-            tokio::select! {
-                change = changes.recv() => {
-                    match change {
-                        Some(path) => note(path),
-                        // All watches have ended, with their connection or their session.
-                        None => {
-                            generation.mark_unchanged();
-                            watches.abort_all();
-                            let Some(reloaded) = self.reload().await else { return self.publish.closed().await };
-                            (changes, watches) = reloaded;
-                            continue;
-                        }
-                    };
-                }
-                changed = generation.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
-                    watches.abort_all();
-                    let Some(reloaded) = self.reload().await else { return self.publish.closed().await };
-                    (changes, watches) = reloaded;
-                    continue;
-                }
-                () = self.publish.closed() => return,
+/// Gives the topics whose config node has vanished the configs that they had in `before`, or else those that
+/// delete nothing. That node is created and deleted with its topic, and the defaults may delete records that
+/// the topic's own configs keep.
+async fn keep_vanished_configs(
+    registry: &Registry,
+    before: &View,
+    view: &mut View,
+) -> Result<(), RegistryError> {
+    let mut suspects = Vec::new();
+    for change in view.topic_changes(before) {
+        let Some(now) = change.after.filter(|now| now.configs.is_empty()) else { continue };
+        let configs = match change.before.filter(|earlier| earlier.id == now.id) {
+            Some(earlier) => earlier.configs.clone(),
+            None => {
+                KEEPING_ALL.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
             }
-
-            while let Ok(path) = changes.try_recv() {
-                note(path);
-            }
-            subjects.remove(&Subject::Other);
-
-            let is_burst = subjects.len() >= BURST_CHANGES;
-            if !subjects.is_empty() || !groups.is_empty() {
-                self.refresh(subjects, groups).await;
-            }
-            if is_burst {
-                self.let_changes_collect().await;
-            }
+        };
+        if !configs.is_empty() {
+            suspects.push((Arc::clone(now), configs));
         }
     }
 
-    async fn let_changes_collect(&self) {
-        let partitions: usize =
-            self.publish.borrow().replica_counts.values().map(|counts| counts.preferred).sum();
-        if partitions >= BURST_PARTITIONS_PER_MS {
-            tokio::time::sleep(Duration::from_millis((partitions / BURST_PARTITIONS_PER_MS) as u64)).await;
-        }
-    }
-
-    /// Reads what changed until it succeeds, and publishes it.
-    async fn refresh(&self, subjects: BTreeSet<Subject>, groups: BTreeSet<GroupId>) {
-        let began = Instant::now();
-        let mut failures = Failures::default();
-        loop {
-            let mut view = View::clone(&self.publish.borrow());
-            let known: Vec<BrokerId> = view.brokers.keys().copied().collect();
-            let reading = async {
-                read_group_configs(&self.registry, &mut view, groups.clone()).await?;
-                read(&self.registry, &mut view, subjects.clone()).await
-            };
-
-            match reading.await {
-                Ok(()) => {
-                    view.version += 1;
-                    let changes = subjects.len();
-                    let elapsed_ms = began.elapsed().as_millis() as u64;
-                    if view.brokers.keys().ne(&known) {
-                        let live = view.brokers.keys();
-                        tracing::info!(live = ?live.map(|id| id.raw()).collect::<Vec<_>>(), elapsed_ms, "the set of live brokers changed");
-                    }
-                    tracing::debug!(changes, elapsed_ms, version = view.version, "the view is updated");
-                    self.publish.send_replace(Arc::new(view));
-                    return;
-                }
-                // The next session reads everything.
-                Err(RegistryError::Expired) => return,
-                Err(error) => {
-                    failures.log(&error);
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
+    for chunk in suspects.chunks(CONFIG_READS) {
+        let paths: Vec<String> = chunk.iter().map(|(topic, _)| path::topic_config(&topic.name)).collect();
+        let nodes = registry.session().get_many(&paths).await?;
+        for ((topic, configs), node) in chunk.iter().zip(nodes) {
+            if node.is_none() {
+                tracing::warn!(topic = %topic.name, ?configs, "the registry lacks a topic's configs; these apply until you set them again");
+                view.set_topic(
+                    &topic.name,
+                    Some(TopicView { configs: configs.clone(), ..TopicView::clone(topic) }),
+                );
             }
         }
     }
-
-    /// Sets new watches and reads everything, after a reconnect or a new session. `None` if the registry has
-    /// gone back.
-    async fn reload(&self) -> Option<(mpsc::Receiver<String>, Watches)> {
-        let mut failures = Failures::default();
-        loop {
-            let before = Arc::clone(&self.publish.borrow());
-            let reloaded = async {
-                // The new server may lag behind the previous one, and nodes that it lacks would look deleted.
-                self.registry.session().sync().await?;
-                let watches = watch_all(&self.registry).await?;
-                let view = read_all(&self.registry, &before).await?;
-
-                // A deletion is recorded before it takes the first node away.
-                let undone = view.undone_since(&before);
-                if deleted_among(&self.registry, &undone).await? != undone {
-                    self.has_gone_back.store(true, Ordering::Release);
-                }
-                Ok::<_, RegistryError>((watches, view))
-            };
-            match reloaded.await {
-                Ok(_) if self.has_gone_back.load(Ordering::Acquire) => return None,
-                Ok((watches, view)) => {
-                    self.publish.send_replace(Arc::new(view));
-                    return Some(watches);
-                }
-                Err(error) => {
-                    failures.log(&error);
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-            }
-        }
-    }
+    Ok(())
 }

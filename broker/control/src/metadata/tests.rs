@@ -1,8 +1,9 @@
-//! No view pairs a partition's state with the replicas from the other side of a reassignment.
+//! No view pairs a partition's state with the replicas from the other side of a reassignment, or takes a
+//! vanished node for a deletion.
 
-use loggos_protocol::ids::{LeaderEpoch, TopicId};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, TopicId};
 use loggos_protocol::registry::record::PartitionState;
-use loggos_registry::{Assignment, NewState, NewTopic};
+use loggos_registry::{Assignment, NewState, NewTopic, Op};
 
 use super::*;
 use crate::registry_races::{part_of, two_sessions};
@@ -117,5 +118,74 @@ async fn a_topic_whose_node_nearly_fills_a_request_is_reassigned() {
 
     let seen = read_topic(&reader, &topic.name).await.expect("a response").expect("the topic");
     assert_eq!(count_reassigned(&topic, &seen), 800);
+    coordinator.shutdown().await;
+}
+
+async fn view_where(metadata: &Metadata, condition: impl Fn(&View) -> bool) -> Arc<View> {
+    metadata.wait_for(Duration::from_secs(60), condition).await.expect("such a view")
+}
+
+/// Removes the nodes of a topic with one partition, as somebody with a ZooKeeper client would.
+async fn remove_by_hand(registry: &Registry, topic: &NewTopic) {
+    let NewTopic { name, id, .. } = topic;
+    let first = PartitionId::new(0);
+    let paths = [
+        path::state(name, first),
+        path::partition(name, first),
+        path::partitions(name),
+        path::identity(name, *id),
+        path::topic(name),
+        path::topic_config(name),
+    ];
+    registry.session().multi(&paths.map(|path| Op::Delete { path, version: None })).await.expect("removed");
+}
+
+#[tokio::test]
+async fn an_unrecorded_deletion_counts_by_its_mark_and_a_removal_by_hand_does_not() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (coordinator, reader, writer) = two_sessions(&dir).await;
+    let metadata = Metadata::start(reader, String::new()).await.expect("a view");
+    let fence = writer.current_fence().await.expect("a fence");
+
+    for is_marked in [true, false, true, true, false] {
+        let topic = create(&writer, "orders", 1, 0).await;
+        view_where(&metadata, |view| view.names.contains_key(&topic.id)).await;
+
+        if is_marked {
+            writer.mark_deleted(&topic.name, Some(topic.id)).await.expect("marked");
+            writer.delete_topic(&topic.name, &fence).await.expect("deleted");
+        } else {
+            remove_by_hand(&writer, &topic).await;
+        }
+
+        let view = view_where(&metadata, |view| view.topics.is_empty()).await;
+        assert_eq!(view.deleted.get(topic.id).is_some(), is_marked);
+        assert_eq!(view.deleted.has_name(&topic.name), is_marked);
+    }
+    coordinator.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_topic_keeps_its_configs_if_their_node_vanishes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (coordinator, reader, writer) = two_sessions(&dir).await;
+    let topic = create(&writer, "ledger", 1, 0).await;
+    let node = path::topic_config(&topic.name);
+    let configs = Configs::from([("retention.ms".to_owned(), "-1".to_owned())]);
+    let (_, version) = writer.configs_at(&node).await.expect("its configs");
+    writer.set_configs(&node, &configs, version).await.expect("set");
+    let metadata = Metadata::start(reader, String::new()).await.expect("a view");
+
+    writer.session().delete(&node).await.expect("removed");
+    let later = create(&writer, "later", 1, 0).await;
+    let view = view_where(&metadata, |view| view.names.contains_key(&later.id)).await;
+    assert_eq!(view.topics[&topic.name].configs, configs);
+
+    let restarted = read_all(&writer, &View::default()).await.expect("a view");
+    assert_eq!(restarted.topics[&topic.name].configs["retention.ms"], "-1");
+    assert!(restarted.topics[&later.name].configs.is_empty());
+
+    writer.set_configs(&node, &Configs::new(), None).await.expect("set");
+    view_where(&metadata, |view| view.topics[&topic.name].configs.is_empty()).await;
     coordinator.shutdown().await;
 }

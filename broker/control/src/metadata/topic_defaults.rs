@@ -3,6 +3,9 @@
 //! Each view derives them from what the brokers have published and from the last agreement in the registry.
 //! So a change takes effect with the view that shows it, and waits for no write. Any broker then records the
 //! new agreement, for the time when brokers differ again.
+//!
+//! No view derives a default that deletes more, because it can't tell an operator's change from a broker's
+//! departure. The broker that carries out the operator's change records that agreement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use std::time::Duration;
 
 use loggos_boxed::boxed;
 use loggos_config::Configs;
-use loggos_config::agreement::{self, Proposal};
+use loggos_config::agreement::{self, Changed, Proposal};
 use loggos_config::keys::topic::{min_insync_replicas, retention_bytes, retention_ms};
 use loggos_protocol::facts::DifferingDefault;
 use loggos_protocol::ids::BrokerId;
@@ -22,6 +25,9 @@ use super::{Metadata, TopicView, View};
 
 pub(super) const NODE: &str = "/brokers/topic_defaults";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const ATTEMPTS: usize = 10;
+/// How long a broker waits for its own view to show the agreement that it has recorded.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The last agreement, as the registry has it.
 #[derive(Clone, Debug, Default)]
@@ -46,9 +52,9 @@ impl Recorded {
         Self { values, version: Some(node.version) }
     }
 
-    /// Replaces the node that this was read from. If another broker was faster, its write stands, and brings
-    /// a new view.
-    async fn replace(&self, registry: &Registry, values: &Configs) -> Result<(), RegistryError> {
+    /// Replaces the node that this was read from. False if another broker was faster, whose write brings a new
+    /// view.
+    async fn replace(&self, registry: &Registry, values: &Configs) -> Result<bool, RegistryError> {
         let data = ConfigRecord::new(values.clone()).to_bytes();
         let op = match self.version {
             Some(_) => Op::Set { path: NODE.to_owned(), data, version: self.version },
@@ -56,8 +62,10 @@ impl Recorded {
         };
 
         match registry.session().multi(&[op]).await {
-            Ok(_) => Ok(()),
-            Err(error) if matches!(error.root(), RegistryError::Exists | RegistryError::Conflict) => Ok(()),
+            Ok(_) => Ok(true),
+            Err(error) if matches!(error.root(), RegistryError::Exists | RegistryError::Conflict) => {
+                Ok(false)
+            }
             Err(error) => Err(error),
         }
     }
@@ -79,8 +87,9 @@ pub struct TopicDefaults {
 }
 
 impl TopicDefaults {
-    fn new(recorded: Recorded, proposals: BTreeMap<BrokerId, Proposal>) -> Self {
-        let agreed = agreement::next(&recorded.values, &Vec::from_iter(proposals.values().cloned()));
+    /// The defaults that follow the `last` agreement. The caller adds what is `recorded`, and the hosts.
+    fn following(last: &Configs, proposals: BTreeMap<BrokerId, Proposal>) -> Self {
+        let agreed = agreement::next(last, &Vec::from_iter(proposals.values().cloned()));
 
         let count = |value: &str| value.parse::<usize>().unwrap_or(1);
         let min_in_sync = match agreed.get(min_insync_replicas.name) {
@@ -90,7 +99,7 @@ impl TopicDefaults {
                 known.map(|value| count(&value)).min()
             }
         };
-        Self { agreed, min_in_sync, hosts: BTreeMap::new(), proposals, recorded }
+        Self { agreed, min_in_sync, proposals, ..Self::default() }
     }
 
     /// The defaults for which a broker has another value than the other brokers, or than the one in effect.
@@ -130,8 +139,7 @@ impl TopicDefaults {
                 holders.iter().filter_map(|id| self.proposals.get(id)?.value(key)).collect();
             for (id, broker) in self.proposals.iter().filter(|(id, _)| !holders.contains(id)) {
                 let Some(own) = broker.value(key) else { continue };
-                let longest = agreement::settlement(None, held.iter().chain([&own]).map(String::as_str));
-                if longest != Some(own.as_str()) {
+                if held.iter().any(|held| agreement::deletes_more(key, held, &own)) {
                     shorter.insert(*id);
                 }
             }
@@ -145,7 +153,49 @@ impl TopicDefaults {
         if self.agreed == self.recorded.values {
             return Ok(());
         }
-        self.recorded.replace(registry, &self.agreed).await
+        self.recorded.replace(registry, &self.agreed).await.map(drop)
+    }
+
+    /// The defaults for which a broker has another value than in its last run, which `published` these.
+    pub fn changed_by_restart(&self, broker: BrokerId, published: &Configs) -> Changed {
+        self.proposals.get(&broker).map(|now| now.changed_since(published)).unwrap_or_default()
+    }
+
+    /// Puts into effect those of the defaults that an operator has just `changed` on which all participants
+    /// now agree, even if they delete more. The change must be in the registry.
+    ///
+    /// If this fails, or the process ends before it, the records stay, and `doctor` reports the difference.
+    #[boxed]
+    pub async fn apply_change(
+        registry: &Registry,
+        metadata: &Metadata,
+        changed: &Changed,
+    ) -> Result<(), RegistryError> {
+        if changed.is_empty() {
+            return Ok(());
+        }
+
+        for _ in 0..ATTEMPTS {
+            // Of two brokers that change at once, the later one must see both changes.
+            registry.session().sync().await?;
+            let mut view = View::clone(&metadata.view());
+            view.broker_configs = registry.broker_configs().await?;
+            read(registry, &mut view).await?;
+
+            let Self { agreed, proposals, recorded, .. } = &*view.topic_defaults;
+            let new = agreement::next_after(agreed, &Vec::from_iter(proposals.values().cloned()), changed);
+            if new == *agreed {
+                return Ok(());
+            }
+
+            if recorded.replace(registry, &new).await? {
+                tracing::info!(defaults = ?changed, "all brokers have the changed topic defaults, which now apply");
+                let is_shown = |view: &View| view.topic_defaults.recorded.version > recorded.version;
+                metadata.wait_for(VIEW_TIMEOUT, is_shown).await;
+                return Ok(());
+            }
+        }
+        Err(RegistryError::Conflict)
     }
 
     /// Records each new agreement, for as long as there are views.
@@ -233,26 +283,44 @@ pub(super) fn has_other_participants(view: &View) -> bool {
     participants(view).iter().ne(view.topic_defaults.proposals.keys())
 }
 
-/// The defaults for the brokers, replicas and dynamic configs that `view` has.
-pub(super) async fn read(registry: &Registry, view: &View) -> Result<TopicDefaults, RegistryError> {
+/// Gives `view` the defaults for its brokers, replicas and dynamic configs.
+///
+/// The agreement is read first. Beside older proposals, one that an operator has just lowered would be raised
+/// again for good. A node that has vanished counts as it was in the last view, so that no broker falls back to
+/// a default of its own.
+pub(super) async fn read(registry: &Registry, view: &mut View) -> Result<(), RegistryError> {
+    let earlier = Arc::clone(&view.topic_defaults);
     let brokers = participants(view);
-    // The agreement is read last, so that it is no older than what the brokers have published.
-    let mut paths: Vec<String> = brokers.iter().map(|id| path::lives(*id)).collect();
-    paths.push(NODE.to_owned());
-    let mut nodes = registry.session().get_many(&paths).await?;
-    let recorded = Recorded::of(nodes.pop().flatten());
+    let mut paths = vec![NODE.to_owned()];
+    paths.extend(brokers.iter().map(|id| path::lives(*id)));
+    let mut nodes = registry.session().get_many(&paths).await?.into_iter();
+
+    let recorded = Recorded::of(nodes.next().flatten());
+    if recorded.version != earlier.recorded.version {
+        view.broker_configs = registry.broker_configs().await?;
+    }
 
     let mut proposals = BTreeMap::new();
     let mut hosts = BTreeMap::new();
     for (id, node) in brokers.into_iter().zip(nodes) {
+        let has_vanished = node.is_none();
         let life = life_in(node);
         hosts.extend(life.as_ref().map(|life| (id, life.host().to_owned())));
 
-        let published = life.map(|life| life.topic_defaults().clone()).unwrap_or_default();
+        let published = if has_vanished {
+            earlier.proposals.get(&id).map(Proposal::published)
+        } else {
+            life.as_ref().map(LifeRecord::topic_defaults)
+        };
+        let published = published.cloned().unwrap_or_default();
         let proposal = Proposal::new(published, view.dynamic_configs(Some(id)), view.dynamic_configs(None));
-        proposals.insert(id, proposal);
+        proposals.insert(id, if view.brokers.contains_key(&id) { proposal } else { proposal.stopped() });
     }
-    Ok(TopicDefaults { hosts, ..TopicDefaults::new(recorded, proposals) })
+
+    let last = if recorded.version.is_some() { &recorded.values } else { &earlier.agreed };
+    let defaults = TopicDefaults::following(last, proposals);
+    view.topic_defaults = Arc::new(TopicDefaults { hosts, recorded, ..defaults });
+    Ok(())
 }
 
 #[cfg(test)]
@@ -308,11 +376,11 @@ mod tests {
             version: 0,
         };
 
-        let unagreed = TopicDefaults::new(Recorded::default(), proposals.clone());
+        let unagreed = TopicDefaults::following(&Configs::new(), proposals.clone());
         assert_eq!(unagreed.with_shorter_retention(&topic), BTreeSet::from([BrokerId::new(3)]));
 
         let values = Configs::from([(retention_ms.name.to_owned(), "-1".to_owned())]);
-        let agreed = TopicDefaults::new(Recorded { values, version: Some(0) }, proposals);
+        let agreed = TopicDefaults::following(&values, proposals);
         assert!(agreed.with_shorter_retention(&topic).is_empty());
     }
 
@@ -336,6 +404,13 @@ mod tests {
         assert_eq!(retention(&registry).await.as_deref(), Some("-1"), "a stopped broker holds replicas");
 
         restart(&registry, ONE, Some("5")).await;
+        assert_eq!(retention(&registry).await.as_deref(), Some("-1"), "it may be a replacement");
+
+        let metadata = Metadata::start(registry.clone(), CLUSTER.to_owned()).await.expect("a view");
+        let earlier = agreement::published(&[("log.retention.ms".into(), "-1".into())].into());
+        let changed = metadata.view().topic_defaults.changed_by_restart(ONE, &earlier);
+        TopicDefaults::apply_change(&registry, &metadata, &changed).await.expect("recorded");
+        drop(metadata);
         assert_eq!(retention(&registry).await.as_deref(), Some("5"), "the rolling change has ended");
 
         for id in [ONE, TWO] {

@@ -9,11 +9,12 @@ use loggos_config::planted::Bug;
 use loggos_config::{BrokerConfig, ConfigSources, Configs, GroupConfig};
 use loggos_planner::{Broker, BrokerState};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, GroupId, PartitionId, TopicId, TopicName};
+use loggos_protocol::registry::deletion::Deletion;
 use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::placement::PlacementNotes;
 use loggos_registry::{StoredState, StoredTopic};
 
-use super::{BrokerStates, Links, OfflineReplicas, PartitionView, TopicDefaults};
+use super::{BrokerStates, DeletedTopics, Links, OfflineReplicas, PartitionView, TopicDefaults};
 
 const MIN_IN_SYNC: &str = loggos_config::keys::topic::min_insync_replicas.name;
 
@@ -98,6 +99,8 @@ pub struct View {
     pub topic_defaults: Arc<TopicDefaults>,
     /// Topics that are marked for deletion.
     pub deletions: BTreeSet<TopicName>,
+    /// The topics of earlier views whose deletion is proven. Any other that is gone has merely vanished.
+    pub deleted: DeletedTopics,
 }
 
 impl BrokerView {
@@ -248,6 +251,18 @@ impl View {
         })
     }
 
+    /// The topics of `before` whose ids this view lacks.
+    pub(super) fn topics_gone_since(&self, before: &Self) -> Vec<Arc<TopicView>> {
+        let earlier = self.topic_changes(before).filter_map(|change| change.before);
+        earlier.filter(|topic| !self.names.contains_key(&topic.id)).cloned().collect()
+    }
+
+    /// Notes the deletion of a topic that this view no longer has.
+    pub fn note_deleted(&mut self, name: &TopicName, deletion: Deletion) {
+        let is_name_free = !self.topics.contains_key(name);
+        self.deleted.insert(deletion, is_name_free.then(|| name.clone()));
+    }
+
     /// The topics of `before` that this view lacks, or has in an earlier state, although neither has a mark
     /// for their deletion. Only a deletion and an older registry do that.
     pub(super) fn undone_since(&self, before: &Self) -> BTreeSet<TopicId> {
@@ -307,6 +322,7 @@ impl View {
 
         if let Some(topic) = topic {
             self.names.insert(topic.id, name.clone());
+            self.deleted.forget(name, topic.id);
             if let Some(throttle) = topic.placement.throttle {
                 self.move_throttles.insert(name.clone(), throttle);
             }

@@ -49,6 +49,14 @@ pub struct FutureLog {
     has_frozen_source: bool,
 }
 
+/// A durable log that has every batch of its frozen source.
+#[derive(Clone)]
+pub struct CompleteCopy {
+    pub log: Arc<Log>,
+    /// For the deletion of the source.
+    pub evidence: Evidence,
+}
+
 struct SegmentCopy {
     original: Arc<Segment>,
     copy: Segment,
@@ -274,7 +282,7 @@ impl FutureLog {
 
     /// Freezes the source, and makes the copy a durable log of its directory. The caller deletes the source
     /// before it appends to the result, or else calls [`FutureLog::discard`].
-    pub fn complete(&mut self) -> Result<Arc<Log>, LogError> {
+    pub fn complete(&mut self) -> Result<CompleteCopy, LogError> {
         self.source.core.set_frozen(true);
         self.has_frozen_source = true;
 
@@ -301,7 +309,7 @@ impl FutureLog {
         self.target.checkpoint()?;
         // The next start removes a marker that stays, and spares the log.
         let _ = removal::remove_replica(disk, &self.target.marker_of(&self.id), Evidence::Empty);
-        Ok(log)
+        Ok(CompleteCopy { log, evidence: Evidence::HeldLocally })
     }
 
     /// Copies the producer state and returns the copy's record, unless a change that began before the freeze

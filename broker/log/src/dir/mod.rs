@@ -58,7 +58,7 @@ use crate::entry::Replica;
 use crate::open_files::{OpenFiles, RunBlocking};
 use crate::room::CheckpointLock;
 use crate::{Log, LogError, Recorded};
-pub use future::FutureLog;
+pub use future::{CompleteCopy, FutureLog};
 pub use journal_age::OddJournal;
 use journal_location::JournalLocation;
 pub use probing::DiskStatus;

@@ -95,15 +95,16 @@ fn every_copy_that_a_crash_leaves_of_a_moving_log_is_whole() {
 
             let crash_at = disks[victim].steps() + step;
             disks[victim].set_faults(Faults { crash_at: Some(crash_at), ..Faults::default() });
-            let is_moved = future
-                .complete()
-                .and_then(|_| source.delete(&[log], loggos_log::Evidence::HeldLocally))
-                .is_ok();
+            let is_moved = future.complete().and_then(|copy| source.delete(&[log], copy.evidence)).is_ok();
 
             let dirs = disks.each_ref().map(|disk| open(&disk.after_crash(step, Faults::default())));
             dirs[1].discard_futures(|_, _| true).expect("removed");
             let copies: Vec<_> = dirs.iter().flat_map(LogDir::logs).collect();
             assert!(!copies.is_empty() && (!is_moved || dirs[0].is_empty()), "step {step}");
+            if let [one, other] = &copies[..] {
+                let evidence = Evidence::of_duplicate(one, other).expect("readable");
+                assert!(evidence.is_some(), "step {step} of disk {victim} leaves a stray");
+            }
             for copy in copies {
                 assert_eq!(content(&copy), expected, "step {step} of disk {victim}");
                 assert!(!copy.integrity().needs_repair());
@@ -133,4 +134,21 @@ fn a_source_takes_no_appends_until_its_complete_copy_is_discarded() {
     future.discard().expect("discarded");
     transact(&log, 100).expect("appended");
     assert!(open(&disks[1].after_crash(0, Faults::default())).is_empty());
+}
+
+#[test]
+fn logs_with_the_same_offsets_and_epochs_are_no_duplicates_if_a_batch_differs() {
+    let dirs = [0, 1, 2].map(|seed| open(&SimDisk::new(seed, Faults::default())));
+    let with_producer = |dir: &LogDir, producer: i64| {
+        let partition = (TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0));
+        let log = dir.create(&[partition], &TopicConfig::default()).expect("created").remove(0);
+        transact(&log, producer).expect("appended");
+        dir.checkpoint().expect("a checkpoint");
+        log
+    };
+    let kept = with_producer(&dirs[0], 2);
+
+    let evidence = |duplicate: Arc<Log>| Evidence::of_duplicate(&duplicate, &kept).expect("readable");
+    assert!(evidence(with_producer(&dirs[1], 2)).is_some());
+    assert_eq!(evidence(with_producer(&dirs[2], 4)), None);
 }

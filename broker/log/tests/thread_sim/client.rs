@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_disk_sim::SimDisk;
-use loggos_log::{Log, LogDir, LogError};
+use loggos_log::{Evidence, Log, LogDir, LogError};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_protocol::registry::deletion::Deletion;
 use loggos_seeds::reached;
 use loggos_sync::thread::sleep;
 use rand::prelude::*;
@@ -149,7 +150,7 @@ impl Client {
                 self.change(process, Some(content.starting_at(start)), delete)?;
             }
             Operation::DeleteTopic => self.change(process, None, || {
-                process.dir.delete(std::slice::from_ref(&log), loggos_log::Evidence::TopicDeleted)
+                process.dir.delete(std::slice::from_ref(&log), deletion_of(&log))
             })?,
             Operation::AlterConfig => log.set_config(plan::topic_config(&mut self.rng)),
             Operation::Checkpoint => process.retry(|| process.dir.checkpoint())?,
@@ -211,4 +212,10 @@ impl Client {
         })?;
         Ok(())
     }
+}
+
+/// The evidence of a registry that has recorded the deletion of this log's topic.
+fn deletion_of(log: &Log) -> Evidence {
+    let record = log.id().topic_id.to_string();
+    Evidence::of_deletion(log.id(), Deletion::recorded_in(record.as_bytes())[0]).expect("its own topic")
 }

@@ -12,8 +12,10 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 
 use super::age::{Age, Stop};
 use super::custody::{Custody, Holding, most_common};
-use super::identity::{FileId, Found, Identity, IdentityFiles};
+use super::file_id::{FileId, FoundFile, Provenance};
+use super::identity::{Found, Identity, IdentityFiles};
 use super::incarnations::{self, Incarnations};
+use crate::config::Configs;
 pub(crate) use crate::error::Fault;
 use crate::error::{AgeDifference, BrokerError, DirectoryError, IdentityError};
 use crate::log::{LogError, OddJournal};
@@ -33,7 +35,7 @@ pub(crate) struct Survey {
     /// `--journal-dir`, without links.
     pub journal_dir: Option<PathBuf>,
     /// The directory `coordinator`, beside the default log directory.
-    pub coordinator: Option<FileId>,
+    pub coordinator: Option<FoundFile>,
     pub dirs: Vec<SurveyedDirectory>,
     /// `None` until the coordinator responds. What the disks alone refuse is refused without waiting for it.
     pub registry: Option<SurveyedRegistry>,
@@ -99,6 +101,8 @@ pub(crate) struct Remembered {
     pub has_stopped: bool,
     /// The incarnations that partitions wait for. Read only if a directory lacks the last one.
     pub awaited: BTreeSet<String>,
+    /// The topic defaults that the last incarnation was started with.
+    pub topic_defaults: Configs,
 }
 
 /// How a start goes on.
@@ -144,7 +148,7 @@ impl Survey {
 
     pub fn has_replaced_coordinator(&self) -> bool {
         let mut last = self.parts().filter_map(|(_, parts)| parts.age.as_ref()?.coordinator);
-        self.coordinator.is_some_and(|now| last.any(|last| !last.is_same(now)))
+        self.coordinator.is_some_and(|now| last.any(|last| now.provenance(last) != Provenance::Original))
     }
 
     pub fn has_directory_without(&self, incarnation: &str) -> bool {
@@ -156,6 +160,12 @@ impl Survey {
 impl Plan {
     pub fn is_registry_behind(&self) -> bool {
         self.open.iter().any(|dir| dir.registry_behind_at.is_some())
+    }
+
+    /// Whether a directory holds the broker's last incarnation, so that this start is no replacement.
+    pub fn is_restart(&self) -> bool {
+        let mut identities = self.open.iter().flat_map(|dir| dir.found.known.iter().chain(&dir.found.next));
+        identities.any(|identity| identity.incarnations.contains(&self.remembered.incarnation))
     }
 
     pub fn offline_directories(&self) -> Vec<OfflineDirectory> {
@@ -181,7 +191,7 @@ impl Plan {
 pub(crate) fn decide(survey: &Survey) -> Result<Plan, BrokerError> {
     check_paths(survey)?;
 
-    let mut plan = Plan { coordinator: survey.coordinator, ..Plan::default() };
+    let mut plan = Plan { coordinator: survey.coordinator.map(|found| found.id), ..Plan::default() };
     let mut usable = choose_directories(survey, &mut plan)?;
     if usable.is_empty() {
         return Err(plan.none_left());
@@ -409,7 +419,7 @@ fn check_clones(open: &[PlannedDirectory]) -> Result<(), DirectoryError> {
 struct Comparison<'a> {
     remembered: &'a Remembered,
     is_lone: bool,
-    coordinator: Option<FileId>,
+    coordinator: Option<FoundFile>,
     usable: &'a [Usable],
     offline: usize,
 }
@@ -462,11 +472,18 @@ impl Comparison<'_> {
         }
 
         // Nothing dates the moments of a run, so its parts fit only if they were all copied, or none.
-        let was_coordinator_copied = age.and_then(|age| Some(!age.coordinator?.is_same(self.coordinator?)));
-        let mut others = self.usable.iter().filter_map(|(_, other)| self.identity_of(other));
-        let is_copied_alone = was_coordinator_copied.is_some_and(|was_copied| was_copied != identity.is_copy)
-            || others.any(|other| other.incarnations.contains(last) && other.is_copy != identity.is_copy);
-        (names.is_begun() && is_copied_alone).then_some(AgeDifference::CopiedApart)
+        let identities = self.usable.iter().filter_map(|(_, other)| self.identity_of(other));
+        let mut provenances: Vec<Provenance> =
+            identities.filter(|one| one.incarnations.contains(last)).map(|one| one.provenance).collect();
+        provenances.extend(age.and_then(|age| self.provenance_of_coordinator(age)));
+
+        let are_mixed =
+            provenances.contains(&Provenance::Original) && provenances.contains(&Provenance::Copy);
+        (names.is_begun() && are_mixed).then_some(AgeDifference::CopiedApart)
+    }
+
+    fn provenance_of_coordinator(&self, age: &Age) -> Option<Provenance> {
+        Some(self.coordinator?.provenance(age.coordinator?))
     }
 
     /// The broker epoch that a lone server may continue, because all parts are as its clean stop left them.
@@ -487,7 +504,8 @@ impl Comparison<'_> {
         let age = self.age_of(parts)?;
         let is_closed = !identity.incarnations.is_begun() && self.difference(parts).is_none();
         // The original of a copy may have gone on in the same leader epochs.
-        let is_original = !identity.is_copy && age.coordinator?.is_same(self.coordinator?);
+        let is_original =
+            !identity.may_be_copy() && self.provenance_of_coordinator(age)? == Provenance::Original;
         if !(is_closed && is_original) {
             return None;
         }
@@ -528,7 +546,7 @@ impl Comparison<'_> {
                 identity.incarnations.recall(&self.remembered.incarnation);
             }
             // A lone server's parts fit by now, or its operator has said that they do.
-            if is_outdated || (identity.is_copy && !self.is_lone) {
+            if is_outdated || (identity.may_be_copy() && !self.is_lone) {
                 identity.incarnations = identity.incarnations.in_copy();
             }
             identity

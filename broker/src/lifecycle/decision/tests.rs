@@ -9,6 +9,7 @@ const FIRST: &str = "first+2";
 const LAST: &str = "last+2";
 const FIRST_EPOCH: BrokerEpoch = BrokerEpoch::new(10);
 const LAST_EPOCH: BrokerEpoch = BrokerEpoch::new(20);
+const COORDINATOR: FoundFile = FoundFile::with_id(1, Some(10));
 
 /// A moment in the life of a server that has run twice, with two log directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +54,7 @@ fn identity(cluster: &str, moment: Moment, is_copy: bool) -> Identity {
     }
 
     let mut identity = Identity::new(ME, cluster.to_owned(), incarnations);
-    identity.is_copy = is_copy;
+    identity.provenance = if is_copy { Provenance::Copy } else { Provenance::Original };
     identity
 }
 
@@ -75,7 +76,7 @@ fn directory(path: &str, disk: Disk) -> SurveyedDirectory {
                 incarnation,
                 registrations: 2,
                 stop,
-                coordinator: Some(FileId::numbered(1)),
+                coordinator: Some(COORDINATOR.id),
                 clean_stop: (moment != Moment::Running).then_some(clean_stop),
             });
             parts.odd_journal =
@@ -95,7 +96,7 @@ fn directory(path: &str, disk: Disk) -> SurveyedDirectory {
 
 fn survey(disks: [Disk; 2], tree: Tree, is_lone: bool) -> Survey {
     let mut registry = SurveyedRegistry { cluster_id: None, is_lone, brokers: BTreeMap::new() };
-    let mut coordinator = FileId::numbered(2);
+    let mut coordinator = FoundFile::with_id(2, Some(20));
     match tree {
         Tree::Ours { moment, is_copy } => {
             let incarnation = if moment == Moment::FirstStop { FIRST } else { LAST }.to_owned();
@@ -106,7 +107,7 @@ fn survey(disks: [Disk; 2], tree: Tree, is_lone: bool) -> Survey {
                 Remembered { incarnation, last_registration, has_stopped, ..Remembered::default() };
             registry.brokers.insert(ME, remembered);
             if !is_copy {
-                coordinator = FileId::numbered(1);
+                coordinator = COORDINATOR;
             }
         }
         Tree::Foreign => registry.cluster_id = Some("third".to_owned()),
@@ -329,4 +330,35 @@ fn a_clean_stop_counts_only_if_each_directory_has_it_and_no_registration_has_fol
     let brokers = &mut rebuilt.registry.as_mut().expect("a registry").brokers;
     brokers.get_mut(&ME).expect("the broker").last_registration = BrokerEpoch::new(3);
     assert_eq!(continued(&rebuilt), None);
+}
+
+#[test]
+fn a_killed_lone_server_is_refused_only_for_a_proven_copy_beside_a_proven_original() {
+    use Provenance::{Copy, Original, Unknown};
+
+    let moment = Moment::Running;
+    let disk = Disk::Ours { moment, is_copy: false, has_age: true, has_odd_journal: false };
+    let cases = [
+        ([Unknown, Unknown], false, false),
+        ([Unknown, Original], false, false),
+        ([Unknown, Copy], true, false),
+        ([Unknown, Copy], false, true),
+        ([Original, Copy], false, true),
+        ([Original, Original], true, true),
+    ];
+    for (provenances, is_copy, is_refused) in cases {
+        let mut survey = survey([disk; 2], Tree::Ours { moment, is_copy }, true);
+        for (dir, provenance) in survey.dirs.iter_mut().zip(provenances) {
+            let Contents::Logs(parts) = &mut dir.contents else { panic!("a log directory") };
+            parts.found.known.as_mut().expect("an identity").provenance = provenance;
+        }
+
+        match decide(&survey) {
+            Ok(plan) => assert!(!is_refused && plan.is_restart(), "{provenances:?}"),
+            Err(BrokerError::Ages { difference: AgeDifference::CopiedApart, .. }) => {
+                assert!(is_refused, "{provenances:?}");
+            }
+            Err(error) => panic!("{provenances:?}: {error}"),
+        }
+    }
 }

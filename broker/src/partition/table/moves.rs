@@ -6,7 +6,7 @@ use std::sync::Arc;
 use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicName};
 
 use super::Table;
-use crate::log::{Evidence, Log, LogError};
+use crate::log::{CompleteCopy, LogError};
 use crate::log_dirs::{Directory, PartitionKey};
 use crate::partition::Partition;
 
@@ -129,15 +129,19 @@ impl Table {
     ///
     /// # Errors
     /// That of the deletion. The replica is offline until a further call succeeds.
-    pub(crate) fn finish_switch(&self, closed: &Partition, copy: &Arc<Log>) -> Result<LeaderEpoch, LogError> {
+    pub(crate) fn finish_switch(
+        &self,
+        closed: &Partition,
+        copy: &CompleteCopy,
+    ) -> Result<LeaderEpoch, LogError> {
         let key = closed.key();
         let source = self.dirs.of(closed.log());
-        if let Err(error) = source.delete(std::slice::from_ref(closed.log()), Evidence::HeldLocally) {
+        if let Err(error) = source.delete(std::slice::from_ref(closed.log()), copy.evidence) {
             self.update_offline(&[key]);
             return Err(error);
         }
 
-        let target = self.dirs.of(copy);
+        let target = self.dirs.of(&copy.log);
         let mut applying = self.shelves[target.index].applying.lock();
         self.update_move(key, target, None);
         let mut layout = self.layout.lock();
@@ -146,7 +150,7 @@ impl Table {
         drop(layout);
 
         let epoch = closed.replica.leader().1;
-        self.add_moved(target, &mut applying, copy, epoch);
+        self.add_moved(target, &mut applying, &copy.log, epoch);
         Ok(epoch)
     }
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
 use super::{Applied, Table};
 use crate::config::{BrokerConfig, ThrottledReplicas, TopicConfig};
-use crate::log::{Evidence, Log, LogError, LogId};
+use crate::log::{Evidence, Log, LogError, LogId, Unassignment};
 use crate::log_dirs::Directory;
 use crate::metadata::{PartitionView, TopicView, View};
 use crate::partition::Partition;
@@ -21,8 +21,8 @@ use crate::partition::replication::Role;
 /// The closed log of a replica that is no longer this broker's.
 struct Unassigned {
     log: Arc<Log>,
-    /// Whether the replica has led, or a leader has confirmed its records, since the log was opened.
-    has_leaders_history: bool,
+    /// `None` if the replica was not being served.
+    high_watermark: Option<Offset>,
 }
 
 impl Table {
@@ -106,7 +106,7 @@ impl Table {
         for of_topic in recovered.chunk_by(|a, b| a.0 == b.0) {
             let lost = of_topic.iter().filter(|(topic, id)| !self.is_assigned(&view, *topic, *id));
             let logs = lost.filter_map(|(topic, id)| dir.log(*topic, *id));
-            unassigned.extend(logs.map(|log| Unassigned { log, has_leaders_history: false }));
+            unassigned.extend(logs.map(|log| Unassigned { log, high_watermark: None }));
             if let Some(topic) = view.topic_by_id(of_topic[0].0) {
                 let partitions = of_topic.iter().filter_map(|(_, id)| topic.partitions.get_key_value(id));
                 topics.push(ChangedTopic { topic, partitions: partitions.collect() });
@@ -319,22 +319,16 @@ impl Table {
         let mut unassigned = Vec::new();
         for log in logs {
             let partition = self.take(log.id());
-            let is_confirmed =
-                partition.as_ref().is_some_and(|one| one.replica.high_watermark() > log.log_start());
+            let high_watermark = partition.as_ref().map(|one| one.replica.high_watermark());
             partition.iter().for_each(|partition| partition.close());
             closed.extend(partition);
-            unassigned.push(Unassigned { has_leaders_history: is_confirmed || log.size() == 0, log });
+            unassigned.push(Unassigned { log, high_watermark });
         }
         self.subscribers.publish(&closed);
         unassigned
     }
 
     /// Deletes the logs of unassigned replicas for which there is evidence, and sets the others aside.
-    ///
-    /// Between two views of one connection, only a deletion removes a topic. A reassignment removes a replica
-    /// only once the others are in sync with the leader, and so have all committed records of the leader's
-    /// history. A replica that is merely absent from a view proves nothing, since the registry may be an
-    /// older one.
     fn give_up(
         &self,
         dir: &Directory,
@@ -345,18 +339,14 @@ impl Table {
         let shelf = &self.shelves[dir.index];
         debug_assert!(shelf.applying.is_locked(), "replicas are deleted while another view can be applied");
 
-        let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
         let mut undeleted = shelf.undeleted.lock();
         let mut strays = Vec::new();
-        for Unassigned { log, has_leaders_history } in unassigned {
+        for replica in unassigned {
+            let evidence = self.evidence_against(&replica, last, view);
+            let log = replica.log;
             let LogId { topic, topic_id, partition, .. } = log.id();
             debug_assert!(!self.is_assigned(view, *topic_id, *partition), "an assigned replica is given up");
 
-            let evidence = match view.topic_by_id(*topic_id) {
-                _ if !is_watched || !self.is_assigned(last, *topic_id, *partition) => None,
-                None => Some(Evidence::TopicDeleted),
-                Some(_) => has_leaders_history.then_some(Evidence::HeldByReplicas),
-            };
             match evidence {
                 Some(evidence) => {
                     tracing::info!(%topic, %topic_id, %partition, ?evidence, "a replica is deleted");
@@ -367,7 +357,7 @@ impl Table {
         }
 
         // Deletions go first, because the strays' checkpoint may need the space.
-        undeleted.sort_by_key(|(_, evidence)| *evidence == Evidence::TopicDeleted);
+        undeleted.sort_by_key(|(_, evidence)| *evidence);
         let deleted = undeleted.chunk_by(|a, b| a.1 == b.1).try_for_each(|alike| {
             let logs: Vec<_> = alike.iter().map(|(log, _)| Arc::clone(log)).collect();
             dir.delete(&logs, alike[0].1)
@@ -377,6 +367,24 @@ impl Table {
         deleted?;
         undeleted.clear();
         Ok(())
+    }
+
+    /// A replica that is merely absent from `view` proves nothing: somebody may have removed its nodes, or the
+    /// registry may be an older one.
+    fn evidence_against(&self, replica: &Unassigned, last: &View, view: &View) -> Option<Evidence> {
+        let id = replica.log.id();
+        let Some(topic) = view.topic_by_id(id.topic_id) else {
+            return Evidence::of_deletion(id, view.deleted.get(id.topic_id)?);
+        };
+
+        let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
+        if !is_watched || !self.is_assigned(last, id.topic_id, id.partition) {
+            return None;
+        }
+
+        let isr = &topic.partitions.get(&id.partition)?.isr;
+        let after = Unassignment { broker: self.me, high_watermark: replica.high_watermark, isr };
+        Evidence::of_reassignment(&replica.log, &after)
     }
 
     fn insert(&self, partition: Arc<Partition>) {
@@ -418,180 +426,4 @@ fn is_continuous(last: &View, view: &View) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-    use std::path::Path;
-
-    use loggos_protocol::ids::{BrokerEpoch, TopicName};
-    use loggos_registry::clock;
-    use loggos_storage::disk::{Disk, FsDisk};
-
-    use super::*;
-    use crate::config::BrokerConfig;
-    use crate::log::{LogDir, LogDirOptions};
-    use crate::metadata::TopicView;
-
-    const ME: BrokerId = BrokerId::new(1);
-
-    fn table(dir: &Path) -> Table {
-        let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
-        let disk: Arc<dyn Disk> = Arc::new(FsDisk);
-        let dir = LogDir::open(disk, dir, options, clock::now).expect("opens");
-        Table::new(ME, Arc::new(dir), BrokerConfig::default(), BrokerEpoch::new(1))
-    }
-
-    fn view(version: u64, topics: &[(&str, u8)]) -> Arc<View> {
-        let mut view = View { version, session: Some(1), ..View::default() };
-        for (name, id) in topics {
-            let name = TopicName::new(*name);
-            let id = TopicId::from_bytes([*id; 16]);
-            let partition = PartitionView { replicas: vec![ME], leader: ME, ..PartitionView::default() };
-            let topic = TopicView {
-                name: name.clone(),
-                id,
-                configs: BTreeMap::new(),
-                partitions: vec![(PartitionId::new(0), partition)].into(),
-                placement: Default::default(),
-                version: 0,
-            };
-            view.set_topic(&name, Some(topic));
-        }
-        Arc::new(view)
-    }
-
-    fn has(table: &Table, topic: &str) -> bool {
-        table.get(&TopicName::new(topic), PartitionId::new(0)).is_some()
-    }
-
-    #[test]
-    fn subscribers_get_all_partitions_once_and_then_only_those_that_change() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let table = table(dir.path());
-        table.apply(&view(1, &[("a", 1), ("b", 2)])).expect("applied");
-        let subscription = table.subscribe();
-        let changed_by = |view: Arc<View>| -> Vec<String> {
-            table.apply(&view).expect("applied");
-            subscription.take().values().map(|partition| partition.topic().to_string()).collect()
-        };
-        assert_eq!(changed_by(view(2, &[("a", 1), ("b", 2)])), ["a", "b"]);
-        assert_eq!(changed_by(view(3, &[("a", 1), ("c", 3)])), ["b", "c"]);
-        let mut elected = View::clone(&view(4, &[("a", 1), ("c", 3)]));
-        let topic = Arc::make_mut(&mut elected.topics[&TopicName::new("a")]);
-        topic.partitions[&PartitionId::new(0)].leader = BrokerId::new(2);
-        assert_eq!(changed_by(Arc::new(elected.clone())), ["a"]);
-        assert_eq!(table.leaders(), [ME, BrokerId::new(2)].into());
-        elected.set_topic(&TopicName::new("c"), None);
-        assert_eq!(changed_by(Arc::new(elected.clone())), ["c"]);
-        assert_eq!(table.leaders(), [BrokerId::new(2)].into());
-        table.set_epoch(BrokerEpoch::new(2));
-        assert_eq!(changed_by(Arc::new(elected)), ["a"], "a new broker epoch rechecks every role");
-    }
-
-    #[test]
-    fn a_directory_that_can_not_be_created_blocks_no_other_topic_and_is_retried() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let table = table(dir.path());
-        // No file system allows such a name.
-        let endless = "n".repeat(300);
-        table.apply(&view(1, &[("a", 1), (&endless, 2), ("z", 3)])).expect("the others are there");
-        assert!(has(&table, "a") && has(&table, "z") && !has(&table, &endless));
-        table.apply(&view(2, &[("b", 4), (&endless, 2)])).expect("the next view, too");
-        assert!(has(&table, "b") && !has(&table, "a") && !has(&table, "z"));
-        assert!(!dir.path().join("a-0").exists());
-        table.retry(table.dir());
-        assert_eq!(table.shelves[0].uncreated.lock().len(), 1);
-        assert_eq!(table.offline.borrow().len(), 1);
-        table.apply(&view(3, &[("b", 4)])).expect("given up");
-        assert!(table.offline.borrow().is_empty());
-        table.retry(table.dir());
-        assert!(has(&table, "b"));
-    }
-
-    fn table_with_record(dir: &Path) -> Table {
-        let table = table(dir);
-        table.apply(&view(1, &[("a", 1)])).expect("made");
-        let mut builder = loggos_protocol::batch::BatchBuilder::new(Default::default());
-        builder.push(&loggos_protocol::batch::RecordView {
-            key: None,
-            value: None,
-            headers: &[],
-            timestamp: clock::now(),
-        });
-        table.all()[0]
-            .log()
-            .append_as_leader(builder.build(), loggos_protocol::ids::LeaderEpoch::new(0), clock::now())
-            .expect("appended");
-        table
-    }
-
-    #[test]
-    fn a_stray_keeps_its_path_until_it_is_set_aside() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let table = table_with_record(dir.path());
-        let obstacle = dir.path().join("stray");
-        std::fs::write(&obstacle, "").expect("a file");
-        let recreated = View { read_whole_at: 2, ..View::clone(&view(2, &[("a", 2)])) };
-        table.apply(&Arc::new(recreated)).expect("applied");
-        std::fs::remove_dir_all(dir.path().join("a-0")).expect("an operator removes it");
-        table.retry(table.dir());
-        assert!(!has(&table, "a"), "the next attempt would set the new directory aside");
-        std::fs::remove_file(obstacle).expect("a file");
-        table.retry(table.dir());
-        assert!(has(&table, "a") && dir.path().join("a-0").exists());
-    }
-
-    #[test]
-    fn a_replica_that_vanishes_during_a_reconnect_is_set_aside() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let table = table_with_record(dir.path());
-        table.apply(&Arc::new(View { read_whole_at: 2, ..View::clone(&view(2, &[])) })).expect("applied");
-        assert!(!has(&table, "a") && dir.path().join("stray").exists());
-    }
-
-    #[test]
-    fn the_longest_name_is_made_deleted_and_made_again() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let longest = "n".repeat(249);
-        for round in 0..2 {
-            let table = table(dir.path());
-            for id in 1..4u8 {
-                let id = round * 10 + id;
-                table.apply(&view(u64::from(id) * 2, &[(&longest, id)])).expect("made");
-                assert!(has(&table, &longest));
-                table.apply(&view(u64::from(id) * 2 + 1, &[])).expect("deleted");
-                let left = std::fs::read_dir(dir.path()).expect("a directory").flatten();
-                assert_eq!(
-                    left.filter(|entry| entry.file_name().to_string_lossy().contains("nnn")).count(),
-                    0
-                );
-            }
-        }
-    }
-
-    #[test]
-    fn roles_do_not_wait_for_a_deletion() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let table = table(dir.path());
-        table.apply(&view(1, &[("a", 1), ("b", 2)])).expect("applied");
-        let mut elected = View::clone(&view(2, &[("b", 2)]));
-        let topic = Arc::make_mut(&mut elected.topics[&TopicName::new("b")]);
-        let state = &mut topic.partitions[&PartitionId::new(0)];
-        let leader = BrokerId::new(2);
-        state.leader = leader;
-        state.leader_epoch = state.leader_epoch.next();
-        state.state_version = Some(1);
-        std::thread::scope(|scope| {
-            // The deletion needs this lock.
-            let (_blocked, applied) = (table.shelves[0].undeleted.lock(), table.applied());
-            scope.spawn(|| table.apply(&Arc::new(elected)).expect("applied"));
-            let deadline = Instant::now() + std::time::Duration::from_secs(60);
-            while !applied.has_changed().expect("the table exists") {
-                assert!(Instant::now() < deadline, "the followers are not woken");
-                std::thread::yield_now();
-            }
-            assert_eq!((table.all()[0].replica.role().leader, table.leaders()), (leader, [leader].into()));
-            assert!(!has(&table, "a") && dir.path().join("a-0").exists());
-        });
-        assert!(!dir.path().join("a-0").exists());
-    }
-}
+mod tests;

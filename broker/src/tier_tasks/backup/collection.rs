@@ -5,7 +5,7 @@
 //! spares what they reach, so none may be missed. They are therefore discarded if another round has begun, or
 //! if the session has changed its connection, whose server may lag.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use loggos_protocol::ids::{PartitionId, TopicId};
 use loggos_registry::{RegistryError, Session, clock};
@@ -26,12 +26,25 @@ loggos_metrics::declare! {
 
 /// A fork that hasn't created its topic so long after its heads is abandoned.
 const FORK_MAX_MS: i64 = 3_600_000;
+/// The most vanished topics that the status names.
+const VANISHED_MAX: usize = 5;
+
+type Heads = BTreeMap<PartitionKey, Head>;
+
+/// What becomes of heads whose topic the registry lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    /// Their topic is deleted, their fork is abandoned, or an operator has said that they may go.
+    GivenUp,
+    /// Their fork may yet create its topic.
+    Forking,
+    /// Their topic is gone without a deletion, and may return.
+    Vanished,
+}
 
 /// A round that has ended, with no snapshot pending.
 pub(super) struct Finished {
     pub snapshot: Snapshot,
-    /// The topics of the snapshot before.
-    pub earlier_topics: Vec<TopicId>,
     pub catalog: Catalog,
     /// The version of the round's node.
     pub fence: i32,
@@ -45,8 +58,8 @@ pub(super) struct Collecting {
     running: Option<JoinHandle<(Collector, Outcome)>>,
     /// Whether no garbage is known that the last collection has left.
     is_clean: bool,
-    /// Topics that have existed, whose heads therefore aren't those of an unfinished fork.
-    existed: BTreeSet<TopicId>,
+    /// Some of the topics whose heads are kept although they have vanished.
+    pub vanished: Vec<TopicId>,
     /// Heads that are removed from the registry, for the next collection.
     removed: Vec<(PartitionKey, Head)>,
 }
@@ -68,7 +81,7 @@ impl Collecting {
 }
 
 /// Enters a collection in the status, and logs what is new.
-pub(super) fn record(collection: &mut Collection, outcome: Outcome) {
+pub(super) fn record(collection: &mut Collection, outcome: Outcome, vanished: &[TopicId]) {
     if collection.obstacle.is_none()
         && let Some(error) = &outcome.obstacle
     {
@@ -82,13 +95,12 @@ pub(super) fn record(collection: &mut Collection, outcome: Outcome) {
         missing: outcome.missing.map_or(collection.missing, |count| time.zip((count > 0).then_some(count))),
         scanned: if outcome.has_scanned { time } else { collection.scanned },
         obstacle: outcome.obstacle.map(|error| error.to_string()),
+        vanished: vanished.iter().map(ToString::to_string).collect(),
     };
 }
 
 impl Backup {
     pub(super) async fn begin_collection(&self, collecting: &mut Collecting, round: Finished) {
-        collecting.existed.extend(round.snapshot.topics.values().map(|topic| topic.id));
-        collecting.existed.extend(&round.earlier_topics);
         collecting.is_clean &= !round.is_written;
 
         let Ok(status) = catalog::status(&self.tier.registry).await else { return };
@@ -111,7 +123,8 @@ impl Backup {
         let history = self.tier.history.retrying();
         let is_owner = self.is_owner();
         let mut collector = std::mem::take(&mut collecting.collector);
-        collecting.is_clean = true;
+        // No snapshot is written when an operator gives up the heads of a vanished topic.
+        collecting.is_clean = collecting.vanished.is_empty();
         collecting.is_scan_requested = false;
         collecting.running = Some(tasks::spawn_blocking(move || {
             let outcome = collector.collect(&history, &roots, scans, &is_owner);
@@ -119,49 +132,49 @@ impl Backup {
         }));
     }
 
-    /// Removes the heads of deleted topics, and reads the others.
-    ///
-    /// Heads without a topic are those of a deleted topic or of an unfinished fork. They go only if the
-    /// topic is known to have existed, or after `FORK_MAX_MS`. A fork that takes longer then fails, because
-    /// it creates its topic on the condition that the node of its heads exists.
+    /// Removes the heads that are given up, and reads the others.
     async fn roots(&self, collecting: &mut Collecting, round: Finished) -> Result<Roots, RegistryError> {
         let session = self.tier.registry.session();
         let connection = session.connection();
         // A fork has a node without heads for the id of its new parts, until its own heads reach them.
         let names = session.latest_children(heads::HEADS).await?;
-        let mut forks = Vec::new();
         let (mut heads, mut topics) = heads_and_topics(session).await?;
 
+        let ids = names.iter().filter_map(|name| TopicId::parse(name));
+        let (live, topicless): (BTreeSet<_>, BTreeSet<_>) = ids.partition(|id| topics.contains(id));
+        note_created(session, live.into_iter().filter(|id| !has_uploaded(&heads, *id)).collect()).await?;
+
+        let view = self.metadata.view();
+        let deleted = view.deleted.among(session, &topicless).await?;
+        let mut spared = Vec::new();
+        let mut vanished = Vec::new();
         let mut has_removed = false;
-        for name in names {
-            let Some(id) = TopicId::parse(&name).filter(|id| !topics.contains(id)) else { continue };
-            let all = (id, PartitionId::new(0))..=(id, PartitionId::new(i32::MAX));
-            let last: Vec<_> = heads.range(all).map(|(key, head)| (*key, *head)).collect();
-            // Only a leader uploads under the topic's own id, so such a part proves that the topic existed.
-            let has_uploaded =
-                last.iter().any(|(_, head)| head.root.is_some_and(|root| root.part.topic_id == id));
-            let created = session.created_at(&heads::topic_path(id)).await?;
-            let is_abandoned = created
-                .zip(clock::confirmed())
-                .is_some_and(|(time, now)| now.raw() - time.raw() > FORK_MAX_MS);
-            if session.connection() == connection
-                && (has_uploaded || is_abandoned || collecting.existed.contains(&id))
-            {
+        for id in topicless {
+            let fate = if deleted.contains_key(&id) {
+                Fate::GivenUp
+            } else {
+                fate_without_deletion(session, id, has_uploaded(&heads, id)).await?
+            };
+
+            if fate == Fate::GivenUp && session.connection() == connection {
                 walk::remove_heads(session, id).await?;
-                collecting.removed.extend(last);
+                collecting.removed.extend(heads_of(&heads, id).map(|(key, head)| (*key, *head)));
                 has_removed = true;
             } else {
-                forks.push(id);
+                spared.push(id);
+            }
+            if fate == Fate::Vanished && vanished.len() < VANISHED_MAX {
+                vanished.push(id);
             }
         }
+        collecting.vanished = vanished;
 
         // A fork may have copied one of those heads between the read and its removal.
         if has_removed {
             (heads, topics) = heads_and_topics(session).await?;
         }
 
-        collecting.existed.clone_from(&topics);
-        topics.extend(forks);
+        topics.extend(spared);
 
         // Another controller's round could have read a head that has moved since.
         let fence = session.get_latest(ROUND).await?.map(|node| node.version);
@@ -174,9 +187,52 @@ impl Backup {
     }
 }
 
-async fn heads_and_topics(
+fn heads_of(heads: &Heads, id: TopicId) -> btree_map::Range<'_, PartitionKey, Head> {
+    heads.range((id, PartitionId::new(0))..=(id, PartitionId::new(i32::MAX)))
+}
+
+/// Only a leader uploads under the topic's own id, so such a part proves that the topic was created.
+fn has_uploaded(heads: &Heads, id: TopicId) -> bool {
+    heads_of(heads, id).any(|(_, head)| head.root.is_some_and(|root| root.part.topic_id == id))
+}
+
+/// Notes that these topics exist, so that their heads never pass for those of an abandoned fork.
+async fn note_created(session: &Session, ids: Vec<TopicId>) -> Result<(), RegistryError> {
+    for chunk in ids.chunks(heads::READ_BATCH) {
+        let paths: Vec<String> = chunk.iter().copied().map(heads::topic_path).collect();
+        let nodes = session.get_many(&paths).await?;
+        for (path, node) in paths.iter().zip(nodes) {
+            if node.is_some_and(|node| node.data != heads::CREATED) {
+                session.set(path, heads::CREATED, None).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// An abandoned fork's heads may go, because they are copies. A fork that takes longer than `FORK_MAX_MS` then
+/// fails, since it creates its topic on the condition that the node of its heads exists.
+async fn fate_without_deletion(
     session: &Session,
-) -> Result<(BTreeMap<PartitionKey, Head>, BTreeSet<TopicId>), RegistryError> {
+    id: TopicId,
+    has_uploaded: bool,
+) -> Result<Fate, RegistryError> {
+    let path = heads::topic_path(id);
+    let note = session.get(&path).await?.map(|node| node.data).unwrap_or_default();
+    if note.trim_ascii() == heads::GIVEN_UP {
+        return Ok(Fate::GivenUp);
+    }
+    if has_uploaded || !note.is_empty() {
+        return Ok(Fate::Vanished);
+    }
+
+    let created = session.created_at(&path).await?;
+    let is_abandoned =
+        created.zip(clock::confirmed()).is_some_and(|(time, now)| now.raw() - time.raw() > FORK_MAX_MS);
+    Ok(if is_abandoned { Fate::GivenUp } else { Fate::Forking })
+}
+
+async fn heads_and_topics(session: &Session) -> Result<(Heads, BTreeSet<TopicId>), RegistryError> {
     let heads = walk::all_heads(session).await?;
     Ok((heads, walk::topics(session).await?.into_values().collect()))
 }

@@ -45,7 +45,9 @@ impl Backup {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             if let Some(outcome) = collecting.take_outcome().await {
-                self.change_status(|status| collection::record(&mut status.collection, outcome)).await;
+                let vanished = &collecting.vanished;
+                self.change_status(|status| collection::record(&mut status.collection, outcome, vanished))
+                    .await;
             }
             if !self.is_controller() {
                 last_began = Instant::now();
@@ -160,7 +162,6 @@ impl Backup {
         }
 
         let is_required = purpose.is_some() || before != *newest || number.is_none();
-        let earlier_topics = previous.topics.values().map(|topic| topic.id).collect();
         let transactions = walk::transactions(session).await?;
         let composed = self.on_store(move |_| {
             draft.complete(&previous, &reports, &transactions);
@@ -175,7 +176,7 @@ impl Backup {
         } else {
             (draft.snapshot, catalog)
         };
-        Ok(Finished { snapshot, earlier_topics, catalog, fence, is_written })
+        Ok(Finished { snapshot, catalog, fence, is_written })
     }
 
     /// Announces `round` until the leaders have reported; returns their reports and the new fence.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{BrokerId, PartitionId, Timestamp, TopicName};
+use loggos_protocol::printable::shell_word;
 use loggos_protocol::tiering::{PartitionTier, SnapshotFacts, StoreFacts};
 use serde::Serialize;
 
@@ -73,7 +74,9 @@ impl Tiering {
     /// The problems of the last garbage collection, which brokers report among those of snapshots.
     fn listing_findings(&self) -> impl Iterator<Item = Finding> {
         self.store().into_iter().flat_map(|store| &store.snapshot_problems).filter_map(|problem| {
-            let (reason, remedy) = match problem.split_once(':')?.0 {
+            let (what, detail) = problem.split_once(':')?;
+            let (reason, remedy) = match what {
+                "a vanished topic is kept" => return Some(vanished_topic_finding(detail.trim())),
                 "garbage is left" => {
                     (Kind::TierGarbage, "Deleted records stay in the store until the cause is gone.")
                 }
@@ -125,6 +128,19 @@ impl Tiering {
             Some(Finding::new(Severity::Warning, Kind::TierObstacle, message, remedy))
         })
     }
+}
+
+fn vanished_topic_finding(topic_id: &str) -> Finding {
+    let message = format!(
+        "The object store keeps the records of the topic with id {topic_id}, which has vanished from the registry \
+         without a deletion."
+    );
+    let remedy = format!(
+        "If its nodes were removed by mistake, put the registry's backup back. To give the records up: `loggos \
+         registry set {} deleted`.",
+        shell_word(&format!("/tier/heads/{topic_id}"))
+    );
+    Finding::new(Severity::Warning, Kind::TierGarbage, message, &remedy)
 }
 
 fn broker_findings(broker: &str, store: &StoreFacts) -> Vec<Finding> {

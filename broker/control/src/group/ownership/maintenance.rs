@@ -7,14 +7,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{GroupId, Timestamp};
+use loggos_protocol::ids::{GroupId, Timestamp, TopicId};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::registry::group::OffsetRecord;
-use loggos_protocol::registry::path;
-use loggos_protocol::registry::record::{Record, TopicRecord};
 use loggos_registry::clock;
 
-use super::offset_requests::{expired, is_current, stale_topics};
+use super::offset_requests::{expired, is_current};
 use super::table::{Group, Groups, LockedGroup};
 use super::timer::{CONCURRENT_GROUPS, RETRY_BACKOFF};
 use crate::group::TopicNamePartition;
@@ -93,7 +90,7 @@ impl Groups {
     }
 
     /// The groups that a change of topics affects: the loaded ones whose partitions the broker assigns, and
-    /// all with offsets in a deleted or created topic. A purge skips a recreated topic until the view has it.
+    /// all with offsets in a deleted or created topic.
     fn affected(&self, now: &Topics, before: &Topics) -> Vec<GroupId> {
         let topics = &now.created_or_deleted_since(before);
         let is_spared = |group: &Group| {
@@ -138,33 +135,31 @@ impl Groups {
         }
     }
 
-    /// Removes the offsets of deleted topics. The view may lack a topic, or have an earlier one of its name,
-    /// so the registry must confirm each deletion. It is read after the offsets and after a `sync`, and so
-    /// knows every topic that they were committed for.
+    /// Removes the offsets of topics whose deletion is proven. Those of a topic that the view merely lacks
+    /// stay until they expire, and count again if it returns. Returns false if it must be retried.
     async fn purge(&self, id: &GroupId, group: &LockedGroup, view: &View) -> bool {
         let offsets = group.committed.offsets();
         let committed = Arc::clone(&group.committed);
-        let mut obsolete: BTreeSet<TopicNamePartition> = BTreeSet::new();
-        for topic in stale_topics(view, &offsets) {
-            let known = view.topics.contains_key(&topic);
-            let stored = match self.store.session().get_latest(&path::topic(&topic)).await {
-                Ok(Some(_)) if !known => continue,
-                Ok(node) => node.map(|node| TopicRecord::from_bytes(&node.data)).transpose(),
-                Err(error) if error.is_permanent() => continue,
-                Err(_) => return false,
-            };
-            let Ok(stored) = stored else { continue };
+        let stale: Vec<_> =
+            offsets.iter().filter(|(partition, record)| !is_current(view, partition, record)).collect();
 
-            let old = offsets
-                .iter()
-                .filter(|(partition, record)| partition.0 == topic && !is_current(view, partition, record))
-                // A commit for the new topic may be accepted, and not written yet.
-                .filter(|(partition, _)| {
-                    committed
-                        .latest(partition)
-                        .is_some_and(|latest| is_of_deleted_topic(&latest, stored.as_ref()))
-                });
-            obsolete.extend(old.map(|(partition, _)| partition.clone()));
+        let topic_ids: BTreeSet<TopicId> = stale.iter().filter_map(|(_, record)| record.topic_id()).collect();
+        let deleted = match view.deleted.among(self.store.session(), &topic_ids).await {
+            Ok(deleted) => deleted,
+            Err(error) => return error.is_permanent(),
+        };
+
+        let mut obsolete: BTreeSet<TopicNamePartition> = BTreeSet::new();
+        for (partition, _) in stale {
+            // A commit for a new topic of this name may be accepted, and not written yet.
+            let Some(latest) = committed.latest(partition) else { continue };
+            let is_deleted = match latest.topic_id() {
+                Some(topic_id) => deleted.contains_key(&topic_id),
+                None => view.deleted.has_name(&partition.0),
+            };
+            if is_deleted {
+                obsolete.insert(partition.clone());
+            }
         }
 
         if !obsolete.is_empty() {
@@ -219,31 +214,5 @@ impl Groups {
         if is_unused && self.remove(id, has_no_offsets).await.is_ok() {
             tracing::info!(group = %id, "a group without members and offsets is removed");
         }
-    }
-}
-
-/// Whether an offset's topic is deleted, given the topic that the registry has `stored` under its name.
-fn is_of_deleted_topic(offset: &OffsetRecord, stored: Option<&TopicRecord>) -> bool {
-    stored.is_none_or(|topic| !offset.is_of(topic.id().unwrap_or_default()))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use loggos_protocol::ids::{LeaderEpoch, Offset, TopicId};
-
-    use super::*;
-
-    #[test]
-    fn an_offset_stays_while_the_registry_has_its_topic_id() {
-        let own = TopicId::from_bytes([1; 16]);
-        let other = TopicId::from_bytes([2; 16]);
-        let offset =
-            OffsetRecord::new(own, (Offset::ZERO, LeaderEpoch::NONE), String::new(), Timestamp::NONE);
-
-        assert!(!is_of_deleted_topic(&offset, Some(&TopicRecord::new(own, BTreeMap::new()))));
-        assert!(is_of_deleted_topic(&offset, Some(&TopicRecord::new(other, BTreeMap::new()))));
-        assert!(is_of_deleted_topic(&offset, None));
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{Generation, GroupId, MemberId, Timestamp, TopicName};
+use loggos_protocol::ids::{Generation, GroupId, MemberId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::Record;
@@ -446,10 +446,4 @@ fn without_unchanged(committed: &Committed, mut offsets: Offsets) -> Offsets {
 /// Whether the offset's topic exists and was not recreated.
 pub fn is_current(view: &View, partition: &TopicNamePartition, record: &OffsetRecord) -> bool {
     view.topics.get(&partition.0).is_some_and(|topic| record.is_of(topic.id))
-}
-
-/// Topics with committed offsets that the view lacks, or has under another id.
-pub(crate) fn stale_topics(view: &View, offsets: &Offsets) -> BTreeSet<TopicName> {
-    let stale = offsets.iter().filter(|(partition, record)| !is_current(view, partition, record));
-    stale.map(|(partition, _)| partition.0.clone()).collect()
 }

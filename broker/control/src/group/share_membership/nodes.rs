@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use loggos_protocol::ids::{GroupId, PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path;
-use loggos_protocol::registry::record::{Record, TopicRecord};
+use loggos_protocol::registry::record::Record;
 use loggos_registry::{GroupNodes, GroupStore, Op, RegistryError};
 use serde::{Deserialize, Serialize};
 
 use crate::group::assignor::{TopicIdPartition, Topics};
+use crate::metadata::DeletedTopics;
 
 /// The first values of the nodes to create.
 ///
@@ -241,31 +242,25 @@ impl ShareNodes {
         Ok(true)
     }
 
-    /// Deletes the nodes of deleted topics. `topics` may be older than a topic, so the registry must confirm.
+    /// Deletes the nodes of topics whose deletion is proven. `topics` may be older than a topic, and one that
+    /// has merely vanished may return.
     pub(super) async fn purge(
         &mut self,
         store: &GroupStore,
         claimed: &GroupNodes,
         topics: &Topics,
+        deleted: &DeletedTopics,
     ) -> Result<(), RegistryError> {
-        let unknown = self.topics.iter().filter(|(id, _)| topics.name(**id).is_none());
-        let unknown: Vec<(TopicId, TopicName)> =
-            unknown.map(|(id, known)| (*id, known.record.topic.clone())).collect();
+        let unknown: BTreeSet<TopicId> =
+            self.topics.keys().copied().filter(|id| topics.name(*id).is_none()).collect();
 
-        for (id, name) in unknown {
-            // Neither a lagging server nor an unreadable record proves a deletion.
-            let node = store.session().get_latest(&path::topic(&name)).await?;
-            let Ok(current) = node.map(|node| TopicRecord::from_bytes(&node.data)).transpose() else {
-                continue;
-            };
+        for id in deleted.among(store.session(), &unknown).await?.into_keys() {
+            let Some(name) = self.topics.get(&id).map(|known| known.record.topic.clone()) else { continue };
 
-            if current.is_none_or(|record| record.id().unwrap_or_default() != id) {
-                // The name is stored first, so that the group follows a recreated topic even after a crash
-                // here.
-                self.update_deleted(store, claimed, Some(name.clone())).await?;
-                self.delete(store, claimed, id).await?;
-                tracing::info!(group = %self.group, topic = %name, "the share partitions of a deleted topic are removed");
-            }
+            // The name is stored first, so that the group follows a recreated topic even after a crash here.
+            self.update_deleted(store, claimed, Some(name.clone())).await?;
+            self.delete(store, claimed, id).await?;
+            tracing::info!(group = %self.group, topic = %name, "the share partitions of a deleted topic are removed");
         }
         Ok(())
     }

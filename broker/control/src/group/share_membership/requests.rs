@@ -258,7 +258,9 @@ impl Groups {
             // empty before the upgrade must not count towards its expiry.
             self.postpone_expiry(group).await?;
         }
-        nodes.purge(&self.store, &group.nodes, &topics).await.map_err(|error| failed(group, &error))?;
+        let deleted = self.metadata.view().deleted.clone();
+        let purged = nodes.purge(&self.store, &group.nodes, &topics, &deleted).await;
+        purged.map_err(|error| failed(group, &error))?;
 
         // A subscription is stored after its nodes, so a partition without one is younger. It starts at zero,
         // so that the group misses none of its records.

@@ -107,10 +107,7 @@ fn without_the_checkpoint_old_entries_undo_nothing() {
     for is_removed in [false, true] {
         let mut world = World::new();
         world.produce(0, 1);
-        world
-            .dir
-            .delete(std::slice::from_ref(&world.log), loggos_log::Evidence::TopicDeleted)
-            .expect("deleted");
+        world.dir.delete(std::slice::from_ref(&world.log), deletion_of(&world.log)).expect("deleted");
         world.log = create_log(&world.dir, 1);
         world.produce(10, 1);
         world.log.truncate_to(Offset::ZERO).expect("truncated");

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use loggos_log::Evidence;
-
 use super::*;
 
 const DELETED: u8 = 0;
@@ -72,8 +70,8 @@ fn assert_serves(dir: &LogDir, flushed: &BTreeMap<u8, Offset>) {
 fn move_away(dir: &LogDir, log: Arc<Log>) {
     let target = try_open(&SimDisk::new(0, Faults::default())).expect("opens");
     let copy = target.create_future(&log).and_then(|mut future| future.complete()).expect("copied");
-    assert_eq!(contents(&copy), contents(&log));
-    dir.delete(&[log], Evidence::HeldLocally).expect("deleted");
+    assert_eq!(contents(&copy.log), contents(&log));
+    dir.delete(&[log], copy.evidence).expect("deleted");
 }
 
 /// Returns whether the crash has interrupted the workload.
@@ -95,7 +93,9 @@ fn history(step: u64, is_kill: bool) -> bool {
     assert_serves(&dir, &flushed);
 
     let mut flushed = flushed_ends(&dir);
-    dir.delete(find(&dir, DELETED).as_slice(), Evidence::TopicDeleted).expect("deleted");
+    if let Some(deleted) = find(&dir, DELETED) {
+        dir.delete(std::slice::from_ref(&deleted), deletion_of(&deleted)).expect("deleted");
+    }
     let emptied = find(&dir, EMPTIED).expect("there");
     emptied.retention().delete_records_before(emptied.log_end()).expect("deleted");
     assert_eq!(emptied.size(), 0, "step {step}: its segments are removed");

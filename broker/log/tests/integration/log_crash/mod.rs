@@ -25,11 +25,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_disk_sim::{Faults, SimDisk};
-use loggos_log::{Expose, Log, LogDir, LogDirOptions, LogError, Scrubbed, TopicConfig};
+use loggos_log::{Evidence, Expose, Log, LogDir, LogDirOptions, LogError, Scrubbed, TopicConfig};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, RecordView, records, split};
 use loggos_protocol::ids::{
     LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId, TopicName,
 };
+use loggos_protocol::registry::deletion::Deletion;
 use loggos_seeds::Seeds;
 use loggos_storage::disk::Disk;
 use rand::rngs::SmallRng;
@@ -46,6 +47,12 @@ const STEPS: u64 = 120;
 const RECORDS_MAX: i64 = 50;
 const LOGS: usize = 3;
 const NOW: Timestamp = Timestamp::new(1_000_000);
+
+/// The evidence of a registry that has recorded the deletion of this log's topic.
+fn deletion_of(log: &Log) -> Evidence {
+    let record = log.id().topic_id.to_string();
+    Evidence::of_deletion(log.id(), Deletion::recorded_in(record.as_bytes())[0]).expect("its own topic")
+}
 
 fn options() -> LogDirOptions {
     LogDirOptions {
@@ -291,7 +298,7 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
         20 => break_an_index(disk, &log, rng),
         0 => {
             expected.optional = true;
-            if dir.delete(std::slice::from_ref(&log), loggos_log::Evidence::TopicDeleted).is_ok() {
+            if dir.delete(std::slice::from_ref(&log), deletion_of(&log)).is_ok() {
                 model.logs.remove(at);
             }
         }
@@ -706,8 +713,7 @@ fn a_full_disk_allows_a_start_and_deletions() {
         let rejected = log.append_as_leader(batch(1..300, 10), LeaderEpoch::new(0), NOW);
         assert!(matches!(rejected, Err(LogError::Full { .. })), "{rejected:?}");
         if run == 2 {
-            dir.delete(std::slice::from_ref(&log), loggos_log::Evidence::TopicDeleted)
-                .expect("that takes no space");
+            dir.delete(std::slice::from_ref(&log), deletion_of(&log)).expect("that takes no space");
         }
     }
     let disk = disk.after_crash(3, Faults::default());

@@ -88,7 +88,7 @@ fn a_lazy_log_survives_a_kill_after_it_was_recreated_or_truncated() {
             dir.checkpoint().expect("a checkpoint");
 
             if is_recreated {
-                dir.delete(&[log], loggos_log::Evidence::TopicDeleted).expect("deleted");
+                dir.delete(std::slice::from_ref(&log), deletion_of(&log)).expect("deleted");
                 log = create_log(&dir, 1);
             } else {
                 log.truncate_to(Offset::ZERO).expect("truncated");

@@ -54,7 +54,7 @@ fn deletions_pass_the_appends_that_wait_for_room_and_survive_a_crash() {
         let flushed = busy.flushed_end();
 
         disk.set_faults(Faults { capacity: Some(0), ..Faults::default() });
-        dir.delete(&[deleted], loggos_log::Evidence::TopicDeleted).expect("the journal has a reserve");
+        dir.delete(std::slice::from_ref(&deleted), deletion_of(&deleted)).expect("the journal has a reserve");
         busy.retention().delete_records_before(Offset::new(5)).expect("the journal has a reserve");
         truncated.truncate_to(Offset::ZERO).expect("the journal has a reserve");
         assert_eq!(busy.flushed_end(), flushed, "the reserve is not for appends");
@@ -166,7 +166,7 @@ mod system_tests {
             flood();
             log.truncate_to(log.log_start()).expect("truncated");
             flood();
-            dir.delete(&[created], loggos_log::Evidence::TopicDeleted).expect("deleted");
+            dir.delete(std::slice::from_ref(&created), deletion_of(&created)).expect("deleted");
             finish.send(()).expect("the test waits");
         });
         finished.recv_timeout(Duration::from_secs(120)).expect("no deadlock");

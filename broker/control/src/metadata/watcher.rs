@@ -1,0 +1,310 @@
+//! Follows the registry's changes, and publishes a view for each batch of them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{GroupId, TopicId};
+use loggos_protocol::registry::deletion::SeenMarks;
+use loggos_protocol::registry::path::{self, Subject};
+use loggos_registry::{Registry, RegistryError, TreeWatch};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+
+use super::{
+    TopicView, View, broker_states, keep_vanished_configs, links, offline, read, read_all,
+    read_group_configs, topic_defaults,
+};
+
+/// The capacity of the queue of changes; a watcher waits when it is full.
+const CHANGES_MAX: usize = 8192;
+/// This many changes at once are likely to be followed by more, as when a broker joins or leaves.
+const BURST_CHANGES: usize = 100;
+/// Some readers of a view visit all partitions, so a burst is collected for one millisecond per this many.
+const BURST_PARTITIONS_PER_MS: usize = 5000;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The watches on everything that a view holds. Each change comes as a path.
+pub(super) struct Watches {
+    paths: mpsc::Receiver<String>,
+    /// They end with the connection that they watch.
+    tasks: JoinSet<()>,
+}
+
+impl Watches {
+    pub(super) async fn set(registry: &Registry) -> Result<Self, RegistryError> {
+        let (sender, paths) = mpsc::channel(CHANGES_MAX);
+        let mut tasks = JoinSet::new();
+        for root in ["/brokers", "/config", "/controller", "/admin"] {
+            let watch = registry.session().watch_tree(root).await?;
+            // The events of one write are to make one view. The bounded channel makes the task yield.
+            tasks.spawn(tokio::task::coop::unconstrained(forward(watch, sender.clone())));
+        }
+        Ok(Self { paths, tasks })
+    }
+}
+
+async fn forward(mut watch: TreeWatch, sender: mpsc::Sender<String>) {
+    while let Some(path) = watch.changed().await {
+        if sender.send(path).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// What has to be read again.
+#[derive(Default)]
+struct Batch {
+    subjects: BTreeSet<Subject>,
+    groups: BTreeSet<GroupId>,
+}
+
+impl Batch {
+    fn add(&mut self, path: &str) {
+        if let Some(group) = path::group_of_config(path) {
+            self.groups.insert(group);
+            return;
+        }
+
+        let concerns_brokers =
+            path.starts_with(offline::ROOT) || path.starts_with(links::ROOT) || path == broker_states::NODE;
+        let subject = if concerns_brokers {
+            Subject::Brokers
+        } else if path == topic_defaults::NODE {
+            Subject::BrokerConfigs
+        } else {
+            path::subject(path)
+        };
+        if subject != Subject::Other {
+            self.subjects.insert(subject);
+        }
+
+        // The deletion may be over, and its mark must not be forgotten before the topic is found gone.
+        self.subjects.extend(SeenMarks::topic_of(path).map(Subject::Topic));
+    }
+
+    fn is_empty(&self) -> bool {
+        self.subjects.is_empty() && self.groups.is_empty()
+    }
+}
+
+/// Consecutive failures, of which only the first is a warning.
+#[derive(Default)]
+struct Failures {
+    is_logged: bool,
+}
+
+impl Failures {
+    fn log(&mut self, error: &RegistryError) {
+        if self.is_logged {
+            tracing::debug!(%error, "the registry still can't be read");
+        } else {
+            self.is_logged = true;
+            tracing::warn!(%error, "can't read metadata from the registry; retrying");
+        }
+    }
+}
+
+pub(super) struct Watcher {
+    registry: Registry,
+    publish: watch::Sender<Arc<View>>,
+    has_gone_back: Arc<AtomicBool>,
+    watches: Watches,
+    /// The changes that no read has begun for.
+    unread: Batch,
+    /// The marks of the changes that no view shows yet, and of the topics that are still marked.
+    marks: SeenMarks,
+}
+
+impl Watcher {
+    pub(super) fn new(
+        registry: Registry,
+        watches: Watches,
+        publish: watch::Sender<Arc<View>>,
+        has_gone_back: Arc<AtomicBool>,
+    ) -> Self {
+        Self {
+            registry,
+            publish,
+            has_gone_back,
+            watches,
+            unread: Batch::default(),
+            marks: SeenMarks::default(),
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        let mut generation = self.registry.generation();
+        generation.mark_unchanged();
+        loop {
+            if self.unread.is_empty() {
+                let path = tokio::select! {
+                    path = self.watches.paths.recv() => path,
+                    changed = generation.changed() => {
+                        if changed.is_err() {
+                            return;
+                        }
+                        None
+                    }
+                    () = self.publish.closed() => return,
+                };
+
+                // All watches have ended, with their connection or their session.
+                let Some(path) = path else {
+                    generation.mark_unchanged();
+                    self.reload().await;
+                    if self.has_gone_back.load(Ordering::Acquire) {
+                        return self.publish.closed().await;
+                    }
+                    continue;
+                };
+                self.note(&path);
+            }
+
+            self.note_waiting_changes();
+            let batch = std::mem::take(&mut self.unread);
+            if !batch.is_empty() {
+                self.refresh(&batch).await;
+            }
+            if batch.subjects.len() >= BURST_CHANGES {
+                self.let_changes_collect().await;
+            }
+        }
+    }
+
+    fn note(&mut self, path: &str) {
+        self.unread.add(path);
+        self.marks.note(path);
+    }
+
+    fn note_waiting_changes(&mut self) {
+        while let Ok(path) = self.watches.paths.try_recv() {
+            self.note(&path);
+        }
+    }
+
+    fn last_view(&self) -> Arc<View> {
+        Arc::clone(&self.publish.borrow())
+    }
+
+    async fn let_changes_collect(&self) {
+        let partitions: usize = self.last_view().replica_counts.values().map(|counts| counts.preferred).sum();
+        if partitions >= BURST_PARTITIONS_PER_MS {
+            tokio::time::sleep(Duration::from_millis((partitions / BURST_PARTITIONS_PER_MS) as u64)).await;
+        }
+    }
+
+    /// Reads what changed until it succeeds, and publishes it.
+    async fn refresh(&mut self, batch: &Batch) {
+        let began = Instant::now();
+        let before = self.last_view();
+        let mut failures = Failures::default();
+        let view = loop {
+            match self.read_changes(&before, batch).await {
+                Ok(view) => break view,
+                // The next session reads everything.
+                Err(RegistryError::Expired) => return,
+                Err(error) => failures.log(&error),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        };
+
+        let changes = batch.subjects.len();
+        let elapsed_ms = began.elapsed().as_millis() as u64;
+        if view.brokers.keys().ne(before.brokers.keys()) {
+            let live = view.brokers.keys();
+            tracing::info!(live = ?live.map(|id| id.raw()).collect::<Vec<_>>(), elapsed_ms, "the set of live brokers changed");
+        }
+        tracing::debug!(changes, elapsed_ms, version = view.version, "the view is updated");
+        self.publish_view(&before, view);
+    }
+
+    async fn read_changes(&mut self, before: &View, batch: &Batch) -> Result<View, RegistryError> {
+        let mut view = before.clone();
+        view.version += 1;
+        read_group_configs(&self.registry, &mut view, batch.groups.clone()).await?;
+        read(&self.registry, &mut view, batch.subjects.clone()).await?;
+        keep_vanished_configs(&self.registry, before, &mut view).await?;
+        self.find_deletions(before, &mut view).await?;
+        Ok(view)
+    }
+
+    /// Sets new watches and reads everything, after a reconnect or a new session. It publishes nothing if the
+    /// registry has gone back.
+    async fn reload(&mut self) {
+        self.watches.tasks.abort_all();
+        let before = self.last_view();
+        let mut failures = Failures::default();
+        let view = loop {
+            match self.read_anew(&before).await {
+                Ok(view) => break view,
+                Err(error) => failures.log(&error),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        };
+
+        if !self.has_gone_back.load(Ordering::Acquire) {
+            self.publish_view(&before, view);
+        }
+    }
+
+    async fn read_anew(&mut self, before: &View) -> Result<View, RegistryError> {
+        // The new server may lag behind the previous one, and nodes that it lacks would look deleted.
+        self.registry.session().sync().await?;
+        self.watches = Watches::set(&self.registry).await?;
+        let mut view = read_all(&self.registry, before).await?;
+        self.find_deletions(before, &mut view).await?;
+
+        // A deletion is recorded before it takes the first node away.
+        let undone = view.undone_since(before);
+        if view.deleted.among(self.registry.session(), &undone).await?.len() < undone.len() {
+            self.has_gone_back.store(true, Ordering::Release);
+        }
+        Ok(view)
+    }
+
+    /// Adds those topics of `before` to the deleted ones that are gone, and whose deletion is proven.
+    async fn find_deletions(&mut self, before: &View, view: &mut View) -> Result<(), RegistryError> {
+        let gone = view.topics_gone_since(before);
+        if gone.is_empty() {
+            return Ok(());
+        }
+
+        let ids: BTreeSet<TopicId> = gone.iter().map(|topic| topic.id).collect();
+        let recorded = view.deleted.among(self.registry.session(), &ids).await?;
+
+        // A full registry and a broker of 0.3.0 record nothing. The events of such a deletion were sent
+        // before the response that showed it, but may have come after this batch was taken.
+        self.note_waiting_changes();
+        for name in &before.deletions {
+            self.marks.note(&path::deletion(name));
+        }
+
+        for topic in gone {
+            let TopicView { name, id, .. } = &*topic;
+            let successor = view.topics.get(name).filter(|_| !view.deletions.contains(name));
+            let seen = self.marks.deletion_of(name, *id, successor.map(|successor| successor.id));
+            match recorded.get(id).copied().or(seen) {
+                Some(deletion) => view.note_deleted(name, deletion),
+                None => tracing::error!(
+                    topic = %name, topic_id = %id,
+                    "a topic has vanished from the registry without a deletion; its records are kept"
+                ),
+            }
+        }
+        Ok(())
+    }
+
+    fn publish_view(&mut self, before: &View, view: View) {
+        // No mark may outlast its topic, or it would count against the next one of that name.
+        if self.unread.is_empty() {
+            self.marks.retain(|name| view.deletions.contains(name));
+        } else {
+            let gone: BTreeSet<_> =
+                view.topics_gone_since(before).iter().map(|one| one.name.clone()).collect();
+            self.marks.retain(|name| !gone.contains(name));
+        }
+        self.publish.send_replace(Arc::new(view));
+    }
+}

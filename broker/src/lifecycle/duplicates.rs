@@ -1,0 +1,122 @@
+//! Leaves one copy of each partition that several log directories have. Another copy is deleted if the one
+//! that stays holds its batches, and is otherwise set aside.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_registry::{Registry, RegistryError};
+
+use super::custody::Custody;
+use crate::error::{BrokerError, DirectoryError};
+use crate::log::{Evidence, Log};
+use crate::log_dirs::{Directory, LogDirs, PartitionKey};
+use crate::tasks;
+
+/// The logs of one partition, by the index of their directory.
+type Copies = BTreeMap<usize, Arc<Log>>;
+
+/// A copy that has to leave its directory.
+struct Duplicate {
+    dir: usize,
+    log: Arc<Log>,
+    /// The copy that stays, if the two may be the sides of an interrupted move.
+    twin: Option<Arc<Log>>,
+}
+
+/// The logs must be recovered, and `custody` must be from afterwards.
+pub(super) async fn remove(
+    dirs: &LogDirs,
+    mut custody: Custody,
+    registry: &Registry,
+    me: BrokerId,
+) -> Result<(), BrokerError> {
+    let mut partitions: BTreeMap<PartitionKey, Copies> = BTreeMap::new();
+    for (key @ (topic_id, partition), holders) in custody.duplicates() {
+        let log_in = |dir: usize| Some((dir, dirs.open[dir].log(topic_id, partition)?));
+        partitions.insert(key, holders.into_iter().filter_map(log_in).collect());
+    }
+
+    let topics = partitions.values().flat_map(Copies::values).map(|log| log.id().topic.clone()).collect();
+    let awaited = awaited_incarnations(registry, me, topics).await?;
+    let last = registry.number(me).await?.life;
+
+    let mut duplicates = Vec::new();
+    for (key, copies) in partitions {
+        let needed = awaited.get(&key).unwrap_or(&last);
+        duplicates.extend(all_but_one(&mut custody, key, copies, needed));
+    }
+
+    for dir in &dirs.open {
+        let own: Vec<_> = duplicates.extract_if(.., |duplicate| duplicate.dir == dir.index).collect();
+        let dir = Arc::clone(dir);
+        tasks::blocking(BrokerError::Interrupted, move || remove_from(&dir, own)).await?;
+    }
+    Ok(())
+}
+
+/// The incarnations of broker `me` that the partitions of `topics` wait for.
+async fn awaited_incarnations(
+    registry: &Registry,
+    me: BrokerId,
+    topics: BTreeSet<TopicName>,
+) -> Result<BTreeMap<PartitionKey, String>, RegistryError> {
+    let mut awaited = BTreeMap::new();
+    for name in topics {
+        let Some(topic) = registry.topic(&name).await? else { continue };
+        for (id, partition) in topic.partitions {
+            if let Some(incarnation) = partition.state.and_then(|mut stored| stored.state.awaited.remove(&me))
+            {
+                awaited.insert((topic.id, id), incarnation);
+            }
+        }
+    }
+    Ok(awaited)
+}
+
+/// Chooses the copy that stays for the incarnation `needed`, and returns the others.
+fn all_but_one(custody: &mut Custody, key: PartitionKey, mut copies: Copies, needed: &str) -> Vec<Duplicate> {
+    let may_be_move = !custody.is_registry_behind && custody.are_all_complete(key, needed);
+    let ranks = copies.iter().map(|(dir, log)| (*dir, rank(log))).collect();
+    let leaving = custody.keep_one(key, ranks, needed);
+
+    let others: Vec<_> = copies.extract_if(.., |dir, _| leaving.contains(dir)).collect();
+    let twin = copies.into_values().next().filter(|_| may_be_move);
+    others.into_iter().map(|(dir, log)| Duplicate { dir, log, twin: twin.clone() }).collect()
+}
+
+/// Among copies with one verdict, the one with the most records stays, or else a move's target.
+fn rank(log: &Log) -> (i64, u64) {
+    let missing: i64 = log.integrity().holes().iter().map(|hole| hole.end.raw() - hole.start.raw()).sum();
+    (log.log_end().raw() - missing, log.id().incarnation)
+}
+
+/// Waits for the disks.
+fn remove_from(dir: &Directory, duplicates: Vec<Duplicate>) -> Result<(), BrokerError> {
+    let mut strays = Vec::new();
+    for Duplicate { log, twin, .. } in duplicates {
+        // The source of a move may be on a full disk, which only its deletion frees.
+        match twin.and_then(|twin| evidence_against(&log, &twin)) {
+            Some(evidence) => dir.delete(&[log], evidence)?,
+            None => {
+                tracing::warn!(log = %log.id(), dir = dir.name, "another log directory has the current copy of a replica");
+                strays.push(log);
+            }
+        }
+    }
+
+    // The directory must not learn of the new incarnation, or it would vouch for a copy that has stayed.
+    if let Some(first) = strays.first()
+        && !dir.set_aside(&strays)
+    {
+        return Err(DirectoryError::Duplicate { dir: dir.name.clone(), log: first.id().to_string() }.into());
+    }
+    Ok(())
+}
+
+fn evidence_against(duplicate: &Log, twin: &Log) -> Option<Evidence> {
+    Evidence::of_duplicate(duplicate, twin).unwrap_or_else(|error| {
+        tracing::warn!(log = %duplicate.id(), %error, "can't compare two copies of a replica");
+        None
+    })
+}

@@ -1,0 +1,120 @@
+//! Tells a file or a directory from its copies, as far as its file system allows.
+
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use loggos_platform::file::{Volatile, volatile_kind};
+use serde::{Deserialize, Serialize};
+
+/// What a copy does not preserve, but a disk that moves to another machine does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileId {
+    inode: u64,
+    /// Its creation time in nanoseconds since 1970, if the file system has one.
+    #[serde(default)]
+    born: Option<u64>,
+}
+
+/// Whether a file is the one whose id was recorded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Provenance {
+    #[default]
+    Original,
+    Copy,
+    /// Its id has changed in a way that needs no copy. It is trusted no more than one, but refuses no start.
+    Unknown,
+}
+
+/// A file as it is now.
+#[derive(Clone, Copy, Debug)]
+pub struct FoundFile {
+    pub id: FileId,
+    layering: Layering,
+}
+
+/// Overlayfs *copies up* a file of an image, and its parent directories, at the first write. That gives them
+/// new creation times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Layering {
+    /// It is not on overlayfs, or is a directory of one layer.
+    Plain,
+    /// A file on overlayfs. A copy-up keeps its inode number.
+    File,
+    /// A directory that is in several layers, as after a copy-up.
+    MergedDirectory,
+}
+
+impl FileId {
+    pub fn of(metadata: &Metadata) -> Self {
+        let born = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        Self { inode: metadata.ino(), born: born.and_then(|since| u64::try_from(since.as_nanos()).ok()) }
+    }
+}
+
+impl FoundFile {
+    /// Waits for the disk.
+    pub fn at(path: &Path, metadata: &Metadata) -> Self {
+        let layering = if !matches!(volatile_kind(path), Ok(Some(Volatile::Overlay))) {
+            Layering::Plain
+        } else if !metadata.is_dir() {
+            Layering::File
+        } else if metadata.nlink() == 1 {
+            // Overlayfs doesn't count the subdirectories of a merged directory.
+            Layering::MergedDirectory
+        } else {
+            Layering::Plain
+        };
+        Self { id: FileId::of(metadata), layering }
+    }
+
+    #[cfg(test)]
+    pub const fn with_id(inode: u64, born: Option<u64>) -> Self {
+        Self { id: FileId { inode, born }, layering: Layering::Plain }
+    }
+
+    pub fn provenance(self, recorded: FileId) -> Provenance {
+        let has_same_inode = self.id.inode == recorded.inode;
+        let may_be_copied_up = match self.layering {
+            Layering::Plain => false,
+            Layering::File => has_same_inode,
+            Layering::MergedDirectory => true,
+        };
+
+        match (recorded.born, self.id.born) {
+            (Some(then), Some(now)) if then == now => Provenance::Original,
+            (None, _) | (_, None) if has_same_inode => Provenance::Original,
+            // Shared folders and other FUSE file systems number their files anew at each mount.
+            (None, None) => Provenance::Unknown,
+            _ if may_be_copied_up => Provenance::Unknown,
+            _ => Provenance::Copy,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_creation_time_that_no_copy_up_explains_proves_a_copy() {
+        use Layering::{File, MergedDirectory, Plain};
+        use Provenance::{Copy, Original, Unknown};
+
+        let cases = [
+            (Some(5), (2, Some(5)), Plain, Original),
+            (Some(5), (1, Some(6)), Plain, Copy),
+            (Some(5), (2, None), Plain, Copy),
+            (None, (1, None), Plain, Original),
+            (None, (2, None), Plain, Unknown),
+            (Some(5), (1, Some(6)), File, Unknown),
+            (Some(5), (2, Some(6)), File, Copy),
+            (Some(5), (2, Some(6)), MergedDirectory, Unknown),
+        ];
+        for (recorded_birth, (inode, born), layering, expected) in cases {
+            let found = FoundFile { id: FileId { inode, born }, layering };
+            assert_eq!(found.provenance(FileId { inode: 1, born: recorded_birth }), expected, "{found:?}");
+        }
+    }
+}
