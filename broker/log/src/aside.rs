@@ -10,10 +10,12 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 
+use crate::checkpoint::LogRecord;
 use crate::keeping::Origin;
 use crate::removal::{Evidence, remove_replica};
 use crate::restore::segments_among;
@@ -29,21 +31,71 @@ const COPIES_MAX: usize = 16;
 /// Bytes that are copied at once.
 const PIECE: u64 = 1 << 20;
 
+/// Whether a producer may have been told of the records of `epoch` that a leader lacks, as far as epochs show
+/// it. An unclean election can lose any earlier record, and any failover those with `acks=1`.
+fn is_acknowledged_by_epoch(
+    epoch: Option<LeaderEpoch>,
+    unclean_epoch: Option<LeaderEpoch>,
+    acks_one_epoch: Option<LeaderEpoch>,
+) -> bool {
+    epoch < unclean_epoch || (acks_one_epoch.is_some() && epoch <= acks_one_epoch)
+}
+
+impl LogRecord {
+    /// As [`Log::was_acknowledged`], for a log that is closed.
+    pub(super) fn was_acknowledged(&self, offset: Offset, unclean_epoch: Option<LeaderEpoch>) -> bool {
+        let epoch = self.epochs.iter().rfind(|(_, first)| *first <= offset).map(|(epoch, _)| *epoch);
+        is_acknowledged_by_epoch(epoch, unclean_epoch, self.acks_one_epoch)
+    }
+}
+
 impl Log {
+    /// Notes that a batch with `acks=1` was appended in `epoch`. The first of an epoch has a checkpoint record
+    /// that soon, so that it is still known after a crash.
+    pub fn note_acks_one(&self, epoch: LeaderEpoch) {
+        if self.core.acks_one_epoch.load(Ordering::Relaxed) >= epoch.raw() {
+            return;
+        }
+        self.core.acks_one_epoch.store(epoch.raw(), Ordering::Relaxed);
+
+        // A checkpoint may have taken the batch already, and would skip an unchanged log.
+        self.write_isolated(|| self.writer.lock().changes += 1);
+        self.commit.want_checkpoint();
+    }
+
+    /// The last leader epoch in which the log was given a batch with `acks=1`.
+    pub fn acks_one_epoch(&self) -> Option<LeaderEpoch> {
+        let epoch = self.core.acks_one_epoch.load(Ordering::Relaxed);
+        (epoch >= 0).then_some(LeaderEpoch::new(epoch))
+    }
+
+    /// Whether a producer may have been told of the records from `offset` on, which a leader lacks: they are
+    /// from before the unclean election of `unclean_epoch`, or from no later than `acks_one_epoch`.
+    pub fn was_acknowledged(
+        &self,
+        offset: Offset,
+        unclean_epoch: Option<LeaderEpoch>,
+        acks_one_epoch: Option<LeaderEpoch>,
+    ) -> bool {
+        is_acknowledged_by_epoch(self.epoch_of(offset), unclean_epoch, acks_one_epoch)
+    }
+
     /// Like [`Log::truncate_to`], but keeps a copy, whose directory it returns. Waits for the disk.
     ///
     /// # Errors
     /// `Full` if there is no space for a copy, and `Corrupt` for unreadable bytes outside the known holes:
     /// then the rest is still in the log. Errors that take the directory offline.
     pub fn move_aside(&self, offset: Offset, now: Timestamp) -> Result<PathBuf, LogError> {
-        self.move_aside_for(LeaderEpoch::NONE, offset, now)
+        self.move_aside_for(LeaderEpoch::NONE, offset, false, now)
     }
 
-    /// Like [`Log::move_aside`], for records that the leader of `leader_epoch` lacks.
+    /// Like [`Log::move_aside`], for records that the leader of `leader_epoch` lacks. A copy that
+    /// `is_acknowledged` [needs attention](Stray::needs_attention), and stays until an operator drops it.
     pub fn move_aside_for(
         &self,
         leader_epoch: LeaderEpoch,
         offset: Offset,
+        is_acknowledged: bool,
         now: Timestamp,
     ) -> Result<PathBuf, LogError> {
         let all = aside_of(&self.core.dir);
@@ -57,7 +109,8 @@ impl Log {
             incarnation: self.commit.keeping.origin.lock().incarnation.clone(),
             is_registry_behind: self.epoch_of(offset).is_some_and(is_before_gap),
         };
-        create_copy(disk, &target, self.id(), origin).map_err(failed)?;
+        create_copy(disk, &target, self.id(), &Note { origin, is_acknowledged, record: None })
+            .map_err(failed)?;
 
         while self.log_end() > offset {
             // No swap may replace the segment between the lookup of the position and the copy.
@@ -130,10 +183,10 @@ impl Log {
 }
 
 /// Creates the directory of a truncation, with the files that say whose it is.
-fn create_copy(disk: &dyn Disk, target: &Path, id: &LogId, origin: Origin) -> io::Result<()> {
+fn create_copy(disk: &dyn Disk, target: &Path, id: &LogId, note: &Note) -> io::Result<()> {
     disk.create_dir_all(target)?;
     replica_dir::create_identity(disk, target, id)?;
-    Note { origin, record: None }.write(disk, target)
+    note.write(disk, target)
 }
 
 /// Keeps the end of a stray replica as a truncation: its `segments`, from a position and its offset on.
@@ -143,12 +196,12 @@ pub(super) fn keep_end(
     id: &LogId,
     (head, rest): (&Segment, &[Arc<Segment>]),
     (position, first): (u64, Offset),
-    origin: Origin,
+    note: &Note,
     now: Timestamp,
 ) -> io::Result<PathBuf> {
     let all = aside_of(&replica_dir::path_of(log_dir, id.topic.as_str(), id.partition));
     let target = all.join(format!("{first}-{first}-{now}"));
-    create_copy(head.disk(), &target, id, origin)?;
+    create_copy(head.disk(), &target, id, note)?;
 
     let parts = rest.iter().map(|segment| (&**segment, 0, segment.base));
     for (segment, position, first) in std::iter::once((head, position, first)).chain(parts) {
@@ -193,7 +246,7 @@ pub(super) fn keep_hole(
 
     // Without an origin it is never put back, and goes with its topic.
     let target = aside_of(dir).join(format!("{}-{}-{now}", hole.offsets.start, hole.offsets.end));
-    let made = create_copy(segment.disk(), &target, id, Origin::default());
+    let made = create_copy(segment.disk(), &target, id, &Note::default());
     let copied = made.and_then(|()| copy(segment, hole.bytes.clone(), &target, hole.offsets.start));
     copied.map_err(|error| LogError::io("put corrupt bytes aside in", &target, error))?;
     Ok(Some(target))
@@ -228,7 +281,9 @@ fn remove_excess(disk: &dyn Disk, all: &Path, latest: &Path) -> io::Result<Vec<P
     let mut copies = Vec::new();
     for entry in disk.list(all)?.into_iter().filter(|entry| entry.is_dir) {
         let target = all.join(&entry.name);
-        if Note::read(disk, &target).is_none_or(|note| !note.origin.is_registry_behind) {
+        if Note::read(disk, &target)
+            .is_none_or(|note| !note.is_acknowledged && !note.origin.is_registry_behind)
+        {
             copies.push((replica_dir::record_bytes(disk, &target)?, target));
         }
     }
@@ -335,6 +390,39 @@ mod tests {
         }
         let kept = disk.list(Path::new("/data/aside/t-0")).expect("a directory");
         assert!(kept.len() == COPIES_MAX && kept.iter().any(|copy| copy.name == "0-120-1"));
+    }
+
+    #[test]
+    fn acknowledged_truncations_need_attention_after_a_restart_and_are_all_kept() {
+        let disk = SimDisk::new(0, Faults::default());
+        let (_dir, log) = filled(&disk).expect("a healthy disk");
+        for at in 0..2 * COPIES_MAX as i64 {
+            log.append_as_leader(records(), LeaderEpoch::new(0), NOW).expect("appended");
+            log.move_aside_for(LeaderEpoch::new(1), Offset::ZERO, true, Timestamp::new(at)).expect("moved");
+        }
+
+        let strays = open(&disk.after_kill()).expect("it recovers").list_strays();
+        assert_eq!(strays.iter().filter(|stray| stray.needs_attention()).count(), 2 * COPIES_MAX);
+    }
+
+    #[test]
+    fn a_checkpoint_remembers_in_which_epoch_records_were_acknowledged_alone() {
+        let disk = SimDisk::new(0, Faults::default());
+        let (dir, log) = filled(&disk).expect("a healthy disk");
+        let [alone, later] = [3, 4].map(LeaderEpoch::new);
+        let first_alone = log.log_end();
+        log.note_acks_one(alone);
+        let first_later = log.append_as_leader(records(), alone, NOW).expect("appended").end;
+        log.append_as_leader(records(), later, NOW).expect("appended");
+        dir.checkpoint().expect("a healthy disk");
+
+        let reopened = open(&disk.after_kill()).expect("it recovers");
+        let log = reopened.logs().remove(0);
+        assert!(log.was_acknowledged(first_alone, None, log.acks_one_epoch()));
+        assert!(!log.was_acknowledged(first_later, None, log.acks_one_epoch()));
+
+        assert!(log.was_acknowledged(first_alone, Some(later), None));
+        assert!(!log.was_acknowledged(first_later, Some(later), None), "the unclean leader has written them");
     }
 
     #[test]

@@ -91,6 +91,9 @@ pub(super) struct LogRecord {
     /// The producer state lacks the batches before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub producers_from: Option<Offset>,
+    /// The last leader epoch in which this replica was given a batch with `acks=1`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acks_one_epoch: Option<LeaderEpoch>,
 }
 
 impl LogRecord {

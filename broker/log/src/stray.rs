@@ -45,6 +45,8 @@ pub struct Stray {
     /// When it was set aside, or found.
     pub since: Timestamp,
     pub origin: Origin,
+    /// Whether it is a truncation of records that producers may have been told of.
+    pub is_acknowledged: bool,
     /// A replica's last leader epoch and its log end, if its note has them.
     pub(crate) end: Option<(Option<LeaderEpoch>, Offset)>,
     /// Whether it lies where its replica would, although no checkpoint describes it.
@@ -54,9 +56,11 @@ pub struct Stray {
 }
 
 impl Stray {
-    /// Whether it may have the last copy of acknowledged records. A truncation is routine after a failover.
+    /// Whether it may have the last copy of acknowledged records. Other truncations are routine after a
+    /// failover.
     pub const fn needs_attention(&self) -> bool {
-        self.bytes > 0 && (matches!(self.kind, StrayKind::Replica) || self.origin.is_registry_behind)
+        let is_replica = matches!(self.kind, StrayKind::Replica);
+        self.bytes > 0 && (is_replica || self.is_acknowledged || self.origin.is_registry_behind)
     }
 
     /// Whether an operator, or a crash, has left it where its replica would be.
@@ -83,9 +87,20 @@ impl Stray {
             return None;
         }
 
-        let Note { origin, record } = Note::read(disk, &path).unwrap_or_default();
+        let Note { origin, is_acknowledged, record } = Note::read(disk, &path).unwrap_or_default();
         let end = record.map(|record| (record.epochs.last().map(|(epoch, _)| *epoch), record.end));
-        Some(Self { path, id, kind, bytes, since, origin, end, is_in_place: false, unmoved: None })
+        Some(Self {
+            path,
+            id,
+            kind,
+            bytes,
+            since,
+            origin,
+            is_acknowledged,
+            end,
+            is_in_place: false,
+            unmoved: None,
+        })
     }
 }
 
@@ -94,6 +109,9 @@ impl Stray {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Note {
     pub origin: Origin,
+    /// As in [`Stray`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_acknowledged: bool,
     /// A replica's last entry in the checkpoint, with what no batch shows, such as its log start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record: Option<LogRecord>,

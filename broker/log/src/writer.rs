@@ -190,6 +190,7 @@ impl Writer {
             producers,
             producer_snapshot,
             producers_from: log.producers.producers_from(),
+            acks_one_epoch: log.acks_one_epoch(),
         };
 
         assert!(

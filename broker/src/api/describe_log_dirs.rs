@@ -1,8 +1,8 @@
-//! DescribeLogDirs: replica sizes, compaction status and missing offsets, and each disk's space and health.
-//! A tagged field lists the strays.
+//! DescribeLogDirs: replica sizes, log ends, compaction status and missing offsets, and each disk's space and
+//! health. A tagged field lists the strays.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_control::balancer::{DiskCondition, reserved_field};
 use loggos_protocol::ids::{PartitionId, TopicName};
@@ -10,6 +10,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::compaction::STATUS_TAG;
 use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState, HEALTH_TAG};
+use loggos_protocol::kafka::log_end::{LOG_END_TAG, LogEnd};
 use loggos_protocol::kafka::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
@@ -17,9 +18,18 @@ use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeLogDirsRe
 use loggos_protocol::kafka::strays::TAG as STRAYS_TAG;
 
 use super::{Context, RequestContext, names, strays};
+use crate::log::Log;
 use crate::log_dirs::{Directory, name_of, severity};
 
+/// The partitions that a request names; `None` for all.
+type Selection = Option<BTreeMap<TopicName, BTreeSet<PartitionId>>>;
+
 pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+    let selection = selection_of(&request);
+    if request.unknown_tagged_fields.contains_key(&LOG_END_TAG) {
+        request_recovery(context, &selection);
+    }
+
     let dirs = context.table.dirs();
     let mut described = Vec::new();
     for dir in &dirs.open {
@@ -28,7 +38,7 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
             refuses_writes: dir.disk_status().is_full,
             device: dir.space().map(|space| space.device),
         };
-        described.push((describe(context, &request, dir), condition));
+        described.push((describe(context, &request, &selection, dir), condition));
     }
     for dir in &dirs.offline {
         let result = DescribeLogDirsResult::default()
@@ -59,16 +69,40 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
     response
 }
 
-fn describe(context: &Context, request: &DescribeLogDirsRequest, dir: &Directory) -> DescribeLogDirsResult {
-    let is_requested = |name: &TopicName, partition: PartitionId| match &request.topics {
+fn selection_of(request: &DescribeLogDirsRequest) -> Selection {
+    let mut selected: BTreeMap<TopicName, BTreeSet<PartitionId>> = BTreeMap::new();
+    for topic in request.topics.as_ref()? {
+        let ids = topic.partitions.iter().copied().map(PartitionId::new);
+        selected.entry(names::topic(&topic.topic)).or_default().extend(ids);
+    }
+    Some(selected)
+}
+
+/// Has the selected logs recovered before other deferred ones, because an election waits for their ends.
+fn request_recovery(context: &Context, selection: &Selection) {
+    let view = context.table.view();
+    for (name, ids) in selection.iter().flatten() {
+        let Some(topic) = view.topics.get(name) else { continue };
+        for dir in &context.table.dirs().open {
+            ids.iter().for_each(|id| dir.request_recovery((topic.id, *id)));
+        }
+    }
+}
+
+fn describe(
+    context: &Context,
+    request: &DescribeLogDirsRequest,
+    selection: &Selection,
+    dir: &Directory,
+) -> DescribeLogDirsResult {
+    let is_requested = |name: &TopicName, partition: PartitionId| match selection {
         None => true,
-        Some(topics) => topics
-            .iter()
-            .any(|topic| names::topic(&topic.topic) == *name && topic.partitions.contains(&partition.raw())),
+        Some(topics) => topics.get(name).is_some_and(|ids| ids.contains(&partition)),
     };
-    // The status takes locks that a thread may hold while it waits for a hung disk.
-    let with_compaction =
-        request.unknown_tagged_fields.contains_key(&STATUS_TAG) && !dir.isolation().is_hung();
+    // These take locks that a thread may hold while it waits for a hung disk.
+    let is_hung = dir.isolation().is_hung();
+    let with_compaction = request.unknown_tagged_fields.contains_key(&STATUS_TAG) && !is_hung;
+    let with_end = request.unknown_tagged_fields.contains_key(&LOG_END_TAG) && !is_hung;
     let with_reserved = request.unknown_tagged_fields.contains_key(&HEALTH_TAG);
 
     let mut topics: BTreeMap<TopicName, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
@@ -83,13 +117,14 @@ fn describe(context: &Context, request: &DescribeLogDirsRequest, dir: &Directory
         let status = status.map(|status| (STATUS_TAG, status.to_bytes().into()));
         let reserved = if with_reserved { partition.log().reserved_bytes_max() } else { 0 };
         let reserved = (reserved > 0).then(|| (HEALTH_TAG, reserved_field(reserved)));
+        let end = with_end.then(|| (LOG_END_TAG, end_of(partition.log()).to_bytes()));
 
         topics.entry(partition.topic().clone()).or_default().push(
             DescribeLogDirsPartition::default()
                 .with_partition_index(partition.id().raw())
                 .with_partition_size(size)
                 .with_offset_lag(0)
-                .with_unknown_tagged_fields(status.into_iter().chain(reserved).collect()),
+                .with_unknown_tagged_fields(status.into_iter().chain(reserved).chain(end).collect()),
         );
     }
 
@@ -128,6 +163,18 @@ fn describe(context: &Context, request: &DescribeLogDirsRequest, dir: &Directory
         .with_topics(topics.collect())
         .with_total_bytes(total)
         .with_usable_bytes(usable)
+}
+
+fn end_of(log: &Log) -> LogEnd {
+    let mut end = LogEnd::default();
+    end.start_offset = log.log_start();
+    end.end_offset = log.log_end();
+    end.is_corrupt = log.integrity().is_corrupt();
+    if end.start_offset < end.end_offset {
+        // The log's latest epoch may be one in which it has led without a record.
+        end.last_epoch = log.epoch_of(end.end_offset.plus(-1));
+    }
+    end
 }
 
 fn missing_offsets(context: &Context) -> Vec<MissingOffsets> {

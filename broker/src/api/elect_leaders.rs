@@ -15,6 +15,7 @@ use super::guard::{Check, Verdict};
 use super::results::{WithError, WithPartitions};
 use super::{RequestContext, admin_timeout, names};
 use crate::controller::TopicPartition;
+use crate::transaction::Peers;
 
 /// Kafka's election types.
 const PREFERRED: i8 = 0;
@@ -65,7 +66,8 @@ pub(super) async fn handle(context: &RequestContext, request: ElectLeadersReques
         topic_partition.collect()
     });
     let deadline = Instant::now() + admin_timeout(request.timeout_ms);
-    let outcomes = context.admin.elect_leaders(requested.as_deref(), kind == UNCLEAN, deadline).await;
+    let peers = Peers::new(context.dialer.clone(), context.metadata.clone());
+    let outcomes = context.admin.elect_leaders(requested.as_deref(), kind == UNCLEAN, &peers, deadline).await;
 
     let mut topics: BTreeMap<_, Vec<PartitionResult>> = BTreeMap::new();
     for ((name, partition), result) in outcomes {

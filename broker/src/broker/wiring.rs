@@ -92,7 +92,7 @@ impl Wiring {
     ) -> AbortHandle {
         let Self { me, registry, metadata, balancer, table, .. } = self.clone();
         let configs = table.configs().sources().startup.clone();
-        let controller = Controller::new(me, registry.clone(), metadata.clone(), configs);
+        let controller = Controller::new(me, registry.clone(), metadata.clone(), self.peers(), configs);
         let controlling = tasks.spawn("controller", controller.run());
 
         tasks.spawn("topic-defaults", TopicDefaults::keep_recorded(registry.clone(), metadata.clone()));
@@ -172,7 +172,7 @@ impl Wiring {
         tasks.spawn("offline-replicas", table.clone().report_offline(registry.clone(), metadata.clone()));
         tasks.spawn("producer-limit", crate::producer_limit::run(table.clone()));
         tasks.spawn("replica-fetchers", follower::run(me, metadata.clone(), table.clone(), dialer));
-        tasks.spawn("isr", isr::run(registry, metadata, table, self.peers(), session_timeout));
+        tasks.spawn("isr", isr::run(registry, metadata, table, session_timeout));
     }
 
     /// Each log directory has its own of the tasks that wait for a disk.

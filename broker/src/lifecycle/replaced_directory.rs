@@ -351,7 +351,7 @@ impl Departures {
             let partitions: Vec<i32> = partitions.iter().map(|partition| partition.raw()).collect();
             tracing::error!(
                 broker = %me, %topic, ?partitions,
-                "no leader: the only replica in sync is in the data directory that this broker used last; start the broker with that one, or accept that its records are lost: loggos topic alter {topic} --config unclean.leader.election.enable=true"
+                "no leader: the only replica in sync is in the data directory that this broker used last; start the broker with that one, or, once all other brokers run, accept the loss of the records that they lack: loggos topic elect-leaders --unclean {topic}"
             );
         }
         if self.awaited.len() > LOGGED_MAX {

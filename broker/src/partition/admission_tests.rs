@@ -64,6 +64,7 @@ impl Leader {
             elr: Default::default(),
             isr: [ME].into(),
             successor: None,
+            unclean_epoch: None,
             replicas: vec![ME],
             replication_factor: 1,
             version: epoch,

@@ -20,7 +20,6 @@ use super::{Partition, Table, survey};
 use crate::features;
 use crate::metadata::{Metadata, View};
 use crate::planted::Bug;
-use crate::transaction::Peers;
 
 loggos_metrics::declare! {
     ISR_CHANGES_TOTAL: Counter(Count) = "loggos_isr_changes_total",
@@ -48,18 +47,12 @@ const STATES_MAX: usize = 250;
 const CHANGES_MAX: usize = 4;
 
 /// Maintains the ISRs until the task is aborted.
-pub async fn run(
-    registry: Registry,
-    metadata: Metadata,
-    table: Arc<Table>,
-    peers: Peers,
-    session_timeout: Duration,
-) {
+pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>, session_timeout: Duration) {
     // The surveys go on while a write waits for the registry.
     let (publish, surveys) = watch::channel(Verdicts::default());
     tokio::select! {
         biased;
-        () = survey::run(&metadata, &table, &peers, session_timeout, publish) => {}
+        () = survey::run(&metadata, &table, session_timeout, publish) => {}
         () = maintain(&registry, &metadata, &table, surveys) => {}
     }
 }
@@ -281,7 +274,8 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64, verdicts: &Verdicts)
         let is_awaited =
             |successor: &BrokerId| change.leader == role.leader && change.isr.contains(successor);
         let state = PartitionState::new(change.leader, epoch, known.controller_epoch, isr)
-            .with_successor(role.successor.filter(is_awaited));
+            .with_successor(role.successor.filter(is_awaited))
+            .with_unclean_epoch(role.unclean_epoch);
         NewState {
             topic: partition.topic().clone(),
             topic_id: partition.topic_id(),
@@ -325,7 +319,7 @@ async fn write(registry: &Registry, table: &Table, due: &[Due]) {
         let leader = one.state.state.leader;
         let is_planned = one.unchanged.state.successor == Some(leader);
         if leader != one.unchanged.state.leader && !is_planned {
-            tracing::warn!(%topic, %partition, %leader, "handed a partition over: all followers are silent, or one has a longer log");
+            tracing::warn!(%topic, %partition, %leader, "handed a partition over to a follower with a longer log");
         }
 
         let before = &one.unchanged.state.isr;

@@ -4,6 +4,7 @@
 //! another broker may lead already. An append that waits for its commit is safe even then, because every
 //! cleanly elected successor has the committed records.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
@@ -150,6 +151,11 @@ impl Leader {
         // A follower on 0.4.0 reports records only once `flush.ms` has passed.
         let flushes_lazily = (LAZY_FLUSH_MS..i64::MAX).contains(&self.replica.config.read().flush_ms);
         self.replica.replication().survey(step_ms, lag_ms, flushes_lazily, note);
+    }
+
+    /// Notes which of this broker's followers are silent. That may resume the producers with `acks=1`.
+    pub(super) fn set_silent(&self, silent: &BTreeSet<BrokerId>) {
+        self.replica.progress.change(|replication| replication.set_silent(silent));
     }
 
     /// Whether nothing has shown yet that this leader's recovered log has every committed record. It may be

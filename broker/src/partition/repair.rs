@@ -197,6 +197,7 @@ mod tests {
             isr: [me].into(),
             elr: Default::default(),
             successor: None,
+            unclean_epoch: None,
             replicas: vec![me],
             replication_factor: 1,
             version: 1,

@@ -24,6 +24,8 @@ pub struct Replica {
     pub(super) turn: RwLock<()>,
     pub(super) progress: Arc<Progress>,
     pub(super) config: RwLock<Arc<TopicConfig>>,
+    /// The last leader epoch in which this replica took `acks=1` before its log was opened.
+    earlier_acks_one_epoch: Option<LeaderEpoch>,
 }
 
 /// The state that the log's thread advances.
@@ -54,24 +56,37 @@ impl Progress {
         let (result, reached, moved) = {
             let mut replication = self.replication.lock();
             let result = change(&mut replication);
+            // A broker that stops waits for what it has acknowledged alone, and must not add to that.
+            if !self.fencing.is_stopping() {
+                replication.release_delayed();
+            }
+
             let reached = replication.progress();
             let before = self.high_watermark.swap(reached.high_watermark.raw(), Ordering::AcqRel);
             assert!(before <= reached.high_watermark.raw(), "the high watermark fell without a truncation");
             (result, reached, before != reached.high_watermark.raw())
         };
 
-        let flushed = Offset::new(self.flushed.load(Ordering::Acquire));
-        self.waiters.reached(flushed, reached.high_watermark, |goal| self.verdict(goal, reached));
+        self.waiters.reached(|goal| self.end_of(goal, reached), |goal| self.verdict(goal, reached));
         if moved {
             self.waiters.moved();
         }
         result
     }
 
+    /// The offset before which `goal` is reached.
+    fn end_of(&self, goal: Goal, reached: replication::Progress) -> Offset {
+        match goal {
+            Goal::Flushed => Offset::new(self.flushed.load(Ordering::Acquire)),
+            Goal::Committed => reached.high_watermark,
+            Goal::Released => reached.released_end,
+        }
+    }
+
     /// The response to a producer whose goal is reached.
     fn verdict(&self, goal: Goal, reached: replication::Progress) -> Acknowledgement {
         // Every possible successor has a committed record, so that needs no lease.
-        let needs_lease = goal == Goal::Flushed || self.needs_lease.load(Ordering::Relaxed);
+        let needs_lease = goal != Goal::Committed || self.needs_lease.load(Ordering::Relaxed);
         if needs_lease && (reached.is_resigning || !self.has_lease(clock::moment())) {
             // Another broker may lead already, so the producer has to refresh its metadata.
             Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
@@ -85,11 +100,7 @@ impl Progress {
     /// Whether a goal is reached and may be acknowledged.
     fn is_reached(&self, goal: Goal, end: Offset) -> bool {
         let reached = self.replication.lock().progress();
-        let reached_end = match goal {
-            Goal::Flushed => Offset::new(self.flushed.load(Ordering::Acquire)),
-            Goal::Committed => reached.high_watermark,
-        };
-        reached_end >= end && self.verdict(goal, reached).is_ok()
+        self.end_of(goal, reached) >= end && self.verdict(goal, reached).is_ok()
     }
 }
 
@@ -117,7 +128,8 @@ impl Replica {
             waiters: Waiters::default(),
         });
         log.listen(Arc::clone(&progress) as Arc<dyn LogListener>);
-        Self { log, turn: RwLock::new(()), progress, config: RwLock::new(config) }
+        let earlier_acks_one_epoch = log.acks_one_epoch();
+        Self { log, turn: RwLock::new(()), progress, config: RwLock::new(config), earlier_acks_one_epoch }
     }
 
     pub(super) fn configure(&self, config: Arc<TopicConfig>) {
@@ -227,22 +239,39 @@ impl Replica {
         self.wait(Goal::Flushed, self.log.log_end())
     }
 
-    /// Saves the records from `offset` on, unless all are at or above a high watermark that this replica has
-    /// learned since the process started. A clean election truncates only uncommitted records, which lie
-    /// there. A follower's high watermark lags, so an unclean election can truncate acknowledged records
-    /// without a copy: that loss is what such an election accepts. Records that this replica has acknowledged
-    /// alone as a leader are always saved.
+    /// Whether a producer may have been told of some of the records from `offset` on.
+    fn has_acknowledged_from(&self, offset: Offset) -> bool {
+        let first = offset.max(self.log.log_start());
+        let (acknowledged_alone, unclean_epoch) = {
+            let replication = self.replication();
+            (replication.acknowledged_alone(), replication.role().unclean_epoch)
+        };
+        if first < self.high_watermark().max(acknowledged_alone) {
+            return true;
+        }
+
+        // A follower's high watermark lags, and a restart forgets both offsets.
+        self.log.was_acknowledged(first, unclean_epoch, self.earlier_acks_one_epoch)
+    }
+
+    /// Saves the records from `offset` on, and has `doctor` report those that may have been acknowledged.
+    ///
+    /// No copy is needed of other records at or above a high watermark that this replica has learned since the
+    /// process started: a clean election truncates only uncommitted records, which lie there.
     pub(super) fn put_aside(&self, offset: Offset) -> Result<(), LogError> {
         let LogId { topic, partition, .. } = self.log.id();
-        let start = self.log.log_start();
         let end = self.log.log_end();
-        let acknowledged = self.high_watermark();
-        let acknowledged_alone = self.replication().acknowledged_alone();
-        if offset >= end || (acknowledged > start && offset >= acknowledged.max(acknowledged_alone)) {
+        if offset >= end {
             return Ok(());
         }
 
-        match self.log.move_aside_for(self.leader().1, offset, clock::now()) {
+        let is_acknowledged = self.has_acknowledged_from(offset);
+        let has_learned_high_watermark = self.high_watermark() > self.log.log_start();
+        if has_learned_high_watermark && !is_acknowledged {
+            return Ok(());
+        }
+
+        match self.log.move_aside_for(self.leader().1, offset, is_acknowledged, clock::now()) {
             Ok(directory) => {
                 let directory = directory.display();
                 tracing::warn!(%topic, %partition, first = %offset, next = %end, %directory, "truncated records that the leader lacks; a copy is put aside in this directory");

@@ -2,6 +2,9 @@
 //!
 //! A follower makes *progress* when it confirms a response, and has flushed more or lacks nothing. So a
 //! reconnect or a repeated request is none. A follower without progress for a few seconds is *silent*.
+//!
+//! A full link or a large record makes healthy followers silent too. So silence may shrink an ISR and delay
+//! `acks=1`, which loses nothing, but it never moves a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -77,16 +80,13 @@ pub(super) struct Evidence {
 /// What follows for the ISRs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdicts {
-    /// The followers that leave every ISR which can spare them.
+    /// The followers that leave every ISR which can spare them. Where an ISR has no others, `acks=1` waits.
     pub silent: BTreeSet<BrokerId>,
     /// The followers that join no ISR which can spare them: the silent ones, until they have copied some of
     /// what they lacked. A link that passes only small packets can catch up on an idle partition.
     pub barred: BTreeSet<BrokerId>,
     /// Whether several followers are silent and no other is left. They then stay in the ISRs.
     pub are_all_silent: bool,
-    /// Whether the fault is likely the leader's: its responses reach none of them either. Followers that
-    /// confirm responses wait for their own disks, and get `replica.lag.time.max.ms`.
-    pub must_resign: bool,
     /// A follower that has stalled for longer in a partition leaves that ISR. `None` if no follower has, or
     /// if none is prompt, as under overload.
     pub stall_max_ms: Option<i64>,
@@ -98,8 +98,6 @@ struct Follower {
     confirmed: Option<Moment>,
     /// The counted time since its last progress.
     quiet_ms: i64,
-    /// The counted time since it last confirmed a response.
-    unheard_ms: i64,
     is_barred: bool,
 }
 
@@ -125,13 +123,12 @@ impl Judge {
         let mut is_any_prompt = false;
         for (broker, evidence) in found {
             let Evidence { broker_epoch, confirmed, copying } = *evidence;
-            let fresh = Follower { broker_epoch, confirmed, quiet_ms: 0, unheard_ms: 0, is_barred: false };
+            let fresh = Follower { broker_epoch, confirmed, quiet_ms: 0, is_barred: false };
             let known = self.followers.entry(*broker).or_insert(fresh);
 
             let has_confirmed = confirmed > known.confirmed;
             let lacks_records = copying.stalled_ms.is_some() || (known.is_barred && copying.owes_records);
             known.confirmed = confirmed;
-            known.unheard_ms = if has_confirmed { 0 } else { known.unheard_ms + step_ms };
             if has_confirmed && (copying.has_advanced || !lacks_records) {
                 known.quiet_ms = 0;
             } else {
@@ -156,9 +153,6 @@ impl Judge {
         }
 
         verdicts.are_all_silent = found.len() > 1 && verdicts.silent.len() == found.len();
-        let is_lost =
-            |known: &Follower| known.unheard_ms > timeouts.silence_ms || known.quiet_ms > timeouts.lag_ms;
-        verdicts.must_resign = verdicts.are_all_silent && self.followers.values().all(is_lost);
 
         let stall_max_ms = Some(timeouts.silence_ms.saturating_mul(SILENCES_PER_STALL));
         if is_any_prompt && found.values().any(|evidence| evidence.copying.stalled_ms > stall_max_ms) {
@@ -224,10 +218,7 @@ mod tests {
             let verdicts = leader.after(1, [(IDLE, true), three]);
             assert_eq!((verdicts.silent, verdicts.are_all_silent), (BTreeSet::from([THREE]), false));
 
-            let (_, confirms) = three;
-            let verdicts = leader.after(4, [three, three]);
-            assert_eq!((verdicts.are_all_silent, verdicts.must_resign), (true, !confirms));
-            assert!(leader.after(27, [three, three]).must_resign);
+            assert!(leader.after(4, [three, three]).are_all_silent);
         }
     }
 

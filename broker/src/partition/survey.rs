@@ -1,7 +1,7 @@
 //! Surveys this broker's partitions twice a second, for what no event shows: followers that make no progress,
 //! and requests that wait although the lease has ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
@@ -18,8 +18,6 @@ use super::changes::{PartitionSet, Subscription};
 use super::fencing::Standing;
 use super::silence::{Copying, Evidence, Judge, Timeouts, Verdicts};
 use crate::metadata::{Metadata, View};
-use crate::peer_disks::PeerDisks;
-use crate::transaction::Peers;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// With very many partitions, the surveys take one part in this many of the time, up to an interval.
@@ -30,31 +28,17 @@ const INTERVAL_MAX: Duration = Duration::from_secs(2);
 pub(super) async fn run(
     metadata: &Metadata,
     table: &Table,
-    peers: &Peers,
     session_timeout: Duration,
     verdicts: watch::Sender<Verdicts>,
 ) {
     let mut surveyor = Surveyor::new(table);
-    let mut were_disks_slow = false;
     loop {
         let began = Instant::now();
         let timeouts = Timeouts::new(table.configs().replica_lag_time_max, session_timeout);
-        let mut found = surveyor.survey(table, &metadata.view(), timeouts).await;
+        let found = surveyor.survey(table, &metadata.view(), timeouts).await;
         let pause = (began.elapsed() * REST_FACTOR).clamp(INTERVAL, INTERVAL_MAX);
 
-        // A follower whose disk hangs takes no responses, as if they were lost. It would be a worse leader.
         let before = verdicts.borrow().clone();
-        let silent = Vec::from_iter(found.silent.iter().copied());
-        let are_disks_slow =
-            found.must_resign && !before.must_resign && PeerDisks::request(peers, silent).await.are_slow;
-        if are_disks_slow {
-            found.must_resign = false;
-        }
-        if are_disks_slow && !were_disks_slow {
-            tracing::warn!("all followers wait for their disks, so this broker keeps its partitions");
-        }
-        were_disks_slow = are_disks_slow;
-
         for follower in found.silent.difference(&before.silent) {
             tracing::warn!(%follower, "a registered follower makes no progress: check its link and its disk");
         }
@@ -76,6 +60,8 @@ pub struct Surveyor {
     /// The partitions that this broker leads, and that have followers.
     followed: PartitionSet,
     judge: Judge,
+    /// Whether the last survey has found a silent follower.
+    was_any_silent: bool,
     /// This broker's epoch, in which alone the judge's memory holds.
     broker_epoch: BrokerEpoch,
     surveyed_at: Moment,
@@ -88,6 +74,7 @@ impl Surveyor {
             changes: table.subscribe(),
             followed: PartitionSet::new(),
             judge: Judge::default(),
+            was_any_silent: false,
             broker_epoch: table.epoch(),
             surveyed_at: clock::moment(),
             standing: Standing::Leased,
@@ -101,6 +88,7 @@ impl Surveyor {
             if partition.leader.has_followers() {
                 self.followed.insert(key, partition);
             } else {
+                partition.leader.set_silent(&BTreeSet::new());
                 self.followed.remove(&key);
             }
         }
@@ -138,7 +126,23 @@ impl Surveyor {
             Some((follower, Evidence { broker_epoch, confirmed, copying }))
         };
         let found: BTreeMap<BrokerId, Evidence> = copying.into_iter().filter_map(evidence).collect();
-        self.judge.judge(&found, step_ms, timeouts)
+        let verdicts = self.judge.judge(&found, step_ms, timeouts);
+
+        self.announce_silent(&verdicts.silent).await;
+        verdicts
+    }
+
+    /// Passes the `silent` followers to the partitions, which delay or resume `acks=1` by them.
+    async fn announce_silent(&mut self, silent: &BTreeSet<BrokerId>) {
+        if silent.is_empty() && !self.was_any_silent {
+            return;
+        }
+        self.was_any_silent = !silent.is_empty();
+
+        for partition in self.followed.values() {
+            partition.leader.set_silent(silent);
+            consume_budget().await;
+        }
     }
 
     /// Has waiting requests meet the checks that a new one would. A fetch session reads an idle partition

@@ -19,6 +19,12 @@ pub enum Goal {
     Flushed,
     /// The flush of every in-sync replica (`acks=all`).
     Committed,
+    /// The leader's own flush, and the commit or the end of the followers' silence (`acks=1`).
+    Released,
+}
+
+impl Goal {
+    const ALL: [Self; 3] = [Self::Flushed, Self::Committed, Self::Released];
 }
 
 struct Producer {
@@ -68,7 +74,7 @@ impl FetchWatch {
 #[derive(Default)]
 pub(super) struct Waiters {
     /// A queue for each [`Goal`], sorted by end.
-    producers: Mutex<[VecDeque<Producer>; 2]>,
+    producers: Mutex<[VecDeque<Producer>; Goal::ALL.len()]>,
     fetches: Mutex<Vec<Registered>>,
 }
 
@@ -111,10 +117,12 @@ impl Waiters {
         self.fetches.lock().retain(|known| !(known.watch.ptr_eq(&watch) && known.token == token));
     }
 
-    /// Completes the produces whose goal is reached, with the result of `verdict`.
-    pub fn reached(&self, flushed: Offset, committed: Offset, verdict: impl Fn(Goal) -> Acknowledgement) {
+    /// Completes the produces before the offset that `end_of` gives for their goal, with the result of
+    /// `verdict`.
+    pub fn reached(&self, end_of: impl Fn(Goal) -> Offset, verdict: impl Fn(Goal) -> Acknowledgement) {
         let mut producers = self.producers.lock();
-        for (goal, reached) in [(Goal::Flushed, flushed), (Goal::Committed, committed)] {
+        for goal in Goal::ALL {
+            let reached = end_of(goal);
             let queue = &mut producers[goal as usize];
             while let Some(producer) = queue.pop_front_if(|producer| producer.end <= reached) {
                 // The receiver may be gone.

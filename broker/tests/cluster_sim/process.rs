@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use loggos_broker::config::BrokerConfig;
 use loggos_broker::controller::states::{self, Due};
-use loggos_broker::controller::{election, reassignment};
+use loggos_broker::controller::{election, reassignment, unclean};
 use loggos_broker::lifecycle::custody::{Custody, Holding};
 use loggos_broker::lifecycle::deferred_logs::recover_contested;
 use loggos_broker::lifecycle::replaced_directory::{Withdrawal, running_state};
 use loggos_broker::log::{CleanerResources, JournalMode, LogDir, LogDirOptions, Prefetched, Scrubbed};
-use loggos_broker::metadata::View;
+use loggos_broker::metadata::{Link, LinkFailure, LinkReport, View};
 use loggos_broker::partition::survey::Surveyor;
 use loggos_broker::partition::{Partition, Table, isr};
 use loggos_clock::Agreement;
@@ -31,6 +31,8 @@ use crate::tier::Tasks;
 use crate::world::{Address, BrokerEvent, Event, PARTITIONS, World};
 
 pub const DATA: &str = "/data";
+/// How long the probes take to find that a broker's links are bad.
+const PROBE_MS: i64 = 400;
 
 pub struct Process {
     pub address: Address,
@@ -350,9 +352,43 @@ impl World {
         }
     }
 
+    /// Adds what the probes find, as far as it replaces a leader: a broker that no other reaches stands aside.
+    fn judge_links(&self, view: &mut View) {
+        let others = |broker: BrokerId| self.brokers().into_iter().filter(move |other| *other != broker);
+        let is_unreachable = |broker: &BrokerId| {
+            others(*broker).all(|other| self.faults.broken_links.contains(&(other, *broker)))
+        };
+        let Some(unreachable) = self.brokers().into_iter().find(is_unreachable) else { return };
+        if self.now - self.faults.changed_at < PROBE_MS {
+            return;
+        }
+
+        // An election looks only at who reports whom.
+        let epoch = BrokerEpoch::new(0);
+        let failure = LinkFailure { peer_epoch: epoch, since: clock::now(), passes_small_requests: true };
+        for reporter in others(unreachable) {
+            let report = LinkReport {
+                broker_epoch: epoch,
+                unreachable: [(unreachable, failure)].into(),
+                running_despite: BTreeMap::new(),
+            };
+            view.links.reports.insert(reporter, report);
+            view.links.verdict.links.insert(Link::between(reporter, unreachable));
+            view.links.verdict.aside.insert(unreachable);
+        }
+    }
+
     fn control(&mut self, broker: BrokerId, view: &View) {
-        let configs = BrokerConfig::default();
-        for due in states::due_elections(view, topic(view), &configs, 0) {
+        let mut judged = view.clone();
+        self.judge_links(&mut judged);
+        let mut elections = states::due_elections(&judged, topic(view), 0);
+
+        // Only a planted bug allows these, so no log ends are requested.
+        for contest in unclean::due(view, topic(view), &BrokerConfig::default()) {
+            elections.extend(contest.elect(contest.winner(|_| None), 0));
+        }
+
+        for due in elections {
             self.request(broker, Some(Write::State(due, None)));
         }
         for (id, step) in states::due_completions(view, topic(view)) {

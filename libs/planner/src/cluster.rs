@@ -137,6 +137,17 @@ impl Partition {
         self.bytes.map_or(0, |bytes| bytes.saturating_add(self.reserved_bytes))
     }
 
+    /// Whether its lists are as the controller writes them. Anybody may have written the registry's node.
+    pub(crate) fn is_well_formed(&self) -> bool {
+        let is_listed = |broker: &BrokerId| self.replicas.contains(broker);
+        are_distinct(&self.replicas)
+            && are_distinct(&self.adding)
+            && self.adding.iter().all(|broker| is_listed(broker) && !self.removing.contains(broker))
+            && self.removing.iter().all(is_listed)
+            && !self.origin().is_empty()
+            && !self.target().is_empty()
+    }
+
     pub fn is_reassigning(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
@@ -150,6 +161,10 @@ impl Partition {
     pub fn origin(&self) -> Replicas {
         self.replicas.iter().copied().filter(|broker| !self.adding.contains(broker)).collect()
     }
+}
+
+pub(crate) fn are_distinct<T: PartialEq>(items: &[T]) -> bool {
+    items.iter().enumerate().all(|(at, item)| !items[..at].contains(item))
 }
 
 impl fmt::Display for BrokerState {

@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use loggos_protocol::ids::{BrokerId, TopicPartition};
 use smallvec::SmallVec;
 
-use crate::cluster::{Broker, BrokerState, Cluster, Disk, Partition, Presence, Replicas, RoomPerDisk};
+use crate::cluster::{
+    Broker, BrokerState, Cluster, Disk, Partition, Presence, Replicas, RoomPerDisk, are_distinct,
+};
 use crate::obstacles::Obstacles;
 use crate::plan::{Cause, Load, Reason};
 use crate::traffic::Traffic;
@@ -300,17 +302,40 @@ impl<'a> Draft<'a> {
         self.obstacles.note(reason, cause, example, node.map(|node| self.nodes[node].id));
     }
 
-    /// The partitions whose target differs from the cluster's.
+    /// The partitions whose target differs from the cluster's. One with malformed lists is left as it is.
     pub fn changes(&self) -> Vec<Change> {
         let mut changes = Vec::new();
         for (index, slot) in self.slots.iter().enumerate() {
             let Some(reason) = slot.reason else { continue };
             let target: Replicas = slot.target.iter().map(|node| self.nodes[*node].id).collect();
-            if target != slot.partition.target() {
+            if target != slot.partition.target() && slot.partition.is_well_formed() {
+                self.assert_safe(index);
                 changes.push(Change { slot: index, target, reason });
             }
         }
         changes
+    }
+
+    /// Asserts what every stage owes a partition whose target it has changed.
+    fn assert_safe(&self, index: usize) {
+        let slot = &self.slots[index];
+        debug_assert!(!slot.target.is_empty(), "a partition loses all its replicas");
+        debug_assert!(are_distinct(&slot.target), "a broker gets two replicas of a partition");
+
+        let is_new = |node: &&usize| !slot.partition.replicas.contains(&self.nodes[**node].id);
+        for &node in slot.target.iter().filter(is_new) {
+            debug_assert!(self.nodes[node].is_live(), "a replica is copied to an absent broker");
+            debug_assert_ne!(
+                self.nodes[node].state,
+                BrokerState::Retiring,
+                "a retiring broker gets a replica"
+            );
+            debug_assert!(self.is_fit(index, node), "a replica is copied to a broker that can't serve it");
+            debug_assert!(
+                self.mode == Mode::Command || slot.partition.leader.is_some(),
+                "a replica is copied from a partition without a leader"
+            );
+        }
     }
 
     /// Adds a partition to the brokers' sums if `sign` is 1, and takes it out again if `sign` is -1.
@@ -323,6 +348,10 @@ impl<'a> Draft<'a> {
         for (position, member) in slot.target.iter().enumerate() {
             let node = &mut self.nodes[*member];
             let share = &mut self.shares[row + member];
+            debug_assert!(
+                sign > 0 || node.load.replicas > 0,
+                "a replica is taken out that was never counted"
+            );
             node.load.replicas = node.load.replicas.wrapping_add_signed(sign);
             node.load.bytes = node.load.bytes.wrapping_add_signed(bytes);
             share.replicas = share.replicas.wrapping_add_signed(sign as i16);
@@ -360,8 +389,10 @@ fn nodes(cluster: &Cluster) -> Vec<Node> {
     let unknown = Broker { presence: Presence::Absent, ..Broker::default() };
     let mut brokers: BTreeMap<BrokerId, &Broker> =
         cluster.brokers.iter().map(|(id, broker)| (*id, broker)).collect();
-    for id in cluster.partitions().flat_map(|partition| &partition.replicas) {
-        brokers.entry(*id).or_insert(&unknown);
+    for partition in cluster.partitions() {
+        for id in partition.replicas.iter().chain(&partition.adding).chain(&partition.removing) {
+            brokers.entry(*id).or_insert(&unknown);
+        }
     }
 
     // A rack has the index of its first broker.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{BrokerId, PartitionId};
 
-use crate::cluster::{Broker, BrokerState, Disk, Presence};
+use crate::cluster::{Broker, BrokerState, Disk, Presence, are_distinct};
 use crate::plan::Load;
 
 /// The default replication factor, which survives the loss of one broker. Topics that are marked as short of
@@ -52,6 +52,8 @@ pub fn place(
         let leader = (0..ring.len())
             .min_by_key(|at| (ring[*at].tier == Tier::Resting, led_of_topic[*at], led_in_all(*at)))?;
         let replicas = replicas(&ring, leader, led_in_all(leader), factor);
+        assert_eq!(replicas.len(), factor, "a new partition lacks its replication factor");
+        debug_assert!(are_distinct(&replicas), "a broker gets two replicas of a new partition");
 
         led_of_topic[leader] += 1;
         loads.entry(ring[leader].id).or_default().leaders += 1;

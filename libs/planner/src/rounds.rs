@@ -101,7 +101,14 @@ fn round(cluster: &Cluster, scope: Scope, mode: Mode) -> (Vec<Change>, Vec<Obsta
     if scope == Scope::Balance {
         balance(&mut draft);
     }
-    (draft.changes(), draft.obstacles.into_vec())
+
+    let changes = draft.changes();
+    debug_assert!(
+        scope == Scope::Balance
+            || changes.iter().all(|change| !(Reason::Racks..=Reason::EvenLeaders).contains(&change.reason)),
+        "replicas are evened out although the balancer is to repair at most"
+    );
+    (changes, draft.obstacles.into_vec())
 }
 
 /// The absent brokers, if they are half of all or more. One that is retiring or empty is not missed.
@@ -171,6 +178,8 @@ pub(crate) fn moves(cluster: &Cluster, changes: Vec<Change>, from: fn(&Partition
 /// Changes `cluster` to its state after `changes`, which are in the order of their partitions, and after the
 /// reassignments in progress.
 pub(crate) fn complete(cluster: &mut Cluster, changes: Vec<Change>) {
+    assert!(changes.is_sorted_by(|a, b| a.slot < b.slot), "a change would be skipped");
+
     let Cluster { brokers, topics, .. } = cluster;
     let mut changes = changes.into_iter().peekable();
     for (slot, partition) in topics.iter_mut().flat_map(|topic| &mut topic.partitions).enumerate() {

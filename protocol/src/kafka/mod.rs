@@ -10,6 +10,7 @@
 //! | [`compaction`] | a replica's compaction status inside DescribeLogDirs |
 //! | [`disk_health`] | a disk's health inside DescribeLogDirs |
 //! | [`corruption`] | repairs inside Fetch, and missing offsets inside DescribeLogDirs |
+//! | [`log_end`] | where a replica's log ends, inside DescribeLogDirs |
 //! | [`strays`] | records that are set aside, inside DescribeLogDirs and AlterReplicaLogDirs |
 //! | [`produce`] | a Produce request from batches |
 //! | `produce_in_place`, `commit_in_place`, `cursor` | the broker's side of Produce and OffsetCommit, without message structs |
@@ -38,6 +39,7 @@ pub mod error_code;
 pub mod fetch_response;
 pub mod given_offsets;
 mod guard;
+pub mod log_end;
 pub mod messages;
 #[doc(hidden)]
 pub mod older;

@@ -49,6 +49,8 @@ pub enum PrivateTag {
     NotJoined = 10_092,
     /// DescribeQuorum: a coordination server's zone, in UTF-8.
     Zone = 10_096,
+    /// DescribeLogDirs: where a replica's log ends.
+    LogEnd = 10_100,
     /// DescribeQuorum: a coordination server's peer address and broker.
     Server = 10_111,
 }

@@ -34,6 +34,8 @@ pub enum StrayCause {
     Unidentified,
     /// Its partition exists, but the leader is not shown to hold the same batches.
     Unverified,
+    /// Its records may have been acknowledged, and were truncated for a new leader that lacks them.
+    Truncated,
     /// A cause of a later version.
     #[default]
     #[serde(other)]

@@ -237,6 +237,6 @@ fn an_identity_file_without_the_logs_vouches_for_nothing() {
             .expect("moved away");
     }
     two.second.restart();
-    two.second.logs(&["no leader", "unclean.leader.election.enable"]);
+    two.second.logs(&["no leader", "elect-leaders --unclean only"]);
     eventually("nobody leads", || two.row("only")[1] == "none");
 }

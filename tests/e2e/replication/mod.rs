@@ -35,11 +35,13 @@ mod secured_faults;
 mod sick_disks;
 #[cfg(feature = "librdkafka-tests")]
 mod silent_broker;
+mod silent_followers;
 #[cfg(feature = "librdkafka-tests")]
 mod stale_fetch;
 mod topic_defaults;
 #[cfg(feature = "librdkafka-tests")]
 mod topic_deletion;
+mod unclean_elections;
 mod upgraded_configs;
 mod without_a_quorum;
 mod wrong_clocks_with_peers;

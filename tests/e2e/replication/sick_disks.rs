@@ -305,11 +305,13 @@ fn a_healthy_leader_stays_while_the_disks_of_both_followers_hang() {
     for _ in 0..16 {
         client.call(9, &large);
     }
-    leader.logs(&["this broker keeps its partitions"]);
+    leader.logs(&["a registered follower makes no progress"]);
 
-    assert_eq!(code(&client.call(9, &large)), ErrorCode::NONE);
-    assert!(!leader.log().contains("handed a partition over"), "{}", leader.log());
+    // This may wait for the followers, and no successor takes the earlier records away.
+    let writer = std::thread::spawn(move || code(&client.call(9, &large)));
     cluster.disks.iter().for_each(FaultyDisk::heal);
+    assert_eq!(writer.join().expect("a response"), ErrorCode::NONE);
+    eventually("it has every record", || crate::support::requests::end(leader, "idle") == 18);
 }
 
 mod as_root {

@@ -1,21 +1,26 @@
 //! `loggos topic elect-leaders`: preferred elections, and unclean ones on explicit request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::time::Duration;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
+use futures::future::{join_all, select_ok};
 use loggos_client::ErrorCode;
-use loggos_client::admin::{Admin, Election, Reassignment};
+use loggos_client::admin::{Admin, Election};
 use loggos_client::error::explain;
 use loggos_client::metadata::{Metadata, PartitionMetadata};
 use loggos_inspect::model::humanize::count;
 use loggos_inspect::warn_of_hidden_topics;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::kafka::log_end::{LogEnd, furthest};
+use loggos_protocol::kafka::messages::MetadataRequest;
 use loggos_runtime::options::{Bootstrap, partition, topic_name};
 use loggos_runtime::telemetry::complain;
 use loggos_runtime::terminal;
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::Failure;
 use crate::json::{self, Shown};
@@ -23,27 +28,39 @@ use crate::json::{self, Shown};
 pub const EXAMPLES: &str = "Examples:
   loggos topic elect-leaders                          the first replica of each partition leads again
   loggos topic elect-leaders orders --dry-run
-  loggos topic elect-leaders orders --unclean         what an unclean election would lose
-  loggos topic elect-leaders orders --unclean --execute";
+  loggos topic elect-leaders orders --unclean         where each replica's log ends, and which would lead
+  loggos topic elect-leaders orders --unclean --execute
+  loggos topic elect-leaders --unclean --all-topics   after a cluster's restore from files";
 
 const UNCLEAN_LOSS: &str = "An unclean election makes a replica that is out of sync the leader. The acknowledged \
     records that it lacks are lost for good, even when the old leader returns, and their offsets are given \
     to new records.";
 
+/// How long the command waits for the metadata to show the new leaders, and how often it looks.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+const LEADER_INTERVAL: Duration = Duration::from_millis(100);
+/// A broker that takes longer has not reported its log ends.
+const LOG_END_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Options of `elect-leaders`.
 #[derive(Args)]
+#[command(group(ArgGroup::new("scope").args(["topics", "all_topics"])))]
 pub struct Options {
     /// The topics; by default all
     #[arg(value_name = "NAME", value_parser = topic_name)]
     topics: Vec<TopicName>,
 
+    /// All topics, which an unclean election doesn't take by default
+    #[arg(long, conflicts_with = "partition")]
+    all_topics: bool,
+
     /// Only these partitions of them
     #[arg(long, short = 'p', alias = "partitions", value_name = "N,...", value_delimiter = ',', requires = "topics", value_parser = partition)]
     partition: Vec<PartitionId>,
 
-    /// Give partitions without a leader one that is out of sync, which loses the records that it lacks; only
-    /// shown without --execute
-    #[arg(long, requires = "topics")]
+    /// Give partitions without a leader the live replica whose log goes furthest, which loses the records that
+    /// it lacks; only shown without --execute
+    #[arg(long, requires = "scope")]
     unclean: bool,
 
     /// Hold the unclean election
@@ -65,10 +82,23 @@ struct Candidate {
     partition: PartitionId,
     /// Before the election.
     leader: Option<BrokerId>,
-    /// The preferred replica, or for an unclean election the first live one.
+    /// The preferred replica. For an unclean election, the one that would lead if that is known, and afterwards
+    /// the one that does.
     candidate: Option<BrokerId>,
+    /// Before an unclean election.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    replicas: Vec<Replica>,
     elected: bool,
     error: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Replica {
+    broker: BrokerId,
+    /// Whether its broker runs, and it is not offline there.
+    is_live: bool,
+    /// `None` if the broker has not reported it.
+    log: Option<LogEnd>,
 }
 
 pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure> {
@@ -81,15 +111,20 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
     }
     let metadata = admin.cluster().refresh_all().await?;
 
-    // The reassignments only refine the preview, so a user who may not list them still gets one.
-    let moving =
-        if options.unclean { admin.reassignments().await.unwrap_or_default() } else { BTreeMap::new() };
-    let mut candidates = options.candidates(&metadata, &moving)?;
+    let mut candidates = options.candidates(&metadata)?;
+    if options.unclean {
+        exclude_offline(&admin, &metadata, &mut candidates).await?;
+        compare_logs(&admin, &mut candidates).await;
+    }
 
     let is_dry_run = options.dry_run || (options.unclean && !options.execute);
     if !is_dry_run && !candidates.is_empty() {
-        let election = if options.unclean { Election::Unclean } else { Election::Preferred };
-        elect(&admin, &mut candidates, election).await?;
+        if options.unclean {
+            elect(&admin, &mut candidates, Election::Unclean).await?;
+            find_leaders(&admin, &mut candidates).await;
+        } else {
+            elect(&admin, &mut candidates, Election::Preferred).await?;
+        }
     }
 
     if options.unclean && !candidates.is_empty() {
@@ -106,11 +141,7 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
 }
 
 impl Options {
-    fn candidates(
-        &self,
-        metadata: &Metadata,
-        moving: &BTreeMap<TopicPartition, Reassignment>,
-    ) -> Result<Vec<Candidate>, Failure> {
+    fn candidates(&self, metadata: &Metadata) -> Result<Vec<Candidate>, Failure> {
         let mut candidates = Vec::new();
         for (name, topic) in &metadata.topics {
             if !self.topics.is_empty() && !self.topics.contains(name) {
@@ -123,16 +154,22 @@ impl Options {
             for (id, partition) in &topic.partitions {
                 let is_chosen = self.partition.is_empty() || self.partition.contains(id);
                 if is_chosen && self.needs_election(partition) {
-                    let may_lead = |broker: &BrokerId| !self.unclean || metadata.brokers.contains_key(broker);
-                    // As in the broker's election, a copy that is being made comes last.
-                    let reassignment = moving.get(&TopicPartition::new(name.clone(), *id));
-                    let is_added =
-                        |broker: &BrokerId| reassignment.is_some_and(|one| one.adding.contains(broker));
+                    let replica = |broker: &BrokerId| Replica {
+                        broker: *broker,
+                        is_live: metadata.brokers.contains_key(broker),
+                        log: None,
+                    };
+                    let (candidate, replicas) = if self.unclean {
+                        (None, partition.replicas.iter().map(replica).collect())
+                    } else {
+                        (partition.replicas.first().copied(), Vec::new())
+                    };
                     candidates.push(Candidate {
                         topic: name.clone(),
                         partition: *id,
                         leader: partition.leader,
-                        candidate: partition.replicas.iter().copied().filter(may_lead).min_by_key(is_added),
+                        candidate,
+                        replicas,
                         elected: false,
                         error: None,
                     });
@@ -154,7 +191,13 @@ impl Options {
         let mut out = terminal::stdout();
         let shown = |broker: Option<BrokerId>| broker.map_or("none".to_owned(), |id| id.to_string());
         for one in candidates.iter().filter(|one| one.error.is_none()) {
-            writeln!(out, "{}: leader {} -> {}", one.id(), shown(one.leader), shown(one.candidate))?;
+            let is_open = one.candidate.is_none() && one.live_replicas().next().is_some();
+            let next = if is_open { "unknown".to_owned() } else { shown(one.candidate) };
+            writeln!(out, "{}: leader {} -> {next}", one.id(), shown(one.leader))?;
+
+            for replica in &one.replicas {
+                writeln!(out, "  {}", replica.describe())?;
+            }
         }
 
         match (candidates.is_empty(), self.unclean) {
@@ -171,6 +214,148 @@ impl Options {
 impl Candidate {
     fn id(&self) -> TopicPartition {
         TopicPartition::new(self.topic.clone(), self.partition)
+    }
+
+    fn live_replicas(&self) -> impl Iterator<Item = &Replica> {
+        self.replicas.iter().filter(|replica| replica.is_live)
+    }
+
+    /// The winner of an unclean election by the brokers' rule; `None` if it takes a log end that is missing.
+    fn expected_winner(&self) -> Option<BrokerId> {
+        if let [only] = Vec::from_iter(self.live_replicas())[..] {
+            return Some(only.broker);
+        }
+
+        let logs: Option<Vec<_>> = self.live_replicas().map(|one| Some((one.broker, one.log?))).collect();
+        furthest(&logs?)
+    }
+}
+
+impl Replica {
+    fn describe(&self) -> String {
+        let broker = self.broker;
+        let log = match self.log {
+            Some(log) => log,
+            None if self.is_live => return format!("broker {broker} has not reported its log end"),
+            None => return format!("broker {broker} is down, or its replica is offline"),
+        };
+
+        let end = log.end_offset;
+        let corruption = if log.is_corrupt { ", and is corrupt" } else { "" };
+        match log.last_epoch {
+            Some(epoch) => {
+                format!("broker {broker} ends at offset {end} in leader epoch {epoch}{corruption}")
+            }
+            None => format!("broker {broker} ends at offset {end} without records{corruption}"),
+        }
+    }
+}
+
+/// Notes the replicas that are offline on a running broker. They take no part in the election.
+async fn exclude_offline(
+    admin: &Admin,
+    metadata: &Metadata,
+    candidates: &mut [Candidate],
+) -> Result<(), Failure> {
+    if candidates.is_empty() || metadata.brokers.is_empty() {
+        return Ok(());
+    }
+
+    let request = MetadataRequest::default().with_topics(None);
+    let calls = metadata.brokers.keys().map(|broker| Box::pin(admin.broker(*broker).call(&request)));
+    let (response, _) = select_ok(calls).await?;
+
+    let mut offline = BTreeSet::new();
+    for topic in &response.topics {
+        let Some(name) = &topic.name else { continue };
+        for partition in &topic.partitions {
+            let id = TopicPartition::new(name.as_str(), PartitionId::new(partition.partition_index));
+            offline.extend(
+                partition.offline_replicas.iter().map(|broker| (id.clone(), BrokerId::new(broker.0))),
+            );
+        }
+    }
+
+    for candidate in candidates {
+        let id = candidate.id();
+        for replica in &mut candidate.replicas {
+            replica.is_live &= !offline.contains(&(id.clone(), replica.broker));
+        }
+    }
+    Ok(())
+}
+
+/// Requests the log end of each live replica, and notes who would win. It warns if that can't be told.
+async fn compare_logs(admin: &Admin, candidates: &mut [Candidate]) {
+    let mut held: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
+    for candidate in candidates.iter() {
+        for replica in candidate.live_replicas() {
+            held.entry(replica.broker).or_default().push(candidate.id());
+        }
+    }
+
+    let calls = held.iter().map(|(broker, ids)| async move {
+        let response = admin.broker(*broker).with_timeout(LOG_END_TIMEOUT).call(&LogEnd::request(ids)).await;
+        (*broker, response.as_ref().map(LogEnd::all_in).unwrap_or_default())
+    });
+    let reports = BTreeMap::from_iter(join_all(calls).await);
+
+    let mut uncompared = 0;
+    for candidate in candidates {
+        let id = candidate.id();
+        for replica in &mut candidate.replicas {
+            replica.log = reports.get(&replica.broker).and_then(|ends| *ends.get(&id)?);
+        }
+
+        candidate.candidate = candidate.expected_winner();
+        if candidate.candidate.is_none() && candidate.live_replicas().next().is_some() {
+            uncompared += 1;
+        }
+    }
+
+    if uncompared > 0 {
+        complain(&format!(
+            "In {}, a live replica has not reported its log end. If its broker is still recovering the log, the \
+             election waits, and fails until that is done. If it doesn't respond, has a hung disk or runs 0.5.0 or \
+             older, the election doesn't compare the logs, and may take a shorter one: it prefers a replica that \
+             has fallen out of sync, then a copy that a move was making, and last one on a replaced directory. To \
+             see the ends, you need Describe on the cluster.",
+            count(uncompared, "partition")
+        ));
+    }
+}
+
+/// Replaces the expected winners by the real leaders, once the metadata has them.
+async fn find_leaders(admin: &Admin, candidates: &mut [Candidate]) {
+    let deadline = Instant::now() + LEADER_TIMEOUT;
+    let mut waiting = Vec::from_iter(candidates.iter_mut().filter(|one| one.error.is_none()));
+    let mut unexpected = 0;
+    while !waiting.is_empty() && Instant::now() < deadline {
+        if let Ok(metadata) = admin.cluster().refresh_all().await {
+            waiting.retain_mut(|one| {
+                let Some(leader) = metadata.leader(&one.topic, one.partition) else { return true };
+                if one.elected && one.candidate.is_some_and(|expected| expected != leader) {
+                    unexpected += 1;
+                }
+                one.candidate = Some(leader);
+                false
+            });
+        }
+        if !waiting.is_empty() {
+            tokio::time::sleep(LEADER_INTERVAL).await;
+        }
+    }
+
+    for one in waiting {
+        one.candidate = None;
+        one.error = Some("it was accepted, but the partition shows no leader yet".to_owned());
+    }
+    if unexpected > 0 {
+        complain(&format!(
+            "In {}, the leader is not the replica whose log went furthest. A broker has returned meanwhile, or \
+             the one that held the election could not compare the logs.",
+            count(unexpected, "partition")
+        ));
     }
 }
 

@@ -1,7 +1,7 @@
 //! The controller's loop: it elects leaders, and completes reassignments and topic deletions. All of its work
 //! follows from the view, so a new controller resumes where the last one stopped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +13,13 @@ use loggos_registry::{Assignment, Fate, Fence, NewState, Op, Registry, RegistryE
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::balance;
 use super::handovers::Handovers;
+use super::log_ends::{LogEnds, REPORT_TIMEOUT};
 use super::states::{Due, due_completions, due_elections, new_state, overdue_handover, unsettled};
+use super::unclean::{self, Trigger};
+use super::{TopicPartition, balance};
 use crate::metadata::{Metadata, TopicView, View, complete_deletion};
+use crate::transaction::Peers;
 use loggos_config::{BrokerConfig, Configs};
 
 loggos_metrics::declare! {
@@ -38,12 +41,15 @@ pub struct Controller {
     me: BrokerId,
     registry: Registry,
     metadata: Metadata,
+    peers: Peers,
     start: Configs,
+    /// The partitions for which the last view has called for an unclean election.
+    unclean_due: watch::Sender<Vec<TopicPartition>>,
 }
 
 impl Controller {
-    pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, start: Configs) -> Self {
-        Self { me, registry, metadata, start }
+    pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, peers: Peers, start: Configs) -> Self {
+        Self { me, registry, metadata, peers, start, unclean_due: watch::Sender::default() }
     }
 
     /// Runs until the task is aborted.
@@ -60,8 +66,10 @@ impl Controller {
             match self.registry.elect(self.me, clock::now().raw()).await {
                 Ok(Some(fence)) => {
                     tracing::info!(broker = %self.me, epoch = fence.epoch, "this broker is the controller");
+                    let unclean_due = self.unclean_due.subscribe();
                     tokio::select! {
                         () = self.lead(&fence, &mut views) => {}
+                        () = self.elect_uncleanly(&fence, unclean_due) => {}
                         () = self.complete_deletions(&fence) => {}
                     }
                 }
@@ -142,7 +150,7 @@ impl Controller {
 
         // Elections go first, because clients wait for them.
         let mut due: Vec<Due> =
-            topics.iter().flat_map(|topic| due_elections(view, topic, configs, fence.epoch)).collect();
+            topics.iter().flat_map(|topic| due_elections(view, topic, fence.epoch)).collect();
 
         let overdue = handovers.overdue(&topics, configs.replica_lag_time_max, Instant::now().into_std());
         if !overdue.is_empty() {
@@ -156,19 +164,27 @@ impl Controller {
             due.extend(state.map(|state| Due { state, checks: Vec::new() }));
         }
 
+        let contests = topics.iter().flat_map(|topic| unclean::due(view, topic, configs));
+        let unclean_due = Vec::from_iter(contests.map(|contest| (contest.topic.name.clone(), contest.id)));
+        let is_any_unclean_due = !unclean_due.is_empty();
+        if is_any_unclean_due {
+            self.unclean_due.send_replace(unclean_due);
+        }
+
         // A partition with a handover stays unsettled, so that its deadline is checked.
-        let mut is_settled = due.is_empty() && handovers.is_empty();
+        let mut is_settled = due.is_empty() && handovers.is_empty() && !is_any_unclean_due;
         if !due.is_empty() {
             let partitions = due.iter().filter(|one| one.state.state.leader != BrokerId::NONE).count();
             let without = due.len() - partitions;
-            let unclean = due.iter().filter(|one| is_unclean(view, &one.state)).count();
+            debug_assert!(
+                due.iter().all(|one| is_clean(view, &one.state)),
+                "a leader may lack committed records"
+            );
 
             let began = Instant::now();
             self.set_states(due, fence).await?;
 
-            for (outcome, count) in
-                [("clean", partitions - unclean), ("unclean", unclean), ("none_left", without)]
-            {
+            for (outcome, count) in [("clean", partitions), ("unclean", 0), ("none_left", without)] {
                 ELECTIONS_TOTAL.with([("outcome", outcome)]).increment(count as u64);
             }
             let elapsed_ms = began.elapsed().as_millis() as u64;
@@ -185,6 +201,38 @@ impl Controller {
             *settled = Some(Arc::clone(view));
         }
         Ok(())
+    }
+
+    /// Holds the unclean elections that topics' configs allow. It runs beside the clean ones, because it waits
+    /// for the candidates' log ends. An election that fails stays due, and is announced again.
+    async fn elect_uncleanly(&self, fence: &Fence, mut announced: watch::Receiver<Vec<TopicPartition>>) {
+        while announced.changed().await.is_ok() {
+            let partitions = announced.borrow_and_update().clone();
+            let deadline = Instant::now() + REPORT_TIMEOUT;
+            let (view, ends) =
+                LogEnds::request(&self.peers, &self.metadata, &partitions, Trigger::Config, deadline).await;
+
+            // The newest view decides again: a complete replica may have returned, or the config changed.
+            let configs = view.broker_config(self.me, &self.start);
+            let requested = BTreeSet::from_iter(partitions.iter().map(|(name, id)| (name, *id)));
+            let names = BTreeSet::from_iter(partitions.iter().map(|(name, _)| name));
+            let topics = names.into_iter().filter_map(|name| view.topics.get(name));
+            let due: Vec<Due> = topics
+                .flat_map(|topic| unclean::due(&view, topic, &configs))
+                .filter(|contest| requested.contains(&(&contest.topic.name, contest.id)))
+                .filter(|contest| ends.recovering(&view, contest).is_none())
+                .filter_map(|contest| ends.elect(&view, &contest, fence.epoch))
+                .collect();
+
+            let count = due.len() as u64;
+            match self.set_states(due, fence).await {
+                Ok(()) => ELECTIONS_TOTAL.with([("outcome", "unclean")]).increment(count),
+                Err(Interrupted::Deposed) => return,
+                Err(Interrupted::Registry(error)) => {
+                    tracing::warn!(%error, "an unclean election failed; retrying")
+                }
+            }
+        }
     }
 
     /// Deletes the marked topics. It runs beside the elections, because a wide topic takes many writes.
@@ -314,18 +362,16 @@ pub(super) fn shows(view: &View, new: &NewState) -> bool {
     partition.and_then(|partition| partition.state_version).is_none_or(|version| version > new.version)
 }
 
-/// Whether the new leader may lack acknowledged records.
-fn is_unclean(view: &View, new: &NewState) -> bool {
+/// Whether the state keeps the partition's leader, has none, or elects one that has every committed record.
+fn is_clean(view: &View, new: &NewState) -> bool {
     let leader = new.state.leader;
     let before = view.topics.get(&new.topic).and_then(|topic| topic.partitions.get(&new.partition));
-    let Some(before) = before else { return false };
-    if before.state_version.is_none() || leader == BrokerId::NONE {
-        return false;
-    }
-
-    !before.isr.contains(&leader)
-        && !before.elr.replicas.contains(&leader)
-        && !before.awaited.contains_key(&leader)
+    before.is_none_or(|before| {
+        [BrokerId::NONE, before.leader].contains(&leader)
+            || before.isr.contains(&leader)
+            || before.elr.replicas.contains(&leader)
+            || before.awaited.contains_key(&leader)
+    })
 }
 
 #[cfg(test)]

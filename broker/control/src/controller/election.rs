@@ -19,58 +19,32 @@ impl Elected {
     /// The next epoch, in which the replicas that leave the ISR are eligible.
     fn next(partition: &PartitionView, leader: BrokerId, isr: Vec<BrokerId>) -> Self {
         let elr = partition.elr.joined_by(partition.isr.iter().copied(), |broker| !isr.contains(broker));
+
+        let was_complete = |broker| partition.isr.contains(broker) || partition.elr.replicas.contains(broker);
+        assert!(isr.iter().all(was_complete), "a clean election admits a replica that may lack records");
+        assert!(
+            elr.replicas.iter().all(was_complete),
+            "a replica becomes eligible without having been in sync"
+        );
+        assert!(
+            elr.replicas.iter().all(|broker| !isr.contains(broker)),
+            "a replica is in the ISR and the ELR"
+        );
+        // A stored state may have a leader outside its ISR, which is then not this election's choice.
+        debug_assert!(
+            leader == BrokerId::NONE || leader == partition.leader || isr.contains(&leader),
+            "a new leader is not in sync"
+        );
+
         Self { leader, leader_epoch: partition.leader_epoch.next(), isr, elr }
     }
-
-    /// The next epoch under a leader that may lack committed records. No other replica has what it commits.
-    fn unclean(partition: &PartitionView, leader: BrokerId) -> Self {
-        Self { elr: Elr::NONE, ..Self::next(partition, leader, vec![leader]) }
-    }
-}
-
-/// What a replica outside the ISR and the ELR may hold, the most promising first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Remains {
-    /// The log of a replica that has fallen out of sync.
-    Outdated,
-    /// The copy that a reassignment is making. The state doesn't tell whether it was ever complete.
-    Unfinished,
-    /// The empty or stale log of a data directory that has replaced an awaited one.
-    Replaced,
-}
-
-impl Remains {
-    fn of(partition: &PartitionView, replica: BrokerId) -> Self {
-        if partition.awaited.contains_key(&replica) {
-            Self::Replaced
-        } else if partition.adding.contains(&replica) {
-            Self::Unfinished
-        } else {
-            Self::Outdated
-        }
-    }
-}
-
-/// The winner of an unclean election that nobody has requested: never a copy that was not in sync, because
-/// all other replicas would truncate their logs to it.
-///
-/// A replaced directory wins only if all replicas are on one, so that no stopped broker can bring records
-/// back. The topic's config is then how an operator accepts their loss.
-fn unclean_winner(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
-    let may_win = |replica: &BrokerId| match Remains::of(partition, *replica) {
-        Remains::Outdated => true,
-        Remains::Unfinished => false,
-        Remains::Replaced => partition.replicas.iter().all(|other| partition.awaited.contains_key(other)),
-    };
-    let alive = partition.replicas.iter().copied().filter(|replica| is_alive(*replica));
-    alive.filter(may_win).min_by_key(|replica| Remains::of(partition, *replica))
 }
 
 /// Elects a leader; `None` if the current one stays.
 ///
 /// The first live replica of the ISR leads, or else of the ELR. Without one the partition is offline and
-/// keeps its last ISR, unless `unclean` lets an outdated replica lead at the risk of data loss. A leader that
-/// `has_restarted` gets a new epoch, because it may have lost unflushed offsets (decision 0005).
+/// keeps its last ISR. A leader that `has_restarted` gets a new epoch, because it may have lost unflushed
+/// offsets (decision 0005).
 ///
 /// A clean election picks a replica that has received every committed record: a record is committed only when
 /// the whole ISR has it, and nothing was committed since a member of the ELR left the ISR. Each election
@@ -79,7 +53,6 @@ pub fn elect(
     partition: &PartitionView,
     is_alive: impl Fn(BrokerId) -> bool,
     has_restarted: bool,
-    unclean: bool,
 ) -> Option<Elected> {
     let alive_in_sync: Vec<BrokerId> =
         partition.isr.iter().copied().filter(|broker| is_alive(*broker)).collect();
@@ -98,8 +71,6 @@ pub fn elect(
         Some(Elected::next(partition, leader, alive_in_sync))
     } else if let Some(leader) = first_eligible() {
         Some(Elected::next(partition, leader, vec![leader]))
-    } else if unclean && let Some(leader) = unclean_winner(partition, &is_alive) {
-        Some(Elected::unclean(partition, leader))
     } else if partition.leader != BrokerId::NONE {
         Some(Elected::next(partition, BrokerId::NONE, partition.isr.clone()))
     } else {
@@ -169,6 +140,11 @@ fn without(state: &PartitionState, broker: BrokerId) -> Option<PartitionState> {
     }
     // A new epoch in any case, as in `leave`.
     next.leader_epoch = state.leader_epoch.next();
+
+    debug_assert!(
+        next.leader != broker || broker == BrokerId::NONE,
+        "a replica outside the ISR goes on leading"
+    );
     Some(next)
 }
 
@@ -230,30 +206,6 @@ pub fn hand_over(partition: &PartitionView, may_lead: impl Fn(BrokerId) -> bool)
 pub fn end_handover(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Elected {
     let successor = partition.successor.filter(|successor| is_alive(*successor));
     Elected::next(partition, successor.unwrap_or(partition.leader), partition.isr.clone())
-}
-
-/// Elects any live replica of an offline partition on request, at the risk of data loss. Copies that were
-/// never in sync come last.
-///
-/// # Errors
-///
-/// The partition has a leader, or no live replica.
-pub fn elect_unclean(
-    partition: &PartitionView,
-    is_alive: impl Fn(BrokerId) -> bool,
-) -> Result<Elected, NotElected> {
-    if partition.leader != BrokerId::NONE && is_alive(partition.leader) {
-        return Err(NotElected::NotNeeded);
-    }
-
-    let clean = elect(partition, &is_alive, false, false);
-    if let Some(elected) = clean.filter(|elected| elected.leader != BrokerId::NONE) {
-        return Ok(elected);
-    }
-
-    let alive = partition.replicas.iter().copied().filter(|replica| is_alive(*replica));
-    let leader = alive.min_by_key(|replica| Remains::of(partition, *replica));
-    leader.map(|leader| Elected::unclean(partition, leader)).ok_or(NotElected::NoneEligible)
 }
 
 /// Removes `broker` from the ISR, for a shutdown or a sick disk. `None` if it is not a member, or the only
@@ -331,26 +283,20 @@ mod tests {
         }
     }
 
-    fn elected(
-        partition: &PartitionView,
-        alive: &[i32],
-        restarted: bool,
-        unclean: bool,
-    ) -> Option<(i32, i32, Vec<i32>)> {
+    fn elected(partition: &PartitionView, alive: &[i32], restarted: bool) -> Option<(i32, i32, Vec<i32>)> {
         let is_alive = |broker: BrokerId| alive.contains(&broker.raw());
-        let elected = elect(partition, is_alive, restarted, unclean)?;
+        let elected = elect(partition, is_alive, restarted)?;
         let isr = elected.isr.iter().map(|broker| broker.raw()).collect();
         Some((elected.leader.raw(), elected.leader_epoch.raw(), isr))
     }
 
     #[test]
     fn only_a_replica_in_sync_leads() {
-        assert_eq!(elected(&partition(1, &[1, 2]), &[1, 2, 3], false, false), None);
-        assert_eq!(elected(&partition(1, &[1, 2]), &[2, 3], false, false), Some((2, 6, vec![2])));
-        assert_eq!(elected(&partition(1, &[1]), &[2, 3], false, false), Some((-1, 6, vec![1])));
-        assert_eq!(elected(&partition(-1, &[1]), &[2, 3], false, false), None);
-        assert_eq!(elected(&partition(-1, &[1]), &[1, 2], false, false), Some((1, 6, vec![1])));
-        assert_eq!(elected(&partition(1, &[1]), &[2, 3], false, true), Some((2, 6, vec![2])));
+        assert_eq!(elected(&partition(1, &[1, 2]), &[1, 2, 3], false), None);
+        assert_eq!(elected(&partition(1, &[1, 2]), &[2, 3], false), Some((2, 6, vec![2])));
+        assert_eq!(elected(&partition(1, &[1]), &[2, 3], false), Some((-1, 6, vec![1])));
+        assert_eq!(elected(&partition(-1, &[1]), &[2, 3], false), None);
+        assert_eq!(elected(&partition(-1, &[1]), &[1, 2], false), Some((1, 6, vec![1])));
     }
 
     fn elr(replicas: &[i32]) -> Elr {
@@ -360,14 +306,13 @@ mod tests {
     #[test]
     fn an_eligible_replica_leads_when_none_in_sync_is_alive() {
         let alone = PartitionView { elr: elr(&[3]), ..partition(1, &[1]) };
-        assert_eq!(elected(&alone, &[2], false, false), Some((-1, 6, vec![1])));
-        assert_eq!(elected(&alone, &[1, 3], true, false), Some((1, 6, vec![1])), "the ISR comes first");
+        assert_eq!(elected(&alone, &[2], false), Some((-1, 6, vec![1])));
+        assert_eq!(elected(&alone, &[1, 3], true), Some((1, 6, vec![1])), "the ISR comes first");
         let eligible = |alive: &[i32]| {
-            let elected = elect(&alone, |broker| alive.contains(&broker.raw()), false, true).expect("due");
+            let elected = elect(&alone, |broker| alive.contains(&broker.raw()), false).expect("due");
             (elected.leader.raw(), elected.elr)
         };
-        assert_eq!(eligible(&[2, 3]), (3, elr(&[1])), "before any unclean election");
-        assert_eq!(eligible(&[2]), (2, Elr::NONE), "no replica has what an unclean leader commits");
+        assert_eq!(eligible(&[2, 3]), (3, elr(&[1])));
     }
 
     #[test]
@@ -386,7 +331,7 @@ mod tests {
 
     #[test]
     fn a_leader_that_restarted_gets_a_new_epoch_even_alone() {
-        assert_eq!(elected(&partition(1, &[1]), &[1], true, false), Some((1, 6, vec![1])));
+        assert_eq!(elected(&partition(1, &[1]), &[1], true), Some((1, 6, vec![1])));
     }
 
     /// What becomes of a state with this leader and ISR when broker 1 starts on another data directory.
@@ -413,18 +358,10 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unclean_election_replaces_an_awaited_replica() {
+    fn an_awaited_replica_returns_only_on_its_own_directory() {
         let mut lost = partition(-1, &[]);
         lost.awaited.insert(BrokerId::new(1), "last".to_owned());
-        assert_eq!(elected(&lost, &[1, 2, 3], false, false), None);
-        assert_eq!(
-            elected(&lost, &[1, 2, 3], false, true),
-            Some((2, 6, vec![2])),
-            "it has more than nothing"
-        );
-        assert_eq!(elected(&lost, &[1], false, true), None, "brokers 2 and 3 may return with records");
-        let sole = PartitionView { replicas: vec![BrokerId::new(1)], ..lost.clone() };
-        assert_eq!(elected(&sole, &[1], false, true), Some((1, 6, vec![1])));
+        assert_eq!(elected(&lost, &[1, 2, 3], false), None);
         let back = |incarnation: &'static str| returned(&lost, move |_, awaited| awaited == incarnation);
         assert_eq!((back("last"), back("older")), (vec![BrokerId::new(1)], vec![]));
     }
@@ -442,33 +379,6 @@ mod tests {
         assert_eq!(prefer(&partition(2, &[2]), alive), Err(NotElected::PreferredNotAvailable));
         let dead = |broker: BrokerId| broker.raw() != 1;
         assert_eq!(prefer(&partition(2, &[1, 2]), dead), Err(NotElected::PreferredNotAvailable));
-    }
-
-    #[test]
-    fn an_unclean_election_is_for_those_without_a_leader() {
-        assert_eq!(elect_unclean(&partition(1, &[1]), |_| true), Err(NotElected::NotNeeded));
-        assert_eq!(elect_unclean(&partition(1, &[1]), |_| false), Err(NotElected::NoneEligible));
-        let two = |broker: BrokerId| broker.raw() == 2;
-        assert_eq!(elect_unclean(&partition(-1, &[1]), two).map(shown), Ok((2, 6, vec![2])));
-    }
-
-    #[test]
-    fn a_copy_that_was_never_in_sync_wins_only_a_requested_election_and_comes_last() {
-        let growing = PartitionView { adding: vec![BrokerId::new(1)], ..partition(-1, &[3]) };
-        let mut replaced = partition(-1, &[3]);
-        replaced.awaited.insert(BrokerId::new(1), "last".to_owned());
-
-        for offline in [growing, replaced] {
-            assert_eq!(elected(&offline, &[1], false, true), None, "broker 3 may return with all records");
-            assert_eq!(elected(&offline, &[1, 2], false, true), Some((2, 6, vec![2])));
-
-            let requested = |alive: &[i32]| elect_unclean(&offline, |broker| alive.contains(&broker.raw()));
-            assert_eq!(requested(&[1, 2]).map(shown), Ok((2, 6, vec![2])));
-            assert_eq!(requested(&[1]).map(shown), Ok((1, 6, vec![1])));
-        }
-
-        let caught_up = PartitionView { adding: vec![BrokerId::new(1)], ..partition(3, &[1, 3]) };
-        assert_eq!(elected(&caught_up, &[1, 2], false, true), Some((1, 6, vec![1])));
     }
 
     #[test]

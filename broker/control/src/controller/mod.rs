@@ -14,6 +14,7 @@
 //! | `active` | The controller's loop |
 //! | `handovers` | The deadline of a leader's handover (pure) |
 //! | `states` | The partition states that elections lead to (pure) |
+//! | `unclean`, `log_ends` | Who wins an unclean election (pure); requests the log ends that decide it |
 //! | `placement`, `election`, `reassignment`, `balance`, `durability` | Replica assignment and leaders (pure) |
 
 mod active;
@@ -24,12 +25,14 @@ mod defaults;
 mod durability;
 pub mod election;
 mod handovers;
+mod log_ends;
 mod moves;
 mod placement;
 pub mod reassignment;
 pub mod schemas;
 pub mod states;
 mod tiering;
+pub mod unclean;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};

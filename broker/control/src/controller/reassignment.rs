@@ -97,6 +97,11 @@ pub fn begin(
     let adding: Vec<BrokerId> = target.iter().copied().filter(|broker| !before.contains(broker)).collect();
     let removing: Vec<BrokerId> = before.iter().copied().filter(|broker| !target.contains(broker)).collect();
     let replicas: Vec<BrokerId> = target.iter().chain(&removing).copied().collect();
+    assert!(
+        before.iter().all(|broker| replicas.contains(broker)),
+        "a move drops a replica before it has copied"
+    );
+    assert!(adding.iter().all(|broker| !removing.contains(broker)), "a replica is both added and removed");
 
     // With brokers of an older version, a removed replica may have returned to the ISR. It has deleted its
     // log, and must not become electable by being added again.
@@ -137,6 +142,11 @@ pub fn complete(
     if !is_ready(partition, min_in_sync, &is_alive) || drops_leader(partition, &target, &is_alive) {
         return None;
     }
+
+    assert!(
+        target.iter().any(|broker| partition.isr.contains(broker) && is_alive(*broker)),
+        "a move ends without a live replica that has every committed record"
+    );
 
     let state = election::keep_only(partition, &target, is_alive).ok()?;
     Some(Step { assignment: Assignment { replicas: target, ..Assignment::default() }, state })

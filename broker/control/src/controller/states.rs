@@ -8,8 +8,7 @@ use loggos_registry::{NewState, Op, Registry};
 use super::election::{self, Elected};
 use super::reassignment::{self, Step};
 use crate::features;
-use crate::metadata::{PartitionView, TopicView, View};
-use loggos_config::{BrokerConfig, TopicConfig};
+use crate::metadata::{Link, PartitionView, TopicView, View};
 
 #[derive(Clone, Debug)]
 pub struct Due {
@@ -44,6 +43,10 @@ pub fn new_state(
     let leader_stays = Elected { leader: partition.leader, ..elected };
     let mut announcement = state_of(view, topic, id, leader_stays, controller_epoch)?;
     announcement.state.successor = Some(successor);
+    debug_assert!(
+        announcement.state.isr.contains(&successor),
+        "a leader waits for a successor outside the ISR"
+    );
     Some(announcement)
 }
 
@@ -75,6 +78,11 @@ fn state_of(
 ) -> Option<NewState> {
     let partition = topic.partitions.get(&id)?;
     let Elected { leader, leader_epoch, isr, elr } = elected;
+    debug_assert!(leader_epoch > partition.leader_epoch, "an election doesn't fence the last leader epoch");
+    debug_assert!(
+        leader == BrokerId::NONE || leader == partition.leader || view.is_online(leader, topic.id, id),
+        "an offline replica is elected"
+    );
 
     // With enough replicas in sync, records are committed again, which the eligible ones would lack.
     let is_enough = isr.len() >= view.min_in_sync(topic).min(partition.replication_factor());
@@ -82,7 +90,9 @@ fn state_of(
     let lacks_elr = view.lacks(leader, features::ELR) || Bug::ForgetsEligibleReplicas.is_planted();
     let elr = if is_enough || lacks_elr { Elr::NONE } else { elr };
 
-    let state = PartitionState::new(leader, leader_epoch, controller_epoch, isr).with_elr(elr);
+    let state = PartitionState::new(leader, leader_epoch, controller_epoch, isr)
+        .with_elr(elr)
+        .with_unclean_epoch(partition.unclean_epoch);
     let version = partition.state_version?;
     Some(NewState { topic: topic.name.clone(), topic_id: topic.id, partition: id, state, version })
 }
@@ -120,30 +130,26 @@ pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
     unsettled.collect()
 }
 
-/// The elections that a topic's partitions need.
-pub fn due_elections(
-    view: &View,
-    topic: &TopicView,
-    configs: &BrokerConfig,
-    controller_epoch: i32,
-) -> Vec<Due> {
-    // Most need nothing, so the configs are resolved only if some do.
-    let due: Vec<_> = topic
-        .partitions
-        .iter()
-        .filter(|(id, partition)| needs_election(view, topic.id, **id, partition))
-        .collect();
-    if due.is_empty() {
-        return Vec::new();
-    }
-
-    let unclean = TopicConfig::new(&topic.configs, configs).unclean_leader_election_enable
-        || Bug::ElectsUncleanly.is_planted();
-    let elected = due.into_iter().filter_map(|(id, partition)| {
-        let (elected, checks) = elect(view, topic, *id, partition, unclean)?;
+/// The clean elections that a topic's partitions need.
+pub fn due_elections(view: &View, topic: &TopicView, controller_epoch: i32) -> Vec<Due> {
+    let due =
+        topic.partitions.iter().filter(|(id, partition)| needs_election(view, topic.id, **id, partition));
+    let elected = due.filter_map(|(id, partition)| {
+        let (elected, checks) = elect(view, topic, *id, partition)?;
         Some(Due { state: new_state(view, topic, *id, elected, controller_epoch)?, checks })
     });
     elected.collect()
+}
+
+/// The clean election of a leader for a partition whose own is not online, with the checks of its write.
+/// `None` if no live replica is known to have every committed record.
+pub(super) fn clean_successor(
+    view: &View,
+    topic: &TopicView,
+    id: PartitionId,
+    partition: &PartitionView,
+) -> Option<(Elected, Vec<Op>)> {
+    elect(view, topic, id, partition).filter(|(elected, _)| elected.leader != BrokerId::NONE)
 }
 
 /// The election with which the broker `me` leaves a partition's ISR before it stops; `None` if it stays.
@@ -184,7 +190,8 @@ fn needs_election(view: &View, topic: TopicId, id: PartitionId, partition: &Part
 /// election is clean: a replica in the ISR or the ELR has every committed record.
 ///
 /// The leader stays unless the others can do better, for which it takes two of them, and
-/// `min.insync.replicas`.
+/// `min.insync.replicas`. It also stays while one of its links is only on probation: probes fail now and then
+/// on a link that is merely full, and followers can still copy over that.
 fn cut_off_election(
     view: &View,
     topic: &TopicView,
@@ -198,11 +205,15 @@ fn cut_off_election(
     let can_take_over = |broker: BrokerId| view.is_online(broker, topic.id, id) && !view.is_aside(broker);
     let others = Vec::from_iter(partition.replicas.iter().copied().filter(|broker| can_take_over(*broker)));
     let needed = view.min_in_sync(topic).min(partition.replication_factor()).max(2);
-    if others.len() < needed || !others.iter().all(|other| view.is_cut(partition.leader, *other)) {
+    let is_unreachable = |other: &BrokerId| {
+        view.is_cut(partition.leader, *other)
+            && view.links.is_reported(Link::between(partition.leader, *other))
+    };
+    if others.len() < needed || !others.iter().all(is_unreachable) {
         return None;
     }
 
-    election::elect(partition, can_take_over, false, false).filter(|elected| elected.leader != BrokerId::NONE)
+    election::elect(partition, can_take_over, false).filter(|elected| elected.leader != BrokerId::NONE)
 }
 
 /// Replaces a working leader that is in maintenance or stands aside, or that a reassignment is ready to
@@ -242,7 +253,6 @@ fn elect(
     topic: &TopicView,
     id: PartitionId,
     partition: &PartitionView,
-    unclean: bool,
 ) -> Option<(Elected, Vec<Op>)> {
     if has_working_leader(view, topic.id, id, partition) {
         let elected = cut_off_election(view, topic, id, partition)
@@ -269,7 +279,7 @@ fn elect(
     // An older broker does not leave the eligible replicas when its data directory is replaced.
     let elr = partition.elr.filtered(|broker| !view.lacks(*broker, features::ELR));
     let trusted = PartitionView { elr, ..election::rejoined(partition, &returned) };
-    if let Some(mut elected) = election::elect(&trusted, is_alive, has_restarted, unclean) {
+    if let Some(mut elected) = election::elect(&trusted, is_alive, has_restarted) {
         // Any replica of the new ISR has every committed record, so a broker that stands aside comes last.
         if view.is_aside(elected.leader) {
             let other = elected.isr.iter().copied().find(|broker| !view.is_aside(*broker));
@@ -279,6 +289,7 @@ fn elect(
     }
 
     // The partition stays offline, but the replicas that are no longer eligible must be written.
+    debug_assert_eq!(partition.leader, BrokerId::NONE, "a leader that doesn't work stays");
     let PartitionView { leader, leader_epoch, isr, elr, .. } = trusted;
     // A state from `new_state` awaits no data directory, so writing it would forget those that are awaited.
     if elr == partition.elr || !partition.awaited.is_empty() {
@@ -295,7 +306,7 @@ mod tests {
     use loggos_protocol::ids::{BrokerEpoch, LeaderEpoch, TopicName, Zxid};
 
     use super::*;
-    use crate::metadata::links::tests::{A, B, C, cluster, set_aside};
+    use crate::metadata::links::tests::{A, B, C, cluster, report, set_aside};
     use crate::registry_races::broker_with;
 
     const OLD: BrokerId = BrokerId::new(1);
@@ -329,7 +340,7 @@ mod tests {
 
     /// The leader and the successor in the state that is due.
     fn due(view: &View, topic: &TopicView) -> Option<(BrokerId, Option<BrokerId>)> {
-        let state = due_elections(view, topic, &BrokerConfig::default(), 1).pop()?.state.state;
+        let state = due_elections(view, topic, 1).pop()?.state.state;
         Some((state.leader, state.successor))
     }
 
@@ -405,6 +416,10 @@ mod tests {
     fn a_leader_that_reaches_no_follower_is_replaced_only_by_enough_complete_ones() {
         let mut view = cluster(3);
         set_aside(&mut view, &[A, C]);
+        report(&mut view, A, B, true);
+        assert_eq!(due(&view, &led_by_b(&[B, C, A], &[B, A])), None, "its link to C passes probes again");
+
+        report(&mut view, C, B, true);
         assert_eq!(due(&view, &led_by_b(&[B, C, A], &[B, A])), Some((A, None)));
         assert_eq!(due(&view, &led_by_b(&[B, C], &[B, C])), None, "C would be as alone");
 

@@ -17,6 +17,7 @@ pub(super) fn choose<Rank: Ord>(
     aside: &BTreeSet<BrokerId>,
     rank: impl Fn(BrokerId) -> Rank,
 ) -> Option<BTreeSet<BrokerId>> {
+    debug_assert!(bad.iter().all(|link| link.is_between_two()), "a broker has a link to itself");
     let is_minority = |chosen: &BTreeSet<BrokerId>| chosen.is_empty() || 2 * chosen.len() < brokers;
 
     let kept = without_needless(bad, aside.clone());
@@ -31,10 +32,13 @@ pub(super) fn choose<Rank: Ord>(
         let ends = BTreeSet::from_iter(links.iter().flat_map(|link| link.ends()));
         let next = ends.into_iter().max_by_key(|end| (links_at(*end), aside.contains(end), rank(*end)));
         let Some(next) = next else { break };
-        chosen.insert(next);
+        let is_new = chosen.insert(next);
+        assert!(is_new, "a link remains although one of its ends stands aside");
     }
 
-    Some(without_needless(bad, chosen)).filter(is_minority)
+    let needed = without_needless(bad, chosen);
+    debug_assert!(remaining(bad, &needed).is_empty(), "a bad link stays in use");
+    Some(needed).filter(is_minority)
 }
 
 /// The links of which no end stands aside.

@@ -58,10 +58,15 @@ impl Judge {
             chosen = choose(&in_use, view.brokers.len(), &recorded.aside, rank);
         }
 
+        debug_assert!(chosen.iter().flatten().all(is_live), "a broker that is down is chosen to step aside");
+
         // A broker that has lost its session returns to where it stood.
         let mut aside = chosen.unwrap_or_default();
         let ends = links.iter().flat_map(|link| link.ends());
         aside.extend(ends.filter(|end| !is_live(end) && recorded.aside.contains(end)));
+
+        let has_bad_link = |broker: &BrokerId| links.iter().any(|link| link.ends().contains(broker));
+        assert!(aside.iter().all(has_bad_link), "a broker stands aside without a bad link");
         LinkVerdict { links, aside }
     }
 
@@ -69,6 +74,8 @@ impl Judge {
     fn bad_links(&mut self, view: &View, now: Instant) -> BTreeSet<Link> {
         let recorded = &view.links.verdict;
         let mut links = &view.failing_links() | &recorded.links;
+        // A stored verdict may have any pair of numbers.
+        links.retain(|link| link.is_between_two());
         // A broker that was rolled back is no longer probed.
         links.retain(|link| !link.ends().iter().any(|end| view.lacks(*end, LINKS)));
 
@@ -88,6 +95,7 @@ impl Judge {
             if is_relapse {
                 history.probation = PROBATION.after(history.probation);
             }
+            debug_assert!(history.probation >= PROBATION.first, "a relapse shortens the probation");
             history.was_recorded = is_recorded;
             history.bad_at = now;
 
@@ -102,7 +110,10 @@ impl Judge {
             if is_reported || is_awaited {
                 history.suspected_at = now;
             }
-            now.duration_since(history.suspected_at) < history.probation
+
+            let is_bad = now.duration_since(history.suspected_at) < history.probation;
+            assert!(is_bad || !is_reported, "a link ends its probation while it is reported");
+            is_bad
         });
         links
     }
@@ -183,6 +194,23 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn no_stored_verdict_or_report_breaks_an_invariant(
+            links in proptest::collection::vec((-1..6i32, -1..6i32), 0..6),
+            aside in proptest::collection::vec(-1..6i32, 0..4),
+            failures in proptest::collection::vec((-1..6i32, -1..6i32), 0..6),
+        ) {
+            let mut view = cluster(4);
+            let stored = serde_json::json!({ "links": links, "aside": aside });
+            view.links.verdict = serde_json::from_value(stored).unwrap();
+            for (from, to) in failures {
+                report(&mut view, BrokerId::new(from), BrokerId::new(to), true);
+            }
+
+            let verdict = Judge::default().verdict(&view, Instant::now());
+            prop_assert!(verdict.aside.iter().filter(|broker| view.brokers.contains_key(broker)).count() < 2);
+        }
+
         #[test]
         fn a_flapping_link_moves_clients_only_a_few_times(
             phases in proptest::collection::vec((1..20u64, 1..150u64, any::<bool>()), 1..40),

@@ -30,6 +30,11 @@ impl Link {
         [self.0, self.1]
     }
 
+    /// Whether it has two different ends, in their order, as each link that a broker writes.
+    pub fn is_between_two(self) -> bool {
+        self.0 < self.1
+    }
+
     /// The end that is not `broker`; `None` if the link doesn't end there.
     pub fn other_end(self, broker: BrokerId) -> Option<BrokerId> {
         if self.0 == broker { Some(self.1) } else { (self.1 == broker).then_some(self.0) }

@@ -22,6 +22,8 @@ pub struct PartitionView {
     pub elr: Elr,
     /// The other replica in sync to which the leader is to hand the partition over.
     pub successor: Option<BrokerId>,
+    /// The leader epoch that the last unclean election has begun.
+    pub unclean_epoch: Option<LeaderEpoch>,
     /// Brokers that had all records in the named incarnation, whose data directory is missing.
     pub awaited: BTreeMap<BrokerId, String>,
     /// The version of its state's node; `None` before it has one.
@@ -44,6 +46,7 @@ impl Default for PartitionView {
             isr: Vec::new(),
             elr: Elr::NONE,
             successor: None,
+            unclean_epoch: None,
             awaited: BTreeMap::new(),
             state_version: None,
             state_written: Zxid::new(0),
@@ -61,6 +64,7 @@ impl PartitionView {
         // A leader would wait for ever for a successor that it can't elect.
         let is_electable = |successor: &BrokerId| *successor != self.leader && self.isr.contains(successor);
         self.successor = stored.state.successor.filter(is_electable);
+        self.unclean_epoch = stored.state.unclean_epoch;
         self.awaited = stored.state.awaited;
         self.controller_epoch = stored.state.controller_epoch;
         self.state_version = Some(stored.version);

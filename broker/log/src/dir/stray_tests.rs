@@ -153,7 +153,7 @@ fn a_truncation_returns_only_to_the_log_that_it_was_taken_from() {
 fn a_truncation_is_reported_only_across_a_change_of_the_registry_and_an_interrupted_return_resumes() {
     for (leader_epoch, is_reported) in [(7, false), (EPOCH_GAP, true)] {
         let (_disk, dir, log) = filled();
-        log.move_aside_for(LeaderEpoch::new(leader_epoch), Offset::new(20), NOW).expect("truncated");
+        log.move_aside_for(LeaderEpoch::new(leader_epoch), Offset::new(20), false, NOW).expect("truncated");
         let truncation = only_stray(&dir, StrayKind::Truncation);
         assert_eq!(truncation.needs_attention(), is_reported);
 
@@ -184,7 +184,7 @@ fn compared_with(batches: &[&str], log_start: i64, is_registry_behind: bool) -> 
             records: records.unwrap_or_default(),
         })
     };
-    let comparison = Comparison { is_leader_alone: true, is_compacted: false, read };
+    let comparison = Comparison { is_leader_alone: true, is_compacted: false, unclean_epoch: None, read };
     dir.drop_if_held(&only_stray(&dir, StrayKind::Replica), comparison).expect("a healthy disk");
 
     let batch_bytes = batch("value").len() as u64;

@@ -251,6 +251,7 @@ impl Inner {
             bytes: log.size(),
             since: (self.clock)(),
             origin: self.commit.keeping.origin.lock().clone(),
+            is_acknowledged: false,
             end: Some((log.latest_epoch(), log.log_end())),
             is_in_place: false,
             unmoved: Some(Arc::clone(log)),
@@ -304,7 +305,7 @@ impl Inner {
         drop(log.segments.lock_files().map_err(io::Error::other)?);
 
         let record = self.recorded.lock().get(&log.id().replica()).map(|known| known.record.clone());
-        let note = Note { origin: stray.origin.clone(), record };
+        let note = Note { origin: stray.origin.clone(), is_acknowledged: false, record };
         let target = shelf.join(stray.path.file_name().unwrap_or_default());
         self.commit.reserve.spend_on(|| note.write(disk, &stray.path))?;
         // No power cut may leave the move without the note.

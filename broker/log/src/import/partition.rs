@@ -106,6 +106,7 @@ pub(super) fn write(
     let times = outlines.iter().map(|outline| (outline.base, outline.first_timestamp, outline.max_timestamp));
     let record = LogRecord {
         producers_from: None,
+        acks_one_epoch: None,
         topic: id.topic.as_str().to_owned(),
         topic_id: id.topic_id.to_string(),
         partition: id.partition,

@@ -153,6 +153,7 @@ pub(super) fn load(
         producers,
         producers_from: record.producers_from.unwrap_or(Offset::ZERO),
         producer_snapshot: record.producer_snapshot,
+        acks_one_epoch: record.acks_one_epoch,
         missing: if len < record.active_len { vec![missing] } else { Vec::new() },
         closed: closed.collect(),
         lacks_directory,

@@ -15,7 +15,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchHeader};
-use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_storage::disk::{DirEntry, is_full};
 use loggos_storage::journal::Lsn;
 
@@ -46,6 +46,7 @@ pub(super) struct Recovering {
     /// The segment and position of `end`.
     pub(super) location: (Offset, u64),
     pub(super) epochs: Epochs,
+    pub(super) acks_one_epoch: Option<LeaderEpoch>,
     pub(super) producers: Producers,
     /// The producer state lacks the batches before it.
     pub(super) producers_from: Offset,
@@ -118,6 +119,7 @@ impl Recovering {
             compaction: Progress::default(),
             location: (start, 0),
             epochs: Epochs::default(),
+            acks_one_epoch: None,
             producers: Producers::default(),
             producers_from: start,
             producer_snapshot: None,

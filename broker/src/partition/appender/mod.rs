@@ -23,6 +23,7 @@ use super::leader::Leader;
 use super::producer_order::{PartitionOrder, skips_sequences};
 use super::remote_log::RemoteLog;
 use super::replica::Replica;
+use super::replication::LeaderAck;
 use super::waiters::{Acknowledgement, Goal};
 use crate::log::{Appended, Log, LogError, TopicConfig};
 
@@ -203,31 +204,38 @@ impl Appender {
         }
 
         let exposes_appended = self.log.exposes_appended(&config);
-        let acks = self.replica.progress.change(|replication| {
+        let mut has_followers = false;
+        let goal = self.replica.progress.change(|replication| {
             debug_assert!(
                 replication.leads() && replication.role().leader_epoch == epoch,
                 "the leadership changed during an append"
             );
             replication.expose_appended(exposes_appended);
             replication.appended(appended.end, clock::moment());
-            if acks != Acks::Leader {
-                return acks;
-            }
+            has_followers = replication.role().replicas.len() > 1;
 
             // A handover waits for the records that were acknowledged alone, so later ones wait for their
             // commit. This is decided under the lock under which the handover looks for those records.
-            let is_alone = !is_stopping() && replication.try_acknowledge_alone(appended.end);
-            if is_alone { Acks::Leader } else { Acks::All }
+            match acks {
+                Acks::None => None,
+                Acks::All => Some(Goal::Committed),
+                Acks::Leader if is_stopping() => Some(Goal::Committed),
+                Acks::Leader => match replication.leader_ack(appended.end) {
+                    // The topic's config has chosen to count appended records as flushed.
+                    LeaderAck::Alone if exposes_appended => None,
+                    LeaderAck::Alone => Some(Goal::Flushed),
+                    LeaderAck::Delayed => Some(Goal::Released),
+                    LeaderAck::Committed => Some(Goal::Committed),
+                },
+            }
         });
 
         self.replica.progress.waiters.appended();
-        let response = match acks {
-            Acks::None => None,
-            // The topic's config has chosen to count appended records as flushed.
-            Acks::Leader if exposes_appended => None,
-            Acks::Leader => self.replica.wait(Goal::Flushed, appended.end),
-            Acks::All => self.replica.wait(Goal::Committed, appended.end),
-        };
+        if acks == Acks::Leader && has_followers {
+            self.log.note_acks_one(epoch);
+        }
+
+        let response = goal.and_then(|goal| self.replica.wait(goal, appended.end));
         drop(turn);
 
         Ok(Ticket { appended, append_time, log_start: self.remote.log_start(), response })

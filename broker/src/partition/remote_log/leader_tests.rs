@@ -42,6 +42,7 @@ pub(super) fn lone_leader(
         elr,
         isr,
         successor: None,
+        unclean_epoch: None,
         replicas: vec![ME],
         replication_factor: 1,
         version: 1,

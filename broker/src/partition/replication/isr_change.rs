@@ -1,6 +1,5 @@
 //! The changes that a leader proposes to the registry: of the ISR, the ELR, and the leadership itself.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
@@ -29,43 +28,30 @@ impl Replication {
         }
 
         let is_alive = |broker: &BrokerId| broker_epoch_of(*broker).is_some();
-        let mut leader = self.me;
-        let mut isr;
-        if let Some(successor) = self.unplanned_successor(now, lag_ms, verdicts, is_alive) {
-            self.resigned = Some((now, self.high_watermark));
-            leader = successor;
-            isr = self.isr_under(successor);
-        } else {
-            isr = self.staying(now, lag_ms, is_alive);
-            self.admit(&mut isr, now, lag_ms, verdicts, &broker_epoch_of);
-            self.drop_silent(&mut isr, verdicts);
-            assert_eq!(
-                isr.contains(&self.me),
-                self.is_in_sync(),
-                "a leader changes its own membership of the ISR"
-            );
+        let mut isr = self.staying(now, lag_ms, is_alive);
+        self.admit(&mut isr, now, lag_ms, verdicts, &broker_epoch_of);
+        self.drop_silent(&mut isr, verdicts);
+        assert_eq!(
+            isr.contains(&self.me),
+            self.is_in_sync(),
+            "a leader changes its own membership of the ISR"
+        );
 
-            // An announced successor that does not catch up leaves the ISR, which ends the handover.
-            if isr == self.role.isr
-                && let Some(successor) = self.role.successor
-                && self.is_caught_up(successor)
-            {
-                leader = successor;
-            }
-        }
+        // An announced successor that does not catch up leaves the ISR, which ends the handover.
+        let leader = match self.role.successor {
+            Some(successor) if isr == self.role.isr && self.is_caught_up(successor) => successor,
+            _ => self.me,
+        };
 
         let elr = self.elr_beside(&isr, now, is_alive);
         if leader == self.me && isr == self.role.isr && elr == self.role.elr {
             return None;
         }
 
-        // An eligible successor is not among these: it has every committed record, whatever it has fetched.
         let joining = self
             .followers
             .iter()
-            .filter(|(broker, _)| {
-                **broker != leader && isr.contains(broker) && !self.role.isr.contains(broker)
-            })
+            .filter(|(broker, _)| isr.contains(broker) && !self.role.isr.contains(broker))
             .map(|(broker, known)| (*broker, known.broker_epoch))
             .collect();
         let change = IsrChange { leader, isr, elr, joining, version: self.role.version };
@@ -136,7 +122,8 @@ impl Replication {
     }
 
     /// Removes silent and stalled followers, as long as `min.insync.replicas` remain. If all are silent, the
-    /// cause is overload or our own link, and they stay.
+    /// cause is overload or our own link. They stay then, so that the controller can elect one if the probes
+    /// find the links bad.
     fn drop_silent(&self, isr: &mut BTreeSet<BrokerId>, verdicts: &Verdicts) {
         if verdicts.are_all_silent {
             return;
@@ -148,48 +135,6 @@ impl Replication {
                 isr.remove(&follower);
             }
         }
-    }
-
-    /// The replica that is to lead because all of this broker's followers are silent, if enough live ones can
-    /// form an ISR without us.
-    ///
-    /// It is in sync or eligible, so it has every committed record. Records that we have acknowledged alone
-    /// may be lost, as in a failover; we put them aside before we truncate them.
-    fn unplanned_successor(
-        &self,
-        now: Moment,
-        lag_ms: i64,
-        verdicts: &Verdicts,
-        is_alive: impl Fn(&BrokerId) -> bool,
-    ) -> Option<BrokerId> {
-        if !verdicts.must_resign {
-            return None;
-        }
-
-        // If all links are bad, the partition comes back, and would go round without committing anything.
-        let has_failed_before = self.resigned.is_some_and(|(at, high_watermark)| {
-            self.high_watermark <= high_watermark && now.since(at) <= lag_ms.saturating_mul(2)
-        });
-        let others =
-            self.role.replicas.iter().copied().filter(|broker| *broker != self.me && is_alive(broker));
-        if has_failed_before || others.clone().count() < self.min_in_sync() {
-            return None;
-        }
-
-        let flushed = |broker: &BrokerId| self.followers.get(broker).map(|known| known.flushed);
-        others
-            .filter(|broker| self.role.is_electable(*broker))
-            .min_by_key(|broker| Reverse((self.role.isr.contains(broker), flushed(broker))))
-    }
-
-    /// The ISR that an unplanned successor begins with. We stay electable, in case that the fault is its own.
-    fn isr_under(&self, successor: BrokerId) -> BTreeSet<BrokerId> {
-        let mut isr = BTreeSet::from([successor]);
-        // An ISR that is large enough has no eligible replicas beside it.
-        if isr.len() >= self.min_in_sync() {
-            isr.extend(&self.role.isr);
-        }
-        isr
     }
 
     /// Asserts that a proposal makes no replica electable that lacks a committed record.

@@ -7,10 +7,12 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `leader_acks` | When a leader may acknowledge records without its followers (`acks=1`) |
 //! | `isr_change` | The changes that a leader proposes to the registry |
 //! | `stalls` | For how long each follower has flushed nothing that it lacks |
 
 mod isr_change;
+mod leader_acks;
 mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::registry::record::Elr;
 use loggos_registry::lease::Moment;
+
+pub use leader_acks::LeaderAck;
 
 /// The leader epoch of a new partition. No earlier leader exists, and a restart of its leader ends it.
 pub(super) const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(0);
@@ -31,6 +35,8 @@ pub struct Role {
     pub elr: Elr,
     /// The other replica in sync to which the leader is to hand the partition over.
     pub successor: Option<BrokerId>,
+    /// The leader epoch that the last unclean election has begun.
+    pub unclean_epoch: Option<LeaderEpoch>,
     pub replicas: Vec<BrokerId>,
     /// How many replicas there are without those that a reassignment is adding.
     pub replication_factor: usize,
@@ -64,6 +70,8 @@ impl Default for Policy {
 pub struct Progress {
     /// Consumers see only the offsets before it.
     pub high_watermark: Offset,
+    /// The `acks=1` batches before it that have waited for silent followers may be acknowledged.
+    pub released_end: Offset,
     /// Whether the ISR is large enough for `acks=all`.
     pub enough: bool,
     /// Whether the leader is handing the partition over, so that records that only it has would be truncated.
@@ -97,8 +105,7 @@ struct Follower {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
-    /// The leader: another broker if that is the announced successor or has a longer log, or if all
-    /// followers are silent.
+    /// The leader: another broker if that is the announced successor, or has a longer log.
     pub leader: BrokerId,
     pub isr: BTreeSet<BrokerId>,
     pub elr: Elr,
@@ -147,11 +154,13 @@ pub struct Replication {
     leader_acknowledged: Offset,
     /// The end of the `acks=1` batches in our log, from any leadership since this process started.
     ever_acknowledged: Offset,
+    /// The end of the last `acks=1` batch that had to wait for silent followers.
+    delayed_end: Offset,
+    /// The followers that the last survey has found silent.
+    silent: BTreeSet<BrokerId>,
     comparison: Comparison,
     /// Whether this replica has led since this process started.
     has_led: bool,
-    /// When we last resigned because all followers were silent, and at which high watermark.
-    resigned: Option<(Moment, Offset)>,
     policy: Policy,
 }
 
@@ -164,6 +173,7 @@ impl Replication {
             isr: BTreeSet::new(),
             elr: Elr::NONE,
             successor: None,
+            unclean_epoch: None,
             replicas: Vec::new(),
             replication_factor: 0,
             version: -1,
@@ -183,9 +193,10 @@ impl Replication {
             inherited_end: Offset::ZERO,
             leader_acknowledged: Offset::ZERO,
             ever_acknowledged: Offset::ZERO,
+            delayed_end: Offset::ZERO,
+            silent: BTreeSet::new(),
             comparison: Comparison::Awaited,
             has_led: false,
-            resigned: None,
             policy: Policy::default(),
         }
     }
@@ -274,6 +285,7 @@ impl Replication {
     pub fn progress(&self) -> Progress {
         Progress {
             high_watermark: self.high_watermark,
+            released_end: self.high_watermark.max(self.leader_acknowledged.min(self.exposable())),
             enough: self.role.isr.len() >= self.min_in_sync(),
             is_resigning: self.pending.as_ref().is_some_and(|pending| pending.leader != self.me),
         }
@@ -315,6 +327,7 @@ impl Replication {
             if !keeps_leading {
                 self.inherited_end = self.own_end;
                 self.leader_acknowledged = Offset::ZERO;
+                self.delayed_end = Offset::ZERO;
                 if self.comparison == Comparison::Waived {
                     self.comparison = Comparison::Awaited;
                 }
@@ -363,33 +376,6 @@ impl Replication {
         self.advance_high_watermark();
     }
 
-    /// Whether the records before `end` may be acknowledged without the followers, which is then noted.
-    /// During a handover they may not: the successor needs a fixed offset to reach, or will never get them.
-    pub fn try_acknowledge_alone(&mut self, end: Offset) -> bool {
-        debug_assert!(self.leads(), "a follower acknowledges records");
-        debug_assert!(end <= self.own_end, "records are acknowledged before their append");
-
-        if self.role.successor.is_some() || self.progress().is_resigning {
-            return false;
-        }
-        self.leader_acknowledged = self.leader_acknowledged.max(end);
-        self.ever_acknowledged = self.ever_acknowledged.max(end);
-        true
-    }
-
-    /// The end of the records in our log that we have acknowledged alone, also as an earlier leader.
-    pub const fn acknowledged_alone(&self) -> Offset {
-        self.ever_acknowledged
-    }
-
-    /// Whether `follower` is in sync, and has every record that was acknowledged with any `acks`. An earlier
-    /// leader may have acknowledged all that we inherited.
-    pub fn is_caught_up(&self, follower: BrokerId) -> bool {
-        let acknowledged = self.leader_acknowledged.max(self.inherited_end);
-        let has_flushed = self.followers.get(&follower).is_some_and(|known| known.flushed >= acknowledged);
-        self.role.isr.contains(&follower) && (self.high_watermark >= acknowledged || has_flushed)
-    }
-
     /// Our own log was truncated to `end`.
     pub fn truncated(&mut self, end: Offset) {
         self.own_end = end;
@@ -397,6 +383,7 @@ impl Replication {
         self.high_watermark = self.high_watermark.min(end);
         self.announced = self.announced.min(end);
         self.ever_acknowledged = self.ever_acknowledged.min(end);
+        self.delayed_end = self.delayed_end.min(end);
     }
 
     /// Our own log was replaced from the tier before we served, and ends at `end`.

@@ -18,6 +18,7 @@ fn role(leader: i32, epoch: i32, isr: &[i32], version: i32) -> Role {
         isr,
         elr: Elr::NONE,
         successor: None,
+        unclean_epoch: None,
         replicas,
         replication_factor: 3,
         version,
@@ -51,7 +52,12 @@ fn alone_everything_flushed_is_seen_and_nothing_else() {
     assert_eq!(replica.high_watermark(), Offset::new(9));
     replica.set_policy(Policy { exposes_appended: true, min_in_sync: 2 });
     replica.appended(Offset::new(12), AT);
-    let held = Progress { high_watermark: Offset::new(9), enough: false, is_resigning: false };
+    let held = Progress {
+        high_watermark: Offset::new(9),
+        released_end: Offset::new(9),
+        enough: false,
+        is_resigning: false,
+    };
     assert_eq!(replica.progress(), held, "below the minimum nothing is committed");
 }
 
@@ -103,13 +109,7 @@ const LAG_MS: i64 = 30_000;
 fn silent(followers: &[BrokerId]) -> Verdicts {
     let silent: BTreeSet<BrokerId> = followers.iter().copied().collect();
     let are_all_silent = silent.len() == 2;
-    Verdicts {
-        barred: silent.clone(),
-        silent,
-        are_all_silent,
-        must_resign: are_all_silent,
-        stall_max_ms: None,
-    }
+    Verdicts { barred: silent.clone(), silent, are_all_silent, stall_max_ms: None }
 }
 
 /// A leader that has flushed offset 12. Its followers have offset 10, and those in `isr` are in sync.
@@ -171,16 +171,16 @@ fn a_stall_ends_with_any_advance_and_is_owed_for_a_while_outside_the_isr() {
 }
 
 #[test]
-fn a_leader_whose_followers_are_all_silent_resigns_and_remembers_what_it_acknowledged_alone() {
-    let mut replica = ahead_of_followers(&[1, 2, 3], 2);
-    assert!(replica.try_acknowledge_alone(Offset::new(12)));
-    fetched(&mut replica, THREE, 11, 1000);
+fn a_leader_whose_followers_are_all_silent_stays_and_keeps_them_in_sync() {
+    for min_in_sync in 1..=3 {
+        assert_eq!(proposed(&mut ahead_of_followers(&[1, 2, 3], min_in_sync), &silent(&[TWO, THREE])), None);
+    }
+}
 
-    let change = replica.isr_change(AT, LAG_MS, &silent(&[TWO, THREE]), broker_epochs).expect("it resigns");
-    assert_eq!((change.leader, change.isr), (THREE, BTreeSet::from([THREE])));
-    assert_eq!(change.elr, Elr { replicas: vec![ME, TWO], high_watermark: Some(Offset::new(10)) });
-    assert!(!replica.try_acknowledge_alone(Offset::new(12)));
-    assert_eq!(fetched(&mut replica, TWO, 12, 1000), 10, "the proposal has recorded the high watermark");
+#[test]
+fn a_former_leader_remembers_what_it_acknowledged_alone() {
+    let mut replica = ahead_of_followers(&[1, 2, 3], 2);
+    assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Alone);
 
     replica.set_role(role(3, 4, &[3], 1), AT);
     assert_eq!(replica.acknowledged_alone(), Offset::new(12));
@@ -189,15 +189,44 @@ fn a_leader_whose_followers_are_all_silent_resigns_and_remembers_what_it_acknowl
 }
 
 #[test]
-fn a_leader_resigns_only_if_that_can_help_and_stays_electable() {
-    let all = silent(&[TWO, THREE]);
-    assert_eq!(proposed(&mut without_followers(), &all), Some((TWO, vec![TWO])), "an eligible one");
-    assert_eq!(proposed(&mut ahead_of_followers(&[1, 2, 3], 3), &all), None, "the others are too few");
+fn acks_one_waits_only_while_the_isr_has_followers_and_all_are_silent() {
+    let ack = |isr: &[i32], silent: &[BrokerId]| {
+        let mut replica = ahead_of_followers(isr, 1);
+        replica.set_silent(&silent.iter().copied().collect());
+        replica.leader_ack(Offset::new(12))
+    };
+    assert_eq!(ack(&[1, 2, 3], &[TWO, THREE]), LeaderAck::Delayed);
+    assert_eq!(ack(&[1, 2], &[TWO]), LeaderAck::Delayed);
+    assert_eq!(ack(&[1, 2, 3], &[TWO]), LeaderAck::Alone);
+    assert_eq!(ack(&[1], &[TWO, THREE]), LeaderAck::Alone);
+}
 
-    let mut replica = ahead_of_followers(&[1, 2, 3], 1);
-    assert_eq!(proposed(&mut replica, &all), Some((TWO, vec![ME, TWO, THREE])));
-    replica.set_role(role(1, 5, &[1, 2, 3], 2), AT);
-    assert_eq!(proposed(&mut replica, &all), None, "it has come back, so all links are bad");
+#[test]
+fn a_delayed_batch_is_released_by_a_follower_that_is_heard_or_has_left_but_not_to_a_successor() {
+    let released_after = |change: &dyn Fn(&mut Replication)| {
+        let mut replica = ahead_of_followers(&[1, 2], 2);
+        replica.set_silent(&BTreeSet::from([TWO]));
+        assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Delayed);
+
+        change(&mut replica);
+        replica.release_delayed();
+        (replica.progress().released_end.raw(), replica.acknowledged_alone().raw())
+    };
+    let hear = |replica: &mut Replication| replica.set_silent(&BTreeSet::new());
+    let hear_after = |role: Role| {
+        move |replica: &mut Replication| {
+            replica.set_role(role.clone(), AT);
+            hear(replica);
+        }
+    };
+
+    assert_eq!(released_after(&|_| {}), (10, 0));
+    assert_eq!(released_after(&hear), (12, 12));
+    assert_eq!(released_after(&|replica| assert!(replica.set_role(role(1, 3, &[1], 1), AT))), (12, 12));
+    assert_eq!(released_after(&|replica| assert_eq!(fetched(replica, TWO, 12, 1000), 12)), (12, 0));
+
+    assert_eq!(released_after(&hear_after(Role { successor: Some(TWO), ..role(1, 4, &[1, 2], 1) })), (10, 0));
+    assert_eq!(released_after(&hear_after(role(2, 4, &[2], 1))), (10, 0));
 }
 
 /// A leader that has acknowledged offset 12 alone when its successor is announced; all have offset 10.
@@ -210,7 +239,7 @@ fn handing_over(isr: &[i32], min_in_sync: usize) -> Replication {
     }
     replica.appended(Offset::new(12), AT);
     replica.flushed(Offset::new(12));
-    assert!(replica.try_acknowledge_alone(Offset::new(12)));
+    assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Alone);
 
     replica.set_role(Role { successor: Some(TWO), ..role(1, 4, isr, 1) }, AT);
     replica
@@ -220,7 +249,7 @@ fn handing_over(isr: &[i32], min_in_sync: usize) -> Replication {
 fn a_successor_is_elected_once_it_has_what_was_acknowledged_alone_even_if_nothing_commits() {
     for mut replica in [handing_over(&[1, 2, 3], 2), handing_over(&[1, 2], 3)] {
         replica.appended(Offset::new(15), AT);
-        assert!(!replica.try_acknowledge_alone(Offset::new(15)));
+        assert_eq!(replica.leader_ack(Offset::new(15)), LeaderAck::Committed);
         fetched(&mut replica, TWO, 11, 1100);
         assert_eq!(replica.isr_change(Moment::new(1100), 500, &Verdicts::default(), broker_epochs), None);
 
@@ -240,7 +269,7 @@ fn a_successor_that_lags_leaves_the_isr_and_is_not_elected() {
     assert_eq!((change.leader, change.isr), (ME, BTreeSet::from([ME])));
 
     replica.set_role(role(1, 4, &[1], 2), AT);
-    assert!(replica.try_acknowledge_alone(Offset::new(12)));
+    assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Alone);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod commands;
 mod examples;
+mod malformed;
 mod place;
 mod properties;
 mod safety;

@@ -162,6 +162,14 @@ pub fn outages(
     partitions(metadata).filter(|(_, partition)| partition.leader.is_none()).map(outage).collect()
 }
 
+/// The topics for which a finding's command holds an unclean election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The first few of the finding's own.
+    OwnTopics,
+    AllTopics,
+}
+
 /// One finding for all partitions that have the same outage.
 pub fn outage_findings(
     outages: &BTreeMap<TopicPartition, Outage>,
@@ -172,11 +180,23 @@ pub fn outage_findings(
     for (id, outage) in outages {
         alike.entry(outage).or_default().push(id);
     }
-    alike.into_iter().map(|(outage, ids)| no_leader(&ids, outage, hosts, now)).collect()
+
+    // After a restore from files, one decision is due for all topics. With several causes it is not.
+    let topics: BTreeSet<&TopicName> = outages.keys().map(|id| &id.topic).collect();
+    let causes: BTreeSet<_> = outages.values().map(|outage| (&outage.down, &outage.offline)).collect();
+    let scope = if topics.len() > 1 && causes.len() == 1 { Scope::AllTopics } else { Scope::OwnTopics };
+
+    alike.into_iter().map(|(outage, ids)| no_leader(&ids, outage, scope, hosts, now)).collect()
 }
 
 /// The finding about partitions without a leader.
-pub fn no_leader(ids: &[&TopicPartition], outage: &Outage, hosts: &Hosts, now: Timestamp) -> Finding {
+pub fn no_leader(
+    ids: &[&TopicPartition],
+    outage: &Outage,
+    scope: Scope,
+    hosts: &Hosts,
+    now: Timestamp,
+) -> Finding {
     let (has, its) = if ids.len() == 1 { ("has", "its") } else { ("have", "their") };
     let state = outage
         .since
@@ -214,7 +234,10 @@ pub fn no_leader(ids: &[&TopicPartition], outage: &Outage, hosts: &Hosts, now: T
 
     let topics: BTreeSet<&TopicName> = ids.iter().map(|id| &id.topic).collect();
     let topics: Vec<&TopicName> = topics.into_iter().take(ELECTIONS_MAX).collect();
-    let names = Vec::from_iter(topics.iter().map(|topic| shell_word(topic.as_str()))).join(" ");
+    let names = match scope {
+        Scope::OwnTopics => Vec::from_iter(topics.iter().map(|topic| shell_word(topic.as_str()))).join(" "),
+        Scope::AllTopics => "--all-topics".to_owned(),
+    };
     let election = format!(
         "Only if no disk with an in-sync replica can come back, hold an unclean election, which loses the \
          records that the new leader lacks: `loggos topic elect-leaders --unclean {names}` shows it, and \

@@ -58,6 +58,7 @@ kinds! {
     StrayUnknownPartition = "stray_unknown_partition",
     StrayUnidentified = "stray_unidentified",
     StrayUnverified = "stray_unverified",
+    StrayTruncated = "stray_truncated",
     Stray = "stray",
 
     // The balancer.

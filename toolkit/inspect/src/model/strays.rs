@@ -54,13 +54,21 @@ fn finding(summary: &BrokerSummary, strays: &StraySummary) -> Finding {
             "Their partitions live on, but no leader is shown to hold the same records.",
             "The broker deletes them once a leader is, so start any broker that is down.",
         ),
+        StrayCause::Truncated => (
+            Warning,
+            Kind::StrayTruncated,
+            "They may have been acknowledged, with acks=1 or before an unclean election, and a new leader lacks \
+             them. No consumer gets them any more.",
+            "If you need them, produce them again.",
+        ),
         _ => (Critical, Kind::Stray, "This version doesn't know why.", "See the broker's log."),
     };
 
     let message = format!("Broker {} has set aside {}. {why}", summary.name(), extent(strays));
+    let others = if strays.directory_count > 1 { " and lists all their directories" } else { "" };
     let remedy = format!(
         "{first_remedy} To read them on that machine: `loggos dump-log --records {}/*.log`. To give them up for \
-         good: `loggos broker drop-strays {broker}`, which previews first.",
+         good: `loggos broker drop-strays {broker}`, which previews first{others}.",
         shell_word(&strays.largest_directory)
     );
     Finding::new(severity, kind, message, &remedy).with([Fix::ShowBroker { broker }])
@@ -112,6 +120,7 @@ mod tests {
             (StrayCause::UnknownPartition, Critical, true),
             (StrayCause::Unidentified, Critical, false),
             (StrayCause::Unverified, Warning, false),
+            (StrayCause::Truncated, Warning, false),
             (StrayCause::Other, Critical, false),
         ];
         let strays = expected.map(|(cause, ..)| [stray("a", cause, 1), stray("b", cause, 2)]).concat();

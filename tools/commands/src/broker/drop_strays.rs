@@ -72,6 +72,7 @@ fn row(stray: &StrayFacts) -> [String; 5] {
         StrayCause::UnknownPartition => "not in the registry",
         StrayCause::Unidentified => "unreadable replica.json",
         StrayCause::Unverified => "not found on the leader",
+        StrayCause::Truncated => "acknowledged, and truncated",
         _ => "-",
     };
     [

@@ -1,22 +1,25 @@
 //! Preferred and unclean elections on request.
 
 use loggos_boxed::boxed;
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_registry::{Fate, Fence, NewState, RegistryError};
+use loggos_registry::{Fate, Fence, NewState, Op, RegistryError};
 use tokio::time::Instant;
 
 use super::{TopicPartition, not_elected, not_handed_over, unknown};
 use crate::controller::active::STATES_MAX;
-use crate::controller::election;
-use crate::controller::states::new_state;
+use crate::controller::election::{self, NotElected};
+use crate::controller::log_ends::{LogEnds, REPORT_TIMEOUT};
+use crate::controller::states::{Due, clean_successor, new_state};
+use crate::controller::unclean::{Contest, Trigger};
 use crate::controller::{Admin, AdminError};
-use crate::metadata::{PartitionView, View};
+use crate::metadata::{PartitionView, TopicView, View};
+use crate::transaction::Peers;
 
 /// What a requested election takes.
 enum Election {
     /// The write of a state, which names the winner as the leader or as its successor.
-    Due(NewState),
+    Due(Due),
     /// Only the end of a handover.
     UnderWay(Handover),
 }
@@ -37,6 +40,7 @@ impl Admin {
         &self,
         requested: Option<&[TopicPartition]>,
         unclean: bool,
+        peers: &Peers,
         deadline: Instant,
     ) -> Vec<(TopicPartition, Result<(), AdminError>)> {
         let view = self.metadata.view();
@@ -47,6 +51,15 @@ impl Admin {
                 .values()
                 .flat_map(|topic| topic.partitions.keys().map(|id| (topic.name.clone(), *id)))
                 .collect(),
+        };
+
+        let (view, ends) = if unclean {
+            // Half of the request's time is left for the writes.
+            let now = Instant::now();
+            let timeout = REPORT_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);
+            LogEnds::request(peers, &self.metadata, &all, Trigger::Request, now + timeout).await
+        } else {
+            (view, LogEnds::default())
         };
 
         let fence = match self.registry.current_fence().await {
@@ -60,11 +73,19 @@ impl Admin {
             }
         };
 
-        let mut due: Vec<(TopicPartition, NewState)> = Vec::new();
+        let mut due: Vec<(TopicPartition, Due)> = Vec::new();
         let mut handovers: Vec<(TopicPartition, Handover)> = Vec::new();
         let mut results = Vec::new();
         for topic_partition in all {
-            match election_of(&view, &topic_partition, unclean, &fence) {
+            let election = find_in_use(&view, &topic_partition).and_then(|(topic, partition)| {
+                let id = topic_partition.1;
+                if unclean {
+                    unclean_election(&view, topic, id, partition, &ends, &fence)
+                } else {
+                    preferred_election(&view, topic, id, partition, &fence)
+                }
+            });
+            match election {
                 Ok(Election::Due(state)) => due.push((topic_partition, state)),
                 Ok(Election::UnderWay(handover)) => handovers.push((topic_partition, handover)),
                 Err(error) if requested.is_none() && error.code == ErrorCode::ELECTION_NOT_NEEDED => {}
@@ -73,15 +94,16 @@ impl Admin {
         }
 
         for chunk in due.chunks(STATES_MAX) {
-            let states: Vec<NewState> = chunk.iter().map(|(_, state)| state.clone()).collect();
+            let states: Vec<NewState> = chunk.iter().map(|(_, one)| one.state.clone()).collect();
+            let checks: Vec<Vec<Op>> = chunk.iter().map(|(_, one)| one.checks.clone()).collect();
             let fates: Result<Vec<Fate>, AdminError> =
-                match self.registry.set_states_apart(&states, &[], &[fence.check()]).await {
+                match self.registry.set_states_apart(&states, &checks, &[fence.check()]).await {
                     Ok(fates) => Ok(fates),
                     Err(RegistryError::Refused { .. }) => Err(overtaken()),
                     Err(error) => Err(error.into()),
                 };
 
-            for (at, (topic_partition, new)) in chunk.iter().enumerate() {
+            for (at, (topic_partition, Due { state: new, .. })) in chunk.iter().enumerate() {
                 let written = match &fates {
                     Ok(fates) if fates[at] == Fate::Written => Ok(()),
                     Ok(_) => Err(overtaken()),
@@ -130,7 +152,7 @@ impl Admin {
         } else if partition.isr.contains(&successor) {
             Err(overtaken())
         } else {
-            Err(not_elected(election::NotElected::PreferredNotAvailable, partition))
+            Err(not_elected(NotElected::PreferredNotAvailable, partition))
         }
     }
 }
@@ -139,32 +161,61 @@ fn find<'a>(view: &'a View, (name, id): &TopicPartition) -> Option<&'a Partition
     view.topics.get(name)?.partitions.get(id)
 }
 
-fn election_of(
-    view: &View,
+/// A partition with its topic, unless that is being deleted.
+fn find_in_use<'a>(
+    view: &'a View,
     (name, id): &TopicPartition,
-    unclean: bool,
+) -> Result<(&'a TopicView, &'a PartitionView), AdminError> {
+    let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name)).ok_or_else(unknown)?;
+    Ok((topic, topic.partitions.get(id).ok_or_else(unknown)?))
+}
+
+/// Gives a partition without a live leader one, and cleanly if it can.
+fn unclean_election(
+    view: &View,
+    topic: &TopicView,
+    id: PartitionId,
+    partition: &PartitionView,
+    ends: &LogEnds,
     fence: &Fence,
 ) -> Result<Election, AdminError> {
-    if view.deletions.contains(name) {
-        return Err(unknown());
+    if view.is_online(partition.leader, topic.id, id) {
+        return Err(not_elected(NotElected::NotNeeded, partition));
     }
-    let topic = view.topics.get(name).ok_or_else(unknown)?;
-    let partition = topic.partitions.get(id).ok_or_else(unknown)?;
 
-    let elected = if unclean {
-        election::elect_unclean(partition, |broker| view.is_online(broker, topic.id, *id))
-    } else {
-        election::prefer(partition, |broker| view.may_lead(broker, topic.id, *id))
-    };
+    if let Some((elected, checks)) = clean_successor(view, topic, id, partition) {
+        let state = new_state(view, topic, id, elected, fence.epoch).ok_or_else(unknown)?;
+        return Ok(Election::Due(Due { state, checks }));
+    }
+
+    let contest = Contest::of(view, topic, id, Trigger::Request);
+    let contest = contest.ok_or_else(|| not_elected(NotElected::NoneEligible, partition))?;
+    if let Some(broker) = ends.recovering(view, &contest) {
+        let message =
+            format!("Broker {broker} is still recovering its log, which may be the longest. Try again.");
+        return Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, message));
+    }
+
+    ends.elect(view, &contest, fence.epoch).map(Election::Due).ok_or_else(unknown)
+}
+
+fn preferred_election(
+    view: &View,
+    topic: &TopicView,
+    id: PartitionId,
+    partition: &PartitionView,
+    fence: &Fence,
+) -> Result<Election, AdminError> {
+    let elected = election::prefer(partition, |broker| view.may_lead(broker, topic.id, id));
     let elected = elected.map_err(|reason| not_elected(reason, partition))?;
-    let new = new_state(view, topic, *id, elected, fence.epoch).ok_or_else(unknown)?;
+    let new = new_state(view, topic, id, elected, fence.epoch).ok_or_else(unknown)?;
 
     match new.state.successor {
         // Another announcement would restart the handover's deadlines.
         Some(successor) if partition.successor == Some(successor) => {
             Ok(Election::UnderWay(Handover { successor, version: new.version }))
         }
-        _ => Ok(Election::Due(new)),
+        _ => Ok(Election::Due(Due { state: new, checks: Vec::new() })),
     }
 }
 

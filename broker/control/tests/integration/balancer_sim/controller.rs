@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use loggos_config::{BrokerConfig, Configs};
 use loggos_control::balancer::decision::{self, Inputs, Settings};
 use loggos_control::balancer::history::History;
 use loggos_control::balancer::report::Reports;
@@ -40,7 +39,6 @@ struct Round {
 }
 
 pub struct Controller {
-    configs: BrokerConfig,
     /// The controller's round, and those of deposed controllers that have yet to notice.
     rounds: Vec<Round>,
     /// What each run of a broker has seen in its own rounds.
@@ -53,9 +51,7 @@ pub struct Controller {
 
 impl Controller {
     pub fn new() -> Self {
-        let configs = View::default().broker_config(BrokerId::NONE, &Configs::new());
         Self {
-            configs,
             rounds: Vec::new(),
             stalls: BTreeMap::new(),
             move_count: 0,
@@ -102,7 +98,7 @@ impl Controller {
 
     fn elect(&self, world: &mut World) {
         let view = world.view.clone();
-        for due in view.topics.values().flat_map(|topic| due_elections(&view, topic, &self.configs, 1)) {
+        for due in view.topics.values().flat_map(|topic| due_elections(&view, topic, 1)) {
             let key = (due.state.topic, due.state.partition);
             let state = due.state.state;
             let elected = Elected {

@@ -1,0 +1,147 @@
+//! Requests the log ends of an unclean election's candidates.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use loggos_boxed::boxed;
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPartition};
+use loggos_protocol::kafka::log_end::LogEnd;
+use tokio::time::Instant;
+
+use super::states::Due;
+use super::unclean::{Contest, Trigger};
+use crate::metadata::{Metadata, View};
+use crate::transaction::Peers;
+
+/// How long an election waits for a live replica's end. A broker registers before it serves its logs.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The first version of DescribeLogDirs with tagged fields.
+const VERSION: i16 = 2;
+
+/// A replica, for as long as its log can't change: no leader was elected, and its broker has not restarted.
+type Replica = (TopicId, PartitionId, LeaderEpoch, BrokerId, BrokerEpoch);
+
+/// What a broker has responded about one replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Report {
+    End(LogEnd),
+    /// The broker has yet to recover or open the log, and will know its end then.
+    Recovering,
+    /// The broker is of an older version, or its disk hangs.
+    Unable,
+}
+
+/// The responses so far.
+#[derive(Default)]
+pub(super) struct LogEnds(BTreeMap<Replica, Report>);
+
+impl LogEnds {
+    /// Requests the ends that the unclean elections of `partitions` need, until all are there or the `deadline`
+    /// has passed. Returns them with the newest view, in which the elections are to be held.
+    #[boxed]
+    pub async fn request(
+        peers: &Peers,
+        metadata: &Metadata,
+        partitions: &[super::TopicPartition],
+        trigger: Trigger,
+        deadline: Instant,
+    ) -> (Arc<View>, Self) {
+        let mut ends = Self::default();
+        let mut retry_at = Instant::now();
+        loop {
+            let view = metadata.view();
+            let missing = ends.missing(&view, partitions, trigger);
+            if missing.is_empty() || retry_at > deadline {
+                return (view, ends);
+            }
+            drop(view);
+
+            tokio::time::sleep_until(retry_at).await;
+            let calls = missing.iter().map(|(broker, replicas)| async move {
+                let request = LogEnd::request(replicas.keys());
+                peers.call(*broker, &request, VERSION).await
+            });
+            for (replicas, response) in missing.values().zip(join_all(calls).await) {
+                let Some(response) = response.filter(|response| response.error_code == 0) else { continue };
+                let reported = LogEnd::all_in(&response);
+                for (id, replica) in replicas {
+                    let report = match reported.get(id) {
+                        Some(Some(end)) => Report::End(*end),
+                        Some(None) => Report::Unable,
+                        None => Report::Recovering,
+                    };
+                    ends.0.insert(*replica, report);
+                }
+            }
+            retry_at = Instant::now() + RETRY_PAUSE;
+        }
+    }
+
+    /// A candidate that is still recovering its log. The election must wait for it: that log may be the longest.
+    pub fn recovering(&self, view: &View, contest: &Contest<'_>) -> Option<BrokerId> {
+        let is_recovering =
+            |broker: &BrokerId| self.report(view, contest, *broker) == Some(Report::Recovering);
+        contest.candidates.iter().copied().find(is_recovering)
+    }
+
+    fn report(&self, view: &View, contest: &Contest<'_>, broker: BrokerId) -> Option<Report> {
+        self.0.get(&replica_of(view, contest, broker)?).copied()
+    }
+
+    /// The write of an unclean election, which it logs.
+    pub fn elect(&self, view: &View, contest: &Contest<'_>, controller_epoch: i32) -> Option<Due> {
+        let end_of = |broker: BrokerId| match self.report(view, contest, broker)? {
+            Report::End(end) => Some(end),
+            Report::Recovering | Report::Unable => None,
+        };
+        let leader = contest.winner(end_of);
+
+        let topic = &contest.topic.name;
+        let partition = contest.id;
+        let unreported = contest.candidates.iter().find(|broker| end_of(**broker).is_none());
+        match unreported {
+            Some(broker) if contest.candidates.len() > 1 => tracing::warn!(
+                %topic, %partition, %leader, %broker,
+                "unclean election: a live broker has not reported its log end, so the logs are not compared, and the leader may not have the longest"
+            ),
+            _ => {
+                tracing::warn!(%topic, %partition, %leader, "unclean election: the records that the leader lacks are lost")
+            }
+        }
+        contest.elect(leader, controller_epoch)
+    }
+
+    /// Each broker's replicas that have yet to report. A sole candidate wins whatever its log has.
+    fn missing(
+        &self,
+        view: &View,
+        partitions: &[super::TopicPartition],
+        trigger: Trigger,
+    ) -> BTreeMap<BrokerId, BTreeMap<TopicPartition, Replica>> {
+        let contests = partitions
+            .iter()
+            .filter_map(|(name, id)| Contest::of(view, view.topics.get(name)?, *id, trigger));
+
+        let mut missing: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+        for contest in contests.filter(|contest| contest.candidates.len() > 1) {
+            for broker in &contest.candidates {
+                let replica = replica_of(view, &contest, *broker);
+                let is_open =
+                    |replica: &Replica| self.0.get(replica).is_none_or(|last| *last == Report::Recovering);
+                if let Some(replica) = replica.filter(is_open) {
+                    let id = TopicPartition::new(contest.topic.name.clone(), contest.id);
+                    missing.entry(*broker).or_default().insert(id, replica);
+                }
+            }
+        }
+        missing
+    }
+}
+
+fn replica_of(view: &View, contest: &Contest<'_>, broker: BrokerId) -> Option<Replica> {
+    let broker_epoch = view.brokers.get(&broker)?.epoch;
+    Some((contest.topic.id, contest.id, contest.partition.leader_epoch, broker, broker_epoch))
+}

@@ -1,0 +1,225 @@
+//! Unclean elections: a partition without a live replica in its ISR or ELR gets the leader that loses the fewest
+//! acknowledged records. Pure.
+
+use loggos_config::planted::Bug;
+use loggos_config::{BrokerConfig, TopicConfig};
+use loggos_protocol::ids::{BrokerId, PartitionId};
+use loggos_protocol::kafka::log_end::{LogEnd, furthest};
+use loggos_protocol::registry::record::Elr;
+use loggos_registry::Registry;
+
+use super::election::Elected;
+use super::states::{self, Due};
+use crate::metadata::{PartitionView, TopicView, View};
+
+/// Who has accepted the loss of records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trigger {
+    /// The topic's `unclean.leader.election.enable`.
+    Config,
+    /// An operator's request for this partition.
+    Request,
+}
+
+/// What the registry shows of a replica outside the ISR and the ELR, the most promising first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Remains {
+    /// The log of a replica that has fallen out of sync.
+    Outdated,
+    /// The copy that a reassignment is making. The state doesn't tell whether it was ever complete.
+    Unfinished,
+    /// The log of a data directory that has replaced an awaited one: empty, stale, or a complete copy.
+    Replaced,
+}
+
+impl Remains {
+    fn of(partition: &PartitionView, replica: BrokerId) -> Self {
+        if partition.awaited.contains_key(&replica) {
+            Self::Replaced
+        } else if partition.adding.contains(&replica) {
+            Self::Unfinished
+        } else {
+            Self::Outdated
+        }
+    }
+}
+
+/// An unclean election that can be held.
+pub struct Contest<'a> {
+    view: &'a View,
+    pub topic: &'a TopicView,
+    pub id: PartitionId,
+    pub partition: &'a PartitionView,
+    /// The live replicas that may win, in the order of the replica list. There is at least one.
+    pub candidates: Vec<BrokerId>,
+}
+
+/// The offline partitions of `topic` that its config gives an unclean leader.
+pub fn due<'a>(view: &'a View, topic: &'a TopicView, configs: &BrokerConfig) -> Vec<Contest<'a>> {
+    let offline = topic.partitions.iter().filter(|(_, partition)| partition.leader == BrokerId::NONE);
+    let contests =
+        Vec::from_iter(offline.filter_map(|(id, _)| Contest::of(view, topic, *id, Trigger::Config)));
+
+    // Most topics have none, so the configs are resolved last.
+    let is_enabled = || {
+        TopicConfig::new(&topic.configs, configs).unclean_leader_election_enable
+            || Bug::ElectsUncleanly.is_planted()
+    };
+    if contests.is_empty() || is_enabled() { contests } else { Vec::new() }
+}
+
+impl<'a> Contest<'a> {
+    /// `None` if the partition has a live leader, can get one cleanly, or has no replica that may win.
+    pub fn of(view: &'a View, topic: &'a TopicView, id: PartitionId, trigger: Trigger) -> Option<Self> {
+        let partition = topic.partitions.get(&id)?;
+        let is_alive = |broker: &BrokerId| view.is_online(*broker, topic.id, id);
+        if is_alive(&partition.leader) || states::clean_successor(view, topic, id, partition).is_some() {
+            return None;
+        }
+
+        let mut candidates = Vec::from_iter(partition.replicas.iter().copied().filter(is_alive));
+        if trigger == Trigger::Config {
+            candidates.retain(|replica| may_win_unrequested(partition, *replica));
+        }
+        (!candidates.is_empty()).then_some(Self { view, topic, id, partition, candidates })
+    }
+
+    /// The candidate whose log goes furthest. If one has not reported its end, the logs can't be compared, and
+    /// the registry's [`Remains`] decide.
+    pub fn winner(&self, end_of: impl Fn(BrokerId) -> Option<LogEnd>) -> BrokerId {
+        let candidates = self.candidates.iter().copied();
+        let logs: Option<Vec<_>> =
+            candidates.clone().map(|replica| Some((replica, end_of(replica)?))).collect();
+        let winner = match logs {
+            Some(logs) => furthest(&logs),
+            None => candidates.min_by_key(|replica| Remains::of(self.partition, *replica)),
+        };
+        winner.expect("a contest has a candidate")
+    }
+
+    /// The write that makes `winner` the leader, and the only replica that has what it commits.
+    ///
+    /// It requires the state's version, so it fails once a complete replica has returned and been elected. It
+    /// also fails if the winner has restarted, perhaps on another directory than the one that was ranked.
+    pub fn elect(&self, winner: BrokerId, controller_epoch: i32) -> Option<Due> {
+        assert!(self.candidates.contains(&winner), "the winner of an unclean election is no candidate");
+
+        let leader_epoch = self.partition.leader_epoch.next();
+        let elected = Elected { leader: winner, leader_epoch, isr: vec![winner], elr: Elr::NONE };
+        let mut state = states::new_state(self.view, self.topic, self.id, elected, controller_epoch)?;
+        // By this, the other replicas know that the records which they truncate may be acknowledged.
+        state.state.unclean_epoch = Some(leader_epoch);
+
+        let check = Registry::check_life(winner, self.view.brokers.get(&winner)?.incarnation_count);
+        Some(Due { state, checks: vec![check] })
+    }
+}
+
+/// Whether a replica may win an election that nobody has requested: never a copy that was not in sync, because
+/// all other replicas would truncate their logs to it.
+///
+/// A replaced directory wins only if all replicas are on one, so that no stopped broker can bring records
+/// back. The topic's config is then how an operator accepts their loss.
+fn may_win_unrequested(partition: &PartitionView, replica: BrokerId) -> bool {
+    match Remains::of(partition, replica) {
+        Remains::Outdated => true,
+        Remains::Unfinished => false,
+        Remains::Replaced => partition.replicas.iter().all(|other| partition.awaited.contains_key(other)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::ids::{LeaderEpoch, Offset, TopicId, TopicName};
+
+    use super::*;
+    use crate::metadata::links::tests::{A, B, C, cluster};
+
+    const ONLY: PartitionId = PartitionId::new(0);
+    const DEAD: BrokerId = BrokerId::new(4);
+
+    /// A topic whose partition has no leader.
+    fn offline(replicas: &[BrokerId], change: impl FnOnce(&mut PartitionView)) -> TopicView {
+        let mut partition = PartitionView {
+            replicas: replicas.to_vec(),
+            leader_epoch: LeaderEpoch::new(5),
+            state_version: Some(0),
+            ..PartitionView::default()
+        };
+        change(&mut partition);
+
+        TopicView {
+            name: TopicName::new("t"),
+            id: TopicId::NONE,
+            configs: Default::default(),
+            partitions: [(ONLY, partition)].into_iter().collect(),
+            placement: Default::default(),
+            version: 0,
+        }
+    }
+
+    fn replaced(brokers: &[BrokerId]) -> impl FnOnce(&mut PartitionView) {
+        |partition| partition.awaited = brokers.iter().map(|broker| (*broker, "last".to_owned())).collect()
+    }
+
+    /// The winner among three live brokers, which have reported these end offsets.
+    fn winner(topic: &TopicView, trigger: Trigger, ends: &[(BrokerId, i64)]) -> Option<BrokerId> {
+        let end_of = |broker: BrokerId| {
+            let mut log = LogEnd::default();
+            log.end_offset = Offset::new(ends.iter().find(|(other, _)| *other == broker)?.1);
+            Some(log)
+        };
+        Some(Contest::of(&cluster(3), topic, ONLY, trigger)?.winner(end_of))
+    }
+
+    #[test]
+    fn the_furthest_log_wins_among_those_that_may() {
+        let ends = [(A, 300), (B, 500), (C, 600)];
+        let copied = offline(&[A, B, C], replaced(&[C]));
+        assert_eq!(winner(&copied, Trigger::Request, &ends), Some(C));
+        assert_eq!(winner(&copied, Trigger::Config, &ends), Some(B));
+        assert_eq!(winner(&copied, Trigger::Config, &ends[..2]), Some(B), "C is no candidate");
+        assert_eq!(winner(&offline(&[A, B, C], replaced(&[A, B, C])), Trigger::Config, &ends), Some(C));
+    }
+
+    #[test]
+    fn without_every_log_end_an_outdated_replica_comes_first_and_a_replaced_one_last() {
+        let mixed = |replicas: &[BrokerId]| {
+            offline(replicas, |partition| {
+                partition.adding = vec![B];
+                replaced(&[A])(partition);
+            })
+        };
+        let ends = [(A, 600), (C, 300)];
+        assert_eq!(winner(&mixed(&[A, B, C]), Trigger::Request, &ends), Some(C));
+        assert_eq!(winner(&mixed(&[A, B, DEAD]), Trigger::Request, &ends), Some(B));
+        assert_eq!(winner(&mixed(&[A, B, DEAD]), Trigger::Config, &ends), None, "the dead one may return");
+        assert_eq!(winner(&offline(&[A], replaced(&[A])), Trigger::Config, &[]), Some(A));
+    }
+
+    #[test]
+    fn a_live_leader_or_a_complete_replica_rules_it_out() {
+        let changes: [fn(&mut PartitionView); 3] = [
+            |partition| partition.leader = B,
+            |partition| partition.isr = vec![B],
+            |partition| partition.elr.replicas = vec![B],
+        ];
+        for change in changes {
+            assert_eq!(winner(&offline(&[A, B], change), Trigger::Request, &[]), None);
+        }
+        assert_eq!(winner(&offline(&[DEAD], |_| {}), Trigger::Request, &[]), None);
+    }
+
+    #[test]
+    fn it_needs_the_topics_config_and_leaves_its_epoch_in_the_state() {
+        let view = cluster(3);
+        let mut topic = offline(&[A, DEAD], |partition| partition.elr.replicas = vec![DEAD]);
+        assert!(due(&view, &topic, &BrokerConfig::default()).is_empty());
+
+        topic.configs.insert("unclean.leader.election.enable".to_owned(), "true".to_owned());
+        let contest = due(&view, &topic, &BrokerConfig::default()).pop().expect("an election");
+        let state = contest.elect(A, 1).expect("a state").state.state;
+        assert_eq!((state.leader, state.isr, state.elr), (A, vec![A], Elr::NONE));
+        assert_eq!((state.leader_epoch.raw(), state.unclean_epoch), (6, Some(state.leader_epoch)));
+    }
+}

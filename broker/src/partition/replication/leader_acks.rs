@@ -1,0 +1,82 @@
+//! When a leader may acknowledge records that only it has (`acks=1`). A successor would truncate those, so
+//! the leader makes producers wait whenever one may be about to lead.
+
+use std::collections::BTreeSet;
+
+use loggos_protocol::ids::{BrokerId, Offset};
+
+use super::Replication;
+
+/// When a batch with `acks=1` is acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaderAck {
+    /// Once the leader has flushed it.
+    Alone,
+    /// Once it is committed, or [released](Replication::release_delayed). All followers in the ISR are silent,
+    /// so the controller may replace this leader for its links.
+    Delayed,
+    /// Once it is committed. The successor of a handover needs a fixed offset to reach, or would never lead.
+    Committed,
+}
+
+impl Replication {
+    /// Decides when the records before `end` are acknowledged, and notes that.
+    pub fn leader_ack(&mut self, end: Offset) -> LeaderAck {
+        debug_assert!(self.leads(), "a follower acknowledges records");
+        debug_assert!(end <= self.own_end, "records are acknowledged before their append");
+
+        if self.is_handing_over() {
+            LeaderAck::Committed
+        } else if self.has_only_silent_followers() {
+            self.delayed_end = self.delayed_end.max(end);
+            LeaderAck::Delayed
+        } else {
+            self.acknowledge_alone(end);
+            LeaderAck::Alone
+        }
+    }
+
+    /// Lets the delayed batches be acknowledged alone, if a new batch would be: a follower in the ISR makes
+    /// progress again, or none is left.
+    pub fn release_delayed(&mut self) {
+        let is_any_delayed = self.delayed_end > self.leader_acknowledged;
+        if is_any_delayed && self.leads() && !self.is_handing_over() && !self.has_only_silent_followers() {
+            self.acknowledge_alone(self.delayed_end);
+        }
+    }
+
+    /// Notes which of this broker's followers are silent.
+    pub fn set_silent(&mut self, silent: &BTreeSet<BrokerId>) {
+        if self.silent != *silent {
+            self.silent.clone_from(silent);
+        }
+    }
+
+    /// The end of the records in our log that we have acknowledged alone, also as an earlier leader.
+    pub const fn acknowledged_alone(&self) -> Offset {
+        self.ever_acknowledged
+    }
+
+    /// Whether `follower` is in sync, and has every record that was acknowledged with any `acks`. An earlier
+    /// leader may have acknowledged all that we inherited.
+    pub fn is_caught_up(&self, follower: BrokerId) -> bool {
+        let acknowledged = self.leader_acknowledged.max(self.inherited_end);
+        let has_flushed = self.followers.get(&follower).is_some_and(|known| known.flushed >= acknowledged);
+        self.role.isr.contains(&follower) && (self.high_watermark >= acknowledged || has_flushed)
+    }
+
+    fn acknowledge_alone(&mut self, end: Offset) {
+        self.leader_acknowledged = self.leader_acknowledged.max(end);
+        self.ever_acknowledged = self.ever_acknowledged.max(end);
+    }
+
+    fn is_handing_over(&self) -> bool {
+        self.role.successor.is_some() || self.progress().is_resigning
+    }
+
+    /// Whether the ISR has followers, and all of them are silent.
+    fn has_only_silent_followers(&self) -> bool {
+        self.in_sync_followers().next().is_some()
+            && self.in_sync_followers().all(|follower| self.silent.contains(&follower))
+    }
+}
