@@ -144,8 +144,8 @@ impl Partition {
             && are_distinct(&self.adding)
             && self.adding.iter().all(|broker| is_listed(broker) && !self.removing.contains(broker))
             && self.removing.iter().all(is_listed)
-            && !self.origin().is_empty()
-            && !self.target().is_empty()
+            && self.replicas.iter().any(|broker| !self.adding.contains(broker))
+            && self.replicas.iter().any(|broker| !self.removing.contains(broker))
     }
 
     pub fn is_reassigning(&self) -> bool {

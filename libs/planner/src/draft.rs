@@ -156,10 +156,12 @@ impl<'a> Draft<'a> {
 
     fn add_slot(&mut self, topic: usize, partition: &'a Partition) {
         let bytes = partition.disk_bytes().min(PARTITION_BYTES_MAX);
+        // Without a target, a malformed partition gives no stage anything to move.
+        let is_well_formed = partition.is_well_formed();
         let mut target = Members::new();
         for broker in &partition.replicas {
             let node = self.node_of(*broker);
-            if !partition.removing.contains(broker) {
+            if is_well_formed && !partition.removing.contains(broker) {
                 target.push(node);
             }
             if !partition.adding.contains(broker) {
@@ -173,6 +175,7 @@ impl<'a> Draft<'a> {
         self.tally(self.slots.len() - 1, 1);
         if let Some(reason) = partition.reason
             && partition.is_reassigning()
+            && is_well_formed
         {
             self.mark_due(reason);
         }

@@ -112,7 +112,7 @@ pub fn grow(draft: &mut Draft<'_>) {
         let known = &draft.slots[slot];
         let Some(most) = draft.cluster.topics[known.topic].grows_to else { continue };
         let is_moved_by_user = known.partition.is_reassigning() && known.partition.reason.is_none();
-        if known.target.len() >= most || is_moved_by_user {
+        if known.target.len() >= most || is_moved_by_user || !known.partition.is_well_formed() {
             continue;
         }
 

@@ -50,7 +50,8 @@ impl LogEnds {
         deadline: Instant,
     ) -> (Arc<View>, Self) {
         let mut ends = Self::default();
-        let mut retry_at = Instant::now();
+        // The first round is made however short the time is.
+        let mut retry_at = Instant::now().min(deadline);
         loop {
             let view = metadata.view();
             let missing = ends.missing(&view, partitions, trigger);
