@@ -2,6 +2,7 @@
 
 use crate::differences::Oddity;
 use crate::kernel::agenda::Host;
+use crate::mishap::Mishap;
 use crate::plan::Plan;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +32,8 @@ pub struct Server {
     pub is_founder: bool,
     pub log_dirs: Vec<&'static str>,
     pub oddity: Option<Oddity>,
+    /// What it gets with `--set` at each start, as `name=value`.
+    pub configs: Vec<String>,
 }
 
 pub struct Cluster {
@@ -42,14 +45,18 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(plan: &Plan) -> Self {
-        let unused = Server {
+        let mishap = plan.mishap.as_ref();
+        let unused = |host| Server {
             standing: Standing::Unused,
             version: Version::Current,
             is_founder: false,
             log_dirs: plan.layout.log_dirs[..plan.layout.first_listed].to_vec(),
             oddity: None,
+            configs: mishap.map(|mishap| mishap.configs_of(host)).unwrap_or_default(),
         };
-        Self { servers: vec![unused; plan.operator_host()], is_private: plan.founders == 1 }
+
+        let is_private = plan.founders == 1 && !mishap.is_some_and(Mishap::needs_open_ports);
+        Self { servers: (0..plan.operator_host()).map(unused).collect(), is_private }
     }
 
     pub fn hosts(&self, standings: &[Standing]) -> Vec<Host> {

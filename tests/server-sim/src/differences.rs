@@ -131,7 +131,7 @@ fn newcomers(plan: &Plan, sizes: &[usize]) -> Vec<Newcomer> {
 }
 
 fn draw_odd_newcomer(plan: &Plan, sizes: &[usize], rng: &mut SmallRng) -> Option<(Host, Oddity)> {
-    // The replicas of such a topic also keep the newcomer from ever being the only broker that has a say.
+    // Only such a topic shows a retention that is too short.
     let keeps_records =
         plan.topics.iter().any(|topic| matches!(topic.cleanup, Cleanup::Never | Cleanup::DeleteRecords));
     let fits_small_disk = plan.load.is_none()

@@ -62,6 +62,12 @@ impl Layout {
         self.log_dirs.len() > 1
     }
 
+    /// The directories that hold all files of a server. None is below another.
+    pub fn volumes(&self) -> Vec<&'static str> {
+        let outside = self.log_dirs.iter().copied().filter(|directory| *directory != DEFAULT_LOG_DIR);
+        outside.chain(self.journal_dir).chain([DATA_DIR]).collect()
+    }
+
     pub fn mount_points(&self) -> Vec<&'static str> {
         let is_used = |mount: &&str| self.log_dirs.iter().any(|directory| directory.starts_with(mount));
         LOG_MOUNTS.into_iter().filter(is_used).chain(self.journal_dir).collect()

@@ -1,5 +1,6 @@
 //! Runs the binary that ships, `loggos serve`, on simulated machines (decision 0076). A seed decides
-//! the hardware, the configs, the clients, the faults and the order of all threads.
+//! the hardware, the configs, the clients, the faults and the order of all threads. README.md describes the
+//! kinds of seeds, and what each requires.
 //!
 //! | module | job |
 //! |---|---|
@@ -7,7 +8,8 @@
 //! | `world` | runs the kernel and the workload's tasks in turn |
 //! | `plan`, `layout` | what a seed draws before the start |
 //! | `differences` | how the servers of a seed differ: zones, disks, defaults and listeners |
-//! | `mishap` | the plan of a seed with wrong parts, or with an accident of a disk |
+//! | `mishap` | the plan of a seed with an operator's mistake, or an accident of a disk or a server |
+//! | `full_link` | the plan of a seed in which readers fill the servers' links |
 //! | `network_fault` | the plan of a seed with one long fault of the network |
 //! | `scenario` | the course of a run |
 //! | `cluster` | which machines are servers, and on which version |
@@ -23,6 +25,7 @@
 mod cluster;
 mod differences;
 mod faults;
+mod full_link;
 mod kernel;
 mod layout;
 mod mishap;
@@ -40,7 +43,10 @@ mod system_tests {
     use loggos_seeds::Seeds;
 
     use crate::differences::{Differences, Oddity};
-    use crate::mishap::{Flaw, Swap};
+    use crate::full_link::{self, Writes};
+    use crate::mishap::lost_founder::Departure;
+    use crate::mishap::removed_nodes::{Remedy, Scope};
+    use crate::mishap::{self, Flaw, Stop, Swap};
     use crate::network_fault::{self, Kind};
     use crate::plan::{Change, Fault, Plan};
     use crate::scenario;
@@ -114,6 +120,21 @@ mod system_tests {
         (0..).find(is_chosen).unwrap()
     }
 
+    /// Runs the seeds that the environment chooses, or else the first one on a single disk that `fits`.
+    fn run_chosen_or_first(draw: fn(u64, bool) -> World, fits: impl Fn(&Plan) -> bool) {
+        let seeds = Seeds::first(0);
+        let mut chosen = Vec::from_iter(seeds.all());
+        if chosen.is_empty() {
+            let is_chosen = |seed: &u64| {
+                let plan = draw(*seed, false).plan;
+                plan.layout.mount_points().is_empty() && fits(&plan)
+            };
+            chosen.extend((0..).find(is_chosen));
+        }
+
+        seeds.run(chosen, |seed| scenario::run(&draw(seed, seeds.is_replay())));
+    }
+
     #[test]
     fn real_servers_keep_their_promises() {
         let seeds = Seeds::first(0);
@@ -149,6 +170,44 @@ mod system_tests {
         }
 
         seeds.run(chosen, |seed| scenario::run(&World::with_mishap(seed, seeds.is_replay())));
+    }
+
+    #[test]
+    fn real_servers_keep_the_records_of_removed_nodes() {
+        run_chosen_or_first(World::with_removed_nodes, |plan| {
+            let mishap::Kind::RemovedNodes(removal) = &plan.mishap.as_ref().unwrap().kind else {
+                return false;
+            };
+            let is_small = plan.founders == 1 && !plan.has_tier && !removal.restarts;
+            is_small && removal.scope == Scope::Topic && removal.remedy == Remedy::CreateNodes
+        });
+    }
+
+    #[test]
+    fn real_servers_keep_the_default_of_a_lost_founder() {
+        run_chosen_or_first(World::with_lost_founder, |plan| {
+            let mishap::Kind::LostFounder(lost) = &plan.mishap.as_ref().unwrap().kind else { return false };
+            let is_small = plan.topics[0].partitions == 1 && !lost.restarts_another;
+            is_small && lost.departure == Departure::Loss && lost.dissent.topic_config == "retention.ms"
+        });
+    }
+
+    #[test]
+    fn real_servers_elect_the_longest_copy_after_a_restore() {
+        run_chosen_or_first(World::with_copied_cluster, |plan| {
+            let mishap = plan.mishap.as_ref().unwrap();
+            let mishap::Kind::CopiedCluster(copied) = &mishap.kind else { return false };
+            mishap.stop == Stop::Kill && copied.further_topics == 0 && !copied.loses_logs
+        });
+    }
+
+    #[test]
+    fn real_servers_lose_no_record_on_a_full_link() {
+        run_chosen_or_first(World::with_full_links, |plan| {
+            let link = plan.full_link.unwrap();
+            let is_small = link.duration == full_link::SHORTEST && link.link_bytes_per_second() <= 300_000;
+            is_small && plan.founders == 3 && link.writes == Writes::Backlog
+        });
     }
 
     #[test]

@@ -7,6 +7,7 @@ use rand::prelude::*;
 use rand::rngs::SmallRng;
 
 use crate::differences::Differences;
+use crate::full_link::FullLink;
 use crate::kernel::agenda::Host;
 use crate::layout::Layout;
 use crate::mishap::Mishap;
@@ -277,6 +278,14 @@ impl TopicPlan {
         }
     }
 
+    /// A plain topic that leaves its replicas to a cluster with fewer than three founders.
+    pub fn plain_for(founders: usize, partitions: i32) -> Self {
+        if founders >= REDUNDANT {
+            return Self::plain(partitions);
+        }
+        Self { replicas: None, min_in_sync: 1, ..Self::plain(partitions) }
+    }
+
     /// The topic of a bulk load. Nobody reads it meanwhile, so its appends may avoid the page cache.
     pub fn of_load(&self) -> Self {
         Self {
@@ -352,10 +361,12 @@ pub struct Plan {
     pub moves_between_log_dirs: bool,
     pub commits_offsets: bool,
     pub planted_bug: Option<&'static str>,
-    /// A seed with a mishap has no life, no faults and no clients but those of the mishap.
+    /// A seed with a mishap has no faults and no clients but those of the mishap.
     pub mishap: Option<Mishap>,
     /// A seed with such a fault has no other, and only the steady clients.
     pub network_fault: Option<NetworkFault>,
+    /// A seed with full links has no fault, and only the clients that fill them.
+    pub full_link: Option<FullLink>,
     /// Whether each fault lasts until the health checks must know of it.
     pub tests_health_checks: bool,
 }
@@ -398,6 +409,7 @@ impl Plan {
             planted_bug: None,
             mishap: None,
             network_fault: None,
+            full_link: None,
             tests_health_checks: false,
             differences: Differences::default(),
             layout: Layout::draw(rng),
@@ -428,6 +440,7 @@ impl Plan {
             planted_bug: None,
             mishap: None,
             network_fault: None,
+            full_link: None,
             tests_health_checks: false,
         }
     }
@@ -446,7 +459,7 @@ impl Plan {
     /// Whether the seed tests a promise that names a time. Its servers then have the current binary, and no
     /// drawn configs.
     pub const fn has_default_timeouts(&self) -> bool {
-        self.network_fault.is_some() || self.tests_health_checks
+        self.network_fault.is_some() || self.full_link.is_some() || self.tests_health_checks
     }
 
     /// The machine on which the operator runs commands. All before it may become servers.

@@ -41,9 +41,12 @@ async fn course_on_default_timeouts(world: &World) {
     create_topics(world).await;
     checks::await_recovery(world).await;
 
-    match world.plan.network_fault {
-        Some(fault) => faults.live_through_network_fault(fault).await,
-        None => faults.test_health_checks().await,
+    if let Some(fault) = world.plan.network_fault {
+        faults.live_through_network_fault(fault).await;
+    } else if let Some(full_link) = world.plan.full_link {
+        faults.live_through_full_links(full_link).await;
+    } else {
+        faults.test_health_checks().await;
     }
 
     checks::await_recovery(world).await;

@@ -64,21 +64,31 @@ fn storage_arguments(world: &World, host: Host, journal_dir: Option<&str>) -> St
     };
     let mut arguments = format!(" --set loggos.journal.bytes={}", world.pick(sizes) << 20);
 
-    if log_dirs != [DEFAULT_LOG_DIR] {
-        arguments += &format!(" --log-dirs {}", log_dirs.join(","));
-    }
+    arguments += &log_dirs_argument(world, host);
     if let Some(journal_dir) = journal_dir {
         arguments += &format!(" --journal-dir {journal_dir}");
     }
     arguments
 }
 
-/// The flags in which the servers differ for good.
+/// It is empty, or begins with a space.
+pub fn log_dirs_argument(world: &World, host: Host) -> String {
+    let log_dirs = world.log_dirs(host);
+    if log_dirs == [DEFAULT_LOG_DIR] {
+        return String::new();
+    }
+    format!(" --log-dirs {}", log_dirs.join(","))
+}
+
+/// The flags in which the servers differ.
 fn differing_arguments(world: &World, host: Host) -> String {
     let differences = &world.plan.differences;
     let oddity = world.cluster().servers[host].oddity;
     let mut arguments = String::new();
 
+    for config in &world.cluster().servers[host].configs {
+        arguments += &format!(" --set {config}");
+    }
     if let Some(zone) = differences.zones.get(host) {
         arguments += &format!(" --rack {zone}");
     }

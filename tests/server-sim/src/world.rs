@@ -19,6 +19,7 @@ use rand::rngs::SmallRng;
 
 use crate::cluster::Cluster;
 use crate::differences;
+use crate::full_link;
 use crate::kernel::agenda::{Event, Host};
 use crate::kernel::disk::Disk;
 use crate::kernel::{self, Exit, Kernel};
@@ -67,6 +68,22 @@ impl World {
         Self::draw_with(seed, prints_trace, mishap::draw_plan)
     }
 
+    pub fn with_removed_nodes(seed: u64, prints_trace: bool) -> Self {
+        Self::draw_with(seed, prints_trace, mishap::removed_nodes::draw_plan)
+    }
+
+    pub fn with_lost_founder(seed: u64, prints_trace: bool) -> Self {
+        Self::draw_with(seed, prints_trace, mishap::lost_founder::draw_plan)
+    }
+
+    pub fn with_copied_cluster(seed: u64, prints_trace: bool) -> Self {
+        Self::draw_with(seed, prints_trace, mishap::copied_cluster::draw_plan)
+    }
+
+    pub fn with_full_links(seed: u64, prints_trace: bool) -> Self {
+        Self::draw_with(seed, prints_trace, full_link::draw_plan)
+    }
+
     pub fn with_network_fault(seed: u64, prints_trace: bool) -> Self {
         let kind = network_fault::Kind::of_seed(seed);
         Self::draw_with(seed, prints_trace, |rng| network_fault::draw_plan(rng, kind))
@@ -81,6 +98,12 @@ impl World {
         let plan = draw_plan(&mut rng);
         let mut kernel = Kernel::new(rng, plan.client_host(), &plan.layout.mount_points());
         kernel.prints_calls = std::env::var_os("LOGGOS_SIM_CALLS").is_some();
+
+        // A generator of its own keeps the rest of the seed as it is.
+        let has_birth_times = SmallRng::seed_from_u64(seed.reverse_bits() ^ 1).random_ratio(3, 4);
+        for machine in &mut kernel.machines {
+            machine.hardware.has_birth_times = has_birth_times;
+        }
 
         Self {
             cluster: Cluster::new(&plan).into(),

@@ -46,9 +46,9 @@ impl Faults<'_> {
 
         match change {
             Change::Join => self.join().await,
-            Change::Retirement => self.retire().await,
-            Change::Replacement => self.replace().await,
-            Change::Loss => self.lose().await,
+            Change::Retirement => self.retire(self.pick_retiree()).await,
+            Change::Replacement => self.replace(world.pick(&world.members())).await,
+            Change::Loss => self.lose(world.pick(&world.members())).await,
             Change::RollingRestart => self.restart_in_turn().await,
             Change::Maintenance => self.maintain().await,
             Change::Outage => self.stay_away().await,
@@ -75,7 +75,7 @@ impl Faults<'_> {
         }
     }
 
-    async fn join(&self) {
+    pub(super) async fn join(&self) {
         let world = self.world;
         if world.cluster().is_private {
             let _held = self.victims[0].lock().await;
@@ -119,11 +119,14 @@ impl Faults<'_> {
         servers::destroy(self.world, host);
     }
 
-    async fn retire(&self) {
-        let world = self.world;
-        let members = world.members();
+    fn pick_retiree(&self) -> Host {
+        let members = self.world.members();
         // Of two servers, the first has the only vote, and can't hand it on.
-        let host = if members.len() == 2 { members[1] } else { world.pick(&members) };
+        if members.len() == 2 { members[1] } else { self.world.pick(&members) }
+    }
+
+    pub(super) async fn retire(&self, host: Host) {
+        let world = self.world;
         world.cluster().servers[host].standing = Standing::Retiring;
         world.oracle().steps.worsen(Conditions::Troubled);
 
@@ -139,22 +142,20 @@ impl Faults<'_> {
         }
     }
 
-    /// One of three or more machines dies, and the others go on. Returns its host.
-    async fn kill_for_good(&self) -> Host {
+    /// One of three or more machines dies, and the others go on.
+    async fn kill_for_good(&self, host: Host) {
         let world = self.world;
-        let host = world.pick(&world.members());
         self.destroy(host).await;
 
         if !world.plan.is_storm && world.one_in(2) {
             self.require_writes().await;
         }
         world.pause(0..world.pick(&[100, 1_500])).await;
-        host
     }
 
-    async fn replace(&self) {
+    pub(super) async fn replace(&self, host: Host) {
         let world = self.world;
-        let host = self.kill_for_good().await;
+        self.kill_for_good(host).await;
         // The longer wait may outlast the balancer's timeout.
         world.pause(0..world.pick(&[10, 5_000])).await;
 
@@ -162,9 +163,9 @@ impl Faults<'_> {
         self.start_empty(host).await;
     }
 
-    async fn lose(&self) {
+    pub(super) async fn lose(&self, host: Host) {
         let world = self.world;
-        let host = self.kill_for_good().await;
+        self.kill_for_good(host).await;
 
         if world.members().len() < REDUNDANT {
             self.join().await;

@@ -8,12 +8,14 @@
 //! | `data_loss` | one server loses flushed records or votes |
 //! | `life` | servers join, die for good, are replaced, retire, go into maintenance and upgrade |
 //! | `networks` | the seeds with one long fault of a link or of lookups |
+//! | `full_links` | none: the seeds in which readers fill the servers' links |
 //! | `health` | the seeds that compare the health checks with what clients get |
 //! | `calm` | none: tells the oracle when the promises count that a fault suspends |
-//! | `mishaps` | the seeds in which an operator starts servers on wrong parts, or a disk has an accident |
+//! | `mishaps` | the seeds in which an operator makes a mistake, or a disk or a server has an accident |
 
 mod calm;
 mod data_loss;
+mod full_links;
 mod health;
 mod life;
 mod mishaps;

@@ -24,6 +24,8 @@ pub struct Hardware {
     pub cores: usize,
     pub memory_bytes: u64,
     pub boots: u64,
+    /// Whether its file systems record when a file was created. Otherwise only an inode number shows a copy.
+    pub has_birth_times: bool,
     /// How many writes to segments have avoided the page cache.
     pub direct_writes: u64,
     /// Differs from [`EPOCH`] while the wall clock is wrong.
@@ -46,6 +48,7 @@ impl Hardware {
             cores: *[1, 2, 2, 4].choose(rng).unwrap(),
             memory_bytes: *[512 << 20, 2 << 30, 64 << 30].choose(rng).unwrap(),
             boots: 0,
+            has_birth_times: false,
             direct_writes: 0,
             epoch: EPOCH,
             is_paused: false,

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::task::Waker;
 use std::time::Duration;
 
+use bytes::Bytes;
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 use rustix::io::{Errno, Result};
@@ -35,7 +36,7 @@ pub fn host_at(address: &str) -> Host {
 enum Packet {
     Connect,
     Accepted,
-    Bytes(Vec<u8>),
+    Bytes(Bytes),
     End,
     Reset,
 }
@@ -120,6 +121,10 @@ pub struct Network {
     pub latency: Duration,
     /// From the first host to the second.
     faulty_links: BTreeMap<(Host, Host), FaultyLink>,
+    /// The limited links of single hosts, which all their connections to other hosts share.
+    uplinks: BTreeMap<Host, FaultyLink>,
+    /// What was sent on the links that are captured, from the first host to the second.
+    captures: BTreeMap<(Host, Host), Vec<u8>>,
     window: usize,
     listeners: BTreeMap<(Host, u16), SocketId>,
     rng: SmallRng,
@@ -133,6 +138,8 @@ impl Network {
             stirred_hosts: BTreeSet::new(),
             latency: Duration::from_micros(*[50, 300, 2_000].choose(rng).unwrap()),
             faulty_links: BTreeMap::new(),
+            uplinks: BTreeMap::new(),
+            captures: BTreeMap::new(),
             window: *[32 << 10, 256 << 10, 4 << 20].choose(rng).unwrap(),
             listeners: BTreeMap::new(),
             rng: SmallRng::from_rng(rng),
@@ -208,13 +215,17 @@ impl Network {
 
     pub fn send(&mut self, agenda: &mut Agenda, id: SocketId, bytes: &[u8]) -> Result<usize> {
         let len = bytes.len().min(self.room(id)?);
-        self.sockets[id].unread += len;
+        let socket = &mut self.sockets[id];
+        socket.unread += len;
+        if let Some(capture) = self.captures.get_mut(&(socket.host, socket.remote_host)) {
+            capture.extend_from_slice(&bytes[..len]);
+        }
 
         // Some frames arrive in two parts.
         let split = if self.rng.random_ratio(1, 20) { self.rng.random_range(0..=len) } else { len };
         for part in [&bytes[..split], &bytes[split..len]] {
             if !part.is_empty() {
-                self.transmit(agenda, id, Packet::Bytes(part.to_vec()));
+                self.transmit(agenda, id, Packet::Bytes(Bytes::copy_from_slice(part)));
             }
         }
         Ok(len)
@@ -291,6 +302,21 @@ impl Network {
 
     pub fn repair_all_links(&mut self) {
         self.faulty_links.clear();
+        self.uplinks.clear();
+    }
+
+    /// Limits all that a host sends, to clients too.
+    pub fn limit_uplink(&mut self, host: Host, bytes_per_second: u32) {
+        self.uplinks.insert(host, FaultyLink::new(LinkFault::Slow { bytes_per_second }));
+    }
+
+    /// Keeps all that one host sends to another from now on, of all their connections together.
+    pub fn begin_capture(&mut self, link: (Host, Host)) {
+        self.captures.insert(link, Vec::new());
+    }
+
+    pub fn end_captures(&mut self) -> BTreeMap<(Host, Host), Vec<u8>> {
+        std::mem::take(&mut self.captures)
     }
 
     /// Drops what a host has sent. Its peers notice nothing until it is back and resets their connections.
@@ -369,7 +395,12 @@ impl Network {
     /// the time of its arrival. Small writes share a segment, as in TCP.
     fn enqueue_segment(&mut self, now: Duration, id: SocketId) -> Option<Duration> {
         let socket = &mut self.sockets[id];
-        let link = self.faulty_links.get_mut(&(socket.host, socket.remote_host))?;
+        if socket.host == socket.remote_host {
+            return None;
+        }
+
+        let faulty_link = self.faulty_links.get_mut(&(socket.host, socket.remote_host));
+        let link = faulty_link.or_else(|| self.uplinks.get_mut(&socket.host))?;
         if socket.carried > 0 || socket.in_flight.front()?.1.payload_bytes() == 0 {
             return None;
         }

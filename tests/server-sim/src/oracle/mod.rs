@@ -19,7 +19,7 @@ pub use compaction::Table;
 pub use gaps::{GAP_MAX, Gaps, Operation};
 pub use group::{Commit, GroupPartition, MemberNumber, NO_OFFSET};
 pub use history::History;
-pub use record::{RecordId, Sent, ids_in};
+pub use record::{RecordId, Sent, ids_in, padding_in};
 pub use steps::{Conditions, Hosts, Machines, Steps};
 
 /// A topic's id, and a partition's number.

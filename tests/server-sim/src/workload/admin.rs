@@ -193,17 +193,22 @@ pub async fn even_replicas(world: &World) -> Option<()> {
 
 /// Has a result if each member knows that a topic which has grown to three replicas now needs two in sync.
 pub async fn grown(world: &World, topic: &TopicPlan) -> Option<()> {
-    let resource = DescribeConfigsResource::default()
-        .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(text(&topic.name))
-        .with_configuration_keys(Some(vec![text("min.insync.replicas")]));
-    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-
     for broker in world.members() {
-        let response = Connection::open(world, broker).call(4, &request).await?;
-        if response.results[0].configs.first()?.value.as_deref() != Some("2") {
+        if described_value(world, topic, "min.insync.replicas", broker).await? != "2" {
             return None;
         }
     }
     Some(())
+}
+
+/// The value of a topic's config that a broker has in effect.
+pub async fn described_value(world: &World, topic: &TopicPlan, config: &str, broker: Host) -> Option<String> {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(TOPIC_RESOURCE)
+        .with_resource_name(text(&topic.name))
+        .with_configuration_keys(Some(vec![text(config)]));
+    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+
+    let response = Connection::open(world, broker).call(4, &request).await?;
+    Some(response.results[0].configs.first()?.value.as_ref()?.to_string())
 }

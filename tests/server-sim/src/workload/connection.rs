@@ -4,6 +4,7 @@ use std::net::SocketAddrV4;
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::poll_fn;
 use loggos_protocol::kafka::{KafkaRequest, decode_response, encode_request};
 use rustix::io::Errno;
@@ -79,6 +80,12 @@ impl<'a> Connection<'a> {
         Some(bytes)
     }
 
+    /// Returns the bytes that follow a length.
+    pub async fn read_frame(&self) -> Option<Bytes> {
+        let len = u32::from_be_bytes(self.read(4).await?.try_into().unwrap());
+        Some(self.read(len as usize).await?.into())
+    }
+
     pub async fn read_to_end(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         loop {
@@ -96,9 +103,7 @@ impl<'a> Connection<'a> {
     }
 
     pub async fn receive<T: KafkaRequest>(&mut self, version: i16) -> Option<T::Response> {
-        let len = u32::from_be_bytes(self.read(4).await?.try_into().unwrap());
-        let (correlation_id, response) =
-            decode_response::<T>(self.read(len as usize).await?.into(), version).unwrap();
+        let (correlation_id, response) = decode_response::<T>(self.read_frame().await?, version).unwrap();
 
         self.responses += 1;
         assert_eq!(correlation_id, self.responses, "responses come in the order of their requests");

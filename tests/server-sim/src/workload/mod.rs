@@ -1,6 +1,7 @@
 //! Kafka clients, which send frames over the simulated network and show each response to the oracle.
 
 pub mod admin;
+pub mod backfill;
 mod batches;
 pub mod checks;
 mod connection;
@@ -22,6 +23,7 @@ mod session;
 pub mod steady;
 pub mod transactions;
 pub mod wide_producer;
+pub mod zookeeper;
 
 use loggos_protocol::kafka::StrBytes;
 

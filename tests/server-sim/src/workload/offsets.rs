@@ -56,6 +56,21 @@ pub async fn commit_ballast(world: &World, topic: &TopicPlan) {
     }
 }
 
+/// Commits an offset of a topic's first partition, in the group with the topic's name.
+pub async fn commit_first(world: &World, topic: &TopicPlan, offset: i64) {
+    let mut session = Session::new(world, topic.name.clone());
+    let request = commit_request(&topic.name, topic, 0, offset);
+    let response = session
+        .call(Target::Coordinator(Coordinator::Group), 8, &request, |response, _| commit_error(response));
+    assert_eq!(response.await.err(), None);
+}
+
+/// The offset of a topic's first partition, in the group with the topic's name.
+pub async fn fetch_first(world: &World, topic: &TopicPlan) -> Option<i64> {
+    let mut coordinator = routing::coordinator(world, Coordinator::Group, &topic.name).await?;
+    Some(fetch(&mut coordinator, &topic.name, topic, false).await?[0])
+}
+
 pub fn commit_error(response: &OffsetCommitResponse) -> ErrorCode {
     ErrorCode::new(response.topics[0].partitions[0].error_code)
 }

@@ -20,7 +20,10 @@ const RETIREMENT_TIMEOUT: Duration = LIVENESS_TIMEOUT.saturating_mul(2);
 
 /// Runs a command of `loggos`, and returns how it has ended.
 async fn execute(world: &World, arguments: &str) -> Option<Exit> {
-    let host = world.plan.operator_host();
+    execute_on(world, world.plan.operator_host(), arguments).await
+}
+
+async fn execute_on(world: &World, host: Host, arguments: &str) -> Option<Exit> {
     world.note(format_args!("the operator runs: loggos {arguments}"));
     world.kernel().start(host, servers::command(Version::Current, arguments));
     world.until(|| !world.is_running(host)).await;
@@ -37,19 +40,57 @@ async fn run(world: &World, arguments: &str) -> Option<()> {
     (exit == Some(Exit::Code(0))).then_some(())
 }
 
+/// Runs a command of `loggos` that must succeed, on a machine whose server is stopped. Returns its output.
+pub async fn run_on(world: &World, host: Host, arguments: &str) -> String {
+    world.take_output(host);
+    let exit = world.require(arguments, LIVENESS_TIMEOUT, execute_on(world, host, arguments)).await;
+
+    let output = world.take_output(host);
+    assert_eq!(exit, Some(Exit::Code(0)), "`loggos {arguments}` has failed:\n{output}");
+    output
+}
+
 /// The flags that lead a command to a server.
 fn addresses_of(host: Host) -> String {
     format!("--bootstrap {}:{PORT} --http {}:{HTTP_PORT}", name_of(host), address_of(host))
 }
 
-/// Whether `loggos doctor` has a warning or an error with these words.
-pub async fn doctor_reports(world: &World, words: &str) -> bool {
+/// What `loggos doctor` prints.
+pub async fn doctor(world: &World) -> String {
     let addresses = addresses_of(world.pick(&world.members()));
     execute(world, &format!("doctor {addresses}")).await;
+    world.take_output(world.plan.operator_host())
+}
 
-    let output = world.take_output(world.plan.operator_host());
+/// Whether `loggos doctor` has a warning or an error with these words.
+pub async fn doctor_reports(world: &World, words: &str) -> bool {
+    let output = doctor(world).await;
     let is_finding = |line: &&str| line.starts_with("warning") || line.starts_with("error");
     output.lines().filter(is_finding).any(|line| line.contains(words))
+}
+
+/// Previews and then holds the first unclean election that `loggos doctor` advises. Returns what the election
+/// has printed.
+pub async fn elect_as_advised(world: &World) -> String {
+    let report = doctor(world).await;
+    let mut commands = report.split('`').filter_map(|quote| quote.strip_prefix("loggos "));
+    let advised = commands.find(|command| command.contains("--unclean"));
+    let advised = advised.unwrap_or_else(|| panic!("doctor advises no unclean election:\n{report}"));
+
+    let words = Vec::from_iter(advised.split_whitespace().filter(|word| *word != "--execute"));
+    let preview = format!("{} --bootstrap {}:{PORT}", words.join(" "), name_of(world.pick(&world.members())));
+
+    let host = world.plan.operator_host();
+    run_on(world, host, &preview).await;
+    run_on(world, host, &format!("{preview} --execute")).await
+}
+
+/// Repeats `loggos config set` for all brokers until it succeeds, whatever the value deletes.
+pub async fn set_config(world: &World, name: &str, value: &str) {
+    let server = name_of(world.pick(&world.members()));
+    let arguments = format!("config set {name}={value} --allow-data-loss --bootstrap {server}:{PORT}");
+    let done = world.retry(async || run(world, &arguments).await);
+    world.require("a change of a config", LIVENESS_TIMEOUT, done).await;
 }
 
 /// Repeats `loggos broker retire` until it says that the machine may go.

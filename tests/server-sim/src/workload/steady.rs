@@ -9,7 +9,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use loggos_protocol::kafka::messages::{EndTxnRequest, FetchRequest, InitProducerIdRequest, ProduceRequest};
 
-use super::batches::{ALL, Batches, Identity, new_identity};
+use super::batches::{Batch, Batches, Identity, new_identity};
 use super::cursor::{CONSUMER, Cursor};
 use super::routing::Coordinator;
 use super::session::{REQUEST_TIMEOUT, Session, Target};
@@ -204,10 +204,19 @@ impl<'a> SteadyClients<'a> {
 /// Writes the next batch with `acks=all`.
 async fn produce(session: &mut Session<'_>, batches: &mut Batches<'_>) -> Result<(), ErrorCode> {
     let batch = batches.next();
+    send(session, batches, &batch).await
+}
+
+/// Sends a batch until it is acknowledged, or gets an error that no client retries.
+pub(super) async fn send(
+    session: &mut Session<'_>,
+    batches: &Batches<'_>,
+    batch: &Batch,
+) -> Result<(), ErrorCode> {
     let mut request = ProduceRequest::default()
-        .with_acks(ALL)
+        .with_acks(batches.acks)
         .with_timeout_ms(REQUEST_TIMEOUT.as_millis() as i32)
-        .with_topic_data(vec![batches.topic_data(producer::VERSION, &batch)]);
+        .with_topic_data(vec![batches.topic_data(producer::VERSION, batch)]);
     if batches.transaction.is_some() {
         request.transactional_id = Some(text(&session.name));
     }
@@ -221,7 +230,7 @@ async fn produce(session: &mut Session<'_>, batches: &mut Batches<'_>) -> Result
 }
 
 /// A fetch with `read_committed`, and the clients' default wait and limit.
-fn fetch_request((topic, number): PartitionId, offset: i64, leader_epoch: i32) -> FetchRequest {
+pub(super) fn fetch_request((topic, number): PartitionId, offset: i64, leader_epoch: i32) -> FetchRequest {
     let partition = FetchPartition::default()
         .with_partition(number)
         .with_current_leader_epoch(leader_epoch)

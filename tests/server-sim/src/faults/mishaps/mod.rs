@@ -1,16 +1,22 @@
-//! The course of a seed with a [`Mishap`]. All records have `acks=all`, and no client works in the
-//! background, so the seed knows whether anybody has written.
+//! The course of a seed with a [`Mishap`]. The records that count have `acks=all`, and no client works in
+//! the background, so the seed knows whether anybody has written.
 //!
 //! | file | job |
 //! |---|---|
 //! | this one | the steps that all mishaps share |
 //! | `wrong_parts` | servers start on wrong parts, and then on the right ones |
 //! | `accidents` | a late disk, a moved directory, failing reads, a full disk |
+//! | `removed_nodes` | nodes of the registry vanish under running brokers, and return |
+//! | `lost_founder` | the only server whose default keeps the records leaves |
+//! | `copied_cluster` | all servers start on copies, and the operator holds the advised election |
 //! | `parts` | the operator's hands: copies, corrupts and exchanges files |
 //! | `survival` | the oracles: each record is on some disk, and is served again |
 
 mod accidents;
+mod copied_cluster;
+mod lost_founder;
 mod parts;
+mod removed_nodes;
 mod survival;
 mod wrong_parts;
 
@@ -48,6 +54,9 @@ impl Faults<'_> {
             Kind::MovedReplica => self.move_replica_by_hand(mishap).await,
             Kind::FailingReads => self.fail_reads(mishap).await,
             Kind::FullDisk => self.fill_disk_of_stopped_server(mishap).await,
+            Kind::RemovedNodes(removal) => self.remove_nodes_and_recover(mishap, removal).await,
+            Kind::LostFounder(lost) => self.lose_founder(mishap, lost).await,
+            Kind::CopiedCluster(copied) => self.restore_cluster_from_files(mishap, copied).await,
         }
     }
 

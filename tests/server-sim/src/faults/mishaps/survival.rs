@@ -7,7 +7,7 @@ use futures::future::select;
 use super::parts::Held;
 use crate::faults::Faults;
 use crate::kernel::agenda::Host;
-use crate::kernel::disk::File;
+use crate::kernel::disk::{File, SHARED_MOUNT};
 use crate::oracle::{Records, ids_in};
 use crate::servers;
 use crate::workload::{checks, consumer, operator};
@@ -37,10 +37,14 @@ impl Faults<'_> {
                 files.extend(disk.files(disk.mount_point()));
             }
         }
+
+        if self.world.plan.has_tier {
+            files.extend(self.world.kernel().shared_disk.files(SHARED_MOUNT));
+        }
         files
     }
 
-    /// The records in the servers' segments, also below `stray/` and `aside/`.
+    /// The records in the servers' segments, also below `stray/` and `aside/`, and in the tier.
     pub(super) fn records_in_segments(&self) -> Records {
         records_in(self.files_of_servers().iter().filter(|file| !file.path.contains(".journal")))
     }

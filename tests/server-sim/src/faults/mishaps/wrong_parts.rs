@@ -59,9 +59,10 @@ impl Faults<'_> {
 
         // A lone server that has recovered a corrupt volume goes on from there, so the intact one is older.
         let has_recovered_corruption = self.is_lone() && has_run && swap.has_corrupt_volume();
+        let has_accepted_copy = has_run && self.is_copy_unproven(mishap, swap);
         // A restore has left the right parts as they were, whatever was written to the backup.
         let has_diverged = can_diverge && has_written && !swap.is_restore;
-        if has_diverged || has_recovered_corruption {
+        if has_diverged || has_recovered_corruption || has_accepted_copy {
             self.check_both_histories(swap, &records, &held, has_written).await;
         } else {
             self.require_recovery(&held).await;
@@ -74,6 +75,14 @@ impl Faults<'_> {
 
     fn is_lone(&self) -> bool {
         self.world.plan.founders == 1
+    }
+
+    /// Whether only inode numbers tell a lone server's older part from the right one. These alone refuse no
+    /// start, so the server goes on from the copy, and the right part is then older.
+    fn is_copy_unproven(&self, mishap: &Mishap, swap: &Swap) -> bool {
+        let is_from_crashed_run = mishap.stop != Stop::Clean && !swap.copies_after_stop && !swap.restarts;
+        let has_birth_times = self.hardware(mishap.victim).has_birth_times;
+        self.is_lone() && swap.has_flaw(Flaw::Older) && is_from_crashed_run && !has_birth_times
     }
 
     /// Copies the disks, and then lets the cluster do what the copy doesn't know of.

@@ -7,11 +7,14 @@ use rustix::fs::{StatxFlags, major, minor};
 
 use super::{Caller, Outcome};
 use crate::kernel::disk::InodeId;
+use crate::kernel::hardware::EPOCH;
 use crate::kernel::inode::PAGE;
 
 const OWNER: u32 = 1000;
 const FILE_MODE: u32 = libc::S_IFREG | 0o600;
 const DIRECTORY_MODE: u32 = libc::S_IFDIR | 0o700;
+/// A time of birth follows from the inode number. So a copy has a later one, and a snapshot the same.
+const FIRST_BIRTH: Duration = EPOCH.saturating_sub(Duration::from_secs(365 * 86_400));
 
 #[derive(Default)]
 struct Status {
@@ -57,14 +60,18 @@ impl Caller<'_> {
         Ok(0)
     }
 
-    /// Writes a `statx`, without a time of birth. A mount's id is its device number.
+    /// Writes a `statx`. A mount's id is its device number.
     pub(super) fn extended_status(&mut self, id: Option<InodeId>, out: u64) -> Outcome {
         let Status { device, inode, links, mode, len, sectors, modified } = self.status_of(id);
-        let known = StatxFlags::BASIC_STATS | StatxFlags::MNT_ID;
+        let born = FIRST_BIRTH + Duration::from_micros(inode);
+        let mut known = StatxFlags::BASIC_STATS | StatxFlags::MNT_ID;
+        known.set(StatxFlags::BTIME, self.hardware.has_birth_times);
 
         let mut words = vec![pair(known.bits(), PAGE as u32), 0, pair(links, OWNER), pair(OWNER, mode)];
         words.extend([inode, len, sectors, 0]);
-        words.extend([modified.as_secs(), modified.subsec_nanos().into()].repeat(4));
+        for time in [modified, born, modified, modified] {
+            words.extend([time.as_secs(), time.subsec_nanos().into()]);
+        }
         words.extend([0, pair(major(device), minor(device)), device]);
         words.resize(size_of::<libc::statx>() / size_of::<u64>(), 0);
 

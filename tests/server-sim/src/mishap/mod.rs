@@ -1,9 +1,23 @@
-//! The plan of a seed in which one thing goes wrong with the servers' files: an operator's mistake, or an
-//! accident of a disk. Such a seed has a few small records and no other faults, so it is short.
+//! The plan of a seed in which one thing goes wrong: an operator's mistake, or an accident of a disk or a
+//! server. Such a seed has a few small records and no other faults, so it is short.
+//!
+//! | file | draws |
+//! |---|---|
+//! | this one | wrong parts, and accidents of a disk |
+//! | `removed_nodes` | nodes of the registry vanish under running brokers |
+//! | `lost_founder` | the only server whose default keeps the records leaves |
+//! | `copied_cluster` | all servers start on copies of their files |
+
+pub mod copied_cluster;
+pub mod lost_founder;
+pub mod removed_nodes;
 
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 
+use self::copied_cluster::CopiedCluster;
+use self::lost_founder::{FOUNDER, LostFounder};
+use self::removed_nodes::Removal;
 use crate::differences::Differences;
 use crate::kernel::agenda::Host;
 use crate::layout::{DEFAULT_LOG_DIR, Layout};
@@ -29,6 +43,9 @@ pub enum Kind {
     FailingReads,
     /// A disk fills while its server is down.
     FullDisk,
+    RemovedNodes(Removal),
+    LostFounder(LostFounder),
+    CopiedCluster(CopiedCluster),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,23 +145,29 @@ pub fn draw_plan(rng: &mut SmallRng) -> Plan {
         differences: Differences::default(),
         mishap: Some(Mishap { kind, victim, stop, laggard }),
         network_fault: None,
+        full_link: None,
         tests_health_checks: false,
     }
 }
 
 /// Nothing but its deletion gives a server a reason to remove a record of this topic.
 fn draw_topic(rng: &mut SmallRng, founders: usize) -> TopicPlan {
-    let is_redundant = founders >= REDUNDANT;
-    let plain = TopicPlan::plain(rng.random_range(1..=2));
-    TopicPlan {
-        replicas: is_redundant.then_some(REDUNDANT),
-        min_in_sync: if is_redundant { 2 } else { 1 },
-        segment_bytes: *[1_200, 200_000].choose(rng).unwrap(),
-        ..plain
-    }
+    let plain = TopicPlan::plain_for(founders, rng.random_range(1..=2));
+    TopicPlan { segment_bytes: *[1_200, 200_000].choose(rng).unwrap(), ..plain }
 }
 
 impl Mishap {
+    /// Whether even a lone server needs a name, because other servers or a ZooKeeper client must reach it.
+    pub const fn needs_open_ports(&self) -> bool {
+        matches!(self.kind, Kind::RemovedNodes(_) | Kind::LostFounder(_))
+    }
+
+    /// The configs with which a server first starts.
+    pub fn configs_of(&self, host: Host) -> Vec<String> {
+        let Kind::LostFounder(LostFounder { dissent, .. }) = self.kind else { return Vec::new() };
+        dissent.configs_with(if host == FOUNDER { dissent.of_founder } else { dissent.of_others })
+    }
+
     /// The server that alone has all records in right parts, beside a victim and a laggard.
     pub fn last_complete_server(&self) -> Option<Host> {
         if self.kind.swap().is_some_and(Swap::has_registry) {
@@ -178,7 +201,7 @@ impl Kind {
         match self {
             Self::LateDisk => true,
             Self::WrongParts(swap) => swap.may_have_laggard(victim) && rng.random(),
-            Self::MovedReplica | Self::FailingReads | Self::FullDisk => false,
+            _ => false,
         }
     }
 }
