@@ -81,10 +81,14 @@ const THREADS: Binary = Test("loggos-log", "thread_sim");
 
 #[rustfmt::skip]
 pub const SOAK: &[Entry] = &[
-    simulation("servers", 30, SERVERS, "system_tests::real_servers_keep_their_promises"),
+    simulation("servers", 25, SERVERS, "system_tests::real_servers_keep_their_promises"),
     simulation("servers-twice", 1, SERVERS, "system_tests::real_servers_make_the_same_calls_twice"),
-    simulation("servers-mishaps", 1, SERVERS, "system_tests::real_servers_lose_no_record_in_a_mishap"),
-    simulation("servers-networks", 8, SERVERS, "system_tests::real_servers_go_on_during_a_network_fault"),
+    simulation("servers-mishaps", 16, SERVERS, "system_tests::real_servers_lose_no_record_in_a_mishap"),
+    simulation("servers-removed-nodes", 3, SERVERS, "system_tests::real_servers_keep_the_records_of_removed_nodes"),
+    simulation("servers-lost-founder", 3, SERVERS, "system_tests::real_servers_keep_the_default_of_a_lost_founder"),
+    simulation("servers-copied-cluster", 2, SERVERS, "system_tests::real_servers_elect_the_longest_copy_after_a_restore"),
+    simulation("servers-full-links", 3, SERVERS, "system_tests::real_servers_lose_no_record_on_a_full_link"),
+    simulation("servers-networks", 7, SERVERS, "system_tests::real_servers_go_on_during_a_network_fault"),
     simulation("servers-health", 4, SERVERS, "system_tests::real_servers_are_green_only_while_they_work"),
     simulation("cluster", 60, CLUSTER, "drawn_configs_and_faults_lose_nothing_with_many_seeds"),
     simulation("cluster-twice", 4, CLUSTER, "a_seed_gives_the_same_trace_twice"),
@@ -182,6 +186,14 @@ pub const CHAOS: &[Entry] = &[
 #[cfg(test)]
 mod system_tests {
     use super::*;
+
+    /// A wrong start is where a mistake costs records, and its seeds are short.
+    #[test]
+    fn wrong_starts_get_a_quarter_of_the_real_servers_time() {
+        let servers = || SOAK.iter().filter(|entry| entry.has_real_servers());
+        let mishaps = servers().find(|entry| entry.name == "servers-mishaps").expect("an entry");
+        assert_eq!(4 * mishaps.weight, servers().map(|entry| entry.weight).sum::<u32>());
+    }
 
     /// Otherwise a renamed test would silently lose its seeds.
     #[test]
