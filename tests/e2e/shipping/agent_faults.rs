@@ -300,3 +300,74 @@ fn sighup_applies_a_new_configuration_and_survives_a_bad_one() {
     agent.signal(rustix::process::Signal::TERM);
     agent.ends(0, &[]);
 }
+
+#[test]
+fn a_reload_in_an_outage_loses_no_message_and_keeps_connections_and_counters() {
+    let mut server = Server::start(&STEADY);
+    let bootstrap = server.bootstrap();
+    let dir = configured(&bootstrap, &format!("[[lines]]\nlisten = 'tcp:127.0.0.1:0'\n{UNIXGRAM}"));
+    let agent = start(&dir);
+    let listener = addresses(&dir)["listeners"][0].as_str().expect("text").replace("tcp:", "");
+    let mut stream = TcpStream::connect(listener).expect("it listens");
+    let socket = UnixDatagram::unbound().expect("a socket");
+    socket.connect(dir.path("log.sock")).expect("it listens");
+    socket.set_write_timeout(Some(DEADLINE)).expect("a timeout");
+
+    let mut sent = BTreeSet::new();
+    let mut send_both = || {
+        let [line, datagram] = ["line", "datagram"].map(|kind| format!("{kind} {}", sent.len()));
+        stream.write_all(format!("{line}\n").as_bytes()).expect("the connection is open");
+        socket.send(datagram.as_bytes()).expect("the socket is open");
+        sent.extend([line, datagram]);
+    };
+    send_both();
+    records(&bootstrap, "logs", 2);
+    server.kill();
+    send_both();
+
+    let config = fs::read_to_string(dir.path("agent.toml")).expect("readable");
+    dir.write("agent.toml", format!("poll-ms = 100\n{config}"));
+    agent.signal(rustix::process::Signal::HUP);
+    eventually("the agent has reloaded", || {
+        send_both();
+        agent.log().matches("agent started").count() == 2
+    });
+    send_both();
+
+    server.restart();
+    eventually("every message arrives", || {
+        let found = records(&bootstrap, "logs", sent.len());
+        values(&found).into_iter().collect::<BTreeSet<_>>().into_iter().eq(&sent)
+    });
+    assert_eq!(status(&dir)["records_read"], sent.len());
+}
+
+#[test]
+fn sockets_and_the_journal_drop_and_mask_before_the_spool() {
+    let server = Server::start(&STEADY);
+    let filter = "drop = ['noise']\nmask = ['key=(?<secret>\\S+)']\n";
+    let inputs =
+        ["[[lines]]\nlisten = 'tcp:127.0.0.1:0'\n", "[[syslog]]\nlisten = 'tcp:127.0.0.1:0'\n", UNIXGRAM];
+    let dir =
+        configured(&server.bootstrap(), &format!("{}{filter}[[journal]]\n{filter}", inputs.join(filter)));
+    let entries = [("a", "key=hunter2"), ("b", "noise")]
+        .map(|(cursor, text)| json!({"MESSAGE": text, "__CURSOR": cursor}));
+    fake_journalctl(
+        &dir,
+        &format!("case \"$*\" in\n*cursor=b) ;;\n*) echo '{}'; echo '{}';;\nesac", entries[0], entries[1]),
+    );
+
+    let _agent = start(&dir);
+    let messages = ["<13>noise", "<13>1 - web key=hunter2 - - - hello"];
+    for index in 0..2 {
+        let listener = addresses(&dir)["listeners"][index].as_str().expect("text").replace("tcp:", "");
+        writeln!(TcpStream::connect(listener).expect("it listens"), "{}", messages.join("\n")).expect("sent");
+    }
+    messages.iter().for_each(|message| send(&dir, message));
+
+    let found = records(&server.bootstrap(), "logs", 4);
+    eventually("the noise is counted", || status(&dir)["records_filtered"] == 4);
+    assert_eq!((found.len(), &status(&dir)["records_dropped"]), (4, &json!(0)));
+    assert!(values(&found).iter().all(|value| value.contains("key=*******")), "{found:?}");
+    assert!(!json!(found).to_string().contains("hunter2"), "{found:?}");
+}

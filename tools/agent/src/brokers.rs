@@ -79,11 +79,13 @@ pub struct Lookup {
     running: JoinSet<Option<ClientError>>,
     /// Why the last lookup failed.
     error: Option<ClientError>,
+    /// What `partition_count` has found since `expire`, which saves a search of the metadata for each record.
+    cached_count: Option<i32>,
 }
 
 impl Lookup {
     pub fn new(topic: TopicName, status: Arc<Status>) -> Self {
-        Self { topic, status, running: JoinSet::new(), error: None }
+        Self { topic, status, running: JoinSet::new(), error: None, cached_count: None }
     }
 
     /// Why the last lookup failed. If the error has a code, it is reported as the topic's fault.
@@ -91,14 +93,25 @@ impl Lookup {
         self.error.as_ref()
     }
 
-    /// Whether records can be queued without waiting. If not, a lookup starts, which may create the topic.
-    pub fn is_ready(&mut self, cluster: &Cluster) -> bool {
-        if cluster.known().topics.get(&self.topic).is_some_and(|known| known.error.is_none()) {
+    /// Makes `partition_count` look at the metadata again.
+    pub const fn expire(&mut self) {
+        self.cached_count = None;
+    }
+
+    /// The topic's number of partitions, if records can be queued without waiting. If not, a lookup starts,
+    /// which may create the topic.
+    pub fn partition_count(&mut self, cluster: &Cluster) -> Option<i32> {
+        if self.cached_count.is_some() {
+            return self.cached_count;
+        }
+
+        if let Some(known) = cluster.known().topics.get(&self.topic).filter(|known| known.error.is_none()) {
             // Another request may have found the topic first.
             if self.error.is_some() {
                 self.record(None);
             }
-            return true;
+            self.cached_count = Some(known.partitions.len() as i32);
+            return self.cached_count;
         }
 
         if self.running.is_empty() {
@@ -112,7 +125,7 @@ impl Lookup {
                 cluster.topic_until(&topic, Instant::now() + LOOKUP_DEADLINE).await.err()
             });
         }
-        false
+        None
     }
 
     /// Records the result of a lookup when it ends. Stays pending if none runs.

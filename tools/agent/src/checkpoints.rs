@@ -1,8 +1,9 @@
 //! The saved state of followed files: an append-only file of JSON lines, so that a commit costs what has
 //! changed and not what exists. The line with the highest version counts for each path and part; the file is
-//! compacted when it has doubled.
+//! compacted when it has doubled. A path has any number of sightings, which count until it has a cursor with a
+//! higher version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -14,7 +15,8 @@ use loggos_storage::disk::{Disk, FsDisk, ReplaceOptions};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
-use crate::tail::{Archived, Cursor, Saved};
+use crate::input::Patterns;
+use crate::tail::{Archived, Cursor, Saved, Sighting};
 
 const FILE: &str = "files.checkpoints";
 /// The file may grow by this much beyond twice its live size.
@@ -36,18 +38,34 @@ pub enum ReadProgress<C = Cursor, A = Archived> {
     Cursor(Option<C>),
     /// The very first scan is complete.
     Scanned,
+    /// The patterns of all runs that have completed their first scan.
+    Patterns(BTreeSet<Patterns>),
+    /// A generation of a log that no saved cursor may know yet.
+    Sighting(Sighting),
 }
 
-/// Archives sort first. After a torn write a cursor may then be older than its archive, which only repeats
-/// lines.
-type Key = (u8, Arc<str>);
+/// The parts of the state, in the order in which they are written. After a torn write a cursor may then be
+/// older than its archive, which only repeats lines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part {
+    Archive,
+    Cursor,
+    Patterns,
+    Scanned,
+    /// Sightings don't supersede each other, so each is a part of its own, with its version.
+    Sighting(u64),
+}
+
+pub type Key = (Part, Arc<str>);
 
 impl<C, A> ReadProgress<C, A> {
-    const fn part(&self) -> u8 {
+    const fn part(&self, version: u64) -> Part {
         match self {
-            Self::Archive(_) => 0,
-            Self::Cursor(_) => 1,
-            Self::Scanned => 2,
+            Self::Archive(_) => Part::Archive,
+            Self::Cursor(_) => Part::Cursor,
+            Self::Patterns(_) => Part::Patterns,
+            Self::Scanned => Part::Scanned,
+            Self::Sighting(_) => Part::Sighting(version),
         }
     }
 
@@ -64,11 +82,16 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
+    /// A later checkpoint with the same key supersedes this one.
+    pub fn key(&self) -> Key {
+        self.key.clone()
+    }
+
     pub fn new(version: u64, path: Arc<str>, state: &ReadProgress) -> Self {
         let json =
             serde_json::to_string(&(version, &path, state)).expect("the state has no maps and no floats");
         Self {
-            key: (state.part(), path),
+            key: (state.part(version), path),
             version,
             line: format!("{:08x} {json}\n", crc32fast::hash(json.as_bytes())),
         }
@@ -81,6 +104,8 @@ pub struct Restored {
     pub logs: BTreeMap<Arc<str>, Saved>,
     /// Whether a run has completed its first scan.
     pub has_scanned: bool,
+    /// The patterns of those runs. Releases up to 0.5.0 saved none.
+    pub patterns: Option<BTreeSet<Patterns>>,
     pub version: u64,
 }
 
@@ -127,6 +152,10 @@ impl Checkpoints {
                         restored.logs.entry(path).or_default().cursor = cursor.unwrap_or_default().shrink()
                     }
                     (_, _, ReadProgress::Scanned) => restored.has_scanned = true,
+                    (_, _, ReadProgress::Patterns(patterns)) => restored.patterns = Some(patterns),
+                    (_, path, ReadProgress::Sighting(sighting)) => {
+                        restored.logs.entry(path).or_default().sightings.push(sighting)
+                    }
                 }
             }
             Ok(())
@@ -146,6 +175,13 @@ impl Checkpoints {
 
         let is_new = self.pending.insert(checkpoint.key.clone(), checkpoint).is_none();
         if is_new && self.pending.len() == PENDING_LIMIT {
+            self.flush();
+        }
+    }
+
+    /// Writes the pending checkpoints without a sync, so that they survive a kill.
+    pub fn flush(&mut self) {
+        if !self.pending.is_empty() {
             // After an error they stay pending, and `save` reports it.
             let _ = self.append();
         }
@@ -238,7 +274,7 @@ fn index(path: &Path) -> io::Result<Index> {
             // An empty state has size 0: it supersedes the older lines of its key, and is then left out too.
             let entry = (version, number, if state.is_empty() { 0 } else { line.len() as u64 });
             newest
-                .entry((state.part(), path))
+                .entry((state.part(version), path))
                 .and_modify(|known| *known = entry.max(*known))
                 .or_insert(entry);
             index.version = index.version.max(version);
@@ -248,9 +284,17 @@ fn index(path: &Path) -> io::Result<Index> {
         Ok(())
     })?;
 
-    for (_, number, bytes) in newest.into_values().filter(|(_, _, bytes)| *bytes > 0) {
-        index.lines.push(number);
-        index.bytes += bytes;
+    for ((part, path), (version, number, bytes)) in &newest {
+        let follows_cursor = || {
+            let cursor = newest.get(&(Part::Cursor, Arc::clone(path)));
+            cursor.is_some_and(|(cursor_version, _, cursor_bytes)| {
+                cursor_version < version && *cursor_bytes > 0
+            })
+        };
+        if *bytes > 0 && (!matches!(part, Part::Sighting(_)) || follows_cursor()) {
+            index.lines.push(*number);
+            index.bytes += bytes;
+        }
     }
     index.lines.sort_unstable();
     Ok(index)
@@ -302,6 +346,26 @@ mod tests {
         file.add(checkpoint(5, "c", true));
         file.save().unwrap();
         assert_eq!(paths(dir.path()), ["b", "c"]);
+    }
+
+    #[test]
+    fn a_sighting_counts_until_a_later_cursor_is_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut file, _) = Checkpoints::open(dir.path()).unwrap();
+        let sighting = |id: u64| -> Sighting {
+            let json = serde_json::json!({"id": id, "file": {"dev": 1, "ino": 1}, "first": [0, 1, 2], "head": [0, 1, 2]});
+            serde_json::from_value(json).unwrap()
+        };
+        for version in [2, 4, 5] {
+            file.add(Checkpoint::new(version, "a".into(), &ReadProgress::Sighting(sighting(version))));
+        }
+
+        for (cursor_version, expected) in [(1, &[2, 4, 5][..]), (3, &[4, 5]), (6, &[])] {
+            file.add(checkpoint(cursor_version, "a", true));
+            file.flush();
+            let restored = Checkpoints::open(dir.path()).unwrap().1;
+            assert_eq!(restored.logs["a"].sightings, Vec::from_iter(expected.iter().copied().map(sighting)));
+        }
     }
 
     #[test]

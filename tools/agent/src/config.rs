@@ -33,6 +33,8 @@ pub enum ConfigError {
     NeedsLinux(&'static str),
     #[error("expected a regular expression: {}", regex_error(.0))]
     Regex(#[source] regex::Error),
+    #[error("expected a regular expression, found an empty text")]
+    EmptyRegex,
     #[error("'{0}' is not a shell pattern: {1}")]
     Pattern(String, #[source] glob::PatternError),
     #[error(transparent)]
@@ -136,7 +138,8 @@ pub struct Spool {
     pub max_bytes: u64,
     /// The policy at that limit.
     pub when_full: WhenFull,
-    /// Brokers that acknowledge nothing for this long count as unavailable, in milliseconds.
+    /// Lines of files that have waited this long go to the spool, and brokers that acknowledge nothing for
+    /// this long count as unavailable, in milliseconds.
     pub after_ms: u64,
 }
 
@@ -155,10 +158,15 @@ pub enum WhenFull {
     DropOldest,
 }
 
-/// The key that decides a record's partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+/// A record's key, which decides its partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Key {
+    /// No key is configured. The key is the path, but host and path together decide the partition, since the
+    /// machines of a fleet share their paths.
+    #[default]
+    #[serde(skip)]
+    Unset,
     /// The file or other source, so that its records stay in order.
     Path,
     /// The machine.
@@ -179,14 +187,20 @@ pub struct Files {
     #[serde(default)]
     pub rotated_to: Vec<PathBuf>,
     pub topic: Option<String>,
-    #[serde(default = "by_path")]
+    #[serde(default)]
     pub key: Key,
+    /// Regular expressions; a record that matches one is not shipped.
+    #[serde(default)]
+    pub drop: Vec<String>,
+    /// Regular expressions whose matches are replaced by asterisks.
+    #[serde(default)]
+    pub mask: Vec<String>,
     /// A regular expression that matches the first line of each record.
     pub multiline: Option<String>,
     /// How long a record of several lines waits for one more, in milliseconds.
     #[serde(default = "one_second")]
     pub multiline_wait_ms: u64,
-    /// Where reading begins in files that exist at the agent's very first start.
+    /// Where reading begins in the files that exist when a pattern is first used.
     #[serde(default)]
     pub from: From,
     /// A new file that was last written longer ago is read from its end, in milliseconds; 0 is no limit.
@@ -220,12 +234,18 @@ pub enum From {
 }
 
 /// The agent's own stdin.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Stdin {
     pub topic: Option<String>,
-    #[serde(default = "by_path")]
+    #[serde(default)]
     pub key: Key,
+    /// Regular expressions; a record that matches one is not shipped.
+    #[serde(default)]
+    pub drop: Vec<String>,
+    /// Regular expressions whose matches are replaced by asterisks.
+    #[serde(default)]
+    pub mask: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -237,8 +257,14 @@ pub struct Listener {
     #[serde(default = "world_writable", deserialize_with = "octal_mode")]
     pub mode: u32,
     pub topic: Option<String>,
-    #[serde(default = "by_path")]
+    #[serde(default)]
     pub key: Key,
+    /// Regular expressions; a record that matches one is not shipped.
+    #[serde(default)]
+    pub drop: Vec<String>,
+    /// Regular expressions whose matches are replaced by asterisks.
+    #[serde(default)]
+    pub mask: Vec<String>,
 }
 
 /// systemd's journal, read with `journalctl`.
@@ -252,8 +278,14 @@ pub struct Journal {
     pub directory: Option<PathBuf>,
     pub topic: Option<String>,
     /// The partitioning key; `path` is the unit.
-    #[serde(default = "by_path")]
+    #[serde(default)]
     pub key: Key,
+    /// Regular expressions; a record that matches one is not shipped.
+    #[serde(default)]
+    pub drop: Vec<String>,
+    /// Regular expressions whose matches are replaced by asterisks.
+    #[serde(default)]
+    pub mask: Vec<String>,
 }
 
 impl Journal {
@@ -277,10 +309,6 @@ pub struct Metrics {
     pub topic: Option<String>,
     #[serde(default = "by_host")]
     pub key: Key,
-}
-
-const fn by_path() -> Key {
-    Key::Path
 }
 
 const fn world_writable() -> u32 {
@@ -310,6 +338,21 @@ const fn five_seconds() -> u64 {
 
 const fn ten_seconds() -> u64 {
     10_000
+}
+
+/// Checks the `drop` and `mask` patterns of a section such as `files.0`. The error comes with its key.
+fn check_filter(section: &str, drop: &[String], mask: &[String]) -> Result<(), (String, ConfigError)> {
+    for (name, patterns) in [("drop", drop), ("mask", mask)] {
+        let key = || format!("{section}.{name}");
+        for pattern in patterns {
+            // An empty pattern, as from a template's unset variable, would drop every line or mask nothing.
+            if pattern.is_empty() {
+                return Err((key(), ConfigError::EmptyRegex));
+            }
+            regex::bytes::Regex::new(pattern).map_err(|error| (key(), ConfigError::Regex(error)))?;
+        }
+    }
+    Ok(())
 }
 
 impl Config {
@@ -353,8 +396,13 @@ impl Config {
             ("metrics.0.topic".to_owned(), self.metrics.as_ref().and_then(|input| input.topic.as_ref())),
         ];
 
+        if let Some(input) = &self.stdin {
+            check_filter("stdin.0", &input.drop, &input.mask)?;
+        }
+
         for (index, input) in self.files.iter().enumerate() {
             let key = |name: &str| format!("files.{index}.{name}");
+            check_filter(&format!("files.{index}"), &input.drop, &input.mask)?;
             topics.push((key("topic"), input.topic.as_ref()));
             if let Some(Err(error)) = input.multiline.as_deref().map(regex::bytes::Regex::new) {
                 return Err((key("multiline"), ConfigError::Regex(error)));
@@ -372,12 +420,14 @@ impl Config {
         {
             for (index, input) in inputs.iter().enumerate() {
                 topics.push((format!("{name}.{index}.topic"), input.topic.as_ref()));
+                check_filter(&format!("{name}.{index}"), &input.drop, &input.mask)?;
                 listener::parse(&input.listen, format)
                     .map_err(|error| (format!("{name}.{index}.listen"), ConfigError::Listen(error)))?;
             }
         }
         for (index, input) in self.journal.iter().enumerate() {
             topics.push((format!("journal.{index}.topic"), input.topic.as_ref()));
+            check_filter(&format!("journal.{index}"), &input.drop, &input.mask)?;
         }
 
         for (key, topic) in topics {
@@ -468,6 +518,19 @@ mod tests {
         assert_eq!(config.metrics.expect("there").interval_ms, 10_000);
         assert!(toml::from_str::<Config>("topik = 'x'").is_err());
         assert!(Config::default().validate().is_err(), "no input");
+    }
+
+    #[test]
+    fn a_bad_filter_is_rejected_with_its_key() {
+        for (text, key) in [
+            ("[[files]]\npaths = ['a']\ndrop = ['a', '(']", "files.0.drop"),
+            ("[stdin]\ndrop = ['']", "stdin.0.drop"),
+            ("[[syslog]]\nlisten = 'unix:a'\nmask = ['[']", "syslog.0.mask"),
+            ("[[journal]]\nmask = ['']", "journal.0.mask"),
+        ] {
+            let config: Config = toml::from_str(text).expect("a configuration");
+            assert_eq!(config.check_values().expect_err("invalid").0, key);
+        }
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub struct Discovery {
 impl Discovery {
     /// Wildcards never lead into `state_dir`: the agent would ship its own positions without end.
     pub fn new(inputs: &[Arc<Input>], state_dir: &Path, status: Arc<Status>) -> Self {
-        let patterns = || inputs.iter().flat_map(|input| &input.patterns);
+        let patterns = || inputs.iter().flat_map(|input| &input.selector.patterns);
         Self {
             patterns: patterns().map(|pattern| (pattern.clone(), None)).collect(),
             roots: patterns().filter(|pattern| !pattern.is_literal()).map(Pattern::prefix).collect(),

@@ -26,8 +26,8 @@ pub enum AgentError {
     Config(#[from] ConfigError),
     #[error(transparent)]
     Pattern(#[from] PatternError),
-    #[error("multiline: {0}")]
-    Multiline(#[source] regex::Error),
+    #[error(transparent)]
+    Regex(#[from] regex::Error),
     #[error(transparent)]
     Listen(#[from] ListenError),
     #[error(transparent)]

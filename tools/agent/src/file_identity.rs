@@ -1,8 +1,10 @@
 //! A file's identity: device, inode and birth time, confirmed by a fingerprint of its contents. Also the
 //! [`Disk`] trait, through which `tail` sees a real or a simulated file system. Pure.
 
-use std::io;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +36,30 @@ impl FileId {
         self.dev == other.dev
             && self.ino == other.ino
             && (self.birth == other.birth || self.birth == 0 || other.birth == 0)
+    }
+}
+
+/// Identifies what a log's path held between two rotations, whichever file holds that now. Records carry it
+/// as the header `file-id`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct GenerationId(NonZeroU64);
+
+impl GenerationId {
+    /// The id of a new generation in `file`. The log's `previous` id tells apart generations that share an
+    /// inode and a first line, as under copytruncate.
+    ///
+    /// Ids are saved, so the hash function may change between releases.
+    pub fn new(previous: Option<Self>, path: &str, file: &FileStat, first_line: Span) -> Self {
+        let created = if file.id.birth == 0 { file.mtime } else { file.id.birth };
+        let mut hasher = DefaultHasher::new();
+        (previous, path, file.id.ino, created, first_line).hash(&mut hasher);
+        Self(NonZeroU64::new(hasher.finish()).unwrap_or(NonZeroU64::MIN))
+    }
+}
+
+impl fmt::Display for GenerationId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
     }
 }
 
@@ -89,7 +115,7 @@ pub trait Disk {
 }
 
 /// The checksum of a range of a file: offset, length and CRC-32.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Span(u64, u16, u32);
 
 impl Span {
@@ -138,6 +164,9 @@ pub struct Fingerprint {
     pub head: Span,
     /// The bytes before the position.
     pub mark: Span,
+    /// The generation in which the position lies. It goes wherever the position goes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<GenerationId>,
 }
 
 impl Fingerprint {

@@ -1,7 +1,7 @@
 //! The thread that follows files. It notifies the [`Tail`] of changed paths, and turns its output into
-//! batches for each topic. While a topic takes none, its files wait.
+//! batches for each topic. While a topic takes none, its files are located but not read.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -15,13 +15,12 @@ use crate::directories::nanoseconds;
 use crate::discovery::Discovery;
 use crate::error::AgentError;
 use crate::file_system::FileSystem;
-use crate::input::{self, Input};
-use crate::item::{Origin, Stamp};
-use crate::outbox::{Outbox, Stopped};
+use crate::input::{self, Input, Patterns};
+use crate::item::Stamp;
+use crate::outbox::{Outbox, PAUSE_AFTER, Stopped};
 use crate::status::{Status, add, set};
 use crate::tail::{Output, Save, Tail};
 use crate::text::{Record, Records};
-use crate::unread::Reason;
 
 /// Paths a second that are checked although inotify hasn't reported them.
 const WATCHED_SWEEP_RATE: usize = 500;
@@ -31,6 +30,9 @@ const UNWATCHED_SWEEP_RATE: u64 = 10_000;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
 /// `--once` waits at most so long for files that keep moving or lines without an end.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// When the search for changed paths is this late, reading no longer waits for a slow topic. Otherwise many
+/// busy files would delay the search for so long that files could come and go unseen.
+const DISCOVERY_DELAY_LIMIT: Duration = Duration::from_secs(2);
 /// Truncations and long lines are each logged at most once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -50,6 +52,9 @@ pub struct Follower {
     discovery: Discovery,
     /// Changed paths that the tail has not seen yet.
     changed: VecDeque<Arc<str>>,
+    discovered_at: Instant,
+    /// The patterns of this run and all earlier ones, unless they are saved already.
+    unsaved_patterns: Option<BTreeSet<Patterns>>,
     outbox: Outbox,
     version: u64,
     host: String,
@@ -99,14 +104,25 @@ impl Follower {
         let discovery = Discovery::new(&inputs, &config.state_dir, Arc::clone(&status));
         let rotated_wait = Duration::from_millis(config.rotated_wait_ms);
         let mut tail = Tail::new(FileSystem::new(run.descriptors), inputs, rotated_wait, restored.logs);
-        tail.is_first_scan = !restored.has_scanned;
         tail.unseen_since =
             nanoseconds(Ok(last_written(&config.state_dir).unwrap_or_else(|_| SystemTime::now())));
+
+        // A release that saved no patterns is taken to have had the present ones, which skips no file.
+        let present: BTreeSet<_> = config.files.iter().map(Patterns::of).collect();
+        let earlier = match &restored.patterns {
+            Some(saved) => saved,
+            None if restored.has_scanned => &present,
+            None => &BTreeSet::new(),
+        };
+        tail.first_scan = Some(earlier.iter().map(Patterns::compile).collect::<Result<_, _>>()?);
+        let unsaved_patterns = Some(earlier | &present).filter(|all| restored.patterns.as_ref() != Some(all));
 
         Ok(Self {
             tail,
             discovery,
             changed: VecDeque::new(),
+            discovered_at: Instant::now(),
+            unsaved_patterns,
             outbox,
             version: restored.version,
             host: host.to_owned(),
@@ -144,11 +160,8 @@ impl Follower {
             }
             let is_busy = self.tail.step() || path.is_some();
             self.collect_output()?;
-            // This follows the cursors of all files that the first scan found. If the agent is killed before
-            // it is saved, `from = "end"` still applies to the files without a cursor.
-            if self.changed.is_empty() && self.tail.is_first_scan {
-                self.tail.is_first_scan = false;
-                self.checkpoint(Arc::default(), &ReadProgress::Scanned, Save::AtOnce);
+            if self.changed.is_empty() && self.tail.first_scan.is_some() {
+                self.end_first_scan();
             }
 
             if !is_busy && self.run.once && self.tail.is_idle() {
@@ -168,6 +181,17 @@ impl Follower {
             if self.polls.tick() {
                 self.poll()?;
             }
+        }
+    }
+
+    /// Saves the patterns, after the cursors of all files that the first scan found. If the agent is killed
+    /// before that, `from = "end"` still applies to the files without a cursor.
+    fn end_first_scan(&mut self) {
+        self.tail.first_scan = None;
+        if let Some(patterns) = self.unsaved_patterns.take() {
+            self.checkpoint(Arc::default(), &ReadProgress::Patterns(patterns), Save::AtOnce);
+            // Releases up to 0.5.0 know only this mark.
+            self.checkpoint(Arc::default(), &ReadProgress::Scanned, Save::AtOnce);
         }
     }
 
@@ -212,14 +236,18 @@ impl Follower {
         let (known, new): (VecDeque<_>, _) = changed.into_iter().partition(|path| self.tail.follows(path));
         self.changed = known;
         self.changed.extend(new);
+        self.discovered_at = Instant::now();
     }
 
     /// Takes the tail's output, sends the batch if it is full, and updates the tail's clock.
     fn collect_output(&mut self) -> Result<(), Stopped> {
         for output in self.tail.take_output() {
             match output {
-                Output::Records { path, input, records, bytes } => {
-                    self.add_records(&path, &input, records, bytes)
+                Output::Records { path, input, records, bytes, waited } => {
+                    self.add_records(&path, &input, records, bytes, waited)
+                }
+                Output::Sighting(path, sighting) => {
+                    self.checkpoint(path, &ReadProgress::Sighting(sighting), Save::AtOnce)
                 }
                 Output::Cursor(path, cursor, save) => {
                     self.checkpoint(path, &ReadProgress::Cursor(cursor), save)
@@ -241,13 +269,10 @@ impl Follower {
                         );
                     }
                 }
-                Output::Lost(path, position) => {
+                Output::Lost { path, id, position } => {
                     add(&self.status.files_lost, 1);
-                    self.status.unread.report(
-                        &path,
-                        Reason::Lost,
-                        &format!("it was read up to byte {position}"),
-                    );
+                    let file = id.map_or_else(|| "it".to_owned(), |id| format!("file-id {id}"));
+                    self.status.unread.report_loss(&path, &format!("{file} was read up to byte {position}"));
                 }
             }
         }
@@ -259,8 +284,9 @@ impl Follower {
         if self.run.stop.load(Ordering::Acquire) { Err(Stopped) } else { Ok(()) }
     }
 
-    fn add_records(&mut self, path: &str, input: &Input, records: Records, bytes: u64) {
-        add(&self.status.records_read, records.list.len() as u64);
+    fn add_records(&mut self, path: &str, input: &Input, records: Records, bytes: u64, waited: Duration) {
+        add(&self.status.records_read, records.list.len() as u64 + records.filtered);
+        add(&self.status.records_filtered, records.filtered);
         add(&self.status.bytes_read, bytes);
         add(&self.status.lines_too_long, records.too_long);
         if records.too_long > 0 && self.long_line_log.tick() {
@@ -273,17 +299,24 @@ impl Follower {
         }
 
         let stamp = Stamp::new(input.topic.clone(), &self.host, path, input.key);
-        let time = options::now();
-        let items = records.list.into_iter().map(|Record { text, offset, flag, envelope }| {
+        let mut stamper = stamp.at(options::now());
+        // The records of a chunk mostly share their generation, and so its header.
+        let mut last_generation = None;
+        let mut id_header = None;
+        let items = records.list.into_iter().map(|Record { text, offset, generation, flag, envelope }| {
+            if generation != last_generation {
+                last_generation = generation;
+                id_header = generation.map(|id| ("file-id", Bytes::from(id.to_string())));
+            }
+
             let flag = flag.map(|flag| (flag.header(), Bytes::from_static(b"1")));
+            let id = id_header.clone().into_iter();
             match envelope {
-                None => stamp.item(text, offset, time, flag, Origin::None),
-                Some(envelope) => {
-                    stamp.item(text, offset, time, envelope.headers().chain(flag), Origin::None)
-                }
+                None => stamper.item(text, offset, id.chain(flag)),
+                Some(envelope) => stamper.item(text, offset, id.chain(envelope.headers()).chain(flag)),
             }
         });
-        self.outbox.add_records(&input.topic, items, bytes);
+        self.outbox.add_records(&input.topic, items, bytes, waited);
     }
 
     fn checkpoint(&mut self, path: Arc<str>, state: &ReadProgress, save: Save) {
@@ -298,7 +331,9 @@ impl Follower {
         set(&self.status.files_followed, self.tail.log_count() as u64);
         set(&self.status.open_files, self.tail.disk.open_count() as u64);
 
-        self.outbox.send()?;
+        let is_discovery_late =
+            !self.run.once && self.discovered_at.elapsed() > self.polls.period + DISCOVERY_DELAY_LIMIT;
+        self.outbox.send(if is_discovery_late { Duration::ZERO } else { PAUSE_AFTER })?;
         for (topic, is_paused) in self.outbox.topics() {
             self.tail.set_paused(topic, is_paused);
         }

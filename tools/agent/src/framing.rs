@@ -3,6 +3,8 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use crate::filter::Filter;
+
 /// The most digits that an octet count may have.
 const COUNT_DIGITS: usize = 9;
 /// A UTF-8 character has at most this many bytes after its first.
@@ -27,30 +29,29 @@ impl Frame {
 }
 
 /// Splits one connection's bytes into messages.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Framer {
     buffer: BytesMut,
-    limit: usize,
     /// Bytes that are left of an octet-counted message.
     remaining: Option<usize>,
     /// Bytes at the front of the buffer that hold no delimiter.
     searched: usize,
     /// Whether a piece of the current message has been returned.
     continued: bool,
+    /// Bytes at the front of the buffer that the masks have been applied to.
+    masked: usize,
+    /// Whether the filter drops the current message.
+    is_dropped: bool,
 }
 
 impl Framer {
-    /// For frames of at most `limit` bytes.
-    pub fn new(limit: usize) -> Self {
-        Self { buffer: BytesMut::new(), limit, remaining: None, searched: 0, continued: false }
-    }
-
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next frame. When the stream has `ended`, an incomplete message is returned too.
-    pub fn next(&mut self, ended: bool) -> Option<Frame> {
+    /// The next frame, masked and of at most `limit` bytes. When the stream has `ended`, an incomplete message
+    /// is returned too.
+    pub fn next(&mut self, ended: bool, limit: usize, filter: &Filter) -> Option<Frame> {
         if !self.continued && self.remaining.is_none() {
             self.buffer.advance(self.buffer.iter().take_while(|byte| is_trailer(**byte)).count());
             if let Some((prefix, count)) = octet_count(&self.buffer) {
@@ -61,10 +62,15 @@ impl Framer {
 
         let end = self.end_of_message().or((ended && !self.buffer.is_empty()).then_some(self.buffer.len()));
         let (length, last) = match end {
-            Some(end) if end <= self.limit => (end, true),
-            _ if self.buffer.len() > self.limit => (piece_length(&self.buffer, self.limit), false),
-            _ => return None,
+            Some(end) if end <= limit => (end, true),
+            None if self.buffer.len() <= limit + filter.lookahead() => return None,
+            _ => (piece_length(&self.buffer, limit), false),
         };
+
+        if self.masked < length {
+            self.apply(filter, end);
+        }
+        self.masked = self.masked.saturating_sub(length);
 
         let text = self.buffer.split_to(length).freeze();
         let first = !self.continued;
@@ -72,6 +78,23 @@ impl Framer {
         self.continued = !last;
         self.searched = 0;
         Some(Frame { text: if last { trimmed(text) } else { text }, first, last })
+    }
+
+    /// Whether the filter drops the message of the last frame.
+    pub const fn is_dropped(&self) -> bool {
+        self.is_dropped
+    }
+
+    /// Applies the filter to what the buffer has of the current message, whose `end` may not have come yet.
+    fn apply(&mut self, filter: &Filter, end: Option<usize>) {
+        let known = end.map_or(self.buffer.len(), |end| trimmed_length(&self.buffer[..end]));
+        let text = &mut self.buffer[..known];
+        if !self.continued {
+            self.is_dropped = filter.drops(text);
+        }
+
+        self.masked = end.unwrap_or_else(|| known - filter.lookahead());
+        filter.mask_before(text, self.masked);
     }
 
     fn end_of_message(&mut self) -> Option<usize> {
@@ -118,8 +141,12 @@ const fn is_trailer(byte: u8) -> bool {
 }
 
 fn trimmed(mut message: Bytes) -> Bytes {
-    message.truncate(message.iter().rposition(|byte| !is_trailer(*byte)).map_or(0, |at| at + 1));
+    message.truncate(trimmed_length(&message));
     message
+}
+
+fn trimmed_length(message: &[u8]) -> usize {
+    message.iter().rposition(|byte| !is_trailer(*byte)).map_or(0, |at| at + 1)
 }
 
 #[cfg(test)]
@@ -128,11 +155,19 @@ mod tests {
     use proptest::prelude::*;
 
     fn frames(stream: &[u8], packet: usize, limit: usize) -> Vec<Frame> {
-        let mut framer = Framer::new(limit);
+        filtered_frames(stream, packet, limit, &Filter::default())
+    }
+
+    fn filtered_frames(stream: &[u8], packet: usize, limit: usize, filter: &Filter) -> Vec<Frame> {
+        let mut framer = Framer::default();
         let mut found = Vec::new();
         for bytes in stream.chunks(packet).chain([&[][..]]) {
             framer.push(bytes);
-            found.extend(std::iter::from_fn(|| framer.next(bytes.is_empty())));
+            while let Some(frame) = framer.next(bytes.is_empty(), limit, filter) {
+                if !framer.is_dropped() {
+                    found.push(frame);
+                }
+            }
         }
         found
     }
@@ -150,6 +185,18 @@ mod tests {
         let shown: Vec<_> =
             found.iter().map(|frame| (&frame.text[..], frame.piece_header().is_some())).collect();
         assert_eq!(shown, [(&b"<13>a\nb 5 <1>xy"[..], true), ("üabcd".as_bytes(), true), (b"<13>z", false)]);
+    }
+
+    #[test]
+    fn the_size_limit_hides_no_match_from_the_filter() {
+        let filter = Filter::new(&["debug".to_owned()], &[r"key=(?<secret>\w{6})".to_owned()]).unwrap();
+        let long = "key=secret,".repeat(20_000);
+        let stream = format!("<13>debug {long}\n<13>{long}\r\n14 <13>key=secret<13>debug\n");
+        for packet in [1_000, usize::MAX] {
+            let found = filtered_frames(stream.as_bytes(), packet, 100, &filter);
+            let shipped: Vec<u8> = found.iter().flat_map(|frame| frame.text.to_vec()).collect();
+            assert!(shipped == format!("<13>{long}<13>key=secret").replace("secret", "******").as_bytes());
+        }
     }
 
     #[test]

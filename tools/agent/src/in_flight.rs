@@ -12,7 +12,7 @@ use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::ErrorCode;
 use tokio::time::Instant;
 
-use crate::item::{Item, Origin};
+use crate::item::{ITEM_OVERHEAD, Item, Origin};
 use crate::status::{Status, add};
 use crate::timestamps::{Choice, Fallbacks};
 
@@ -126,14 +126,21 @@ impl InFlight {
 
     /// Adds a position without a record. It counts when everything before it is delivered.
     pub fn pass(&mut self, origin: Origin) {
-        let item = Item { record: None, origin, in_spool: true };
-        self.sent.push_back(Sent { delivery: None, item, bytes: 0, timestamp: Choice::Original });
+        let item = Item::position(origin);
+        self.bytes += ITEM_OVERHEAD;
+        self.sent.push_back(Sent { delivery: None, item, bytes: ITEM_OVERHEAD, timestamp: Choice::Original });
     }
 
-    /// The undelivered records that aren't spooled, in order, for the caller to spool.
+    /// The undelivered records and positions that aren't spooled, in order, for the caller to spool.
     pub fn unspooled(&mut self) -> impl Iterator<Item = &mut Item> {
         let sent = self.sent.iter_mut().map(|sent| &mut sent.item);
         self.failed.iter_mut().chain(sent).chain(&mut self.unsent).filter(|item| !item.in_spool)
+    }
+
+    /// Takes the inputs' positions that wait for failed records. The caller must have spooled those records.
+    pub fn take_held(&mut self) -> Vec<Item> {
+        let of_inputs = self.held.extract_if(.., |origin| !matches!(origin, Origin::Spool(_)));
+        of_inputs.map(Item::position).collect()
     }
 
     /// The records to retry, in order; none while others are in flight.

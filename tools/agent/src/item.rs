@@ -1,28 +1,53 @@
 //! A record between an input and the brokers, and the position that its delivery advances.
 
+use std::fmt::Write;
 use std::sync::Arc;
+use std::time::Instant;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use loggos_client::Message;
 use loggos_protocol::batch::RecordHeader;
 use loggos_protocol::ids::{Timestamp, TopicName};
 
 use crate::checkpoints::Checkpoint;
 use crate::config::Key;
+use crate::routing::{HOST_HEADER, Routing};
 use crate::spool::Cursor;
+
+/// The size of the buffers that the `offset` headers of a batch share.
+const OFFSETS_BUFFER: usize = 256;
+/// The most digits of an offset.
+const OFFSET_DIGITS: usize = 20;
 
 /// A record or a position, in the order of its input.
 #[derive(Clone, Debug)]
 pub struct Item {
     /// A record and its topic; absent if the item only advances a position.
     pub record: Option<(TopicName, Message)>,
+    pub routing: Routing,
     /// The position that its delivery advances.
     pub origin: Origin,
     /// Whether the spool holds it.
     pub in_spool: bool,
 }
 
+impl Item {
+    /// An item without a record, which isn't in the spool unless it is the spool's own position.
+    pub const fn position(origin: Origin) -> Self {
+        let in_spool = matches!(origin, Origin::Spool(_) | Origin::None);
+        Self { record: None, routing: Routing::Key, origin, in_spool }
+    }
+}
+
 pub type ItemBatch = Vec<Item>;
+
+/// A batch of an input that can be read again: files or the journal.
+#[derive(Debug)]
+pub struct FileBatch {
+    pub items: ItemBatch,
+    /// When its oldest line was read, or when that line's file was rotated, if that was earlier.
+    pub waiting_since: Instant,
+}
 
 /// The position that a delivery advances.
 #[derive(Clone, Debug, Default)]
@@ -57,31 +82,52 @@ impl Stamp {
         Self { topic, host, path, key }
     }
 
-    /// A record with the standard headers, followed by `more`.
+    /// Begins a batch of records that share their `time`.
+    pub fn at(&self, time: Timestamp) -> Stamper<'_> {
+        Stamper { stamp: self, time, time_text: time.raw().to_string().into(), offsets: BytesMut::new() }
+    }
+}
+
+/// Makes the records of one batch. They share the memory of their headers, which saves allocations.
+pub struct Stamper<'a> {
+    stamp: &'a Stamp,
+    time: Timestamp,
+    time_text: Bytes,
+    offsets: BytesMut,
+}
+
+impl Stamper<'_> {
+    /// A record with the standard headers, followed by `more`. It advances no position.
     pub fn item(
-        &self,
+        &mut self,
         text: Bytes,
         offset: u64,
-        time: Timestamp,
         more: impl IntoIterator<Item = (&'static str, Bytes)>,
-        origin: Origin,
     ) -> Item {
+        if self.offsets.capacity() < OFFSET_DIGITS {
+            self.offsets = BytesMut::with_capacity(OFFSETS_BUFFER);
+        }
+        write!(self.offsets, "{offset}").expect("the buffer has room");
+
+        let Stamp { topic, host, path, key } = self.stamp;
         let header =
             |(name, value): (&'static str, Bytes)| RecordHeader { key: name.into(), value: Some(value) };
-        let mut headers = Vec::with_capacity(5);
-        headers.push(header(("host", self.host.clone())));
-        headers.push(header(("path", self.path.clone())));
-        headers.push(header(("offset", offset.to_string().into())));
-        headers.push(header(("time", time.raw().to_string().into())));
-        headers.extend(more.into_iter().map(header));
+        let more = more.into_iter();
+        let mut headers = Vec::with_capacity(4 + more.size_hint().0);
+        headers.push(header((HOST_HEADER, host.clone())));
+        headers.push(header(("path", path.clone())));
+        headers.push(header(("offset", self.offsets.split().freeze())));
+        headers.push(header(("time", self.time_text.clone())));
+        headers.extend(more.map(header));
 
-        let key = match self.key {
-            Key::Path => Some(self.path.clone()),
-            Key::Host => Some(self.host.clone()),
-            Key::None => None,
+        let (key, routing) = match key {
+            Key::Unset => (Some(path.clone()), Routing::HostAndKey),
+            Key::Path => (Some(path.clone()), Routing::Key),
+            Key::Host => (Some(host.clone()), Routing::Key),
+            Key::None => (None, Routing::Key),
         };
-        let message = Message { key, value: Some(text), headers, timestamp: Some(time) };
-        Item { record: Some((self.topic.clone(), message)), origin, in_spool: false }
+        let message = Message { key, value: Some(text), headers, timestamp: Some(self.time) };
+        Item { record: Some((topic.clone(), message)), routing, origin: Origin::None, in_spool: false }
     }
 }
 
@@ -92,5 +138,5 @@ pub fn weight(message: &Message) -> usize {
     text + message.headers.iter().map(header).sum::<usize>() + ITEM_OVERHEAD
 }
 
-/// A record's memory overhead.
-const ITEM_OVERHEAD: usize = 256;
+/// An item's memory overhead.
+pub const ITEM_OVERHEAD: usize = 256;

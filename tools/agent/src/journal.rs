@@ -7,7 +7,7 @@
 use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use loggos_protocol::ids::{Timestamp, TopicName};
@@ -18,8 +18,9 @@ use tokio::process::{ChildStderr, ChildStdout, Command};
 use tokio::sync::mpsc;
 
 use crate::config::{Journal, Key};
+use crate::filter::Filter;
 use crate::framing;
-use crate::item::{Item, ItemBatch, Origin, Stamp};
+use crate::item::{FileBatch, Item, Origin, Stamp};
 use crate::status::{Status, add};
 
 /// The pause before `journalctl` is restarted.
@@ -52,6 +53,7 @@ enum Mode {
 #[derive(Debug)]
 pub struct Follower {
     pub options: Journal,
+    pub filter: Filter,
     /// Its name in faults and in the log.
     pub input: Arc<str>,
     /// The key of its saved position.
@@ -59,7 +61,7 @@ pub struct Follower {
     pub topic: TopicName,
     pub host: String,
     /// Where records go: a journal can be read again, as files can.
-    pub batches: mpsc::Sender<ItemBatch>,
+    pub batches: mpsc::Sender<FileBatch>,
     pub status: Arc<Status>,
     /// The longest text of a record.
     pub limit: usize,
@@ -173,7 +175,8 @@ impl Follower {
             // passed these entries already, so they are sent first.
             if !items.is_empty() && !stdout.buffer().contains(&b'\n') {
                 self.status.faults.clear(&self.input);
-                if self.batches.send(std::mem::take(&mut items)).await.is_err() {
+                let batch = FileBatch { items: std::mem::take(&mut items), waiting_since: Instant::now() };
+                if self.batches.send(batch).await.is_err() {
                     return Ok(());
                 }
             }
@@ -223,35 +226,90 @@ impl Follower {
         }
     }
 
-    fn take(&self, line: Vec<u8>, cursor: &mut Option<String>, items: &mut Vec<Item>) {
+    fn take(&self, mut line: Vec<u8>, cursor: &mut Option<String>, items: &mut Vec<Item>) {
         // Other lines are notes such as "-- No entries --", or half an entry that the next run repeats.
-        let Ok(entry) = serde_json::from_str::<Value>(&String::from_utf8_lossy(&line)) else { return };
-        let text = |name: &str| entry.get(name).and_then(Value::as_str);
-        let Some(entry_cursor) = text("__CURSOR") else { return };
-        *cursor = Some(entry_cursor.to_owned());
+        let Ok(mut entry) = serde_json::from_str::<Value>(&String::from_utf8_lossy(&line)) else { return };
+        let Some(entry_cursor) = entry["__CURSOR"].as_str().map(Arc::<str>::from) else { return };
+        *cursor = Some(entry_cursor.to_string());
+        let sequence = sequence_number(&entry_cursor).unwrap_or(0);
+        let origin = Origin::Journal { input: Arc::clone(&self.cursor_key), cursor: entry_cursor };
 
+        if !self.options.drop.is_empty() && is_dropped(&entry["MESSAGE"], &self.filter) {
+            self.status.count_filtered(line.len());
+            items.push(Item::position(origin));
+            return;
+        }
+
+        add(&self.status.bytes_read, line.len() as u64);
+        if !self.options.mask.is_empty() && mask_entry(&mut entry, &self.filter) {
+            line = entry.to_string().into_bytes();
+        }
+
+        let text = |name: &str| entry.get(name).and_then(Value::as_str);
         let unit = text("_SYSTEMD_UNIT").or_else(|| text("SYSLOG_IDENTIFIER")).unwrap_or("journal");
         let micros: Option<i64> = text("__REALTIME_TIMESTAMP").and_then(|text| text.parse().ok());
         let time = micros.map_or_else(options::now, |micros| Timestamp::new(micros / 1_000));
-        let path = if self.options.key == Key::Path { unit } else { "journal" };
+        let path = if matches!(self.options.key, Key::Unset | Key::Path) { unit } else { "journal" };
         let stamp = Stamp::new(self.topic.clone(), &self.host, path, self.options.key);
         let mut entry_headers = vec![("unit", Bytes::copy_from_slice(unit.as_bytes()))];
         entry_headers.extend(
             text("PRIORITY").map(|severity| ("severity", Bytes::copy_from_slice(severity.as_bytes()))),
         );
-        let sequence = sequence_number(entry_cursor).unwrap_or(0);
-        let origin = Origin::Journal { input: Arc::clone(&self.cursor_key), cursor: entry_cursor.into() };
 
-        add(&self.status.bytes_read, line.len() as u64);
+        let mut stamper = stamp.at(time);
         for frame in framing::split(line.into(), self.limit) {
             add(&self.status.records_read, 1);
             let headers = entry_headers.iter().cloned().chain(frame.piece_header());
             // Only the last piece carries the cursor, so a restart repeats an entry that is delivered in
             // part.
             let origin = if frame.last { origin.clone() } else { Origin::None };
-            items.push(stamp.item(frame.text, sequence, time, headers, origin));
+            items.push(Item { origin, ..stamper.item(frame.text, sequence, headers) });
         }
     }
+}
+
+/// The bytes of a field's value: `journalctl` prints text as a string, and anything else as a list of numbers.
+fn field_bytes(value: &Value) -> Option<Vec<u8>> {
+    match value {
+        Value::String(text) => Some(text.as_bytes().to_vec()),
+        Value::Array(numbers) => numbers.iter().map(|number| u8::try_from(number.as_u64()?).ok()).collect(),
+        _ => None,
+    }
+}
+
+/// Whether the filter drops an entry with this `MESSAGE`.
+fn is_dropped(message: &Value, filter: &Filter) -> bool {
+    field_bytes(message).is_some_and(|bytes| filter.drops(&bytes))
+}
+
+/// Masks each field by itself, so that the record stays JSON and patterns see no escapes. The fields with the
+/// entry's address and time, which begin with two underscores, stay. Returns whether anything was masked.
+fn mask_entry(entry: &mut Value, filter: &Filter) -> bool {
+    let mut has_masked = false;
+    for (name, value) in entry.as_object_mut().into_iter().flatten() {
+        if !name.starts_with("__") {
+            has_masked |= mask_field(value, filter);
+        }
+    }
+    has_masked
+}
+
+fn mask_field(value: &mut Value, filter: &Filter) -> bool {
+    let Some(bytes) = field_bytes(value).map(Bytes::from) else {
+        // A field that occurs several times has a list of values.
+        let mut has_masked = false;
+        for value in value.as_array_mut().into_iter().flatten() {
+            has_masked |= mask_field(value, filter);
+        }
+        return has_masked;
+    };
+
+    let masked = filter.mask(bytes.clone());
+    if masked == bytes {
+        return false;
+    }
+    *value = if value.is_string() { String::from_utf8_lossy(&masked).into() } else { masked.to_vec().into() };
+    true
 }
 
 /// The entry's number in a cursor such as `s=…;i=1f;b=…`. Only recent versions of `journalctl` also print it
@@ -270,6 +328,17 @@ fn is_of_this_boot(cursor: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_form_of_a_field_is_masked_and_the_cursor_is_not() {
+        let filter = Filter::new(&[], &[r"s=(?<secret>\S+)".to_owned()]).unwrap();
+        let mut entry = serde_json::json!({"__CURSOR": "s=1", "MESSAGE": "s=\"a\" b", "RAW": b"\x1bs=a", "TWICE": ["s=a", "b"]});
+        assert!(mask_entry(&mut entry, &filter));
+        assert_eq!(
+            entry,
+            serde_json::json!({"__CURSOR": "s=1", "MESSAGE": "s=*** b", "RAW": b"\x1bs=*", "TWICE": ["s=*", "b"]})
+        );
+    }
 
     #[test]
     fn an_entry_has_the_number_in_its_cursor() {

@@ -9,15 +9,17 @@
 //! | `tail` (pure) | which file to read next, from where: rotation, truncation, copies, inode reuse |
 //! | `file_identity` (pure) | a file's identity and fingerprint |
 //! | `lines` (pure) | the bytes of streams into records |
+//! | `filter` (pure) | the patterns that drop records and mask text |
 //! | `framing`, `syslog` (pure) | messages on a stream, and what their headers say |
 //! | `files`, `file_system`, `sockets`, `journal`, `host_metrics` | the inputs |
 //! | `outbox` | the files' batches for each topic, and which topics are paused |
 //! | `item` | a record, and the position that its delivery advances |
+//! | `routing` (pure) | a record's partition |
 //! | `pipeline` | the inputs and the sender of one configuration |
 //! | `sender`, `topic_sender` | the send loop; what it keeps apart for each topic |
 //! | `error` | the errors that end the agent |
 //! | `in_flight`, `spooler` | unacknowledged records; records that go through the spool |
-//! | `listener` | binds sockets |
+//! | `listener`, `socket_inputs` | binds sockets; keeps them open over reloads |
 //! | `brokers`, `faults` | whether brokers and topics are there; what keeps the agent from shipping |
 //! | `timestamps` (pure) | what replaces a timestamp that brokers reject |
 //! | `spool`, `position`, `checkpoints` | what is kept on disk |
@@ -35,6 +37,7 @@ mod faults;
 mod file_identity;
 mod file_system;
 mod files;
+mod filter;
 mod framing;
 mod host_metrics;
 mod in_flight;
@@ -47,7 +50,9 @@ mod outbox;
 mod pattern;
 mod pipeline;
 mod position;
+mod routing;
 mod sender;
+mod socket_inputs;
 mod sockets;
 mod spool;
 mod spooler;
@@ -73,9 +78,10 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use self::config::{Config, Files, Key, Stdin};
+use self::config::{Config, Files, Stdin};
 use self::error::AgentError;
 use self::pipeline::Pipeline;
+use self::socket_inputs::SocketInputs;
 use self::status::Status;
 
 /// How long the HTTP port may take to finish its last responses at shutdown.
@@ -117,6 +123,10 @@ pub struct Options {
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
 
+    /// The `host` header of the records, instead of the machine's name
+    #[arg(long, env = "LOGGOS_AGENT_HOST", value_name = "NAME")]
+    host: Option<String>,
+
     /// Where positions and the spool are kept
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
@@ -137,13 +147,16 @@ impl Options {
             config.files.push(Files::with_paths(self.paths.clone()));
         }
         if self.stdin && config.stdin.is_none() {
-            config.stdin = Some(Stdin { topic: None, key: Key::Path });
+            config.stdin = Some(Stdin::default());
         }
         if let Some(bootstrap) = &self.bootstrap {
             config.bootstrap.clone_from(bootstrap);
         }
         if let Some(topic) = &self.topic {
             config.topic.clone_from(topic);
+        }
+        if let Some(host) = &self.host {
+            config.host.clone_from(host);
         }
         if let Some(directory) = &self.state_dir {
             config.state_dir.clone_from(directory);
@@ -220,40 +233,49 @@ async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), 
     let shown = watch::Sender::new(Arc::<Status>::default());
     let mut http = None;
     let mut previous = None;
+    let mut sockets = SocketInputs::default();
     let mut tasks = JoinSet::new();
 
     let outcome = loop {
-        // The last pipeline's sockets must be closed before the next one binds them.
         tasks.shutdown().await;
         let config = &current.0;
-        let pipeline =
-            match Pipeline::start(config.clone(), current.1.clone(), options.once, &mut tasks).await {
-                Ok(pipeline) => pipeline,
-                Err(error) => {
-                    let Some(old) = previous.take() else { break Err(error) };
-                    tracing::error!(%error, "can't reload the configuration; keeping the old one");
-                    current = old;
-                    continue;
-                }
-            };
+        let status = Arc::new(shown.borrow().after_reload());
+        let starting = Pipeline::start(
+            config.clone(),
+            current.1.clone(),
+            options.once,
+            Arc::clone(&status),
+            &mut sockets,
+            &mut tasks,
+        );
+        let pipeline = match starting.await {
+            Ok(pipeline) => pipeline,
+            Err(error) => {
+                let Some(old) = previous.take() else { break Err(error) };
+                tracing::error!(%error, "can't reload the configuration; keeping the old one");
+                current = old;
+                continue;
+            }
+        };
 
-        shown.send_replace(Arc::clone(&pipeline.status));
+        shown.send_replace(status);
+        let listeners = sockets.addresses();
         let address = match &http {
             Some((address, _)) => {
-                publish(config, *address, &pipeline.listeners)?;
+                publish(config, *address, &listeners)?;
                 *address
             }
             None => {
                 let listener = http::bind(config.http_listen).await?;
                 let address = listener.local_addr().map_err(http::HttpError::Start)?;
-                publish(config, address, &pipeline.listeners)?;
+                publish(config, address, &listeners)?;
                 let shown = shown.subscribe();
                 let serving = http::serve_status(listener, move || shown.borrow().to_json(), closed.clone())?;
                 http = Some((address, serving));
                 address
             }
         };
-        tracing::info!(http = %address, listeners = pipeline.listeners.join(" "), "agent started");
+        tracing::info!(http = %address, listeners = listeners.join(" "), "agent started");
 
         let (stop, stopped) = watch::channel(false);
         let mut running = std::pin::pin!(pipeline.run(stopped));

@@ -83,11 +83,28 @@ pub async fn bind(listen: &str, mode: u32, format: Format) -> Result<Socket, Lis
 fn bind_path<'a, S>(path: &'a str, mode: u32, bind: impl Fn(&'a str) -> io::Result<S>) -> io::Result<S> {
     remove_stale(path)?;
     let socket = bind(path)?;
-    // An abstract socket has no file.
-    if !path.starts_with('\0') {
-        fs::set_permissions(path, Permissions::from_mode(mode))?;
-    }
+    set_path_mode(path, mode)?;
     Ok(socket)
+}
+
+/// Sets the permissions of a bound socket's file, if it has one. Fails if the file has gone.
+pub fn set_mode(listen: &str, mode: u32, format: Format) -> io::Result<()> {
+    match parse(listen, format) {
+        Ok((Transport::Unix | Transport::Unixgram, path)) => set_path_mode(path, mode),
+        _ => Ok(()),
+    }
+}
+
+fn set_path_mode(path: &str, mode: u32) -> io::Result<()> {
+    // An abstract socket has no file.
+    if path.starts_with('\0') {
+        return Ok(());
+    }
+
+    if !fs::symlink_metadata(path)?.file_type().is_socket() {
+        return Err(io::Error::other("the socket file has been replaced"));
+    }
+    fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
 /// Removes a socket file without a listener. Anything else at the path stays, and is an error.

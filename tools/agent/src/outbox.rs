@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 use loggos_protocol::ids::TopicName;
 use tokio::sync::mpsc;
 
-use crate::checkpoints::Checkpoint;
-use crate::item::{Item, ItemBatch, Origin};
+use crate::checkpoints::{Checkpoint, Key};
+use crate::item::{FileBatch, Item, ItemBatch, Origin};
 use crate::tail::Save;
 
 /// The batches are due when they have gained this many items, or this many bytes were read for them.
 const BATCH_ITEMS: usize = 512;
 const BATCH_BYTES: u64 = 32 * 1024;
 /// How long all files wait for a topic's full channel. Shorter waits are ordinary backpressure.
-const PAUSE_AFTER: Duration = Duration::from_millis(500);
+pub const PAUSE_AFTER: Duration = Duration::from_millis(500);
 
 /// The receiver of batches is gone, or the agent is stopping.
 #[derive(Debug)]
@@ -28,8 +28,42 @@ pub struct Stopped;
 
 struct Route {
     batch: ItemBatch,
-    batches: mpsc::Sender<ItemBatch>,
+    /// Since when the batch's oldest line waits.
+    waiting_since: Option<Instant>,
+    /// The checkpoints that follow the batch of a paused topic. Its logs still change, so only the newest of
+    /// each key is kept.
+    deferred: BTreeMap<Key, Checkpoint>,
+    batches: mpsc::Sender<FileBatch>,
     is_paused: bool,
+}
+
+impl Route {
+    const fn new(batches: mpsc::Sender<FileBatch>) -> Self {
+        Self {
+            batch: ItemBatch::new(),
+            waiting_since: None,
+            deferred: BTreeMap::new(),
+            batches,
+            is_paused: false,
+        }
+    }
+
+    /// Sends the batch, or pauses the topic if its channel stays full for `timeout`.
+    fn send(&mut self, timeout: Duration) -> Result<(), Stopped> {
+        let Some(reserved) = block_on_for(timeout, self.batches.reserve()) else {
+            self.is_paused = true;
+            return Ok(());
+        };
+        let permit = reserved.map_err(|_| Stopped)?;
+
+        let mut items = std::mem::take(&mut self.batch);
+        let deferred = std::mem::take(&mut self.deferred).into_values();
+        items.extend(deferred.map(|checkpoint| Item::position(Origin::File(Box::new(checkpoint)))));
+        permit
+            .send(FileBatch { items, waiting_since: self.waiting_since.take().unwrap_or_else(Instant::now) });
+        self.is_paused = false;
+        Ok(())
+    }
 }
 
 pub struct Outbox {
@@ -45,20 +79,29 @@ pub struct Outbox {
 impl Outbox {
     /// `topics` must have the topic of every input.
     pub fn new(
-        topics: impl Iterator<Item = (TopicName, mpsc::Sender<ItemBatch>)>,
+        topics: impl Iterator<Item = (TopicName, mpsc::Sender<FileBatch>)>,
         checkpoints_to: mpsc::Sender<Vec<Checkpoint>>,
     ) -> Self {
-        let routes = topics
-            .map(|(topic, batches)| (topic, Route { batch: ItemBatch::new(), batches, is_paused: false }))
-            .collect();
+        let routes = topics.map(|(topic, batches)| (topic, Route::new(batches))).collect();
         Self { routes, checkpoints: Vec::new(), checkpoints_to, added_items: 0, added_bytes: 0 }
     }
 
-    /// Adds records, for which `bytes` were read.
-    pub fn add_records(&mut self, topic: &TopicName, items: impl ExactSizeIterator<Item = Item>, bytes: u64) {
+    /// Adds records, for which `bytes` were read, and which have `waited` before that.
+    pub fn add_records(
+        &mut self,
+        topic: &TopicName,
+        items: impl ExactSizeIterator<Item = Item>,
+        bytes: u64,
+        waited: Duration,
+    ) {
         self.added_items += items.len();
         self.added_bytes += bytes;
-        self.batch_of(topic).extend(items);
+
+        let now = Instant::now();
+        let since = now.checked_sub(waited).unwrap_or(now);
+        let route = self.route(topic);
+        route.waiting_since = Some(route.waiting_since.map_or(since, |earlier| earlier.min(since)));
+        route.batch.extend(items);
     }
 
     /// Adds a checkpoint. One that follows its topic's records is saved only once those are delivered or
@@ -70,16 +113,21 @@ impl Outbox {
             return;
         };
 
+        let route = self.route(&topic);
+        if route.is_paused {
+            route.deferred.insert(checkpoint.key(), checkpoint);
+            return;
+        }
+
         let origin = Origin::File(Box::new(checkpoint));
-        let batch = self.batch_of(&topic);
-        match batch.last_mut() {
+        match route.batch.last_mut() {
             Some(last) if matches!(last.origin, Origin::None) => last.origin = origin,
-            _ => batch.push(Item { record: None, origin, in_spool: false }),
+            _ => route.batch.push(Item::position(origin)),
         }
     }
 
-    fn batch_of(&mut self, topic: &TopicName) -> &mut ItemBatch {
-        &mut self.routes.get_mut(topic).expect("every input's topic has a route").batch
+    fn route(&mut self, topic: &TopicName) -> &mut Route {
+        self.routes.get_mut(topic).expect("every input's topic has a route")
     }
 
     /// Whether enough has been added to be sent.
@@ -92,26 +140,20 @@ impl Outbox {
         self.routes.iter().map(|(topic, route)| (topic, route.is_paused))
     }
 
-    /// Sends each batch that its topic takes. That resumes a paused topic, for which nothing waits.
-    pub fn send(&mut self) -> Result<(), Stopped> {
+    /// Sends each batch that its topic takes within `timeout`. That resumes a paused topic, for which nothing
+    /// waits.
+    pub fn send(&mut self, timeout: Duration) -> Result<(), Stopped> {
         self.added_items = 0;
         self.added_bytes = 0;
 
-        // The sender always takes these, whatever the brokers do.
+        // The sender always takes these, whatever the brokers do. They go first, so that it saves a file's
+        // sighting before it sends the file's records.
         if !self.checkpoints.is_empty() {
             self.checkpoints_to.blocking_send(std::mem::take(&mut self.checkpoints)).map_err(|_| Stopped)?;
         }
 
         for route in self.routes.values_mut().filter(|route| !route.batch.is_empty()) {
-            let patience = if route.is_paused { Duration::ZERO } else { PAUSE_AFTER };
-            match block_on_for(patience, route.batches.reserve()) {
-                Some(Ok(permit)) => {
-                    permit.send(std::mem::take(&mut route.batch));
-                    route.is_paused = false;
-                }
-                Some(Err(_)) => return Err(Stopped),
-                None => route.is_paused = true,
-            }
+            route.send(if route.is_paused { Duration::ZERO } else { timeout })?;
         }
         Ok(())
     }

@@ -13,21 +13,21 @@ use tokio::task::JoinSet;
 
 use crate::config::{Config, Key};
 use crate::error::AgentError;
-use crate::item::{Origin, Stamp};
-use crate::listener::{self, Format};
+use crate::filter::Filter;
+use crate::item::Stamp;
 use crate::outbox::Outbox;
 use crate::position::Positions;
 use crate::sender::Sender;
+use crate::socket_inputs::SocketInputs;
 use crate::sockets::{self, Outlet};
 use crate::spool::topics::Spools;
 use crate::status::{self, Status};
+use crate::text::Rules;
 use crate::topic_sender::{Inlets, Link, QUEUED_BATCHES, TopicSender};
 use crate::{file_system, files, host_metrics, journal};
 
 pub struct Pipeline {
-    pub status: Arc<Status>,
-    /// The addresses of its sockets.
-    pub listeners: Vec<String>,
+    status: Arc<Status>,
     sender: Sender,
     once: bool,
     halt: Halt,
@@ -49,11 +49,21 @@ impl Pipeline {
         config: Config,
         security: Security,
         once: bool,
+        status: Arc<Status>,
+        sockets: &mut SocketInputs,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, AgentError> {
         let config = Arc::new(config);
-        let status = Arc::new(Status::default());
         let halt = Halt::default();
+
+        // The sockets come first, so that nothing is refused while the state is read.
+        if once {
+            for listener in config.lines.iter().chain(&config.syslog) {
+                tracing::info!(listen = listener.listen, "--once does not open this socket");
+            }
+        } else {
+            sockets.bind(&config).await?;
+        }
 
         let (mut positions, clean) = Positions::open(&config.state_dir)
             .map_err(|error| AgentError::OpenPositions(config.state_dir.clone(), error))?;
@@ -93,13 +103,13 @@ impl Pipeline {
                 .map_err(AgentError::Thread)?;
         }
 
-        inputs.journals(&positions);
-        let listeners = inputs.live().await?;
+        inputs.journals(&positions)?;
+        inputs.live(sockets)?;
         let producer = Producer::with_security(config.producer()?, security);
 
         let link = Link::new(config, producer, Arc::clone(&status));
         let sender = Sender::new(link, topics, budget, positions, checkpoints, once);
-        Ok(Self { status, listeners, sender, once, halt })
+        Ok(Self { status, sender, once, halt })
     }
 
     /// Ships until `--once` is done or `stop` is set.
@@ -121,25 +131,26 @@ struct InputStarter<'a> {
 }
 
 impl InputStarter<'_> {
-    fn outlet(&self, topic: Option<&String>, path: &str, key: Key) -> Outlet {
+    fn outlet(&self, topic: Option<&String>, path: &str, key: Key, filter: Filter) -> Outlet {
         let topic = self.config.topic_of(topic);
         let inlets = &self.inlets[&topic];
         Outlet {
-            stamp: Arc::new(Stamp::new(topic, self.host, path, key)),
+            stamp: Stamp::new(topic, self.host, path, key),
+            rules: Rules::for_streams(self.config.max_record_bytes, filter),
             batches: inlets.live.clone(),
             is_spool_full: Arc::clone(&inlets.is_spool_full),
             status: Arc::clone(self.status),
-            limit: self.config.max_record_bytes,
         }
     }
 
-    fn journals(&mut self, positions: &Positions) {
+    fn journals(&mut self, positions: &Positions) -> Result<(), AgentError> {
         for (index, options) in self.config.journal.iter().enumerate() {
             let cursor_key = options.cursor_key();
             let cursor = positions.journal(&cursor_key).map(str::to_owned);
             let topic = self.config.topic_of(options.topic.as_ref());
             let follower = journal::Follower {
                 options: options.clone(),
+                filter: Filter::new(&options.drop, &options.mask)?,
                 input: format!("journal-{index}").into(),
                 cursor_key: cursor_key.into(),
                 batches: self.inlets[&topic].files.clone(),
@@ -150,13 +161,14 @@ impl InputStarter<'_> {
             };
             self.tasks.spawn(follower.run(cursor, self.once));
         }
+        Ok(())
     }
 
-    /// Starts the inputs that can't be read twice. Returns the listeners' addresses.
-    async fn live(&mut self) -> Result<Vec<String>, AgentError> {
-        let mut addresses = Vec::new();
+    /// Starts the inputs that can't be read twice.
+    fn live(&mut self, socket_inputs: &mut SocketInputs) -> Result<(), AgentError> {
         if let Some(stdin) = &self.config.stdin {
-            let outlet = self.outlet(stdin.topic.as_ref(), "stdin", stdin.key);
+            let filter = Filter::new(&stdin.drop, &stdin.mask)?;
+            let outlet = self.outlet(stdin.topic.as_ref(), "stdin", stdin.key, filter);
             std::thread::spawn(move || {
                 if let Err(error) = sockets::read_stdin(&outlet) {
                     outlet.status.faults.report("stdin", format!("it can't be read any further: {error}"));
@@ -164,25 +176,17 @@ impl InputStarter<'_> {
             });
         }
 
-        let lines = self.config.lines.iter().map(|listener| (listener, Format::Lines));
-        let syslog = self.config.syslog.iter().map(|listener| (listener, Format::Syslog));
-        for (listener, format) in lines.chain(syslog) {
-            if self.once {
-                tracing::info!(listen = listener.listen, "--once does not open this socket");
-                continue;
-            }
-            let socket = listener::bind(&listener.listen, listener.mode, format).await?;
-            addresses.push(socket.address());
-            let outlet = self.outlet(listener.topic.as_ref(), &listener.listen, listener.key);
-            self.tasks.spawn(sockets::serve(socket, format, outlet));
-        }
+        socket_inputs.serve(|listener| {
+            let filter = Filter::new(&listener.drop, &listener.mask)?;
+            Ok(self.outlet(listener.topic.as_ref(), &listener.listen, listener.key, filter))
+        })?;
 
         if let Some(metrics) = &self.config.metrics {
-            let outlet = self.outlet(metrics.topic.as_ref(), "metrics", metrics.key);
+            let outlet = self.outlet(metrics.topic.as_ref(), "metrics", metrics.key, Filter::default());
             let interval = Duration::from_millis(metrics.interval_ms.max(100));
             self.tasks.spawn(ship_metrics(outlet, interval, self.once));
         }
-        Ok(addresses)
+        Ok(())
     }
 }
 
@@ -193,13 +197,8 @@ async fn ship_metrics(outlet: Outlet, interval: Duration, once: bool) {
         ticks.tick().await;
         let statistics = loggos_platform::machine::statistics().expect("only Linux accepts this input");
         status::add(&outlet.status.records_read, 1);
-        let item = outlet.stamp.item(
-            host_metrics::sample(&statistics).into(),
-            number,
-            options::now(),
-            None,
-            Origin::None,
-        );
+        let item =
+            outlet.stamp.at(options::now()).item(host_metrics::sample(&statistics).into(), number, None);
         number += 1;
         if outlet.batches.send(vec![item]).await.is_err() || once {
             return;

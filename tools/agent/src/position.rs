@@ -126,6 +126,11 @@ impl Positions {
         self.files.add(checkpoint);
     }
 
+    /// Writes the added checkpoints without a sync, so that they survive a kill.
+    pub fn flush_checkpoints(&mut self) {
+        self.files.flush();
+    }
+
     /// Advances the position of a record that was delivered to `topic`.
     pub fn delivered(&mut self, topic: &TopicName, origin: Origin) {
         match origin {

@@ -19,7 +19,7 @@ use crate::spooler::is_exhaustion;
 use crate::status::set;
 use crate::topic_sender::{Link, TopicSender};
 
-/// How long a shutdown waits for records in flight.
+/// How long a shutdown waits for records in flight, unless their topic has been stalled for as long.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// With `--once`, a topic is given up when brokers neither acknowledge its records nor report an error for
 /// this long.
@@ -102,6 +102,9 @@ impl Sender {
 
     /// Lets each topic send or spool some records. Returns whether one may have more.
     async fn give_turns(&mut self) -> io::Result<bool> {
+        // A file's sighting comes before its records, and must be written before those are sent.
+        self.take_checkpoints();
+
         // The topic that has waited longest gets the rate limit's next tokens.
         if self.link.rate_limit.is_some() {
             self.topics.sort_by_key(|topic| topic.last_sent);
@@ -117,7 +120,7 @@ impl Sender {
             topic.advance_positions(&mut self.positions);
             has_more |= topic.send_some(&mut self.link).await?;
             if !self.once {
-                topic.spool_if_unavailable(&self.link.config)?;
+                topic.spool_overdue(&self.link)?;
             }
 
             claims = other_claims + budget.claim(topic.spooler.bytes());
@@ -139,10 +142,17 @@ impl Sender {
         if has_event { Poll::Ready(()) } else { Poll::Pending }
     }
 
+    fn take_checkpoints(&mut self) {
+        while let Ok(checkpoints) = self.checkpoints.try_recv() {
+            self.add_checkpoints(checkpoints);
+        }
+    }
+
     fn add_checkpoints(&mut self, checkpoints: Vec<Checkpoint>) {
         for checkpoint in checkpoints {
             self.positions.add_checkpoint(checkpoint);
         }
+        self.positions.flush_checkpoints();
     }
 
     /// When the loop must run even without an event. A wait that ended before `turn_start` held nothing back.
@@ -154,7 +164,7 @@ impl Sender {
     fn update_gauges(&self) {
         let Link { config, status, .. } = &self.link;
         let topics = || self.topics.iter();
-        set(&status.spool_full, u64::from(topics().any(|topic| topic.spooler.is_stalled())));
+        set(&status.spool_full, u64::from(topics().any(|topic| topic.spooler.is_full())));
         set(&status.brokers_away, u64::from(topics().any(|topic| topic.is_unavailable(config))));
         set(&status.in_flight_records, topics().map(|topic| topic.in_flight.waiting_count() as u64).sum());
     }
@@ -218,9 +228,7 @@ impl Sender {
     /// the positions count all that was shipped.
     fn commit(&mut self, clean: bool) -> io::Result<()> {
         self.next_commit = Instant::now() + Duration::from_millis(self.link.config.commit_ms);
-        while let Ok(checkpoints) = self.checkpoints.try_recv() {
-            self.add_checkpoints(checkpoints);
-        }
+        self.take_checkpoints();
 
         // A spool that can't be synced advances no position, so the others' positions are still saved.
         let mut spooled = Ok(());
@@ -243,6 +251,8 @@ impl Sender {
     fn report_spools(&self) {
         let status = &self.link.status;
         set(&status.spool_bytes, self.topics.iter().map(|topic| topic.spooler.bytes()).sum());
+        let used = self.topics.iter().map(|topic| topic.spooler.used_percent());
+        set(&status.spool_used_percent, used.max().unwrap_or(0));
 
         let faults: Vec<String> = self
             .topics
@@ -275,32 +285,48 @@ impl Sender {
     }
 
     async fn stop(mut self) -> Result<(), AgentError> {
-        let deadline = Instant::now() + STOP_TIMEOUT;
         self.link.rate_limit = None;
-        self.checkpoints.close();
+
+        // The inputs go on during the wait, which may be long: sockets are read, and rotations are seen.
+        self.await_outcomes().await.map_err(AgentError::Spool)?;
+        let mut has_sent = false;
         for topic in &mut self.topics {
-            topic.close_inputs(&mut self.link).await.map_err(AgentError::Spool)?;
+            has_sent |= topic.close_live(&mut self.link).await.map_err(AgentError::Spool)?;
         }
-
-        loop {
-            for topic in &mut self.topics {
-                topic.advance_positions(&mut self.positions);
-                topic.finish_batch(&mut self.link).await;
-            }
-
-            let is_waiting = self.topics.iter().any(|topic| topic.in_flight.is_waiting());
-            if !is_waiting
-                || timeout_at(deadline, poll_fn(|context| self.poll_events(context))).await.is_err()
-            {
-                break;
-            }
+        if has_sent {
+            self.await_outcomes().await.map_err(AgentError::Spool)?;
         }
 
         for topic in &mut self.topics {
-            topic.spool_rest().map_err(AgentError::Spool)?;
+            topic.spool_rest(&self.positions).map_err(AgentError::Spool)?;
         }
 
         let clean = self.topics.iter().all(|topic| topic.in_flight.is_empty());
         self.commit(clean).map_err(AgentError::Positions)
+    }
+
+    /// Waits for the records in flight, so that the next run doesn't send them again.
+    async fn await_outcomes(&mut self) -> io::Result<()> {
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        loop {
+            self.take_checkpoints();
+            for topic in &mut self.topics {
+                topic.advance_positions(&mut self.positions);
+                topic.spool_overdue(&self.link)?;
+                topic.finish_batch(&mut self.link).await?;
+            }
+
+            let waiting = self.topics.iter().filter(|topic| topic.in_flight.is_waiting());
+            let Some(stalled_for) = waiting.map(|topic| topic.in_flight.stalled_for()).min() else {
+                return Ok(());
+            };
+            let now = Instant::now();
+            if now >= deadline || stalled_for >= STOP_TIMEOUT {
+                return Ok(());
+            }
+
+            let wake = deadline.min(now + (STOP_TIMEOUT - stalled_for));
+            let _ = timeout_at(wake, poll_fn(|context| self.poll_events(context))).await;
+        }
     }
 }

@@ -14,14 +14,16 @@ use bytes::Bytes;
 use loggos_runtime::options;
 use tokio::io::{AsyncRead, AsyncReadExt, Interest};
 use tokio::net::UnixDatagram;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc::OwnedPermit;
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::framing::{self, Frame, Framer};
-use crate::item::{Item, ItemBatch, Origin, Stamp};
+use crate::item::{Item, ItemBatch, Stamp, Stamper};
 use crate::lines::Lines;
 use crate::listener::{Format, Socket};
 use crate::status::{Status, add};
 use crate::syslog;
+use crate::text::Rules;
 
 /// The bounds of a listener's connection limit; further senders wait to be accepted.
 const CONNECTIONS: (u64, u64) = (256, 4_096);
@@ -40,60 +42,88 @@ const DATAGRAMS_PER_BATCH: usize = 128;
 /// The pause after a failed accept, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-#[derive(Clone, Debug)]
+/// Turns an input's bytes into records, and has the channel to its topic.
+#[derive(Debug)]
 pub struct Outlet {
     /// The source of the records.
-    pub stamp: Arc<Stamp>,
+    pub stamp: Stamp,
+    pub rules: Rules,
     pub batches: mpsc::Sender<ItemBatch>,
     /// Whether the topic's records wait for space in its spool.
     pub is_spool_full: Arc<AtomicBool>,
     pub status: Arc<Status>,
-    /// The longest text.
-    pub limit: usize,
 }
 
 impl Outlet {
-    fn message(&self, frame: Frame, offset: u64, peer: Option<SocketAddr>) -> Item {
+    fn message(
+        &self,
+        stamper: &mut Stamper<'_>,
+        frame: Frame,
+        offset: u64,
+        peer: Option<SocketAddr>,
+    ) -> Item {
         let mut headers = if frame.first { syslog::headers(&frame.text) } else { Vec::new() };
         headers.extend(peer.map(|peer| ("peer", peer.ip().to_canonical().to_string().into())));
         headers.extend(frame.piece_header());
         add(&self.status.records_read, 1);
         add(&self.status.bytes_read, frame.text.len() as u64);
-        self.stamp.item(frame.text, offset, options::now(), headers, Origin::None)
-    }
-
-    /// Hands datagrams to the sender, or drops them if the spool is full. Returns whether the sender still
-    /// runs.
-    async fn send_or_drop(&self, items: ItemBatch) -> bool {
-        while self.batches.capacity() > 0 || !self.is_spool_full.load(Ordering::Relaxed) {
-            if let Ok(permit) = tokio::time::timeout(FULL_CHECK, self.batches.reserve()).await {
-                let Ok(permit) = permit else { return false };
-                permit.send(items);
-                return true;
-            }
-        }
-
-        add(&self.status.records_dropped, items.len() as u64);
-        // A flood must not keep the sender, which shares this thread, from running.
-        tokio::task::yield_now().await;
-        true
+        stamper.item(frame.text, offset, headers)
     }
 
     fn lines(&self, lines: &mut Lines, bytes: &[u8]) -> ItemBatch {
-        let records = lines.push(bytes);
-        let time = options::now();
-        add(&self.status.records_read, records.len() as u64);
+        let records = lines.push(&self.rules, bytes);
+        add(&self.status.records_read, records.list.len() as u64 + records.filtered);
+        add(&self.status.records_filtered, records.filtered);
         add(&self.status.bytes_read, bytes.len() as u64);
-        let items = records.into_iter().map(|record| {
+
+        let mut stamper = self.stamp.at(options::now());
+        let items = records.list.into_iter().map(|record| {
             let flag = record.flag.map(|flag| (flag.header(), Bytes::from_static(b"1")));
-            self.stamp.item(record.text, record.offset, time, flag, Origin::None)
+            stamper.item(record.text, record.offset, flag)
         });
         items.collect()
     }
 }
 
-/// Serves until the receiver of batches is gone or the task is aborted.
-pub async fn serve(socket: Socket, format: Format, outlet: Outlet) {
+/// A socket's outlet, which each reload replaces.
+///
+/// Records are made only once their place in the channel is reserved, and sent without a wait in between. So
+/// none is made for a channel that a reload has closed.
+#[derive(Clone, Debug)]
+pub struct CurrentOutlet(pub watch::Receiver<Arc<Outlet>>);
+
+impl CurrentOutlet {
+    fn get(&self) -> Arc<Outlet> {
+        Arc::clone(&self.0.borrow())
+    }
+
+    /// Waits for a place for one batch, across reloads. Returns `None` if the agent ends.
+    async fn reserve(&mut self) -> Option<(Arc<Outlet>, OwnedPermit<ItemBatch>)> {
+        loop {
+            let outlet = Arc::clone(&self.0.borrow_and_update());
+            if let Ok(permit) = outlet.batches.clone().reserve_owned().await {
+                return Some((outlet, permit));
+            }
+            self.0.changed().await.ok()?;
+        }
+    }
+
+    /// As `reserve`, but returns no place if the spool is full.
+    async fn reserve_unless_full(&mut self) -> Option<(Arc<Outlet>, Option<OwnedPermit<ItemBatch>>)> {
+        loop {
+            let outlet = self.get();
+            if outlet.batches.capacity() == 0 && outlet.is_spool_full.load(Ordering::Relaxed) {
+                return Some((outlet, None));
+            }
+            if let Ok(reserved) = tokio::time::timeout(FULL_CHECK, self.reserve()).await {
+                return reserved.map(|(outlet, permit)| (outlet, Some(permit)));
+            }
+        }
+    }
+}
+
+/// Serves until the agent ends or the task is aborted.
+pub async fn serve(socket: Socket, format: Format, outlet: CurrentOutlet) {
     let name = socket.address();
     match socket {
         Socket::Tcp(listener) => {
@@ -133,7 +163,7 @@ fn receive_whole(socket: &UnixDatagram, buffer: &mut Vec<u8>) -> io::Result<usiz
     socket.try_recv(buffer)
 }
 
-async fn accept<S, F>(name: &str, format: Format, outlet: Outlet, next: impl Fn() -> F)
+async fn accept<S, F>(name: &str, format: Format, outlet: CurrentOutlet, next: impl Fn() -> F)
 where
     S: AsyncRead + Unpin + Send + 'static,
     F: Future<Output = io::Result<(S, Option<SocketAddr>)>>,
@@ -141,31 +171,38 @@ where
     let descriptors = loggos_platform::process::descriptor_limit().unwrap_or(u64::MAX);
     let limit = (descriptors / DESCRIPTOR_SHARE).clamp(CONNECTIONS.0, CONNECTIONS.1);
     let slots = Arc::new(Semaphore::new(limit as usize));
-    let faults = &outlet.status.faults;
 
-    // The connections end with the listener, so that their senders notice a reload.
+    // The connections end with the listener, so that their senders notice its removal.
     let mut connections = tokio::task::JoinSet::new();
     loop {
         let (stream, peer) = match next().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                faults.report(name, format!("a connection can't be accepted: {error}; senders wait"));
+                outlet
+                    .get()
+                    .status
+                    .faults
+                    .report(name, format!("a connection can't be accepted: {error}; senders wait"));
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
 
         if slots.available_permits() == 0 {
-            faults.report(name, format!("all {limit} connections are in use; further senders wait"));
+            outlet
+                .get()
+                .status
+                .faults
+                .report(name, format!("all {limit} connections are in use; further senders wait"));
         }
         let slot = Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
-        faults.clear(name);
+        outlet.get().status.faults.clear(name);
 
         let outlet = outlet.clone();
         while connections.try_join_next().is_some() {}
         connections.spawn(async move {
             let _slot = slot;
-            read_stream(stream, peer, format, &outlet).await;
+            read_stream(stream, peer, format, outlet).await;
         });
     }
 }
@@ -174,10 +211,10 @@ async fn read_stream(
     mut stream: impl AsyncRead + Unpin,
     peer: Option<SocketAddr>,
     format: Format,
-    outlet: &Outlet,
+    mut current: CurrentOutlet,
 ) {
-    let mut lines = Lines::new(outlet.limit);
-    let mut messages = Framer::new(outlet.limit);
+    let mut lines = Lines::default();
+    let mut messages = Framer::default();
     let mut chunk = vec![0; CHUNK];
     let mut offset = 0;
     loop {
@@ -185,22 +222,28 @@ async fn read_stream(
             tracing::debug!(%error, "a sender's connection broke; what it has sent is shipped");
             0
         });
+        let Some((outlet, permit)) = current.reserve().await else { return };
 
         let mut items = Vec::new();
         match format {
             Format::Lines => items = outlet.lines(&mut lines, &chunk[..count]),
             Format::Syslog => {
+                let mut stamper = outlet.stamp.at(options::now());
                 messages.push(&chunk[..count]);
-                while let Some(frame) = messages.next(count == 0) {
-                    let length = frame.text.len() as u64;
-                    items.push(outlet.message(frame, offset, peer));
-                    offset += length;
+                while let Some(frame) = messages.next(count == 0, outlet.rules.limit, &outlet.rules.filter) {
+                    let length = frame.text.len();
+                    if messages.is_dropped() {
+                        outlet.status.count_filtered(length);
+                    } else {
+                        items.push(outlet.message(&mut stamper, frame, offset, peer));
+                    }
+                    offset += length as u64;
                 }
             }
         }
 
-        if !items.is_empty() && outlet.batches.send(items).await.is_err() {
-            return;
+        if !items.is_empty() {
+            permit.send(items);
         }
         if count == 0 {
             return;
@@ -210,7 +253,7 @@ async fn read_stream(
 
 async fn datagrams<F: Future<Output = io::Result<()>>>(
     name: &str,
-    outlet: Outlet,
+    mut current: CurrentOutlet,
     wait: impl Fn() -> F,
     receive: impl Fn(&mut Vec<u8>) -> io::Result<(usize, Option<SocketAddr>)>,
 ) {
@@ -218,26 +261,41 @@ async fn datagrams<F: Future<Output = io::Result<()>>>(
     let mut number = 0;
     loop {
         if let Err(error) = wait().await {
-            outlet.status.faults.report(name, format!("the socket failed and is closed: {error}"));
+            current.get().status.faults.report(name, format!("the socket failed and is closed: {error}"));
             return;
         }
+        let Some((outlet, permit)) = current.reserve_unless_full().await else { return };
 
+        let Rules { limit, filter, .. } = &outlet.rules;
+        let mut stamper = outlet.stamp.at(options::now());
         let mut items = Vec::new();
         let mut bytes = 0;
         for _ in 0..DATAGRAMS_PER_BATCH {
             let Ok((count, peer)) = receive(&mut buffer) else { break };
-            for frame in framing::split(framing::unwrap_datagram(&buffer[..count]), outlet.limit) {
-                items.push(outlet.message(frame, number, peer));
-                number += 1;
+            let message = framing::unwrap_datagram(&buffer[..count]);
+            if filter.drops(&message) {
+                outlet.status.count_filtered(message.len());
+            } else {
+                for frame in framing::split(filter.mask(message), *limit) {
+                    items.push(outlet.message(&mut stamper, frame, number, peer));
+                    number += 1;
+                }
             }
+
             bytes += count;
             if bytes >= DATAGRAM {
                 break;
             }
         }
 
-        if !outlet.send_or_drop(items).await {
-            return;
+        let Some(permit) = permit else {
+            add(&outlet.status.records_dropped, items.len() as u64);
+            // A flood must not keep the sender, which shares this thread, from running.
+            tokio::task::yield_now().await;
+            continue;
+        };
+        if !items.is_empty() {
+            permit.send(items);
         }
     }
 }
@@ -245,7 +303,7 @@ async fn datagrams<F: Future<Output = io::Result<()>>>(
 /// Reads stdin to its end, on a thread of its own.
 pub fn read_stdin(outlet: &Outlet) -> io::Result<()> {
     let mut stdin = io::stdin().lock();
-    let mut lines = Lines::new(outlet.limit);
+    let mut lines = Lines::default();
     let mut chunk = vec![0; CHUNK];
     loop {
         let count = match stdin.read(&mut chunk) {

@@ -1,10 +1,10 @@
 //! The disk buffer for a topic's records that can't be sent now: a bounded queue of segment files. `topics`
 //! opens the spools of all topics, and divides the space among them.
 //!
-//! A file holds frames: length (4 bytes, big-endian), length of the topic's name (2), the name, and a v2
-//! record batch, whose CRC shows whether it is intact. A corrupt frame is skipped; a corrupt length ends its
-//! file. Searching on for a frame could mistake a record's content for one.
+//! A file holds frames, which `frame` describes. A corrupt frame is skipped; a corrupt length ends its file.
+//! Searching on for a frame could mistake a record's content for one.
 
+mod frame;
 pub mod topics;
 
 use std::collections::VecDeque;
@@ -15,11 +15,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use loggos_client::Message;
-use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, Compression, RecordView, records};
-use loggos_protocol::ids::{Timestamp, TopicName};
+use loggos_protocol::ids::TopicName;
 use serde::{Deserialize, Serialize};
 
+pub use self::frame::Frame;
 use crate::config::WhenFull;
+use crate::routing::Routing;
 
 /// The largest valid frame length.
 const FRAME_LIMIT: usize = 128 * 1024 * 1024;
@@ -35,6 +36,15 @@ const FILE_BYTES: (u64, u64) = (64 * 1024, 16 * 1024 * 1024);
 pub struct Cursor {
     file: u64,
     at: u64,
+}
+
+/// How much of the spool's limit an append may fill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Share {
+    /// Half, and it evicts nothing. This leaves room for records that exist nowhere else.
+    Half,
+    /// All; beyond it, `when-full` applies.
+    All,
 }
 
 #[derive(Debug)]
@@ -53,13 +63,21 @@ pub struct Spool {
     segments: VecDeque<Segment>,
     next_number: u64,
     read: Cursor,
+    /// How far records were delivered at the last `release`.
+    delivered: Cursor,
     /// Bytes at the end of the newest file that are not synced.
     unsynced: u64,
     /// Whether a sync of them has failed. Linux then marks their pages clean, so they must be written again.
     sync_failed: bool,
     dropped: u64,
-    /// The size of the frame that the last append had no room for; 0 if it had.
-    refused_bytes: u64,
+    /// How often reading has skipped corruption since `take_corruptions`.
+    corruptions: u64,
+    is_evicting: bool,
+    /// The frames of dropped segments that were read and aren't delivered: the end of each, and the number of
+    /// its records. Only the sender's memory has them.
+    evicted: Vec<(Cursor, u64)>,
+    /// For each [`Share`], the size of the frame that the last append had no room for; 0 if it had.
+    refused_bytes: [u64; 2],
 }
 
 impl Spool {
@@ -79,15 +97,26 @@ impl Spool {
             // Beyond the cursor's segment even if that is deleted, or new records would count as delivered.
             next_number: numbers.last().map_or(0, |last| last + 1).max(delivered.file + 1),
             read: delivered,
+            delivered,
             unsynced: 0,
             sync_failed: false,
             dropped: 0,
-            refused_bytes: 0,
+            corruptions: 0,
+            is_evicting: false,
+            evicted: Vec::new(),
+            refused_bytes: [0; 2],
         };
 
+        // A crash can tear only the newest segment, since `roll` syncs the others. Corruption in those is
+        // skipped when they are read, so a start needn't read them.
+        let newest = numbers.last().copied();
         for number in numbers {
             let file = OpenOptions::new().read(true).append(true).open(spool.path(number))?;
-            let len = truncate_to_intact(&file, number)?;
+            let len = if Some(number) == newest {
+                truncate_to_intact(&file, number)?
+            } else {
+                file.metadata()?.len()
+            };
             spool.segments.push_back(Segment { number, len, file });
         }
         spool.release(delivered)?;
@@ -146,14 +175,29 @@ impl Spool {
         self.max_bytes = max_bytes;
     }
 
-    /// Whether the last append had no room, and still has none.
-    pub fn is_full(&self) -> bool {
-        self.refused_bytes > 0 && !self.has_room(self.refused_bytes)
+    /// Whether the last append within `share` had no room, and still has none.
+    pub fn is_full(&self, share: Share) -> bool {
+        let refused_bytes = self.refused_bytes[share as usize];
+        refused_bytes > 0 && !self.has_room(refused_bytes, share)
     }
 
-    /// An empty spool has room for any frame.
-    fn has_room(&self, frame_bytes: u64) -> bool {
-        self.bytes() == 0 || self.bytes() + frame_bytes <= self.max_bytes
+    fn has_room(&self, frame_bytes: u64, share: Share) -> bool {
+        let bytes = self.bytes();
+        match share {
+            Share::Half => bytes + frame_bytes <= self.max_bytes / 2,
+            // An empty spool has room for any frame.
+            Share::All => bytes == 0 || bytes + frame_bytes <= self.max_bytes,
+        }
+    }
+
+    /// Whether records have been dropped for newer ones, and deliveries have freed no segment since.
+    pub const fn is_evicting(&self) -> bool {
+        self.is_evicting
+    }
+
+    /// How much of its limit the spool takes.
+    pub fn used_percent(&self) -> u64 {
+        (self.bytes().saturating_mul(100) / self.max_bytes.max(1)).min(100)
     }
 
     /// Records that were dropped for newer ones since the start.
@@ -161,22 +205,42 @@ impl Spool {
         self.dropped
     }
 
-    /// Appends records of one topic. Returns `false` if the spool is full.
-    pub fn append(&mut self, topic: &TopicName, messages: &[&Message]) -> io::Result<bool> {
+    /// How often reading has skipped corruption since the last call. Each time loses at least one record.
+    pub fn take_corruptions(&mut self) -> u64 {
+        std::mem::take(&mut self.corruptions)
+    }
+
+    /// Counts as dropped the undelivered records of dropped segments, which a shutdown loses. Returns their
+    /// number.
+    pub fn drop_evicted(&mut self, delivered: Cursor) -> u64 {
+        let records: u64 =
+            self.evicted.drain(..).filter(|(end, _)| *end > delivered).map(|(_, count)| count).sum();
+        self.dropped += records;
+        records
+    }
+
+    /// Appends records of one topic. Returns `false` if they don't fit into `share`.
+    pub fn append(
+        &mut self,
+        topic: &TopicName,
+        routing: Routing,
+        messages: &[&Message],
+        share: Share,
+    ) -> io::Result<bool> {
         if self.sync_failed {
             self.sync()?;
         }
 
-        let frame = encode(topic, messages);
+        let frame = frame::encode(topic, routing, messages);
         let bytes = frame.len() as u64;
-        while !self.has_room(bytes) {
-            if self.when_full == WhenFull::Block {
-                self.refused_bytes = bytes;
+        while !self.has_room(bytes, share) {
+            if share == Share::Half || self.when_full == WhenFull::Block {
+                self.refused_bytes[share as usize] = bytes;
                 return Ok(false);
             }
-            self.drop_oldest()?;
+            self.drop_oldest(topic)?;
         }
-        self.refused_bytes = 0;
+        self.refused_bytes[share as usize] = 0;
 
         if self.segments.back().is_none_or(|last| last.len >= self.file_bytes) {
             self.roll()?;
@@ -223,15 +287,29 @@ impl Spool {
 
     /// Deletes the oldest segment, delivered or not, and counts its unread records. Only the user's choice of
     /// `WhenFull::DropOldest` leads here.
-    fn drop_oldest(&mut self) -> io::Result<()> {
+    fn drop_oldest(&mut self, topic: &TopicName) -> io::Result<()> {
         let Some(oldest) = self.segments.front() else { return Ok(()) };
-        let from = if oldest.number == self.read.file { self.read.at } else { 0 };
-        if oldest.number >= self.read.file {
-            let mut at = Cursor { file: oldest.number, at: from };
-            while let Some((_, messages, next)) = read_frame(oldest, at)? {
-                self.dropped += messages.len() as u64;
-                at = next;
+        let mut records: u64 = 0;
+        let mut in_memory: u64 = 0;
+        if oldest.number >= self.delivered.file {
+            let mut at = self.delivered.max(Cursor { file: oldest.number, at: 0 });
+            while let Some((frame, end)) = read_frame(oldest, at, &mut self.corruptions)? {
+                let count = frame.messages.len() as u64;
+                if end > self.read {
+                    records += count;
+                } else {
+                    in_memory += count;
+                    self.evicted.push((end, count));
+                }
+                at = end;
             }
+        }
+
+        // The log line precedes the deletion, so that a kill can't hide the loss.
+        if records + in_memory > 0 {
+            tracing::warn!(%topic, records, in_memory, "the spool is full; its oldest records are dropped");
+            self.dropped += records;
+            self.is_evicting = true;
         }
 
         let number = oldest.number;
@@ -243,7 +321,7 @@ impl Spool {
     }
 
     /// The next records, and the position after them.
-    pub fn next(&mut self) -> io::Result<Option<(TopicName, Vec<Message>, Cursor)>> {
+    pub fn next(&mut self) -> io::Result<Option<(Frame, Cursor)>> {
         loop {
             let Some(segment) = self.segments.iter().find(|segment| segment.number >= self.read.file) else {
                 return Ok(None);
@@ -253,8 +331,8 @@ impl Spool {
             }
 
             if self.read.at < segment.len {
-                if let Some(found) = read_frame(segment, self.read)? {
-                    self.read = found.2;
+                if let Some(found) = read_frame(segment, self.read, &mut self.corruptions)? {
+                    self.read = found.1;
                     return Ok(Some(found));
                 }
                 tracing::error!(
@@ -262,6 +340,7 @@ impl Spool {
                     at = self.read.at,
                     "a spool file is corrupt; skipping the rest of it"
                 );
+                self.corruptions += 1;
                 self.read.at = segment.len;
             }
 
@@ -299,10 +378,14 @@ impl Spool {
     /// The cursor advances only when the brokers have acknowledged, or rejected for good, all that was sent
     /// before it. It need not be saved yet: with an older one, reading begins at the first remaining segment.
     pub fn release(&mut self, delivered: Cursor) -> io::Result<()> {
+        self.delivered = delivered;
+        self.evicted.retain(|(end, _)| *end > delivered);
+
         while let Some(oldest) = self.segments.front() {
             let is_delivered = oldest.number < delivered.file
                 || (oldest.number == delivered.file && delivered.at >= oldest.len);
-            let may_grow = self.segments.len() == 1 && oldest.len < self.file_bytes && !self.is_full();
+            let may_grow =
+                self.segments.len() == 1 && oldest.len < self.file_bytes && !self.is_full(Share::All);
             if !is_delivered || may_grow {
                 break;
             }
@@ -310,6 +393,11 @@ impl Spool {
             let number = oldest.number;
             self.segments.pop_front();
             fs::remove_file(self.path(number))?;
+            self.is_evicting = false;
+        }
+
+        if delivered >= self.end() {
+            self.is_evicting = false;
         }
         Ok(())
     }
@@ -324,41 +412,17 @@ fn names_in(dir: &Path) -> io::Result<Vec<String>> {
     }
 }
 
-fn encode(topic: &TopicName, messages: &[&Message]) -> Vec<u8> {
-    let mut batch =
-        BatchBuilder::new(BatchOptions { compression: Compression::Lz4, ..BatchOptions::default() });
-    for message in messages {
-        batch.push(&RecordView {
-            timestamp: message.timestamp.unwrap_or(Timestamp::NONE),
-            key: message.key.as_deref(),
-            value: message.value.as_deref(),
-            headers: &message.headers,
-        });
-    }
-    let mut batch = batch.build();
-    batch.seal();
-    let batch = batch.to_bytes();
-
-    let name = topic.as_str().as_bytes();
-    let length = u32::try_from(2 + name.len() + batch.len()).expect("a frame is a few lines");
-    let mut frame = Vec::with_capacity(length as usize + 4);
-    frame.extend_from_slice(&length.to_be_bytes());
-    frame.extend_from_slice(&u16::try_from(name.len()).expect("a topic's name is short").to_be_bytes());
-    frame.extend_from_slice(name);
-    frame.extend_from_slice(&batch);
-    frame
-}
-
-/// The first intact frame from a position on.
-fn read_frame(segment: &Segment, at: Cursor) -> io::Result<Option<(TopicName, Vec<Message>, Cursor)>> {
+/// The first intact frame from a position on, and the position after it. Counts the corrupt frames before it.
+fn read_frame(segment: &Segment, at: Cursor, corruptions: &mut u64) -> io::Result<Option<(Frame, Cursor)>> {
     let mut at = at.at;
     while let Some(body) = read_body(&segment.file, at)? {
         let next = Cursor { file: segment.number, at: at + PREFIX + body.len() as u64 };
-        if let Some((topic, messages)) = decode(body) {
-            return Ok(Some((topic, messages, next)));
+        if let Some(frame) = frame::decode(&body) {
+            return Ok(Some((frame, next)));
         }
 
         tracing::error!(file = segment.number, at, "skipping a corrupt frame of a spool file");
+        *corruptions += 1;
         at = next.at;
     }
     Ok(None)
@@ -381,23 +445,6 @@ fn read_body(file: &File, at: u64) -> io::Result<Option<Bytes>> {
     Ok(Some(body.into()))
 }
 
-fn decode(body: Bytes) -> Option<(TopicName, Vec<Message>)> {
-    let length = usize::from(u16::from_be_bytes(body.get(..2)?.try_into().ok()?));
-    let name = std::str::from_utf8(body.get(2..2 + length)?).ok().filter(|name| TopicName::is_valid(name))?;
-    let batch = Batch::from_bytes(&body.slice(2 + length..)).ok()?;
-    batch.check_crc().ok()?;
-
-    let mut messages = Vec::new();
-    for record in records(&batch).ok()? {
-        let record = record.ok()?;
-        let key = record.key;
-        let value = record.value;
-        let headers = record.headers;
-        messages.push(Message { key, value, headers, timestamp: Some(record.timestamp) });
-    }
-    Some((TopicName::new(name), messages))
-}
-
 /// Truncates a file after its last intact frame. Returns the new length.
 ///
 /// That deletes nothing that could be delivered: reading follows the same lengths, and finds no frame there.
@@ -406,7 +453,7 @@ fn truncate_to_intact(file: &File, number: u64) -> io::Result<u64> {
     let mut intact_end = 0;
     while let Some(body) = read_body(file, at)? {
         at += PREFIX + body.len() as u64;
-        if decode(body).is_some() {
+        if frame::is_intact(&body) {
             intact_end = at;
         }
     }
@@ -423,7 +470,16 @@ fn truncate_to_intact(file: &File, number: u64) -> io::Result<u64> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use loggos_protocol::ids::Timestamp;
+
     use super::*;
+
+    impl Spool {
+        /// Appends one record.
+        pub(super) fn push(&mut self, topic: &TopicName, message: &Message) -> io::Result<bool> {
+            self.append(topic, Routing::Key, &[message], Share::All)
+        }
+    }
 
     fn message(n: u64) -> Message {
         Message::of(format!("record {n} {}", "x".repeat(900)))
@@ -433,12 +489,12 @@ mod tests {
 
     fn fill(spool: &mut Spool, numbers: std::ops::Range<u64>) -> u64 {
         let topic = TopicName::from("t");
-        numbers.filter(|n| spool.append(&topic, &[&message(*n)]).expect("a writable disk")).count() as u64
+        numbers.filter(|n| spool.push(&topic, &message(*n)).expect("a writable disk")).count() as u64
     }
 
     fn drain(spool: &mut Spool) -> Vec<Message> {
         let mut all = Vec::new();
-        while let Some((topic, messages, _)) = spool.next().expect("a readable disk") {
+        while let Some((Frame { topic, messages, .. }, _)) = spool.next().expect("a readable disk") {
             assert_eq!(topic.as_str(), "t");
             all.extend(messages);
         }
@@ -451,8 +507,8 @@ mod tests {
         let open = |delivered| Spool::open(dir.path(), 1 << 20, WhenFull::Block, delivered).expect("a spool");
         let mut spool = open(Cursor::default());
         assert_eq!(fill(&mut spool, 0..100), 100);
-        let (_, first, after_first) = spool.next().expect("readable").expect("there");
-        assert_eq!(first, [message(0)]);
+        let (first, after_first) = spool.next().expect("readable").expect("there");
+        assert_eq!(first.messages, [message(0)]);
         drop(spool);
         let mut spool = open(after_first);
         fill(&mut spool, 100..120);
@@ -472,7 +528,7 @@ mod tests {
         fill(&mut spool, 0..1);
         spool.set_limit(spool.bytes());
         assert_eq!(fill(&mut spool, 1..2), 0);
-        assert!(spool.is_full());
+        assert!(spool.is_full(Share::All));
 
         drain(&mut spool);
         spool.release(spool.read()).expect("removable");
@@ -543,7 +599,58 @@ mod tests {
 
         let expected = [0, 2, 3].map(message);
         assert_eq!(drain(&mut spool), expected);
+        assert_eq!(spool.take_corruptions(), 1);
         assert_eq!(drain(&mut open(Cursor::default())), expected);
+    }
+
+    #[test]
+    fn a_start_leaves_older_segments_unread_and_their_corruption_is_skipped_later() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = || Spool::open(dir.path(), 1 << 20, WhenFull::Block, Cursor::default()).expect("a spool");
+        let mut spool = open();
+        fill(&mut spool, 0..2);
+        corrupt(&spool, spool.end());
+        spool.roll().expect("writable");
+        fill(&mut spool, 2..3);
+
+        let mut reopened = open();
+        assert_eq!(reopened.bytes(), spool.bytes());
+        assert_eq!(drain(&mut reopened), [0, 2].map(message));
+    }
+
+    #[test]
+    fn appends_within_half_evict_nothing_and_keep_their_routing() {
+        let topic = TopicName::from("t");
+        for when_full in [WhenFull::Block, WhenFull::DropOldest] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let mut spool = Spool::open(dir.path(), 10_000, when_full, Cursor::default()).expect("a spool");
+            while spool.append(&topic, Routing::HostAndKey, &[&message(0)], Share::Half).expect("writable") {}
+            assert!((45..=50).contains(&spool.used_percent()));
+            assert!(spool.bytes() <= 5_000 && spool.is_full(Share::Half) && !spool.is_full(Share::All));
+            assert_eq!((fill(&mut spool, 0..1), spool.dropped()), (1, 0));
+
+            let frames = std::iter::from_fn(|| spool.next().expect("readable"));
+            let mut routings = Vec::from_iter(frames.map(|(frame, _)| frame.routing));
+            routings.dedup();
+            assert_eq!(routings, [Routing::HostAndKey, Routing::Key]);
+        }
+    }
+
+    #[test]
+    fn evicted_records_in_flight_count_as_dropped_unless_they_are_delivered() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut spool =
+            Spool::open(dir.path(), 1 << 20, WhenFull::DropOldest, Cursor::default()).expect("a spool");
+        fill(&mut spool, 0..5);
+        let (_, delivered) = spool.next().expect("readable").expect("there");
+        spool.next().expect("readable").expect("there");
+
+        spool.set_limit(spool.bytes());
+        fill(&mut spool, 5..6);
+        assert!(spool.is_evicting());
+        assert_eq!(spool.dropped(), 3);
+        assert_eq!(spool.drop_evicted(delivered), 1);
+        assert_eq!(spool.dropped(), 4);
     }
 
     #[test]
@@ -572,8 +679,7 @@ mod tests {
         for when_full in [WhenFull::Block, WhenFull::DropOldest] {
             let dir = tempfile::tempdir().expect("a directory");
             let mut spool = Spool::open(dir.path(), 1 << 20, when_full, Cursor::default()).expect("a spool");
-            let taken =
-                (0..1_000).filter(|n| spool.append(&topic, &[&random(*n)]).expect("writable")).count();
+            let taken = (0..1_000).filter(|n| spool.push(&topic, &random(*n)).expect("writable")).count();
             let left = drain(&mut spool);
             assert!(spool.bytes() <= 1 << 20);
             match when_full {

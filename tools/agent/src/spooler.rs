@@ -1,5 +1,5 @@
-//! Routes a topic's records through its spool: those of live inputs at once, those of files while the topic
-//! is unavailable. Both are sent from there, in order. While the disk is full, live records bypass the spool.
+//! Routes a topic's records through its spool: those of live inputs at once, those of files when they have
+//! waited. Both are sent from there, in order. While the disk is full, live records bypass the spool.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,9 +8,12 @@ use std::sync::Arc;
 use loggos_client::Message;
 use rustix::io::Errno;
 
-use crate::item::{Item, ItemBatch, Origin};
-use crate::spool::{Cursor, Spool};
+use crate::item::{Item, ItemBatch, Origin, weight};
+use crate::spool::{Cursor, Frame, Share, Spool};
 use crate::status::{Status, add};
+
+/// A frame ends when its records have this `weight`, so that even a small spool has room for several.
+const FRAME_WEIGHT: usize = 256 * 1024;
 
 /// The spool, and the queues into and out of it.
 #[derive(Debug)]
@@ -71,9 +74,23 @@ impl Spooler {
         self.spool.set_limit(max_bytes);
     }
 
-    /// Whether the spool is at its limit, so that an append would only cost time.
+    pub fn used_percent(&self) -> u64 {
+        self.spool.used_percent()
+    }
+
+    /// Whether an append within `share` would only cost time.
+    pub fn refuses(&self, share: Share) -> bool {
+        self.spool.is_full(share) || (share == Share::Half && self.disk_error.is_some())
+    }
+
+    /// Whether records wait or are dropped for lack of space.
     pub fn is_full(&self) -> bool {
-        self.spool.is_full()
+        self.is_stalled() || self.spool.is_full(Share::All) || self.spool.is_evicting()
+    }
+
+    /// Whether the spool has copies of records in flight that reading has yet to reach.
+    pub fn has_copies(&self) -> bool {
+        !self.copies.is_empty()
     }
 
     pub fn fault(&self) -> Option<&str> {
@@ -98,12 +115,12 @@ impl Spooler {
     /// Appends the records of live inputs. What doesn't fit waits, and the caller must take no more input
     /// meanwhile.
     pub fn append_taken(&mut self) -> io::Result<()> {
-        if self.is_full() {
+        if self.refuses(Share::All) {
             return Ok(());
         }
 
         let stalled = std::mem::take(&mut self.stalled);
-        self.stalled = self.append(stalled)?;
+        self.stalled = self.append(stalled, Share::All)?;
         Ok(())
     }
 
@@ -113,9 +130,10 @@ impl Spooler {
             return Ok(Some(item));
         }
 
-        if let Some((topic, messages, after)) = self.spool.next()? {
+        if let Some((Frame { topic, routing, messages }, after)) = self.spool.next()? {
             let items = messages.into_iter().map(|message| Item {
                 record: Some((topic.clone(), message)),
+                routing,
                 origin: Origin::None,
                 in_spool: true,
             });
@@ -151,7 +169,7 @@ impl Spooler {
 
         self.copies.pop_front();
         self.spool.skip_to(to);
-        Some(Item { record: None, origin: Origin::Spool(to), in_spool: true })
+        Some(Item::position(Origin::Spool(to)))
     }
 
     /// Takes a record back that couldn't be sent.
@@ -159,20 +177,20 @@ impl Spooler {
         self.read.push_front(item);
     }
 
-    /// Appends to the spool. Returns what doesn't fit.
-    pub fn append(&mut self, mut items: Vec<Item>) -> io::Result<Vec<Item>> {
+    /// Appends to the spool. Returns what doesn't fit into `share`.
+    pub fn append(&mut self, mut items: Vec<Item>, share: Share) -> io::Result<Vec<Item>> {
         let mut written = 0;
         while let Some(first) = items.get(written) {
             let Some((topic, _)) = &first.record else {
                 written += 1;
                 continue;
             };
-            let of_topic = |item: &'_ Item| item.record.as_ref().is_some_and(|(other, _)| other == topic);
-            let together = items[written..].iter().take_while(|item| of_topic(item));
+            let together = &items[written..written + frame_length(&items[written..])];
             let messages: Vec<&Message> =
-                together.filter_map(|item| item.record.as_ref().map(|(_, message)| message)).collect();
+                together.iter().filter_map(|item| item.record.as_ref().map(|(_, message)| message)).collect();
 
-            match self.spool.append(topic, &messages) {
+            match self.spool.append(topic, first.routing, &messages, share) {
+                Ok(false) if share == Share::Half => break,
                 Ok(appended) => {
                     self.full = !appended;
                     self.disk_error = None;
@@ -186,32 +204,33 @@ impl Spooler {
             if self.full {
                 break;
             }
-            written += messages.len();
+            written += together.len();
             add(&self.status.records_spooled, messages.len() as u64);
         }
 
         // An input is never read again before its position, so these wait until `sync` has made the records
         // durable.
-        self.written.extend(items.drain(..written).map(|item| item.origin));
+        let origins = items.drain(..written).map(|item| item.origin);
+        self.written.extend(origins.filter(|origin| !matches!(origin, Origin::None)));
         Ok(items)
     }
 
     /// Copies the records in flight, so that a run after a crash finds them all in order. Returns whether all
-    /// fit.
-    pub fn copy(&mut self, in_flight: Vec<&mut Item>) -> io::Result<bool> {
+    /// fit into `share`.
+    pub fn copy(&mut self, in_flight: Vec<&mut Item>, share: Share) -> io::Result<bool> {
         if in_flight.is_empty() {
             return Ok(true);
         }
 
         let from = self.spool.end();
         let copies = in_flight.iter().map(|item| (**item).clone()).collect();
-        let left = self.append(copies)?.len();
+        let left = self.append(copies, share)?.len();
         let copied = in_flight.len() - left;
 
         for item in in_flight.into_iter().take(copied) {
             item.in_spool = true;
         }
-        if copied > 0 {
+        if self.spool.end() > from {
             self.copies.push_back((from, self.spool.end()));
         }
         Ok(left == 0)
@@ -223,12 +242,25 @@ impl Spooler {
         Ok(std::mem::take(&mut self.written))
     }
 
+    /// Counts as dropped the records that a shutdown loses because the spool has evicted them while they were
+    /// in flight. Returns their number.
+    pub fn drop_evicted(&mut self, delivered: Cursor) -> u64 {
+        self.spool.drop_evicted(delivered)
+    }
+
+    /// Counts as dropped the records that a shutdown loses because the disk is full. Returns their number.
+    pub fn drop_unsaved(&self) -> usize {
+        let records = self.unsaved();
+        add(&self.status.records_dropped, records as u64);
+        records
+    }
+
     /// Deletes what is delivered, and updates the fault.
     pub fn release(&mut self, delivered: Cursor) -> io::Result<()> {
         self.spool.release(delivered)?;
         let dropped = self.spool.dropped() - self.dropped;
         self.dropped = self.spool.dropped();
-        add(&self.status.records_dropped, dropped);
+        add(&self.status.records_dropped, dropped + self.spool.take_corruptions());
 
         if dropped > 0 {
             self.fault = Some("the oldest records are dropped (see records_dropped)".to_owned());
@@ -250,16 +282,31 @@ impl Spooler {
     }
 }
 
+/// How many of a topic's items go into the frame that the first one begins. The positions between records end
+/// no frame, or many quiet files would get a frame for each line.
+fn frame_length(items: &[Item]) -> usize {
+    let mut frame_weight = 0;
+    for (index, item) in items.iter().enumerate() {
+        let Some((_, message)) = &item.record else { continue };
+        if item.routing != items[0].routing || frame_weight >= FRAME_WEIGHT {
+            return index;
+        }
+        frame_weight += weight(message);
+    }
+    items.len()
+}
+
 #[cfg(test)]
 mod tests {
     use loggos_protocol::ids::TopicName;
 
     use super::*;
     use crate::config::WhenFull;
+    use crate::routing::Routing;
 
     fn item(text: &'static str) -> Item {
         let record = (TopicName::from("logs"), Message::of(text));
-        Item { record: Some(record), origin: Origin::None, in_spool: false }
+        Item { record: Some(record), routing: Routing::Key, origin: Origin::None, in_spool: false }
     }
 
     #[test]
@@ -271,7 +318,7 @@ mod tests {
         spooler.take(vec![item("from a socket")]);
         spooler.append_taken().unwrap();
         let mut in_flight = item("from a file");
-        assert!(spooler.copy(vec![&mut in_flight]).unwrap());
+        assert!(spooler.copy(vec![&mut in_flight], Share::All).unwrap());
         assert!(in_flight.in_spool);
 
         // The window is full, so the socket's record comes back.

@@ -22,6 +22,15 @@ macro_rules! numbers {
         }
 
         impl Status {
+            /// The status after a reload. Only the counters go on, so that no loss is hidden.
+            pub fn after_reload(&self) -> Self {
+                let next = Self::default();
+                $(if stringify!($kind) == "Counter" {
+                    set(&next.$name, self.$name.load(Ordering::Relaxed));
+                })*
+                next
+            }
+
             pub fn to_json(&self) -> Value {
                 json!({
                     $(stringify!($name): self.$name.load(Ordering::Relaxed),)*
@@ -52,12 +61,14 @@ numbers! {
         "Records sent again because it wasn't known whether they had arrived";
     records_refused: Counter(Count) = "Records dropped because brokers reject them";
     records_spooled: Counter(Count) = "Records that went through the spool";
-    records_dropped: Counter(Count) = "Records that a full spool dropped";
+    records_dropped: Counter(Count) = "Records lost to a full or corrupt spool";
+    records_filtered: Counter(Count) = "Records left out because they match a drop pattern";
     timestamps_replaced: Counter(Count) = "Times that a record was sent with another timestamp than its own";
-    spool_full: Gauge(Number) = "1 while records of sockets or stdin wait for space in the spool";
+    spool_full: Gauge(Number) = "1 while some topic's spool is full, so that records wait or are dropped";
     disk_full: Gauge(Number) = "1 while the state directory has no space";
     in_flight_records: Gauge(Count) = "Records sent and not yet acknowledged";
     spool_bytes: Gauge(Bytes) = "Bytes in the spools";
+    spool_used_percent: Gauge(Number) = "How much of its limit the fullest topic's spool takes";
     open_files: Gauge(Count) = "Files that are open";
     files_followed: Gauge(Count) = "Paths that have a position";
     files_failing: Gauge(Count) = "Paths and patterns that should be read and can't be";
@@ -67,6 +78,15 @@ numbers! {
     files_truncated: Counter(Count) = "Files that were truncated while they were read";
     brokers_away: Gauge(Number) = "1 while brokers acknowledge nothing for some topic";
     unclean_start: Gauge(Number) = "1 when the run before this one was killed";
+}
+
+impl Status {
+    /// Counts a message of this length that was read and matches a `drop` pattern.
+    pub fn count_filtered(&self, bytes: usize) {
+        add(&self.records_read, 1);
+        add(&self.records_filtered, 1);
+        add(&self.bytes_read, bytes as u64);
+    }
 }
 
 pub fn add(counter: &AtomicU64, count: u64) {

@@ -7,6 +7,7 @@
 //! | `log` | the state of one log |
 //! | `names`, `survey` | where rotated files may be |
 //! | `locating`, `rotation` | which file is which after a change |
+//! | `sightings` | the id of each generation |
 //! | `ownership` | which log reads a file that has several names |
 //! | `reading` | reads in order, and retires finished files |
 //!
@@ -19,6 +20,7 @@ mod names;
 mod ownership;
 mod reading;
 mod rotation;
+mod sightings;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,8 +33,9 @@ use loggos_protocol::ids::TopicName;
 pub use self::log::{Archived, Cursor, Saved};
 use self::log::{FileState, Log};
 use self::reading::{Outcome, Turn};
-use crate::file_identity::{Disk, Span, has_compressed_name};
-use crate::input::{Input, Selection, select};
+pub use self::sightings::Sighting;
+use crate::file_identity::{Disk, GenerationId, Span, has_compressed_name};
+use crate::input::{Input, Selection, Selector, select};
 use crate::text::Records;
 use crate::unread::Reason;
 
@@ -51,8 +54,18 @@ pub enum Save {
 /// Results for the caller to send, save or report, in this order.
 #[derive(Debug)]
 pub enum Output {
-    /// Records of a log, and the bytes that were read for them.
-    Records { path: Arc<str>, input: Arc<Input>, records: Records, bytes: u64 },
+    /// Records of a log.
+    Records {
+        path: Arc<str>,
+        input: Arc<Input>,
+        records: Records,
+        /// The bytes that were read for them.
+        bytes: u64,
+        /// How long ago their file was rotated; zero for the file at the path.
+        waited: Duration,
+    },
+    /// A log's new generation, which must be saved before its records are sent.
+    Sighting(Arc<str>, Sighting),
     /// A log's cursor; `None` if the log was removed.
     Cursor(Arc<str>, Option<Cursor>, Save),
     /// A log's archive.
@@ -63,8 +76,8 @@ pub enum Output {
     Resolved(Arc<str>),
     /// The file at this path was truncated.
     Truncated(Arc<str>),
-    /// A file of this log has gone, and may have had lines after this offset.
-    Lost(Arc<str>, u64),
+    /// A file of this log has gone, and may have had lines after `position`.
+    Lost { path: Arc<str>, id: Option<GenerationId>, position: u64 },
 }
 
 /// How much of a log's state has to be saved.
@@ -78,8 +91,9 @@ enum Change {
 /// All logs.
 pub struct Tail<D> {
     pub disk: D,
-    /// Whether this is the first scan of the very first run, to which `from = "end"` applies.
-    pub is_first_scan: bool,
+    /// Set during a run's first scan, to the patterns of all earlier runs. `from = "end"` applies to the files
+    /// that this scan finds and none of those patterns selects.
+    pub first_scan: Option<Vec<Selector>>,
     /// The rotated files of a new log are read if they were written after this time, in nanoseconds.
     pub unseen_since: u64,
     inputs: Vec<Arc<Input>>,
@@ -116,7 +130,7 @@ impl<D: Disk> Tail<D> {
     ) -> Self {
         let mut tail = Self {
             disk,
-            is_first_scan: false,
+            first_scan: None,
             unseen_since: u64::MAX,
             inputs,
             rotated_wait,
@@ -155,12 +169,15 @@ impl<D: Disk> Tail<D> {
         let links = self.links.range((Arc::clone(path), Arc::default())..).take_while(|(to, _)| to == path);
         let links: Vec<_> = links.map(|(_, link)| Arc::clone(link)).collect();
         for link in &links {
-            self.enqueue(link);
+            self.revisit(link);
         }
 
         if let Some(log) = self.logs.get(path).filter(|log| log.input.is_some()) {
-            if !log.is_queued {
-                self.turn(&Arc::clone(&log.path));
+            let path = Arc::clone(&log.path);
+            if log.is_queued {
+                self.revisit(&path);
+            } else {
+                self.turn(&path);
             }
             return;
         }
@@ -193,7 +210,17 @@ impl<D: Disk> Tail<D> {
     /// Queues the logs that wait for a time or follow rotated files.
     pub fn poll(&mut self) {
         for path in &std::mem::take(&mut self.polled) {
+            self.revisit(path);
+        }
+    }
+
+    /// Queues a log. One that is queued already may wait long for its turn, so its files are located now, or
+    /// some could come and go unseen.
+    fn revisit(&mut self, path: &Arc<str>) {
+        if self.logs.get(path).is_some_and(|log| !log.is_queued) {
             self.enqueue(path);
+        } else if let Some(input) = self.locate_if_moved(path) {
+            self.retire_missing(path, input);
         }
     }
 
@@ -213,8 +240,7 @@ impl<D: Disk> Tail<D> {
         true
     }
 
-    /// Stops or resumes reading the logs of a topic. Their rotations meanwhile are worked out afterwards, as
-    /// after a restart.
+    /// Stops or resumes reading the logs of a topic. Their files are still located meanwhile.
     pub fn set_paused(&mut self, topic: &TopicName, is_paused: bool) {
         if is_paused {
             self.paused.entry(topic.clone()).or_default();
@@ -256,9 +282,9 @@ impl<D: Disk> Tail<D> {
             let Some(log) = self.logs.get_mut(&path) else { continue };
             let Some(input) = log.input.clone() else { continue };
             let mut records = Records::default();
-            log.cursor.assembler.flush_records(&mut records);
+            log.cursor.assembler.flush_records(&input.rules, &mut records);
             self.note(&path, Change::Cursor);
-            self.output.push(Output::Records { path, input, records, bytes: 0 });
+            self.output.push(Output::Records { path, input, records, bytes: 0, waited: Duration::ZERO });
         }
     }
 
@@ -324,11 +350,12 @@ impl<D: Disk> Tail<D> {
     /// Reads one chunk of a log whose files are located, unless its topic is paused.
     fn read_on(&mut self, path: &Arc<str>, input: Arc<Input>) {
         if let Some(waiting) = self.paused.get_mut(&input.topic) {
-            // A queued log gets no further turn, so a pause costs no time.
+            // A queued log gets no further turn, so a pause costs time only when files change.
             if let Some(log) = self.logs.get_mut(path).filter(|log| !log.is_queued) {
                 log.is_queued = true;
                 waiting.push(Arc::clone(&log.path));
             }
+            self.retire_missing(path, input);
             return;
         }
 
@@ -340,8 +367,29 @@ impl<D: Disk> Tail<D> {
         }
     }
 
+    /// Gives up the missing files of a log that isn't being read, so that their loss is reported without delay.
+    fn retire_missing(&mut self, path: &Arc<str>, input: Arc<Input>) {
+        let Some(log) = self.logs.get_mut(path).filter(|log| log.is_searching()) else { return };
+        self.polled.insert(Arc::clone(path));
+        if log.is_stale || log.has_failed {
+            return;
+        }
+
+        let cursor = &mut log.cursor;
+        let disk = &mut self.disk;
+        let records = Records::default();
+        let mut turn = Turn { cursor, input: &input, disk, now: self.now, records, bytes: 0 };
+        let retired = Vec::from_iter(std::iter::from_fn(|| turn.retire(None, &log.archive)));
+        let records = turn.records;
+
+        self.archive(path, retired);
+        self.output_records(path, input, records, 0, Duration::ZERO);
+    }
+
     fn read(&mut self, path: &Arc<str>, input: Arc<Input>) {
         let Some(log) = self.logs.get_mut(path) else { return };
+        let waited =
+            log.unread_rotated().next().map_or(Duration::ZERO, |file| self.now.saturating_sub(file.moved));
         let cursor = &mut log.cursor;
         let disk = &mut self.disk;
         let records = Records::default();
@@ -353,24 +401,12 @@ impl<D: Disk> Tail<D> {
         let may_retire = matches!(outcome, Ok(Outcome::CaughtUp | Outcome::Blocked | Outcome::More));
         let mut retired = Vec::new();
         if may_retire {
-            while let Some(file) = turn.retire(self.rotated_wait, &log.archive) {
+            while let Some(file) = turn.retire(Some(self.rotated_wait), &log.archive) {
                 retired.push(file);
             }
         }
         let Turn { records, bytes, .. } = turn;
 
-        let has_retired = !retired.is_empty();
-        for (old, is_lost) in retired {
-            if is_lost {
-                self.output.push(Output::Lost(Arc::clone(path), old.print.position()));
-            }
-            if !log.reads(old.at.id) {
-                self.disk.close(old.at.id);
-            }
-            log.archive.reserve_exact(1);
-            log.archive.push(old);
-            log.cursor.files.shrink_to_fit();
-        }
         if bytes > 0 {
             log.cursor.too_old = false;
             log.cursor.gone_since = None;
@@ -390,18 +426,46 @@ impl<D: Disk> Tail<D> {
                 if log.cursor.live().is_some() {
                     self.output.push(Output::Resolved(Arc::clone(path)));
                 }
-                if outcome == Outcome::More || has_retired {
+                if outcome == Outcome::More || !retired.is_empty() {
                     self.enqueue(path);
                 }
             }
         }
 
-        if has_retired {
+        self.archive(path, retired);
+        self.output_records(path, input, records, bytes, waited);
+    }
+
+    /// Moves retired files to their log's archive, and reports those whose lines may be lost.
+    fn archive(&mut self, path: &Arc<str>, retired: Vec<(Archived, bool)>) {
+        for (old, is_lost) in retired {
+            if is_lost {
+                let id = old.print.generation;
+                self.output.push(Output::Lost { path: Arc::clone(path), id, position: old.print.position() });
+            }
+
+            let Some(log) = self.logs.get_mut(path) else { return };
+            if !log.reads(old.at.id) {
+                self.disk.close(old.at.id);
+            }
+            log.archive.reserve_exact(1);
+            log.archive.push(old);
+            log.cursor.files.shrink_to_fit();
             self.note(path, Change::Archive);
         }
-        if bytes > 0 || !records.list.is_empty() || records.too_long > 0 {
+    }
+
+    fn output_records(
+        &mut self,
+        path: &Arc<str>,
+        input: Arc<Input>,
+        records: Records,
+        bytes: u64,
+        waited: Duration,
+    ) {
+        if bytes > 0 || !records.list.is_empty() || records.too_long > 0 || records.filtered > 0 {
             self.note(path, Change::Cursor);
-            self.output.push(Output::Records { path: Arc::clone(path), input, records, bytes });
+            self.output.push(Output::Records { path: Arc::clone(path), input, records, bytes, waited });
         }
     }
 

@@ -64,6 +64,11 @@ struct Simulation {
     written: usize,
     clock: u64,
     trace: Vec<String>,
+    /// The sightings since the last commit, which survive a kill.
+    sightings: Vec<(Arc<str>, Sighting)>,
+    /// Each line that was ever sent, with its id and offset.
+    identities: BTreeSet<(String, String, u64)>,
+    lost_files: usize,
 }
 
 impl Simulation {
@@ -83,6 +88,9 @@ impl Simulation {
             written: 0,
             clock,
             trace,
+            sightings: Vec::new(),
+            identities: BTreeSet::new(),
+            lost_files: 0,
         };
         disk.perform(Step::Reopen);
         disk
@@ -276,6 +284,24 @@ impl Agent {
         Self { tail, state, delivered }
     }
 
+    /// Saves the state. Returns it with the number of lines that it has passed.
+    fn commit(&mut self) -> (BTreeMap<Arc<str>, Saved>, usize) {
+        self.tail.disk.trace.push("commit".into());
+        self.tail.disk.sightings.clear();
+        (self.state.clone(), self.delivered.len())
+    }
+
+    /// Kills the agent, and starts another one from a commit and the sightings since.
+    fn restart(mut self, (state, delivered): &mut (BTreeMap<Arc<str>, Saved>, usize)) -> Self {
+        for (path, sighting) in self.tail.disk.sightings.drain(..) {
+            if let Some(saved) = state.get_mut(&path) {
+                saved.sightings.push(sighting);
+            }
+        }
+        self.delivered.truncate(*delivered);
+        Self::start(self.tail.disk, state.clone(), self.delivered)
+    }
+
     fn poll(&mut self, after_ms: u64, turns: usize) {
         self.tail.disk.trace.push(format!("poll after {after_ms} ms"));
         self.tail.now += Duration::from_millis(after_ms);
@@ -288,6 +314,11 @@ impl Agent {
         for output in self.tail.take_output() {
             match output {
                 Output::Records { path, records, .. } => {
+                    for record in records.list.iter().filter(|record| !record.text.starts_with(b"#")) {
+                        let line = String::from_utf8_lossy(&record.text).trim().to_owned();
+                        let id = record.generation.expect("an id").to_string();
+                        self.tail.disk.identities.insert((line, id, record.offset));
+                    }
                     let lines = records.list.iter().map(|record| String::from_utf8_lossy(&record.text));
                     let lines: Vec<_> = lines
                         .filter(|line| !line.starts_with('#'))
@@ -298,8 +329,15 @@ impl Agent {
                 }
                 Output::Cursor(path, cursor, _) => {
                     let json = serde_json::to_string(&cursor).unwrap();
-                    self.state.entry(path).or_default().cursor = serde_json::from_str(&json).unwrap();
+                    let saved = self.state.entry(path).or_default();
+                    saved.cursor = serde_json::from_str(&json).unwrap();
+                    saved.sightings.clear();
                 }
+                Output::Sighting(path, sighting) => {
+                    self.tail.disk.trace.push(format!("  {sighting:?}"));
+                    self.tail.disk.sightings.push((path, sighting));
+                }
+                Output::Lost { .. } => self.tail.disk.lost_files += 1,
                 Output::Archive(path, archive, _) => self.state.entry(path).or_default().archive = archive,
                 _ => {}
             }
@@ -339,7 +377,7 @@ fn play_with_pauses(seed: u64, probability: f64) -> Option<String> {
     let disk = Simulation::new(setup, seed);
     let mut agent = Agent::start(disk, BTreeMap::new(), Vec::new());
     agent.poll(0, 1);
-    let mut committed = (agent.state.clone(), 0);
+    let mut committed = agent.commit();
     for _ in 0..random.random_range(1..60) {
         if pauses.random_bool(probability) {
             let is_paused = pauses.random();
@@ -362,14 +400,13 @@ fn play_with_pauses(seed: u64, probability: f64) -> Option<String> {
             }
             16 => disk.clock -= 1 << 40,
             17 => disk.open.clear(),
-            18 => committed = (agent.state.clone(), agent.delivered.len()),
+            18 => committed = agent.commit(),
             _ => {
                 // After a kill exactly the lines since the last commit must come again.
                 if random.random() {
-                    committed = (agent.state, agent.delivered.len());
+                    committed = agent.commit();
                 }
-                agent.delivered.truncate(committed.1);
-                agent = Agent::start(agent.tail.disk, committed.0.clone(), agent.delivered);
+                agent = agent.restart(&mut committed);
             }
         }
     }
@@ -382,13 +419,19 @@ fn play_with_pauses(seed: u64, probability: f64) -> Option<String> {
         // A reused inode looks like a file that was empty or held only a banner, so the order may suffer.
         agent.delivered.sort();
     }
-    if agent.delivered == expected && disk.open.len() <= 1 {
+    // Each line has one identity however often it was sent, and no other line has it. A file that was seen with
+    // only its banner can't be told from the others after a kill.
+    let identities: BTreeSet<_> = disk.identities.iter().map(|(_, id, offset)| (id, offset)).collect();
+    let are_identified =
+        setup.banner > 0 || (disk.identities.len() == disk.written && identities.len() == disk.written);
+    if agent.delivered == expected && disk.open.len() <= 1 && are_identified {
         return None;
     }
     let right = expected.iter().zip(&agent.delivered).take_while(|(a, b)| a == b).count();
     Some(format!(
-        "seed {seed}, {setup:?}: {right} of {} lines right, {:?} open\n{}",
+        "seed {seed}, {setup:?}: {right} of {} lines right, {} identities, {:?} open\n{}",
         disk.written,
+        identities.len(),
         disk.open,
         disk.trace.join("\n")
     ))
@@ -423,8 +466,69 @@ fn a_paused_log_is_not_read_but_its_beginning_is_saved_at_once() {
 
     tail.notice(&LOG.into());
     assert!(!tail.step());
-    assert!(matches!(tail.take_output()[..], [Output::Cursor(_, Some(_), Save::AtOnce)]));
+    assert!(matches!(
+        tail.take_output()[..],
+        [Output::Sighting(..), Output::Cursor(_, Some(_), Save::AtOnce)]
+    ));
     assert!(!tail.is_idle());
+}
+
+/// An agent with a paused topic, which has seen `rotations` rotations that keep only the newest rotated file.
+/// Each file has one line. Also returns the commit before them.
+fn paused_over(rotations: usize) -> (Agent, (BTreeMap<Arc<str>, Saved>, usize)) {
+    let setup =
+        Setup { mode: Mode::Rename, pattern: LOG, has_birth: true, compresses: false, banner: 0, padding: 0 };
+    let mut agent = Agent::start(Simulation::new(setup, 0), BTreeMap::new(), Vec::new());
+    agent.poll(0, 1);
+    let committed = agent.commit();
+
+    agent.tail.set_paused(&Config::default().topic_of(None), true);
+    for _ in 0..rotations {
+        agent.tail.disk.perform(Step::Write(1));
+        agent.tail.disk.perform(Step::Rename(LOG.into(), format!("{LOG}.1")));
+        agent.tail.disk.perform(Step::Reopen);
+        agent.poll(10, 1);
+    }
+    (agent, committed)
+}
+
+#[test]
+fn a_paused_log_keeps_some_deleted_files_open_and_reports_each_other_one() {
+    let (mut agent, _) = paused_over(20);
+    agent.poll(4_000, 1);
+    assert_eq!((agent.tail.disk.lost_files, agent.delivered.len()), (11, 0));
+
+    agent.tail.set_paused(&Config::default().topic_of(None), false);
+    agent.poll(10, 100);
+    let expected = Vec::from_iter((0..8).chain([19]).map(|number| format!("{LOG} {number:06}")));
+    assert_eq!((agent.tail.disk.lost_files, agent.delivered), (11, expected));
+}
+
+#[test]
+fn files_that_only_a_killed_run_has_seen_are_reported_when_they_have_gone() {
+    let (agent, mut committed) = paused_over(5);
+    let mut agent = agent.restart(&mut committed);
+    (0..3).for_each(|_| agent.poll(4_000, 10));
+    assert_eq!((agent.tail.disk.lost_files, agent.delivered), (4, vec![format!("{LOG} 000004")]));
+}
+
+#[test]
+fn files_with_one_banner_keep_their_ids_over_a_kill() {
+    let mut agent = agent_before_banner();
+    let mut committed = agent.commit();
+    for (suffix, lines) in [(".2.gz", 0), (".1.gz", 2)] {
+        agent.tail.disk.perform(Step::Write(lines));
+        agent.poll(10, 10);
+        agent.tail.disk.perform(Step::Write(1));
+        agent.poll(10, 10);
+        copy(&mut agent.tail.disk, "", suffix);
+        agent.tail.disk.perform(Step::Truncate);
+        agent.poll(10, 10);
+    }
+
+    let mut agent = agent.restart(&mut committed);
+    (0..5).for_each(|_| agent.poll(4_000, 10));
+    assert_eq!((agent.delivered.len(), agent.tail.disk.identities.len()), (4, 4));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Turns bytes into records, in two stages. A [`Framer`] belongs to one file: it finds line ends and converts
 //! to UTF-8. An [`Assembler`] belongs to one log and so spans rotations: it unwraps container formats, joins
-//! partial lines and multi-line records, and applies the size limit. Pure.
+//! partial lines and multi-line records, and applies the size limit and the filter. Pure.
 //!
 //! Both are saved with the read position, including the text they hold, so a restart neither splits nor
 //! repeats a record.
@@ -20,6 +20,8 @@ use serde::{Deserialize, Serialize};
 pub use self::assembler::Assembler;
 pub use self::container::Envelope;
 pub use self::framer::{Encoding, Framer};
+use crate::file_identity::GenerationId;
+use crate::filter::Filter;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -59,6 +61,22 @@ pub struct Rules {
     /// The longest text of a record.
     pub limit: usize,
     pub long_lines: LongLines,
+    pub filter: Filter,
+}
+
+impl Rules {
+    /// The rules of sockets and stdin: each line is a record, and one beyond `limit` goes in pieces.
+    pub const fn for_streams(limit: usize, filter: Filter) -> Self {
+        Self {
+            format: Format::Plain,
+            multiline: None,
+            multiline_wait: Duration::ZERO,
+            newline_wait: None,
+            limit,
+            long_lines: LongLines::Split,
+            filter,
+        }
+    }
 }
 
 /// Why a record isn't simply one or more whole lines.
@@ -91,6 +109,8 @@ pub struct Record {
     pub text: Bytes,
     /// Where it begins in its file.
     pub offset: u64,
+    /// The generation of the file in which it begins; streams have none.
+    pub generation: Option<GenerationId>,
     /// Set unless it consists of whole lines.
     pub flag: Option<Flag>,
     /// The container runtime's metadata of its first line.
@@ -102,6 +122,19 @@ pub struct Records {
     pub list: Vec<Record>,
     /// How many lines were longer than the limit.
     pub too_long: u64,
+    /// How many records the filter has dropped.
+    pub filtered: u64,
+}
+
+impl Records {
+    /// Adds a record with its text masked, or only counts it if it is dropped.
+    fn add(&mut self, record: Record, is_dropped: bool, filter: &Filter) {
+        if is_dropped {
+            self.filtered += 1;
+        } else {
+            self.list.push(Record { text: filter.mask(record.text), ..record });
+        }
+    }
 }
 
 /// A line or a part of one, between the two stages.

@@ -2,11 +2,11 @@
 //! delivered. Each topic has its own channels, window and spool, so one that the brokers refuse holds up no
 //! other.
 //!
-//! Files are their own buffer: while brokers acknowledge nothing, reading waits, and after `spool.after-ms`
-//! what was read goes to the spool so that rotation can't remove it. Input that can't be read twice (sockets,
-//! stdin) goes through the spool at once, so that killing the agent doesn't lose it. An input's records stay
-//! in order: what is in the spool is sent before what came later. A position advances when the brokers have
-//! acknowledged its record, or when the spool has it on disk.
+//! Lines of files are sent directly. Those that have waited `spool.after-ms` go to the spool, so that rotation
+//! can't remove them. While brokers acknowledge, they may fill only half of it; beyond that, the file is the
+//! buffer. Input that can't be read twice (sockets, stdin) goes through the spool at once, so that killing the
+//! agent doesn't lose it. An input's records stay in order: what is in the spool is sent before what came
+//! later. A position advances when the brokers have acknowledged its record, or when the spool has it on disk.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,9 +25,10 @@ use tokio::time::Instant;
 use crate::brokers::Lookup;
 use crate::config::Config;
 use crate::in_flight::{InFlight, is_invalid_record};
-use crate::item::{Item, ItemBatch, weight};
+use crate::item::{FileBatch, ITEM_OVERHEAD, Item, ItemBatch, weight};
 use crate::position::Positions;
-use crate::spool::Spool;
+use crate::routing::Partitioner;
+use crate::spool::{Share, Spool};
 use crate::spooler::Spooler;
 use crate::status::{Status, add};
 
@@ -35,6 +36,9 @@ use crate::status::{Status, add};
 pub const QUEUED_BATCHES: usize = 4;
 /// A topic's records that are handed to the producer in one turn of the loop.
 const RECORDS_PER_TURN: usize = 512;
+/// A broker holds a request for up to 25 s under a quota. So a stall without an error is an outage only after
+/// this time.
+const THROTTLE_LIMIT: Duration = Duration::from_secs(30);
 const BACKOFF: Duration = Duration::from_millis(500);
 
 /// The way to the brokers, which all topics share.
@@ -70,7 +74,7 @@ impl Link {
 #[derive(Debug)]
 pub struct Inlets {
     /// For inputs that can be read again: files, the journal.
-    pub files: mpsc::Sender<ItemBatch>,
+    pub files: mpsc::Sender<FileBatch>,
     /// For everything else.
     pub live: mpsc::Sender<ItemBatch>,
     /// Whether records from `live` wait for space in the spool.
@@ -84,11 +88,17 @@ pub struct TopicSender {
     pub in_flight: InFlight,
     pub spooler: Spooler,
     /// The channels of the [`Inlets`], each until its inputs have ended.
-    files: Option<mpsc::Receiver<ItemBatch>>,
+    files: Option<mpsc::Receiver<FileBatch>>,
     live: Option<mpsc::Receiver<ItemBatch>>,
     is_spool_full: Arc<AtomicBool>,
-    /// Taken from files and not sent.
+    partitioner: Partitioner,
+    /// What is not sent of the last batch that was taken from files.
     waiting: VecDeque<Item>,
+    /// How many items that batch had.
+    batch_len: usize,
+    waiting_since: Instant,
+    /// Whether lines of files go to the spool without waiting any longer.
+    is_spooling: bool,
     /// The end of the backoff after a failure.
     pub not_before: Instant,
     /// When the last new record was handed to the producer.
@@ -110,7 +120,11 @@ impl TopicSender {
             files: Some(files),
             live: Some(live),
             is_spool_full: Arc::clone(&inlets.is_spool_full),
+            partitioner: Partitioner::default(),
             waiting: VecDeque::new(),
+            batch_len: 0,
+            waiting_since: now,
+            is_spooling: false,
             not_before: now,
             last_sent: now,
         };
@@ -146,13 +160,17 @@ impl TopicSender {
         if self.waiting.is_empty()
             && let Poll::Ready(batch) = poll_batch(&mut self.files, context)
         {
-            self.waiting.extend(batch);
+            if let Some(FileBatch { items, waiting_since }) = batch {
+                self.batch_len = items.len();
+                self.waiting = items.into();
+                self.waiting_since = waiting_since.into();
+            }
             has_event = true;
         }
         if !self.spooler.is_stalled()
             && let Poll::Ready(batch) = poll_batch(&mut self.live, context)
         {
-            self.spooler.take(batch);
+            self.spooler.take(batch.unwrap_or_default());
             has_event = true;
         }
         has_event
@@ -167,10 +185,18 @@ impl TopicSender {
     /// Spools the live inputs' records, and hands the producer what may be sent now. Returns whether there
     /// may be more.
     pub async fn send_some(&mut self, link: &mut Link) -> io::Result<bool> {
-        self.spooler.append_taken()?;
+        self.append_live()?;
         let has_more = self.send_queued(link).await?;
+
+        // Records may have bypassed a full disk.
         self.is_spool_full.store(self.spooler.is_stalled(), Ordering::Relaxed);
         Ok(has_more)
+    }
+
+    fn append_live(&mut self) -> io::Result<()> {
+        self.spooler.append_taken()?;
+        self.is_spool_full.store(self.spooler.is_stalled(), Ordering::Relaxed);
+        Ok(())
     }
 
     async fn send_queued(&mut self, link: &mut Link) -> io::Result<bool> {
@@ -178,6 +204,7 @@ impl TopicSender {
             return Ok(false);
         }
 
+        self.lookup.expire();
         let now = options::now();
         if self.in_flight.is_recovering() {
             self.retry(link, now).await;
@@ -225,15 +252,20 @@ impl TopicSender {
     /// Hands an item to the producer, or returns it if it can't be sent now.
     async fn send(&mut self, link: &mut Link, item: Item, now: Timestamp) -> Option<Item> {
         let Some((topic, message)) = &item.record else {
+            // Positions count against the window too, since dropped lines leave any number of them.
+            if !self.in_flight.has_capacity(ITEM_OVERHEAD, link.config.window_bytes) {
+                return Some(item);
+            }
             self.in_flight.pass(item.origin);
             return None;
         };
         let bytes = weight(message);
-        if !self.in_flight.has_capacity(bytes, link.config.window_bytes)
-            || !self.lookup.is_ready(link.producer.cluster())
-        {
+        if !self.in_flight.has_capacity(bytes, link.config.window_bytes) {
             return Some(item);
         }
+        let Some(partition_count) = self.lookup.partition_count(link.producer.cluster()) else {
+            return Some(item);
+        };
 
         // Retries don't count, or those of a refused topic would use up the others' rate.
         if !self.in_flight.is_recovering() && !link.take_token() {
@@ -247,7 +279,8 @@ impl TopicSender {
             add(&link.status.timestamps_replaced, 1);
             Message { timestamp: Some(timestamp), ..message.clone() }
         });
-        match link.producer.queue(topic, None, restamped.as_ref().unwrap_or(message)).await {
+        let partition = self.partitioner.partition(item.routing, message, partition_count);
+        match link.producer.queue(topic, partition, restamped.as_ref().unwrap_or(message)).await {
             Ok(delivery) => self.in_flight.push(item, bytes, choice, delivery),
             Err(error) if is_invalid_record(&error) => {
                 self.in_flight.drop_record(topic, &error);
@@ -262,19 +295,51 @@ impl TopicSender {
         None
     }
 
-    /// While the topic is unavailable, spools the records of files, after copies of the undelivered ones.
-    pub fn spool_if_unavailable(&mut self, config: &Config) -> io::Result<()> {
-        if self.waiting.is_empty() || !self.is_unavailable(config) || self.spooler.is_full() {
+    /// Spools the lines of files that have waited for `spool.after-ms`, whatever they wait for.
+    pub fn spool_overdue(&mut self, link: &Link) -> io::Result<()> {
+        let config = &link.config;
+        let is_unavailable = self.is_unavailable(config);
+        let is_overdue = !self.waiting.is_empty()
+            && self.waiting_since.elapsed() >= Duration::from_millis(config.spool.after_ms);
+
+        // Later lines would wait behind the spooled ones, so they follow at once until the spool has drained.
+        self.is_spooling = is_unavailable || is_overdue || (self.is_spooling && !self.spooler.is_empty());
+        if !self.is_spooling {
             return Ok(());
         }
 
-        // A spooled record advances its input's position past all earlier records. So the waiting ones are
-        // spooled only if all those in flight are, and all that have failed.
-        let has_copied_all = self.spooler.copy(self.in_flight.unspooled().collect())?;
-        if has_copied_all {
-            let waiting = self.waiting.drain(..).collect();
-            self.waiting = self.spooler.append(waiting)?.into();
+        let share = if is_unavailable && !self.may_be_throttled(link) { Share::All } else { Share::Half };
+        if !self.spooler.refuses(share) && self.spool_in_flight(share)? {
+            self.spool_waiting(share)?;
         }
+        Ok(())
+    }
+
+    /// Whether the brokers may be only holding the records in flight, to acknowledge them later.
+    fn may_be_throttled(&self, link: &Link) -> bool {
+        self.in_flight.is_waiting()
+            && self.in_flight.stalled_for() < THROTTLE_LIMIT
+            && self.in_flight.last_error().is_none()
+            && link.producer.last_error().is_none()
+    }
+
+    /// Copies to the spool what is in flight or has failed. Returns whether all of it is there.
+    fn spool_in_flight(&mut self, share: Share) -> io::Result<bool> {
+        if !self.spooler.copy(self.in_flight.unspooled().collect(), share)? {
+            return Ok(false);
+        }
+
+        // These positions must not be overtaken: a cursor without its archive would repeat a rotated file.
+        let left = self.spooler.append(self.in_flight.take_held(), share)?;
+        assert!(left.is_empty(), "positions take no room");
+        Ok(true)
+    }
+
+    /// Moves the waiting records to the spool. A spooled record advances its input's position past all earlier
+    /// records, so `spool_in_flight` must have succeeded first.
+    fn spool_waiting(&mut self, share: Share) -> io::Result<()> {
+        let waiting = std::mem::take(&mut self.waiting);
+        self.waiting = self.spooler.append(waiting.into(), share)?.into();
         Ok(())
     }
 
@@ -286,12 +351,31 @@ impl TopicSender {
         Ok(())
     }
 
-    /// Begins the shutdown: ends the inputs, and keeps the records that listeners have already received.
-    pub async fn close_inputs(&mut self, link: &mut Link) -> io::Result<()> {
-        self.files = None;
+    /// A turn during the shutdown: spools the live inputs' records, and sends what it can of the spool's batch
+    /// that was begun. The spool's position moves only with whole batches, so the next run would send its first
+    /// records again. It would also send copies of records in flight, so reading goes on past those.
+    pub async fn finish_batch(&mut self, link: &mut Link) -> io::Result<()> {
+        self.append_live()?;
+
+        self.lookup.expire();
+        while !self.in_flight.is_recovering() {
+            let next =
+                if self.spooler.has_copies() { self.spooler.next()? } else { self.spooler.next_of_batch() };
+            let Some(item) = next else { break };
+            if let Some(item) = self.send(link, item, options::now()).await {
+                self.spooler.put_back(item);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the live inputs, and keeps the records that they have already handed over. Returns whether some
+    /// had to be sent because the disk is full.
+    pub async fn close_live(&mut self, link: &mut Link) -> io::Result<bool> {
         if let Some(mut live) = self.live.take() {
             live.close();
-            while let Some(batch) = live.recv().await {
+            while let Ok(batch) = live.try_recv() {
                 self.spooler.take(batch);
             }
         }
@@ -299,36 +383,31 @@ impl TopicSender {
         // These are a few batches, and exist nowhere else. So they may exceed the spool's limit.
         self.spooler.set_limit(u64::MAX);
         self.spooler.append_taken()?;
+        if self.spooler.unsaved() == 0 {
+            return Ok(false);
+        }
 
         // Records that found no space on the disk survive only if they are sent now.
-        if self.spooler.unsaved() > 0 {
-            while self.send_some(link).await? {}
-        }
-        Ok(())
-    }
-
-    /// Sends what it can of the spool's batch that was begun. The spool's position moves only with whole
-    /// batches, so the next run would send its first records again.
-    pub async fn finish_batch(&mut self, link: &mut Link) {
-        while !self.in_flight.is_recovering()
-            && let Some(item) = self.spooler.next_of_batch()
-        {
-            if let Some(item) = self.send(link, item, options::now()).await {
-                self.spooler.put_back(item);
-                break;
-            }
-        }
+        while self.send_some(link).await? {}
+        Ok(true)
     }
 
     /// Ends the shutdown, after the last outcomes.
-    pub fn spool_rest(&mut self) -> io::Result<()> {
-        // A file's position moves with the last record of a chunk, so the next run sends the rest from the
-        // spool. A full spool takes none, or each restart would grow it; the file is then read again.
-        if self.in_flight.is_empty() && self.spooler.fault().is_none() {
-            self.spooler.append(self.waiting.drain(..).collect())?;
+    pub fn spool_rest(&mut self, positions: &Positions) -> io::Result<()> {
+        // A file's position moves with the last record of a chunk, so the next run sends the rest of a begun
+        // batch from the spool. A full spool takes none, or each restart would grow it; the file is then read
+        // again.
+        let is_begun = self.waiting.len() < self.batch_len;
+        if self.spooler.fault().is_none() && self.spool_in_flight(Share::All)? && is_begun {
+            self.spool_waiting(Share::All)?;
         }
 
-        let records = self.spooler.unsaved();
+        let records = self.spooler.drop_evicted(positions.spool(&self.topic));
+        if records > 0 {
+            tracing::error!(topic = %self.topic, records, "records are lost: the full spool dropped them in flight");
+        }
+
+        let records = self.spooler.drop_unsaved();
         if records > 0 {
             tracing::error!(topic = %self.topic, records, "records are lost: the disk was full at shutdown");
         }
@@ -336,12 +415,12 @@ impl TopicSender {
     }
 }
 
-/// The next batch of a channel. At the channel's end, that is an empty batch, and the channel is dropped.
-fn poll_batch(channel: &mut Option<mpsc::Receiver<ItemBatch>>, context: &mut Context<'_>) -> Poll<ItemBatch> {
+/// The next batch of a channel. At the channel's end there is none, and the channel is dropped.
+fn poll_batch<B>(channel: &mut Option<mpsc::Receiver<B>>, context: &mut Context<'_>) -> Poll<Option<B>> {
     let Some(receiver) = channel else { return Poll::Pending };
     let batch = ready!(receiver.poll_recv(context));
     if batch.is_none() {
         *channel = None;
     }
-    Poll::Ready(batch.unwrap_or_default())
+    Poll::Ready(batch)
 }

@@ -77,13 +77,6 @@ impl Unread {
     pub fn report(&self, path: &Arc<str>, reason: Reason, detail: &str) {
         let mut groups = self.0.lock();
         let group = groups.entry(reason).or_default();
-        if reason == Reason::Lost {
-            // Each loss is logged anew. None is ever resolved, so the list makes room by itself.
-            let was_listed = group.details.remove(path).is_some();
-            if !was_listed && group.details.len() >= LIST_LIMIT {
-                group.details.pop_first();
-            }
-        }
         if group.details.len() >= ENTRY_LIMIT {
             return;
         }
@@ -102,11 +95,25 @@ impl Unread {
 
         let path = &**path;
         let detail = Some(detail).filter(|detail| !detail.is_empty());
-        if reason.is_failure() || reason == Reason::Lost {
+        if reason.is_failure() {
             tracing::warn!(path, detail, "{}{more}", reason.message());
         } else {
             tracing::info!(path, detail, "{}{more}", reason.message());
         }
+    }
+
+    /// Records that a file of the log at `path` has gone. Every loss is logged, since only the log outlasts
+    /// the process.
+    pub fn report_loss(&self, path: &Arc<str>, detail: &str) {
+        tracing::warn!(path = &**path, detail, "{}", Reason::Lost.message());
+
+        // No loss is ever resolved, so the list makes room by itself.
+        let mut groups = self.0.lock();
+        let listed = &mut groups.entry(Reason::Lost).or_default().details;
+        if !listed.contains_key(path) && listed.len() >= LIST_LIMIT {
+            listed.pop_first();
+        }
+        listed.insert(Arc::clone(path), detail.into());
     }
 
     /// Removes what was reported about the present state of a path, except for one reason.

@@ -189,7 +189,7 @@ fn a_kill_before_the_first_checkpoint_loses_no_rotated_file() {
 }
 
 #[test]
-fn from_end_applies_to_the_very_first_start_only() {
+fn from_end_applies_to_the_first_start_of_a_pattern_only() {
     let mut site = Site::with("[[files]]\npaths = ['*.log']\nfrom = 'end'", &[]);
     site.sh("echo old >a.log")
         .once()
@@ -197,6 +197,20 @@ fn from_end_applies_to_the_very_first_start_only() {
         .once()
         .add("a.log", [1])
         .gets("b.log", [1]);
+}
+
+#[test]
+fn from_end_holds_for_a_later_pattern_and_skips_no_file_of_an_earlier_one() {
+    let mut site = Site::with("[[files]]\npaths = ['a*.log']\nfrom = 'end'", &[]);
+    let set_paths = |paths: &str| format!("sed -i \"s/^paths.*/paths = [{paths}]/\" ../agent.toml");
+    site.sh("echo old | tee a1.log b.log >c.txt").once();
+
+    site.sh("echo 1 >a2.log").sh(&set_paths("'*.log'")).once();
+    site.sh("echo 1 >>b.log").once().add("a2.log", [1]).gets("b.log", [1]);
+
+    site.sh(&set_paths("'*.txt'")).once();
+    site.sh("echo 1 >d.log; echo 1 >>c.txt").sh(&set_paths("'*'")).once();
+    site.add("d.log", [1]).gets("c.txt", [1]);
 }
 
 #[test]

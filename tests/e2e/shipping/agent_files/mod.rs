@@ -1,10 +1,14 @@
 //! `loggos agent` and files, as users meet them. Each test changes files by shell commands and names the
 //! records that must have arrived. Tests that run at the same time share one broker.
 
+mod backlog;
+mod duplicates;
 mod identity;
+mod partitions;
 mod reports;
 mod scale;
 mod text;
+mod upgrade;
 
 use std::fs;
 use std::process::Command;

@@ -69,3 +69,14 @@ fn a_long_line_is_split_truncated_or_skipped_and_counted() {
         site.add("a", ["before"]).add("a", vec!["0".repeat(512 * 1024); records]).gets("a", ["after"]);
     }
 }
+
+#[test]
+fn dropped_lines_are_counted_apart_from_losses_and_secrets_are_masked() {
+    let config = "[[files]]\npaths = ['a.log']\ndrop = ['^DEBUG']\nmask = ['key=(?<secret>\\S+)']";
+    let mut site = Site::with(config, &[]);
+    site.sh(r"printf 'DEBUG 1\nkey=abc used\nDEBUG 2\n' >a.log").start().gets("a.log", ["key=*** used"]);
+    site.until("records_filtered", 2).until("records_read", 3).until("records_dropped", 0);
+
+    // The position has passed the dropped lines too.
+    site.stop().sh("sed -i /^drop/d ../agent.toml; echo DEBUG 3 >>a.log").once().gets("a.log", ["DEBUG 3"]);
+}

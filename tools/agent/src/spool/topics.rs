@@ -9,7 +9,7 @@ use std::{fs, io};
 use loggos_client::Message;
 use loggos_protocol::ids::TopicName;
 
-use super::{Cursor, FILE_BYTES, Spool, names_in};
+use super::{Cursor, FILE_BYTES, Frame, Share, Spool, names_in};
 use crate::config::Config;
 use crate::position::Positions;
 
@@ -108,7 +108,7 @@ fn open_without_input(
 
     let mut spool = open(config, positions, topic)?;
     let start = spool.read;
-    let Some((owner, _, _)) = spool.next()? else {
+    let Some((Frame { topic: owner, .. }, _)) = spool.next()? else {
         remove(spool)?;
         return Ok(None);
     };
@@ -166,7 +166,7 @@ fn import_shared(
     let mut shared = Spool::open(&directory, limits.max_bytes, limits.when_full, positions.shared_spool())?;
 
     let mut segment = 0;
-    while let Some((topic, messages, after)) = shared.next()? {
+    while let Some((Frame { topic, routing, messages }, after)) = shared.next()? {
         if after.file > segment {
             segment = after.file;
             spools.values_mut().try_for_each(Spool::sync)?;
@@ -180,7 +180,7 @@ fn import_shared(
         // These records were accepted already, so no limit applies to them. The sender sets the next one.
         spool.set_limit(u64::MAX);
         let messages: Vec<&Message> = messages.iter().collect();
-        let is_appended = spool.append(&topic, &messages)?;
+        let is_appended = spool.append(&topic, routing, &messages, Share::All)?;
         assert!(is_appended, "a spool without a limit has room");
     }
 
@@ -205,7 +205,7 @@ mod tests {
     }
 
     fn drain(spool: &mut Spool) -> Vec<String> {
-        let messages = std::iter::from_fn(|| spool.next().unwrap()).flat_map(|(_, messages, _)| messages);
+        let messages = std::iter::from_fn(|| spool.next().unwrap()).flat_map(|(frame, _)| frame.messages);
         messages.map(|message| String::from_utf8(message.value.unwrap().to_vec()).unwrap()).collect()
     }
 
@@ -216,11 +216,11 @@ mod tests {
         let mut shared = Spool::open(&path, 1 << 20, WhenFull::Block, Cursor::default()).unwrap();
         let topics = ["even", "Odd"].map(TopicName::from);
         for number in 0..2_000 {
-            assert!(shared.append(&topics[number % 2], &[&Message::of(number.to_string())]).unwrap());
+            assert!(shared.push(&topics[number % 2], &Message::of(number.to_string())).unwrap());
         }
         assert!(shared.segments.len() > 2);
 
-        let (_, _, delivered) = shared.next().unwrap().unwrap();
+        let (_, delivered) = shared.next().unwrap().unwrap();
         let saved = serde_json::json!({"clean": true, "files": [], "journals": {}, "spool": delivered});
         fs::write(directory.path().join("positions.json"), saved.to_string()).unwrap();
 
@@ -240,7 +240,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let old = TopicName::from("old");
         let (mut spools, _) = open_for(directory.path(), "old");
-        assert!(spools.get_mut(&old).unwrap().append(&old, &[&Message::of("kept")]).unwrap());
+        assert!(spools.get_mut(&old).unwrap().push(&old, &Message::of("kept")).unwrap());
 
         let (mut spools, mut positions) = open_for(directory.path(), "new");
         assert_eq!(drain(spools.get_mut(&old).unwrap()), ["kept"]);
@@ -252,7 +252,7 @@ mod tests {
 
         // The saved position is the deleted spool's, and hides no record of a new one.
         let (mut spools, _) = open_for(directory.path(), "old");
-        assert!(spools.get_mut(&old).unwrap().append(&old, &[&Message::of("next")]).unwrap());
+        assert!(spools.get_mut(&old).unwrap().push(&old, &Message::of("next")).unwrap());
         assert_eq!(drain(open_for(directory.path(), "old").0.get_mut(&old).unwrap()), ["next"]);
     }
 
@@ -261,7 +261,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let old = TopicName::from("old");
         let (mut spools, _) = open_for(directory.path(), "old");
-        assert!(spools.get_mut(&old).unwrap().append(&old, &[&Message::of("kept")]).unwrap());
+        assert!(spools.get_mut(&old).unwrap().push(&old, &Message::of("kept")).unwrap());
 
         let aside = directory.path().join("spools/old.aside");
         fs::rename(directory.path().join("spools/old"), &aside).unwrap();

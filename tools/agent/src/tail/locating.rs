@@ -13,6 +13,7 @@ use super::log::{Cursor, FileState, Log, Saved};
 use super::names::Stamp;
 use super::ownership::Claim;
 use super::rotation::{Findings, Search};
+use super::sightings::{self, Sighting};
 use super::{Change, Output, Save, Tail, survey};
 use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
 use crate::input::Input;
@@ -23,6 +24,9 @@ use crate::unread::Reason;
 const DELETED_RETENTION: Duration = Duration::from_secs(60);
 /// A log whose directory has gone too is removed after this time, since its volume may only be unmounted.
 const UNMOUNTED_RETENTION: Duration = Duration::from_secs(24 * 3_600);
+/// A log keeps this many of its unread rotated files open, so that they can still be read after a deletion.
+/// An open file keeps its disk space, so without a limit a long outage would undo rotation and fill the disk.
+const OPEN_ROTATED_LIMIT: usize = 8;
 const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 
 impl<D: Disk> Tail<D> {
@@ -47,7 +51,7 @@ impl<D: Disk> Tail<D> {
 
                 let age = self.time_of_day.saturating_sub(Duration::from_nanos(at.mtime));
                 cursor.too_old = at.len > 0 && input.ignore_older.is_some_and(|limit| age > limit);
-                if cursor.too_old || (input.from_end && self.is_first_scan) {
+                if cursor.too_old || (input.from_end && self.is_newly_selected(&at.path)) {
                     let print = Fingerprint::take(at, at.len, &mut self.disk)?;
                     cursor.add(at.clone(), print, FileState::Live, self.now);
                 } else {
@@ -57,7 +61,7 @@ impl<D: Disk> Tail<D> {
             }
         }
 
-        let log = Log::new(Arc::clone(&at.path), Some(input), Saved { cursor, archive: Vec::new() });
+        let log = Log::new(Arc::clone(&at.path), Some(input), Saved { cursor, ..Saved::default() });
         self.logs.insert(Arc::clone(&at.path), Box::new(log));
         self.index(&at.path, true);
         self.note(&at.path, Change::Cursor);
@@ -71,6 +75,11 @@ impl<D: Disk> Tail<D> {
 
         self.read_on(&at.path, input);
         Ok(())
+    }
+
+    /// Whether this run's first scan is finding a path that no earlier run would have followed.
+    fn is_newly_selected(&self, path: &str) -> bool {
+        self.first_scan.as_ref().is_some_and(|earlier| !earlier.iter().any(|selector| selector.selects(path)))
     }
 
     /// Finds out where a log's files are. If they moved during the search, the log stays stale and is
@@ -107,12 +116,19 @@ impl<D: Disk> Tail<D> {
         let mut log = before.clone();
         let mut touched: Vec<FileId> = log.owned().map(|(at, _)| at.id).collect();
         touched.extend(live.as_ref().map(|(at, _)| at.id));
-        if let Some(findings) = self.search(&mut log, live.as_ref(), seen_id, &mut touched) {
+        if let Some((findings, sightings)) = self.search(&mut log, live.as_ref(), seen_id, &mut touched) {
             if findings.truncated {
                 self.output.push(Output::Truncated(Arc::clone(path)));
             }
             for (path, error) in &findings.unreadable {
                 self.report_error(path, error);
+            }
+            for sighting in sightings {
+                self.output.push(Output::Sighting(Arc::clone(path), sighting));
+            }
+            for gone in std::mem::take(&mut log.sightings) {
+                self.output.push(Output::Lost { path: Arc::clone(path), id: Some(gone.id), position: 0 });
+                self.note(path, Change::Cursor);
             }
             self.replace(log);
         }
@@ -122,6 +138,9 @@ impl<D: Disk> Tail<D> {
                 if !log.reads(id) {
                     self.disk.close(id);
                 }
+            }
+            for file in log.unread_rotated().skip(OPEN_ROTATED_LIMIT) {
+                self.disk.close(file.at.id);
             }
         }
     }
@@ -145,14 +164,15 @@ impl<D: Disk> Tail<D> {
         Ok(Some((at, whole)))
     }
 
-    /// Runs a search on a copy of a log. Returns `None` if files were rotated meanwhile.
+    /// Runs a search on a copy of a log, and identifies the new generations. Returns `None` if files were
+    /// rotated meanwhile.
     fn search(
         &mut self,
         log: &mut Log,
         live: Option<&(FileStat, Fingerprint)>,
         seen: Option<FileId>,
         touched: &mut Vec<FileId>,
-    ) -> Option<Findings> {
+    ) -> Option<(Findings, Vec<Sighting>)> {
         let target = self.disk.link_target(&log.path);
         let locations = survey::locations(log, target.as_deref());
         let scheme = log.cursor.scheme;
@@ -182,6 +202,8 @@ impl<D: Disk> Tail<D> {
             log.cursor.target = target.map(Arc::from);
         }
 
+        let sightings = sightings::identify(log, disk);
+
         // The findings count only if no sibling was renamed, and the live file was neither replaced nor
         // truncated. A blank file has no fingerprint to show that, so it must be unchanged.
         let is_stable =
@@ -194,7 +216,7 @@ impl<D: Disk> Tail<D> {
         // This scheme makes more names count as siblings.
         log.is_stale =
             log.cursor.scheme != scheme && log.cursor.scheme.is_some_and(|new| new.stamp == Stamp::Instance);
-        is_stable.then_some(findings)
+        is_stable.then_some((findings, sightings))
     }
 
     fn replace(&mut self, mut log: Box<Log>) {

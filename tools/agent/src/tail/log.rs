@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::names::Scheme;
-use crate::file_identity::{FileId, FileStat, Fingerprint};
+use super::sightings::Sighting;
+use crate::file_identity::{FileId, FileStat, Fingerprint, GenerationId};
 use crate::input::Input;
 use crate::text::{Assembler, Framer};
 
@@ -22,9 +23,11 @@ pub struct Log {
     pub input: Option<Arc<Input>>,
     pub cursor: Cursor,
     pub archive: Vec<Archived>,
+    /// The generations that an earlier run saw after its last saved cursor, until the first search.
+    pub sightings: Vec<Sighting>,
     /// Its files must be located again before anything is read.
     pub is_stale: bool,
-    /// It is in the queue of logs that have more to read.
+    /// It is in the queue of logs that have more to read, or waits for its paused topic.
     pub is_queued: bool,
     /// The last attempt to read it failed.
     pub has_failed: bool,
@@ -41,6 +44,9 @@ pub struct Cursor {
     pub(super) serial: u32,
     /// The serial number of the file that was read last.
     pub(super) reading: u32,
+    /// The last id given to a generation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) last_id: Option<GenerationId>,
     /// Where the path leads, if it is a symbolic link.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) target: Option<Arc<str>>,
@@ -119,6 +125,8 @@ pub struct Saved {
     pub cursor: Cursor,
     /// The files that need no reading.
     pub archive: Vec<Archived>,
+    /// The generations that are newer than the cursor, oldest first.
+    pub sightings: Vec<Sighting>,
 }
 
 impl Saved {
@@ -204,14 +212,20 @@ impl Generation {
 
 impl Log {
     /// A log whose files are yet to be located.
-    pub fn new(path: Arc<str>, input: Option<Arc<Input>>, Saved { cursor, archive }: Saved) -> Self {
-        Self { path, input, cursor, archive, is_stale: true, is_queued: false, has_failed: false }
+    pub fn new(path: Arc<str>, input: Option<Arc<Input>>, saved: Saved) -> Self {
+        let Saved { cursor, archive, sightings } = saved;
+        Self { path, input, cursor, archive, sightings, is_stale: true, is_queued: false, has_failed: false }
     }
 
     /// The files that this log reads or has read, newest first.
     pub fn owned(&self) -> impl Iterator<Item = (&FileStat, &Fingerprint)> {
         let read = self.archive.iter().filter(|old| old.role == Role::Read).map(|old| (&old.at, &old.print));
         read.chain(self.cursor.files.iter().map(|file| (&file.at, &file.print))).rev()
+    }
+
+    /// The rotated files that aren't read to their end, oldest first.
+    pub fn unread_rotated(&self) -> impl Iterator<Item = &Generation> {
+        self.cursor.files.iter().filter(|file| file.state == FileState::Rotated && !file.at_end)
     }
 
     /// Whether it is reading a file.

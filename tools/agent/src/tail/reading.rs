@@ -161,7 +161,8 @@ impl Turn<'_> {
     }
 
     fn switch_to(&mut self, index: usize) {
-        let serial = self.cursor.files[index].serial;
+        let Generation { serial, print, .. } = self.cursor.files[index];
+        self.cursor.assembler.generation = print.generation;
         if self.cursor.reading != serial {
             self.cursor.reading = serial;
             self.cursor.assembler.next_file(&self.input.rules, &mut self.records);
@@ -180,14 +181,18 @@ impl Turn<'_> {
     }
 
     /// Removes a file that is finished or can't be found. Returns its archive entry, and whether lines may be
-    /// lost.
-    pub fn retire(&mut self, rotated_wait: Duration, archive: &[Archived]) -> Option<(Archived, bool)> {
+    /// lost. Without `rotated_wait`, only a missing file is removed.
+    pub fn retire(
+        &mut self,
+        rotated_wait: Option<Duration>,
+        archive: &[Archived],
+    ) -> Option<(Archived, bool)> {
         let mut files = self.cursor.files.iter();
         let index = files.position(|file| match file.state {
             FileState::Live => false,
             // Its archive entry keeps the position, so lines that come later still are read from there.
             FileState::Rotated => {
-                let is_quiet = self.now >= file.moved.max(file.grown) + rotated_wait;
+                let is_quiet = rotated_wait.is_some_and(|wait| self.now >= file.moved.max(file.grown) + wait);
                 file.at_end
                     && is_quiet
                     && (!file.framer.is_pending() || self.input.rules.newline_wait.is_none())

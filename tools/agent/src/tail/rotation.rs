@@ -121,7 +121,7 @@ impl Search<'_> {
             && whole.head.start() == file.print.head.start()
             && whole.head.len() > file.print.head.len()
         {
-            file.print = Fingerprint { mark: file.print.mark, ..*whole };
+            file.print = Fingerprint { mark: file.print.mark, generation: file.print.generation, ..*whole };
         }
     }
 
@@ -278,7 +278,7 @@ impl Search<'_> {
                 // A copy that ends before the position has no unread line, so reading resumes at its end.
                 let mark =
                     if whole.position() < file.print.position() { whole.mark } else { file.print.mark };
-                file.print = Fingerprint { mark, ..whole };
+                file.print = Fingerprint { mark, generation: file.print.generation, ..whole };
                 file.move_to(&sibling.at, FileState::Rotated, self.now);
                 self.log.cursor.files[index - 1] = file;
             }

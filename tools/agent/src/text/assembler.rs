@@ -7,11 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use super::container::{self, Envelope, Stream};
 use super::{Flag, Format, Fragment, LongLines, Record, Records, Rules};
+use crate::file_identity::GenerationId;
 
 /// The unfinished records of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Assembler {
+    /// The generation that the next fragments come from.
+    #[serde(skip)]
+    pub generation: Option<GenerationId>,
     detected: Format,
     /// Set while a runtime's line comes in several fragments: its envelope, and whether it is final.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -31,6 +35,12 @@ struct Buffer {
     split: Option<SplitReason>,
     /// Whole lines of a record that may go on.
     record: Option<Draft>,
+    /// Whether the filter drops the present record. Its beginning decides for all its pieces.
+    #[serde(rename = "dropped", skip_serializing_if = "Option::is_none")]
+    is_dropped: Option<bool>,
+    /// The unmasked parts of the present line that were passed on after a timeout, if there is a filter.
+    #[serde(default, with = "super::base64_text", skip_serializing_if = "Vec::is_empty")]
+    sent: Vec<u8>,
     #[serde(skip)]
     grown: Duration,
 }
@@ -48,19 +58,20 @@ struct Draft {
     #[serde(with = "super::base64_text")]
     text: Vec<u8>,
     offset: u64,
+    generation: Option<GenerationId>,
     flag: Option<Flag>,
     envelope: Option<Box<Envelope>>,
 }
 
 impl From<Record> for Draft {
-    fn from(Record { text, offset, flag, envelope }: Record) -> Self {
-        Self { text: text.to_vec(), offset, flag, envelope }
+    fn from(Record { text, offset, generation, flag, envelope }: Record) -> Self {
+        Self { text: text.to_vec(), offset, generation, flag, envelope }
     }
 }
 
 impl From<Draft> for Record {
-    fn from(Draft { text, offset, flag, envelope }: Draft) -> Self {
-        Self { text: text.into(), offset, flag, envelope }
+    fn from(Draft { text, offset, generation, flag, envelope }: Draft) -> Self {
+        Self { text: text.into(), offset, generation, flag, envelope }
     }
 }
 
@@ -85,10 +96,12 @@ impl Assembler {
         }
 
         let ends_line = ends_line && entry.as_ref().is_none_or(|(_, is_final)| *is_final);
-        let part = Record { text, offset, flag: None, envelope: entry.map(|(envelope, _)| envelope) };
+        let envelope = entry.map(|(envelope, _)| envelope);
+        let part = Record { text, offset, generation: self.generation, flag: None, envelope };
         if ends_line && self.streams.is_empty() && rules.multiline.is_none() && part.text.len() <= rules.limit
         {
-            out.list.push(part);
+            let is_dropped = rules.filter.drops(&part.text);
+            out.add(part, is_dropped, &rules.filter);
             return;
         }
 
@@ -117,6 +130,7 @@ impl Assembler {
         for buffer in &mut self.streams {
             if buffer.stream == stream {
                 buffer.split = None;
+                buffer.sent = Vec::new();
             }
         }
     }
@@ -129,7 +143,7 @@ impl Assembler {
             }
             let awaits_line = buffer.line.is_some() && rules.newline_wait.is_some();
             if !awaits_line && now >= buffer.grown.saturating_add(rules.multiline_wait) {
-                buffer.flush_record(out);
+                buffer.flush_record(rules, out);
             }
         }
         self.streams.retain(Buffer::is_in_use);
@@ -137,8 +151,8 @@ impl Assembler {
     }
 
     /// Passes on the records that wait for another line.
-    pub fn flush_records(&mut self, out: &mut Records) {
-        self.streams.iter_mut().for_each(|buffer| buffer.flush_record(out));
+    pub fn flush_records(&mut self, rules: &Rules, out: &mut Records) {
+        self.streams.iter_mut().for_each(|buffer| buffer.flush_record(rules, out));
     }
 
     pub fn holds_line(&self) -> bool {
@@ -162,24 +176,40 @@ impl Buffer {
                 Some(line) => line.text.extend_from_slice(&part.text),
                 None => self.line = Some(Draft { flag: self.split.map(|_| Flag::Piece), ..part.into() }),
             }
-            self.enforce_limit(rules, out);
+            self.enforce_limit(rules, ends_line, out);
         }
 
         if ends_line {
             match (self.line.take(), self.split.take()) {
                 (Some(line), None) => self.add_line(rules, line, out),
-                (Some(rest), Some(_)) if !rest.text.is_empty() => {
-                    self.flush_record(out);
-                    out.list.push(rest.into());
+                (Some(mut rest), Some(_)) if !rest.text.is_empty() => {
+                    self.flush_record(rules, out);
+                    self.filter_with_sent(rules, &mut rest.text);
+                    self.emit(rules, rest.into(), out);
                 }
                 _ => {}
             }
+            self.sent = Vec::new();
         }
     }
 
-    fn enforce_limit(&mut self, rules: &Rules, out: &mut Records) {
-        let Some(line) = self.line.take_if(|line| line.text.len() > rules.limit) else { return };
-        self.flush_record(out);
+    /// Applies `long_lines` to a line beyond the limit. Unless it `is_complete`, its last bytes wait, since a
+    /// pattern may match them together with what follows.
+    fn enforce_limit(&mut self, rules: &Rules, is_complete: bool, out: &mut Records) {
+        let lookahead = if is_complete { 0 } else { rules.filter.lookahead() };
+        let Some(mut line) = self.line.take_if(|line| line.text.len() > rules.limit + lookahead) else {
+            return;
+        };
+        self.flush_record(rules, out);
+
+        if self.split.is_none() {
+            self.is_dropped = Some(rules.filter.drops(&line.text));
+        }
+        self.filter_with_sent(rules, &mut line.text);
+        self.sent = Vec::new();
+        let known = line.text.len() - lookahead;
+        rules.filter.mask_before(&mut line.text, known);
+
         if self.split != Some(SplitReason::TooLong) {
             out.too_long += 1;
         }
@@ -190,13 +220,13 @@ impl Buffer {
             LongLines::Skip => {}
             LongLines::Truncate => {
                 rest.text.truncate(char_boundary(&rest.text, rules.limit));
-                out.list.push(Record { flag: Some(Flag::Truncated), ..rest });
+                self.emit(rules, Record { flag: Some(Flag::Truncated), ..rest }, out);
             }
             LongLines::Split => {
                 rest.flag = Some(Flag::Piece);
-                while rest.text.len() > rules.limit {
+                while rest.text.len() > rules.limit + lookahead {
                     let length = char_boundary(&rest.text, rules.limit);
-                    out.list.push(Record { text: rest.text.split_to(length), ..rest.clone() });
+                    self.emit(rules, Record { text: rest.text.split_to(length), ..rest.clone() }, out);
                     rest.offset = rest.offset.saturating_add(length as u64);
                 }
                 self.line = Some(rest.into());
@@ -218,23 +248,57 @@ impl Buffer {
             line.flag = Some(Flag::Piece);
         }
 
-        self.flush_record(out);
+        self.flush_record(rules, out);
+        if line.flag != Some(Flag::Piece) {
+            self.is_dropped = None;
+        }
         self.record = Some(line);
         if rules.multiline.is_none() {
-            self.flush_record(out);
+            self.flush_record(rules, out);
         }
     }
 
     fn flush_line(&mut self, rules: &Rules, out: &mut Records) {
+        self.enforce_limit(rules, true, out);
         if let Some(mut line) = self.line.take().filter(|line| !line.text.is_empty()) {
+            let unmasked = if rules.filter.is_empty() { Vec::new() } else { line.text.clone() };
+            self.filter_with_sent(rules, &mut line.text);
+            self.sent.extend(unmasked);
+            self.sent.drain(..self.sent.len().saturating_sub(rules.limit + rules.filter.lookahead()));
+
             line.flag.get_or_insert(Flag::Unterminated);
             self.split.get_or_insert(SplitReason::TimedOut);
             self.add_line(rules, line, out);
         }
     }
 
-    fn flush_record(&mut self, out: &mut Records) {
-        out.list.extend(self.record.take().map(Record::from));
+    /// Filters the `rest` of a line together with the parts that a timeout has passed on. A program that buffers
+    /// its output can pause anywhere, also within a secret.
+    fn filter_with_sent(&mut self, rules: &Rules, rest: &mut [u8]) {
+        if self.sent.is_empty() {
+            return;
+        }
+
+        let mut line = [&self.sent[..], rest].concat();
+        // A multi-line record was judged by more than this line.
+        if rules.multiline.is_none() {
+            self.is_dropped = Some(rules.filter.drops(&line));
+        }
+
+        let length = line.len();
+        rules.filter.mask_before(&mut line, length);
+        rest.copy_from_slice(&line[self.sent.len()..]);
+    }
+
+    fn flush_record(&mut self, rules: &Rules, out: &mut Records) {
+        if let Some(record) = self.record.take() {
+            self.emit(rules, record.into(), out);
+        }
+    }
+
+    fn emit(&mut self, rules: &Rules, record: Record, out: &mut Records) {
+        let is_dropped = *self.is_dropped.get_or_insert_with(|| rules.filter.drops(&record.text));
+        out.add(record, is_dropped, &rules.filter);
     }
 }
 

@@ -16,7 +16,14 @@ fn rules(multiline: Option<&str>, limit: usize, long_lines: LongLines) -> Rules 
         newline_wait: Some(wait),
         limit,
         long_lines,
+        filter: Filter::default(),
     }
+}
+
+/// Rules that drop records which begin with `DEBUG`, and mask what follows `key=`.
+fn filtering(multiline: Option<&str>, limit: usize, long_lines: LongLines) -> Rules {
+    let filter = Filter::new(&["^DEBUG".to_owned()], &[r"key=(?<secret>\w{6})".to_owned()]).unwrap();
+    Rules { filter, ..rules(multiline, limit, long_lines) }
 }
 
 fn decode(rules: &Rules, bytes: &[u8], chunk: usize) -> Records {
@@ -112,6 +119,58 @@ fn the_streams_of_a_container_are_joined_separately() {
     }
     let own = r#"{"log":"x\n","stream":"stdout","time":"now","level":"info"}"#;
     expect(&rules(None, 99, LongLines::Split), format!("{own}\n"), &[own]);
+}
+
+#[test]
+fn the_filter_sees_whole_records_without_their_envelope() {
+    let lines = ["DEBUG a", " at b", "INFO key=secret", "DEBUG key=secret", "INFO c", " key=secret DEBUG"];
+    let plain = lines.map(|line| format!("{line}\n")).concat();
+    let cri = lines.map(|line| format!("{TIME} stdout F {line}\n")).concat();
+    for file in [plain, cri] {
+        let single = filtering(None, 99, LongLines::Split);
+        expect(&single, &file, &[" at b", "INFO key=******", "INFO c", " key=****** DEBUG"]);
+        assert_eq!(decode(&single, file.as_bytes(), 5).filtered, 2);
+
+        let joined = filtering(Some(r"^\S"), 99, LongLines::Split);
+        expect(&joined, &file, &["INFO key=******", "INFO c\n key=****** DEBUG"]);
+    }
+}
+
+#[test]
+fn the_size_limit_hides_no_match_from_the_filter() {
+    let text = "DEBUG and more\nab key=secret\nDEBUG\n";
+    expect(&filtering(None, 9, LongLines::Split), text, &["ab key=** <piece>", "**** <piece>"]);
+    expect(&filtering(None, 9, LongLines::Truncate), text, &["ab key=** <truncated>"]);
+    expect(&filtering(Some(r"^\S"), 9, LongLines::Split), "DEBUG a\n at b\n at c\nnext\n", &["next"]);
+
+    // These lines come in several fragments.
+    let long = "key=secret ".repeat(40_000);
+    let text = format!("DEBUG {long}\n{long}\n");
+    let records = decode(&filtering(None, 1_000, LongLines::Split), text.as_bytes(), 65_536).list;
+    let shipped: Vec<u8> = records.iter().flat_map(|record| record.text.to_vec()).collect();
+    assert!(shipped == long.replace("secret", "******").as_bytes());
+    assert!(records.iter().all(|record| record.text.len() <= 1_000));
+}
+
+#[test]
+fn the_rest_of_an_unterminated_line_is_filtered_together_with_its_beginning() {
+    let rules = filtering(None, 99, LongLines::Split);
+    let mut framer = Framer::default();
+    let mut assembler = Assembler::default();
+    let mut out = Records::default();
+    let mut position = 0;
+    for part in ["a ke", "y=", "secret b\nDEB", "UG c\nsecret\n"] {
+        let mut fragments = Vec::new();
+        framer.push(position, part.as_bytes(), |fragment| fragments.push(fragment));
+        position += part.len() as u64;
+        for fragment in fragments.into_iter().chain(framer.flush(position)) {
+            assembler.push(&rules, Duration::ZERO, fragment, &mut out);
+        }
+        assembler.flush_line(&rules, &mut out);
+        assembler = serde_json::from_str(&serde_json::to_string(&assembler).unwrap()).unwrap();
+    }
+    let texts = Vec::from_iter(out.list.into_iter().map(|record| record.text));
+    assert_eq!(texts, ["a ke", "y=", "****** b", "DEB", "secret"]);
 }
 
 proptest! {

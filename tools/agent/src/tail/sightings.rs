@@ -1,0 +1,87 @@
+//! Gives each generation its id, and the same id after a kill. Pure.
+//!
+//! A *generation* is what a log's path held between two rotations. The log's cursor holds the ids, but is
+//! saved only after the records before it are delivered. So a kill can leave records at the brokers whose id
+//! no saved cursor has. A *sighting* closes that gap: it is saved before the generation's first record is
+//! sent, and counts until a later cursor is saved. The next run gives its id to the file with the same
+//! beginning, or else knows that a file has gone.
+
+use std::cmp::Reverse;
+
+use serde::{Deserialize, Serialize};
+
+use super::log::{FileState, Generation, Log};
+use crate::file_identity::{Disk, FileId, GenerationId, Span};
+
+/// A generation as it was when it got its id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sighting {
+    pub(super) id: GenerationId,
+    file: FileId,
+    /// The first line.
+    first: Span,
+    /// The first bytes.
+    head: Span,
+}
+
+/// Gives an id to each generation that has data and no id. Returns the sightings to be saved. The saved
+/// sightings that remain in the log are those of files that have gone.
+pub fn identify(log: &mut Log, disk: &mut dyn Disk) -> Vec<Sighting> {
+    // New ids follow those of the earlier run, or they could repeat one.
+    if let Some(last) = log.sightings.last() {
+        log.cursor.last_id = Some(last.id);
+    }
+
+    // The saved archive may be newer than the saved cursor.
+    let mut saved = std::mem::take(&mut log.sightings);
+    saved.retain(|sighting| log.owned().all(|(_, print)| print.generation != Some(sighting.id)));
+
+    // Exact matches go first, so that a short file with a banner takes no other file's sighting.
+    for file in unidentified(&mut log.cursor.files) {
+        file.print.generation = find(&saved, file, disk).map(|index| saved.remove(index).id);
+    }
+    for file in unidentified(&mut log.cursor.files) {
+        file.print.generation = find_original(&saved, file).map(|index| saved.remove(index).id);
+    }
+    log.sightings = saved;
+
+    let mut new = Vec::new();
+    for file in unidentified(&mut log.cursor.files) {
+        let id = GenerationId::new(log.cursor.last_id, &log.path, &file.at, file.print.first);
+        log.cursor.last_id = Some(id);
+        file.print.generation = Some(id);
+        new.push(Sighting { id, file: file.at.id, first: file.print.first, head: file.print.head });
+    }
+    new
+}
+
+fn unidentified(files: &mut [Generation]) -> impl Iterator<Item = &mut Generation> {
+    files.iter_mut().filter(|file| file.print.generation.is_none() && !file.print.is_blank())
+}
+
+/// The index of the sighting whose first bytes a generation has. Of several, it is the one of the same file,
+/// else the one with most bytes, else the oldest: generations come oldest first too.
+fn find(sightings: &[Sighting], file: &Generation, disk: &mut dyn Disk) -> Option<usize> {
+    let matches = sightings.iter().enumerate().filter(|(_, sighting)| {
+        // Rotation copies no file to the log's path.
+        (file.state != FileState::Live || sighting.file == file.at.id)
+            && sighting.head.is_in(&file.at, disk).unwrap_or(false)
+    });
+
+    // Only a birth time shows that an inode wasn't reused.
+    let is_same_file = |sighting: &Sighting| file.at.id.birth != 0 && sighting.file == file.at.id;
+    let best = matches
+        .max_by_key(|(index, sighting)| (is_same_file(sighting), sighting.head.len(), Reverse(*index)));
+    best.map(|(index, _)| index)
+}
+
+/// The index of a sighting of which a generation is a shorter copy. A copy lacks what was written between the
+/// copying and the truncation.
+fn find_original(sightings: &[Sighting], file: &Generation) -> Option<usize> {
+    if file.state == FileState::Live {
+        return None;
+    }
+    sightings.iter().position(|sighting| {
+        sighting.first == file.print.first && file.print.head.len() < sighting.head.len()
+    })
+}
