@@ -164,13 +164,7 @@ impl FetchedBatches {
             for record in self.current.take().into_iter().flatten() {
                 let record = record?;
                 if record.offset >= self.from {
-                    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-                    let headers = record
-                        .headers
-                        .iter()
-                        .map(|header| size_of_val(header) + header.key.len() + length(&header.value));
-                    let size = size_of::<Record>() + length(&record.key) + length(&record.value);
-                    *budget = budget.saturating_sub(size + headers.sum::<usize>());
+                    *budget = budget.saturating_sub(record.memory_bytes());
                     found.push(record);
                 }
             }

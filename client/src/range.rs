@@ -12,7 +12,12 @@ use crate::fetched::FetchedBatches;
 use crate::simple::{Fetched, OffsetSpec, SimpleConsumer};
 use crate::uncommitted::{Marks, Transactions};
 
-/// The records of a range of offsets, a fetch at a time; see [`SimpleConsumer::range`].
+/// The decoded records of one read take at most this many times the size of a fetch, or `DECODED_BYTES_MIN`.
+/// A compressed fetch of short records can otherwise take a thousand times its size.
+const DECODED_PER_FETCHED_BYTE: usize = 8;
+const DECODED_BYTES_MIN: usize = 1 << 20;
+
+/// The records of a range of offsets, a part at a time; see [`SimpleConsumer::range`].
 #[derive(Debug)]
 pub struct RangeReader {
     consumer: SimpleConsumer,
@@ -20,6 +25,8 @@ pub struct RangeReader {
     offsets: Range<Offset>,
     max_bytes: usize,
     has_met_end: bool,
+    /// The rest of a fetch that one read could not take, with its marks if they were resolved.
+    unread: Option<(FetchedBatches, Option<Marks>)>,
 }
 
 impl SimpleConsumer {
@@ -32,11 +39,15 @@ impl SimpleConsumer {
             offsets,
             max_bytes,
             has_met_end: false,
+            unread: None,
         }
     }
 
     /// As [`fetch_marked`](Self::fetch_marked), for a caller that takes an empty result for the partition's
     /// end. It repeats the empty responses of a broker that throttles, or that downloads from its tier.
+    ///
+    /// The records end early once they take eight times `max_bytes` of memory, and at least 1 MiB. `next` is
+    /// then the offset after them.
     ///
     /// # Errors
     /// As [`fetch`](Self::fetch); `Timeout` if they last for the request timeout.
@@ -47,9 +58,12 @@ impl SimpleConsumer {
         offset: Offset,
         max_bytes: usize,
     ) -> Result<(Fetched, Marks), ClientError> {
-        let batches = self.available_batches(partition, offset, max_bytes).await?;
+        let mut batches = self.available_batches(partition, offset, max_bytes).await?;
         let marks = Transactions::of(&batches).resolve(self, partition).await?;
-        Ok((Fetched::decode(batches)?, marks))
+
+        let FetchedBatches { next: end, high_watermark, log_start, .. } = batches;
+        let (records, next) = decode_part(&mut batches, end, max_bytes)?;
+        Ok((Fetched { records, next, high_watermark, log_start }, marks))
     }
 
     #[boxed]
@@ -84,22 +98,35 @@ impl RangeReader {
         self.offsets.start
     }
 
-    /// The records of the next fetch, of which there may be none; `None` at the end. Cancel-safe.
+    /// The next records, of which there may be none; `None` at the end. Their memory is limited as by
+    /// [`SimpleConsumer::fetch_available`]. Cancel-safe.
     ///
     /// # Errors
     /// As [`SimpleConsumer::fetch_available`].
     #[boxed]
     pub async fn read(&mut self) -> Result<Option<Vec<Record>>, ClientError> {
+        if let Some((batches, marks)) = self.unread.take() {
+            return self.decode(batches, marks).map(Some);
+        }
+
         let Some(batches) = self.fetch().await? else { return Ok(None) };
-        Ok(Some(self.decode(batches)?))
+        self.decode(batches, None).map(Some)
     }
 
     /// As [`read`](Self::read), and tells which records are aborted or open.
     #[boxed]
     pub async fn read_marked(&mut self) -> Result<Option<(Vec<Record>, Marks)>, ClientError> {
-        let Some(batches) = self.fetch().await? else { return Ok(None) };
-        let marks = Transactions::of(&batches).resolve(&self.consumer, &self.partition).await?;
-        Ok(Some((self.decode(batches)?, marks)))
+        // A rest without marks is fetched again, because they are resolved from a whole fetch.
+        let (batches, marks) = if let Some((batches, Some(marks))) = self.unread.take() {
+            (batches, marks)
+        } else {
+            let Some(batches) = self.fetch().await? else { return Ok(None) };
+            let marks = Transactions::of(&batches).resolve(&self.consumer, &self.partition).await?;
+            (batches, marks)
+        };
+
+        let records = self.decode(batches, Some(marks.clone()))?;
+        Ok(Some((records, marks)))
     }
 
     async fn fetch(&mut self) -> Result<Option<FetchedBatches>, ClientError> {
@@ -123,12 +150,44 @@ impl RangeReader {
         Ok(None)
     }
 
-    fn decode(&mut self, batches: FetchedBatches) -> Result<Vec<Record>, ClientError> {
+    fn decode(
+        &mut self,
+        mut batches: FetchedBatches,
+        marks: Option<Marks>,
+    ) -> Result<Vec<Record>, ClientError> {
         self.has_met_end = batches.next >= batches.high_watermark;
-        let next = batches.next.min(self.offsets.end);
-        let within = batches.take_while(|record| !record.as_ref().is_ok_and(|record| record.offset >= next));
-        let records = within.collect::<Result<_, _>>()?;
+        let end = batches.next.min(self.offsets.end);
+        let (records, next) = decode_part(&mut batches, end, self.max_bytes)?;
+
         self.offsets.start = next;
+        if next < end {
+            self.unread = Some((batches, marks));
+        }
         Ok(records)
     }
+}
+
+/// Decodes the records before `end`, as far as the memory for a fetch of `max_bytes` goes. Returns them and
+/// the first offset that is left.
+fn decode_part(
+    batches: &mut FetchedBatches,
+    end: Offset,
+    max_bytes: usize,
+) -> Result<(Vec<Record>, Offset), ClientError> {
+    let mut budget = max_bytes.saturating_mul(DECODED_PER_FETCHED_BYTE).max(DECODED_BYTES_MIN);
+    let mut records = Vec::new();
+    for record in batches {
+        let record = record?;
+        if record.offset >= end {
+            break;
+        }
+
+        let next = record.offset.next();
+        budget = budget.saturating_sub(record.memory_bytes());
+        records.push(record);
+        if budget == 0 {
+            return Ok((records, next));
+        }
+    }
+    Ok((records, end))
 }

@@ -278,6 +278,31 @@ async fn a_reader_decompresses_a_response_over_several_polls() {
 }
 
 #[tokio::test]
+async fn a_range_decompresses_a_response_over_several_reads() {
+    let stub = Stub::start(1).await;
+    let compression = loggos_client::Compression::Zstd;
+    let producer = producer(&stub, ProducerConfig { compression, ..ProducerConfig::default() });
+    for _ in 0..10 {
+        producer.send_one(TOPIC, Message::of(vec![0; 256 << 10])).await.expect("written");
+    }
+
+    let partition = members::partition(0);
+    let fetch_bytes = 64 << 10;
+    let (fetched, _) =
+        consumer(&stub).fetch_available(&partition, Offset::ZERO, fetch_bytes).await.expect("records");
+    assert_eq!((fetched.records.len(), fetched.next.raw()), (4, 4));
+
+    // The two kinds of read may alternate.
+    let mut range = consumer(&stub).range(&partition, Offset::ZERO..Offset::new(i64::MAX), fetch_bytes);
+    let first = range.read().await.expect("records").expect("a part");
+    let (second, _) = range.read_marked().await.expect("records").expect("a part");
+    let third = range.read().await.expect("records").expect("a part");
+    let offsets = [first, second, third].map(|part| Vec::from_iter(part.iter().map(|one| one.offset.raw())));
+    assert_eq!(offsets, [vec![0, 1, 2, 3], vec![4, 5, 6, 7], vec![8, 9]]);
+    assert!(range.read().await.expect("the end").is_none());
+}
+
+#[tokio::test]
 async fn a_stalled_broker_does_not_hide_the_offsets_of_others() {
     let stub = Stub::start(3).await;
     let producer = producer(&stub, ProducerConfig::default());

@@ -100,7 +100,7 @@ tiering:
   credentialsSecret: ""
 
 monitoring:
-  # For the Prometheus operator. With `secure` it logs in as the user `metrics`.
+  # For the Prometheus operator; also of the agents. With `secure` it logs in as the user `metrics`.
   podMonitor: false
   labels: {}
 
@@ -109,6 +109,8 @@ agent:
   enabled: false
   topic: logs
   paths: [/var/log/containers/*.log]
+  # The text of an agent's config file. If it has [[files]], those replace `paths`. A change restarts the agents.
+  config: ""
   tolerations: []
   resources:
     requests: {cpu: 50m, memory: 32Mi}

@@ -12,7 +12,7 @@ groups:
           console: 'http://127.0.0.1:9644/ui/'
           runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#no-quorum'
       - alert: LoggosNoServers
-        expr: count by (job) (last_over_time(up{job=~".*loggos.*"}[1d])) unless count by (job) (up)
+        expr: count by (job) (last_over_time(up{job=~".*loggos.*",job!~".*loggos.*-agents?"}[1d])) unless count by (job) (up)
         for: 1m
         labels: {severity: page}
         annotations:
@@ -190,7 +190,7 @@ groups:
           console: 'http://127.0.0.1:9644/ui/brokers'
           runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#acknowledgements-are-slow'
       - alert: LoggosBrokerAway
-        expr: up{job=~".*loggos.*"} == 0
+        expr: up{job=~".*loggos.*",job!~".*loggos.*-agents?"} == 0
         for: 1m
         labels: {severity: page}
         annotations:
@@ -306,3 +306,45 @@ groups:
           summary: 'A certificate of {{ $labels.instance }} expires within a week. Replace its files.'
           console: 'http://127.0.0.1:9644/ui/brokers'
           runbook_url: 'file:///usr/share/doc/loggos/guides/listeners-and-authentication.md#your-own-certificates'
+      - alert: LoggosAgentLosesRecords
+        expr: >-
+          sum by (job, instance) (
+            increase(loggos_agent_files_lost_total[10m]) > 0
+            or (loggos_agent_files_lost_total > 0 unless loggos_agent_files_lost_total == last_over_time(loggos_agent_files_lost_total[1h] offset 10m))
+            or increase(loggos_agent_records_dropped_total[10m]) > 0
+            or (loggos_agent_records_dropped_total > 0 unless loggos_agent_records_dropped_total == last_over_time(loggos_agent_records_dropped_total[1h] offset 10m))
+            or increase(loggos_agent_records_refused_total[10m]) > 0
+            or (loggos_agent_records_refused_total > 0 unless loggos_agent_records_refused_total == last_over_time(loggos_agent_records_refused_total[1h] offset 10m))
+          )
+        labels: {severity: page}
+        annotations:
+          summary: 'The agent {{ $labels.instance }} has lost lines. Its /status and its log say which.'
+          console: 'http://127.0.0.1:9644/ui/topics'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-has-lost-lines'
+      - alert: LoggosAgentSpoolFilling
+        expr: >-
+          max by (job, instance) (
+            loggos_agent_spool_used_percent > 75
+            or loggos_agent_spool_full > 0
+            or loggos_agent_disk_full > 0
+          )
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'The spool of the agent {{ $labels.instance }} is filling. Once it is full, lines can be lost.'
+          console: 'http://127.0.0.1:9644/ui/topics'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agents-spool-fills'
+      - alert: LoggosAgentSilent
+        expr: >-
+          max by (job, instance) (
+            up{job=~".*loggos.*-agents?"} == 0
+            or (up == 0 and on (job, instance) last_over_time(loggos_agent_faults[1d]))
+            or loggos_agent_brokers_away > 0
+            or loggos_agent_files_failing > 0
+          )
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'The agent {{ $labels.instance }} does not respond, cannot read its files, or no broker acknowledges its records.'
+          console: 'http://127.0.0.1:9644/ui/topics'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-is-silent'

@@ -438,3 +438,79 @@ tests:
               summary: Consumers of a need a missing or corrupt object. loggos tier verify names it.
               console: http://127.0.0.1:9644/ui/
               runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it
+  # Agents are healthy for nine minutes. None of them counts as a server, and a loss raises its alert for a while.
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_agent_files_lost_total{job="loggos-agent",instance="a"}', values: 0x9 1x60}
+      - {series: 'loggos_agent_records_dropped_total{job="loggos-agent",instance="a"}', values: 0x9 7x60}
+      - {series: 'loggos_agent_records_dropped_total{job="loggos-agent",instance="b"}', values: _x10 7x60}
+      - {series: 'loggos_agent_records_refused_total{job="loggos-agent",instance="c"}', values: 0x9 1x60}
+      - {series: 'loggos_agent_spool_used_percent{job="loggos-agent",instance="a"}', values: 10x9 80x60}
+      - {series: 'loggos_agent_spool_full{job="loggos-agent",instance="b"}', values: 0x9 1x60}
+      - {series: 'loggos_agent_spool_used_percent{job="loggos-agent",instance="c"}', values: 50x70}
+      - {series: 'up{job="loggos-agent",instance="a"}', values: 1x70}
+      - {series: 'loggos_agent_files_failing{job="loggos-agent",instance="e"}', values: 0x9 1x60}
+      - {series: 'up{job="loggos-agent",instance="d"}', values: 1x9 0x60}
+      - {series: 'loggos_agent_brokers_away{job="loggos-agent",instance="b"}', values: 0x9 1x60}
+      - {series: 'up{job="apps",instance="other"}', values: 1x9 0x60}
+      - {series: 'loggos_agent_faults{job="apps",instance="other"}', values: 0x9 stale}
+      - {series: 'up{job="apps",instance="stranger"}', values: 1x9 0x60}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - {expr: 'ALERTS{alertname!~"LoggosAgent.*"}', eval_time: 18m, exp_samples: []}
+      - {expr: 'ALERTS{alertname="LoggosAgentLosesRecords"}', eval_time: 40m, exp_samples: []}
+    alert_rule_test:
+      - alertname: LoggosAgentLosesRecords
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {job: loggos-agent, severity: page, instance: a}
+            exp_annotations:
+              summary: The agent a has lost lines. Its /status and its log say which.
+              console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-has-lost-lines
+          - exp_labels: {job: loggos-agent, severity: page, instance: b}
+            exp_annotations:
+              summary: The agent b has lost lines. Its /status and its log say which.
+              console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-has-lost-lines
+          - exp_labels: {job: loggos-agent, severity: page, instance: c}
+            exp_annotations:
+              summary: The agent c has lost lines. Its /status and its log say which.
+              console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-has-lost-lines
+      - alertname: LoggosAgentSpoolFilling
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {job: loggos-agent, severity: ticket, instance: a}
+            exp_annotations:
+              summary: The spool of the agent a is filling. Once it is full, lines can be lost.
+              console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agents-spool-fills
+          - exp_labels: {job: loggos-agent, severity: ticket, instance: b}
+            exp_annotations:
+              summary: The spool of the agent b is filling. Once it is full, lines can be lost.
+              console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agents-spool-fills
+      - alertname: LoggosAgentSilent
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {job: apps, severity: ticket, instance: other}
+            exp_annotations:
+              summary: The agent other does not respond, cannot read its files, or no broker acknowledges its records.
+              console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-is-silent
+          - exp_labels: {job: loggos-agent, severity: ticket, instance: b}
+            exp_annotations:
+              summary: The agent b does not respond, cannot read its files, or no broker acknowledges its records.
+              console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-is-silent
+          - exp_labels: {job: loggos-agent, severity: ticket, instance: d}
+            exp_annotations:
+              summary: The agent d does not respond, cannot read its files, or no broker acknowledges its records.
+              console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-is-silent
+          - exp_labels: {job: loggos-agent, severity: ticket, instance: e}
+            exp_annotations:
+              summary: The agent e does not respond, cannot read its files, or no broker acknowledges its records.
+              console: http://127.0.0.1:9644/ui/topics
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#an-agent-is-silent

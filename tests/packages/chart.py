@@ -413,6 +413,14 @@ def secured(release: Release) -> None:
     )
     wait_for("the agents", lambda: len(set(release.records("logs"))) == len(ZONES))
     check("an agent ships each node's logs", set(release.records("logs")), set(ZONES))
+    shipped = map(json.loads, release.loggos("consume logs --stop-at-end --json").splitlines())
+    check("the host is the node", all(dict(record["headers"])["host"] == record["value"] for record in shipped))
+
+    release.refuses("agent.topic", agent={"enabled": True, "config": "topic = 'other'"})
+    config = "[[files]]\npaths = ['/var/log/containers/*.log']\nexclude = ['private.log']\n"
+    agent = release.admitted(agent={"enabled": True, "config": config})["DaemonSet/loggos-agent"]
+    arguments = agent["spec"]["template"]["spec"]["containers"][0]["args"]
+    check("a config's files replace the paths", arguments[-1], "--config=/etc/loggos-agent/agent.toml")
 
 
 if __name__ == "__main__":

@@ -122,6 +122,7 @@ class Nodes:
         fields |= {
             "metadata.name": metadata["name"],
             "metadata.namespace": metadata["namespace"],
+            "spec.nodeName": spec["nodeName"],
             "status.hostIP": spec["nodeName"],
         }
         env: dict[str, str] = {}

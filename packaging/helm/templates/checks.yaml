@@ -43,6 +43,15 @@
 {{- fail (printf "config: %s follows from external and secure" .) }}
 {{- end }}
 {{- end }}
+{{- /* The chart's flags would silently replace these keys. */}}
+{{- range include "loggos.agentKeys" . | splitList " " }}
+{{- if eq . "topic" }}
+{{- fail "agent.config: set the default topic in agent.topic" }}
+{{- end }}
+{{- if has . (list "bootstrap" "client-config" "state-dir" "http-listen" "host") }}
+{{- fail (printf "agent.config: remove %s, which the chart sets" .) }}
+{{- end }}
+{{- end }}
 {{- with .Values.external }}
 {{- if and .type (not $.Values.secure) (not .allowPlaintext) }}
 {{- fail "whoever reaches an external port could do anything: set secure=true, or external.allowPlaintext=true" }}

@@ -45,6 +45,28 @@ pub struct Record {
     pub headers: Vec<RecordHeader>,
 }
 
+impl Record {
+    /// The memory that it takes, which for a short line with headers is several times its payload.
+    pub fn memory_bytes(&self) -> usize {
+        let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+        let header = |header: &RecordHeader| size_of_val(header) + header.key.len() + length(&header.value);
+        let headers: usize = self.headers.iter().map(header).sum();
+        size_of::<Self>() + length(&self.key) + length(&self.value) + headers
+    }
+
+    /// A copy that doesn't keep its whole batch or fetch response in memory.
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        let copy = |bytes: &Option<Bytes>| bytes.as_deref().map(Bytes::copy_from_slice);
+        let header = |header: &RecordHeader| RecordHeader {
+            key: Bytes::copy_from_slice(&header.key),
+            value: copy(&header.value),
+        };
+        let headers = self.headers.iter().map(header).collect();
+        Self { key: copy(&self.key), value: copy(&self.value), headers, ..*self }
+    }
+}
+
 /// The records of `batch`, decompressed into at most [`DEFAULT_RECORDS_LIMIT`] bytes.
 ///
 /// # Errors

@@ -7,9 +7,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use bytes::Bytes;
 use loggos_client::{Marks, Uncommitted};
-use loggos_protocol::batch::{Record, RecordHeader};
+use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, Timestamp};
 
 /// Whether a record is a match.
@@ -24,23 +23,6 @@ const WINDOW_BYTES: usize = 2 << 20;
 pub enum Order {
     NewestFirst,
     OldestFirst,
-}
-
-/// The memory that a record takes.
-pub fn size(record: &Record) -> usize {
-    let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-    let headers =
-        record.headers.iter().map(|one| size_of::<RecordHeader>() + one.key.len() + len(&one.value));
-    size_of::<Record>() + len(&record.key) + len(&record.value) + headers.sum::<usize>()
-}
-
-/// A copy that doesn't keep its whole fetch response in memory.
-fn detached(record: &Record) -> Record {
-    let copy = |bytes: &Option<Bytes>| bytes.as_deref().map(Bytes::copy_from_slice);
-    let header =
-        |one: &RecordHeader| RecordHeader { key: Bytes::copy_from_slice(&one.key), value: copy(&one.value) };
-    let headers = record.headers.iter().map(header).collect();
-    Record { key: copy(&record.key), value: copy(&record.value), headers, ..*record }
 }
 
 #[derive(Debug)]
@@ -112,7 +94,7 @@ impl Cursor {
             Order::NewestFirst => self.matches.pop_back(),
             Order::OldestFirst => self.matches.pop_front(),
         }?;
-        self.matches_bytes -= size(&record);
+        self.matches_bytes -= record.memory_bytes();
         Some((record, mark))
     }
 
@@ -135,8 +117,8 @@ impl Cursor {
     }
 
     fn keep(&mut self, record: &Record, marks: &Marks) {
-        self.matches_bytes += size(record);
-        self.matches.push_back((detached(record), marks.of(record.offset)));
+        self.matches_bytes += record.memory_bytes();
+        self.matches.push_back((record.detached(), marks.of(record.offset)));
     }
 
     fn feed_forwards(&mut self, records: &[Record], marks: &Marks, next: i64, matches: Matches<'_>) {
@@ -164,7 +146,7 @@ impl Cursor {
         let mut window = Window { next, ..self.window.take().unwrap_or(new) };
 
         for record in records {
-            window.bytes += size(record);
+            window.bytes += record.memory_bytes();
             window.start_time.get_or_insert(record.timestamp);
             if matches(record) {
                 self.keep(record, marks);
@@ -175,7 +157,7 @@ impl Cursor {
                 && self.matches.len() > 1
                 && let Some((dropped, _)) = self.matches.pop_front()
             {
-                self.matches_bytes -= size(&dropped);
+                self.matches_bytes -= dropped.memory_bytes();
                 window.start = dropped.offset.raw() + 1;
                 window.start_time = Some(dropped.timestamp);
                 window.has_overflowed = true;

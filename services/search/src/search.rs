@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::cursor::Cursor;
-pub use crate::cursor::{Order, size};
+pub use crate::cursor::Order;
 use crate::decoding::{Decoded, Decoder, Decoding};
 use crate::filter::Filter;
 
@@ -201,7 +201,7 @@ impl Search {
         cursor.feed(&records[..searched], &marks, next, &|one| matches.binary_search(&one.offset).is_ok());
         self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
 
-        let bytes = records.iter().map(|record| size(record) - size_of::<Record>()).sum();
+        let bytes = records.iter().map(|record| record.memory_bytes() - size_of::<Record>()).sum();
         // A search reads as a client, and doesn't know from which disk.
         let device = loggos_scheduler::busy_device().unwrap_or_else(loggos_scheduler::Device::unknown);
         self.pause +=

@@ -8,9 +8,12 @@ mod agent_inputs;
 mod agent_rotation;
 mod agent_soak;
 mod agent_topics;
+mod ledger;
 #[cfg(feature = "librdkafka-tests")]
 mod load;
 mod load_layouts;
+#[cfg(target_os = "linux")]
+mod load_memory;
 #[cfg(feature = "librdkafka-tests")]
 mod mirror;
 mod mirror_changes;

@@ -1,5 +1,7 @@
 //! `loggos produce` with input that isn't short lines of UTF-8, and how it collects acknowledgements.
 
+use std::io::Write;
+
 use loggos_client::{Message, Producer, ProducerConfig};
 use loggos_harness::{STEADY, Server};
 
@@ -21,6 +23,33 @@ fn long_lines_are_listed_at_the_end_and_windows_files_arrive_as_utf8() {
     dir.run(&format!("produce t {larger}"), 1, &["2 of 4", "a, line 2", "MESSAGE_TOO_LARGE"]);
     dir.ok(&format!("topic create large --config max.message.bytes=4000000 --bootstrap {bootstrap}"));
     dir.ok(&format!("produce large {larger}"));
+}
+
+#[test]
+fn the_lines_of_gzip_and_zstd_files_are_read_and_other_compression_is_named() {
+    let server = Server::start(&STEADY);
+    let dir = Scratch::new();
+    let bootstrap = server.bootstrap();
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(b"one\r\ntwo").expect("it compresses");
+    let gzip = gzip.finish().expect("it compresses");
+    dir.write("app.log.2", &gzip);
+    dir.write("app.log.1", zstd::bulk::compress(b"three\n", 1).expect("it compresses"));
+    dir.write("app.log.xz", b"\xfd7zXZ\0\0\x04\n");
+    dir.write("cut.gz", &gzip[..12]);
+
+    dir.ok(&format!("produce t app.log.2 app.log.1 --bootstrap {bootstrap}"));
+    dir.run(
+        &format!("produce t app.log.xz --bootstrap {bootstrap}"),
+        1,
+        &["app.log.xz: it is compressed with xz"],
+    );
+    dir.run(&format!("produce t cut.gz --bootstrap {bootstrap}"), 1, &["cut.gz: decompressing gzip failed"]);
+    assert_eq!(values(&records(&bootstrap, "t", 3)), ["one", "two", "three"]);
+
+    dir.ok(&format!("produce archives --whole-file app.log.2 --bootstrap {bootstrap}"));
+    let hex = records(&bootstrap, "archives", 1)[0]["value"]["hex"].clone();
+    assert_eq!(hex.as_str().map(str::len), Some(2 * gzip.len()));
 }
 
 #[tokio::test]

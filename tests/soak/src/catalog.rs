@@ -176,6 +176,7 @@ pub const CHAOS: &[Entry] = &[
     round("cold-backlogs", 1, 90, "chaos_of_cold_backlogs", &[]),
     round("dead-letters", 1, 120, "no_letter_is_lost_in_many_kills", &[("LOGGOS_LETTER_KILLS", "15")]),
     round("agent", 2, 120, "shipping::agent_soak::", &[]),
+    round("log-pipeline", 2, 240, "shipping::ledger::chaos_of_forty_hosts", &[]),
     round("registrations", 1, 120, "chaos_of_racing_registrations", &[("LOGGOS_REGISTRATIONS", "2000")]),
     round("typed-load", 1, 90, "chaos_of_polls_and_a_typed_load", &[]),
     round("restores", 1, 180, "chaos_of_restores_from_", &[("LOGGOS_RESTORES", "3")]),

@@ -9,30 +9,26 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use loggos_protocol::batch::{Record, RecordHeader};
+use loggos_protocol::batch::Record;
 use parquet::basic::Compression;
 use parquet::data_type::{ByteArray, ByteArrayType, Int64Type};
 use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
-use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
+use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::Type;
 
 use crate::column_tree::{PARTS, Tree};
-use crate::file_limits::weight;
 use crate::layout::TextColumns;
+use crate::memory::{CHUNK_BYTES, CHUNK_CELLS, DICTIONARY_BYTES, ROW_GROUP_BYTES};
+use crate::packed::{Cell, Packed, PackedRecord, Packer};
 use crate::row::{BOTH, Row};
 use crate::typed::Typed;
 
-/// Records in a row group: what is held in memory, and what a reader takes at once.
-const ROW_GROUP: usize = 200_000;
-/// The bytes of keys, values and headers at which a row group ends.
-const ROW_GROUP_BYTES: u64 = 16 * 1024 * 1024;
 /// parquet-java ignores the statistics of a file whose creator isn't `NAME version VERSION`.
 const CREATED_BY: &str = concat!("loggos version ", env!("CARGO_PKG_VERSION"));
 
 type Group<'a> = SerializedRowGroupWriter<'a, File>;
-type Pair = (Bytes, Option<Bytes>);
 
 /// The columns, in the order in which `put` writes them. The partition is not among them: it is in the path,
 /// where readers of Hive's layout expect it.
@@ -67,8 +63,9 @@ fn schema(layout: Option<TextColumns>) -> String {
 /// A file being written, and the rows of its next row group.
 pub struct Columns {
     file: SerializedFileWriter<File>,
-    rows: Vec<Record>,
-    bytes: u64,
+    rows: Packer,
+    /// The memory of the rows in `typed`.
+    typed_bytes: usize,
     text: Option<TextColumns>,
     /// With `--decode` they replace the columns of keys and values.
     typed: Vec<Typed>,
@@ -96,10 +93,11 @@ impl Columns {
 
         let properties = WriterProperties::builder()
             .set_compression(Compression::SNAPPY)
+            .set_dictionary_page_size_limit(DICTIONARY_BYTES)
             .set_created_by(CREATED_BY.to_owned())
             .build();
         let file = SerializedFileWriter::new(file, schema, Arc::new(properties)).map_err(io::Error::other)?;
-        Ok(Self { file, rows: Vec::new(), bytes: 0, text, typed })
+        Ok(Self { file, rows: Packer::default(), typed_bytes: 0, text, typed })
     }
 
     /// Returns whether the key or the value could not be decoded.
@@ -107,13 +105,16 @@ impl Columns {
         let mut has_failed = false;
         for ((found, part), columns) in parts.iter().flatten().zip(BOTH).zip(&mut self.typed) {
             let (size, failed) = found.push(part, &record, columns);
-            self.bytes += size as u64;
+            self.typed_bytes += size;
             has_failed |= failed;
         }
 
-        self.bytes += weight(&record);
-        self.rows.push(record);
-        if self.rows.len() >= ROW_GROUP || self.bytes >= ROW_GROUP_BYTES {
+        if self.typed.is_empty() {
+            self.rows.push(&record);
+        } else {
+            self.rows.push(&Record { key: None, value: None, ..record });
+        }
+        if self.rows.memory_bytes() + self.typed_bytes >= ROW_GROUP_BYTES {
             self.end_group()?;
         }
         Ok(has_failed)
@@ -126,132 +127,206 @@ impl Columns {
     }
 
     fn end_group(&mut self) -> io::Result<()> {
-        let rows = std::mem::take(&mut self.rows);
-        self.bytes = 0;
-        if rows.is_empty() {
+        self.typed_bytes = 0;
+        if self.rows.is_empty() {
             return Ok(());
         }
 
         let mut group = self.file.next_row_group().map_err(io::Error::other)?;
-        put(&mut group, &rows, self.text, &mut self.typed)
-            .and_then(|()| group.close())
-            .map_err(io::Error::other)?;
+        let written = self.rows.drain(|rows| put(&mut group, rows, self.text, &mut self.typed));
+        written.and_then(|()| group.close()).map_err(io::Error::other)?;
         Ok(())
     }
 }
 
 fn put(
     group: &mut Group<'_>,
-    rows: &[Record],
+    rows: &Packed<'_>,
     layout: Option<TextColumns>,
     typed: &mut [Typed],
 ) -> Result<(), ParquetError> {
-    let offsets: Vec<i64> = rows.iter().map(|row| row.offset.raw()).collect();
-    let times: Vec<i64> = rows.iter().map(|row| row.timestamp.raw()).collect();
-    for numbers in [offsets, times] {
-        let mut column = group.next_column()?.ok_or_else(missing)?;
-        column.typed::<Int64Type>().write_batch(&numbers, None, None)?;
-        column.close()?;
-    }
+    put_numbers(group, rows.records().map(PackedRecord::offset))?;
+    put_numbers(group, rows.records().map(PackedRecord::timestamp))?;
 
     let text = layout.unwrap_or_default();
     if typed.is_empty() {
-        put_cells(group, rows.iter().map(|row| cell(row.key.as_ref(), text.key)))?;
-        put_cells(group, rows.iter().map(|row| cell(row.value.as_ref(), text.value)))?;
+        put_cells(group, rows.records().map(|row| content(row, Cell::Key, text.key)))?;
+        put_cells(group, rows.records().map(|row| content(row, Cell::Value, text.value)))?;
     }
     typed.iter_mut().try_for_each(|part| part.write(group))?;
 
-    put_lists(group, rows.iter().map(|row| pairs(&row.headers, text.headers)))?;
+    put_headers(group, rows, Headers::All, text.headers)?;
     if layout.is_some() {
-        // A map has each name once; the last value wins, as with Kafka's `lastHeader`.
-        put_lists(group, rows.iter().map(|row| pairs(&row.headers, true).collect::<BTreeMap<_, _>>()))?;
+        put_headers(group, rows, Headers::LastOfEachName, true)?;
     }
 
     if text.key {
-        put_cells(group, rows.iter().map(|row| row.key.clone().filter(is_binary)))?;
+        put_cells(group, rows.records().map(|row| binary(row, Cell::Key)))?;
     }
     if text.value {
-        put_cells(group, rows.iter().map(|row| row.value.clone().filter(is_binary)))?;
+        put_cells(group, rows.records().map(|row| binary(row, Cell::Value)))?;
     }
     if text.headers {
-        let has_binary =
-            |row: &Record| row.headers.iter().filter_map(|header| header.value.as_ref()).any(is_binary);
-        put_lists(
-            group,
-            rows.iter().map(|row| pairs(if has_binary(row) { &row.headers } else { &[] }, false)),
-        )?;
+        put_headers(group, rows, Headers::AllIfAnyIsBinary, false)?;
     }
     Ok(())
 }
 
-fn is_binary(bytes: &Bytes) -> bool {
-    std::str::from_utf8(bytes).is_err()
+/// The cell, if it isn't UTF-8.
+fn binary(row: PackedRecord<'_>, cell: Cell) -> Option<Bytes> {
+    if row.is_text() {
+        return None;
+    }
+    row.get(cell).filter(|bytes| std::str::from_utf8(bytes).is_err())
 }
 
-/// The bytes as valid UTF-8, with U+FFFD for what isn't.
-fn lossy(bytes: &Bytes) -> Bytes {
-    if is_binary(bytes) { String::from_utf8_lossy(bytes).into_owned().into() } else { bytes.clone() }
+/// The cell. As text, it has U+FFFD for what isn't UTF-8.
+fn content(row: PackedRecord<'_>, cell: Cell, as_text: bool) -> Option<Bytes> {
+    if as_text && let Some(bytes) = binary(row, cell) {
+        return Some(String::from_utf8_lossy(&bytes).into_owned().into());
+    }
+    row.get(cell)
 }
 
-fn cell(bytes: Option<&Bytes>, text: bool) -> Option<Bytes> {
-    if text { bytes.map(lossy) } else { bytes.cloned() }
+/// The headers that a list or map has.
+#[derive(Clone, Copy)]
+enum Headers {
+    All,
+    /// In the order of their names. The last value wins, as with Kafka's `lastHeader`.
+    LastOfEachName,
+    AllIfAnyIsBinary,
 }
 
-fn pairs(headers: &[RecordHeader], text: bool) -> impl Iterator<Item = Pair> {
-    headers.iter().map(move |header| (lossy(&header.key), cell(header.value.as_ref(), text)))
+impl Headers {
+    /// Replaces the `indexes` of the `previous` row's headers with those of `row`.
+    fn select<'a>(self, row: PackedRecord<'a>, previous: Option<PackedRecord<'a>>, indexes: &mut Vec<usize>) {
+        let all = 0..row.header_count();
+        match self {
+            Self::All => {
+                indexes.clear();
+                indexes.extend(all);
+            }
+            // Neighbours mostly have the same names, and sorting them is dearer than writing them.
+            Self::LastOfEachName if previous.is_some_and(|previous| previous.has_same_header_names(row)) => {}
+            Self::LastOfEachName => {
+                let named = all.map(|index| (content(row, Cell::HeaderName(index), true), index));
+                *indexes = BTreeMap::from_iter(named).into_values().collect();
+            }
+            Self::AllIfAnyIsBinary => {
+                indexes.clear();
+                if !row.is_text() && all.clone().any(|index| binary(row, Cell::HeaderValue(index)).is_some())
+                {
+                    indexes.extend(all);
+                }
+            }
+        }
+    }
+}
+
+fn put_numbers(group: &mut Group<'_>, numbers: impl Iterator<Item = i64>) -> Result<(), ParquetError> {
+    let mut column = group.next_column()?.ok_or_else(missing)?;
+    column.typed::<Int64Type>().write_batch(&Vec::from_iter(numbers), None, None)?;
+    column.close()
 }
 
 fn put_cells(group: &mut Group<'_>, cells: impl Iterator<Item = Option<Bytes>>) -> Result<(), ParquetError> {
-    let mut levels = Vec::new();
-    let mut present = Vec::new();
+    let mut leaf = Leaf::next_of(group)?;
     for cell in cells {
-        levels.push(i16::from(cell.is_some()));
-        present.extend(cell.map(ByteArray::from));
+        leaf.push(i16::from(cell.is_some()), cell);
+        leaf.end_row()?;
     }
-    put_bytes(group, &present, &levels, None)
+    leaf.close()
 }
 
-/// Writes a list or map. The repetition level marks where a row's list begins, the definition level how much
-/// of it is present.
-fn put_lists(
+/// Writes a list or map: the leaf of its names, and then that of its values. The repetition level marks where
+/// a row's list begins, the definition level how much of it is present.
+fn put_headers(
     group: &mut Group<'_>,
-    rows: impl Iterator<Item = impl IntoIterator<Item = Pair>>,
+    rows: &Packed<'_>,
+    headers: Headers,
+    has_text_values: bool,
 ) -> Result<(), ParquetError> {
-    let mut repetitions = Vec::new();
-    let mut key_levels = Vec::new();
-    let mut value_levels = Vec::new();
-    let mut keys: Vec<ByteArray> = Vec::new();
-    let mut values: Vec<ByteArray> = Vec::new();
-    for row in rows {
-        let mut row = row.into_iter().peekable();
-        if row.peek().is_none() {
-            repetitions.push(0);
-            key_levels.push(0);
-            value_levels.push(0);
+    for is_name in [true, false] {
+        let mut leaf = Leaf::next_of(group)?;
+        let mut indexes = Vec::new();
+        let mut previous = None;
+        for row in rows.records() {
+            headers.select(row, previous, &mut indexes);
+            previous = Some(row);
+
+            if indexes.is_empty() {
+                leaf.repetitions.push(0);
+                leaf.push(0, None);
+            }
+            for &index in &indexes {
+                leaf.repetitions.push(i16::from(index != indexes[0]));
+                if is_name {
+                    leaf.push(1, content(row, Cell::HeaderName(index), true));
+                } else {
+                    let value = content(row, Cell::HeaderValue(index), has_text_values);
+                    leaf.push(1 + i16::from(value.is_some()), value);
+                }
+            }
+            leaf.end_row()?;
         }
-        for (at, (key, value)) in row.enumerate() {
-            repetitions.push(i16::from(at > 0));
-            key_levels.push(1);
-            keys.push(key.into());
-            value_levels.push(1 + i16::from(value.is_some()));
-            values.extend(value.map(ByteArray::from));
-        }
+        leaf.close()?;
     }
-
-    put_bytes(group, &keys, &key_levels, Some(&repetitions))?;
-    put_bytes(group, &values, &value_levels, Some(&repetitions))
-}
-
-fn put_bytes(
-    group: &mut Group<'_>,
-    cells: &[ByteArray],
-    definitions: &[i16],
-    repetitions: Option<&[i16]>,
-) -> Result<(), ParquetError> {
-    let mut column = group.next_column()?.ok_or_else(missing)?;
-    column.typed::<ByteArrayType>().write_batch(cells, Some(definitions), repetitions)?;
-    column.close()?;
     Ok(())
+}
+
+/// A column of bytes that is being written, and its next chunk.
+struct Leaf<'a> {
+    column: SerializedColumnWriter<'a>,
+    cells: Vec<ByteArray>,
+    bytes: usize,
+    definitions: Vec<i16>,
+    /// Empty outside a list.
+    repetitions: Vec<i16>,
+}
+
+impl<'a> Leaf<'a> {
+    fn next_of(group: &'a mut Group<'_>) -> Result<Self, ParquetError> {
+        let column = group.next_column()?.ok_or_else(missing)?;
+        Ok(Self { column, cells: Vec::new(), bytes: 0, definitions: Vec::new(), repetitions: Vec::new() })
+    }
+
+    fn push(&mut self, definition: i16, cell: Option<Bytes>) {
+        self.definitions.push(definition);
+        if let Some(cell) = cell {
+            self.bytes += cell.len();
+            self.cells.push(cell.into());
+        }
+    }
+
+    /// A chunk must end with a whole row.
+    fn end_row(&mut self) -> Result<(), ParquetError> {
+        if self.definitions.len() >= CHUNK_CELLS || self.bytes >= CHUNK_BYTES {
+            self.write_chunk()?;
+        }
+        Ok(())
+    }
+
+    fn write_chunk(&mut self) -> Result<(), ParquetError> {
+        let repetitions = Some(self.repetitions.as_slice()).filter(|levels| !levels.is_empty());
+        self.column.typed::<ByteArrayType>().write_batch(
+            &self.cells,
+            Some(&self.definitions),
+            repetitions,
+        )?;
+
+        self.cells.clear();
+        self.bytes = 0;
+        self.definitions.clear();
+        self.repetitions.clear();
+        Ok(())
+    }
+
+    fn close(mut self) -> Result<(), ParquetError> {
+        if !self.definitions.is_empty() {
+            self.write_chunk()?;
+        }
+        self.column.close()
+    }
 }
 
 fn missing() -> ParquetError {

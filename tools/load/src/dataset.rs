@@ -1,19 +1,22 @@
 //! Finds the layout of the files that earlier runs wrote, or chooses one for a new dataset.
 
 use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
-use loggos_protocol::ids::{TopicId, TopicName, TopicPartition};
+use loggos_protocol::ids::{Offset, TopicId, TopicName, TopicPartition};
 
 use crate::Options;
 use crate::column_store::agree;
-use crate::drain::{FETCH_BYTES, parse};
+use crate::drain::parse;
 use crate::error::LoadError;
+use crate::file_limits::weight;
 use crate::format::Format;
 use crate::layout::{Layout, TextColumns};
 use crate::manifest::Subject;
 use crate::store::{Root, dir_of};
 
-/// The first fetch of this many partitions with records decides the column types.
+/// The first keys, values and headers of this many partitions with records decide the column types.
 const SAMPLED_PARTITIONS: usize = 16;
+const SAMPLED_BYTES: u64 = 4 << 20;
+const SAMPLE_FETCH_BYTES: usize = 256 << 10;
 
 /// The subject of this run's manifests, apart from the partition's number.
 pub async fn describe(
@@ -79,17 +82,34 @@ async fn sample(
     let since = if since == OffsetSpec::Latest { OffsetSpec::Earliest } else { since };
     for tp in partitions {
         let offset = consumer.offset(tp, since).await?;
-        let records = match consumer.fetch_available(tp, offset, FETCH_BYTES).await {
-            Err(ClientError::OffsetOutOfRange { .. }) => continue,
-            fetched => fetched?.0.records,
-        };
-        for record in &records {
-            text.narrow(record);
-        }
-        sampled += usize::from(!records.is_empty());
+        sampled += usize::from(narrow(&mut text, consumer, tp, offset).await?);
         if sampled == SAMPLED_PARTITIONS {
             break;
         }
     }
     Ok(text)
+}
+
+/// Narrows `text` by the first records of a partition from `offset` on. Returns whether there were any.
+async fn narrow(
+    text: &mut TextColumns,
+    consumer: &SimpleConsumer,
+    tp: &TopicPartition,
+    offset: Offset,
+) -> Result<bool, LoadError> {
+    let mut range = consumer.range(tp, offset..Offset::new(i64::MAX), SAMPLE_FETCH_BYTES);
+    let mut bytes = 0;
+    while bytes < SAMPLED_BYTES {
+        let records = match range.read().await {
+            Ok(Some(records)) => records,
+            Ok(None) | Err(ClientError::OffsetOutOfRange { .. }) => break,
+            Err(error) => return Err(error.into()),
+        };
+        for record in &records {
+            text.narrow(record);
+            // Empty records count too, so that the sample ends.
+            bytes += weight(record).max(1);
+        }
+    }
+    Ok(bytes > 0)
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use loggos_client::simple::FetchedRaw;
 use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
 use loggos_limits::Backoff;
-use loggos_protocol::batch::Record;
+use loggos_protocol::batch::{Batch, Record};
 use loggos_protocol::ids::{Offset, Timestamp, TopicId, TopicPartition};
 use loggos_registry::clock;
 use loggos_runtime::telemetry;
@@ -30,14 +30,13 @@ use crate::error::LoadError;
 use crate::file_limits::{Extent, Limits, weight};
 use crate::format::Format;
 use crate::manifest::{Manifest, PartitionError, Span, Subject};
-use crate::row::Row;
+use crate::memory::FETCH_BYTES;
+use crate::row::{Row, records_from};
 use crate::set_aside::{SetAside, hidden_name, visible_name};
 use crate::staging::Staging;
 use crate::store::{Root, Store, dir_of};
 use crate::tombstones::Tombstones;
 
-/// Bytes of one fetch.
-pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
 pub const MISSED_DELETIONS: &str = "deleted keys may look alive: compaction has removed records that were not loaded \
     within delete.retention.ms, and so perhaps tombstones; --rewind beginning reloads the current state";
 pub const STRANDED_FILES: &str = "records expired during a --rewind, and the output may lack them; they are in the \
@@ -380,9 +379,14 @@ impl Drain<'_> {
         let mut open = None;
         let mut position = span.first;
         while position < span.next {
-            let (records, next) = self.fetch(position).await?;
+            let (batches, next) = self.fetch(position).await?;
+            let records = records_from(batches, position);
             position = next;
-            for record in records.into_iter().filter(|record| record.offset < span.next) {
+            for record in records {
+                let record = record?;
+                if record.offset >= span.next {
+                    break;
+                }
                 let Some(row) = self.row(record, None, stop).await? else { return Ok(()) };
                 self.put(&mut open, row)?;
             }
@@ -395,8 +399,8 @@ impl Drain<'_> {
         }
     }
 
-    /// Records from `position` on, and the next fetch offset. Records that retention has deleted are skipped.
-    async fn fetch(&mut self, position: Offset) -> Result<(Vec<Record>, Offset), LoadError> {
+    /// Batches from `position` on, and the next fetch offset. Records that retention has deleted are skipped.
+    async fn fetch(&mut self, position: Offset) -> Result<(Vec<Batch>, Offset), LoadError> {
         let sent = clock::now();
         let outcome = self.job.consumer.fetch_raw(self.tp, position, FETCH_BYTES, Duration::ZERO).await;
         let needs_topic_check = match &outcome {
@@ -410,7 +414,7 @@ impl Drain<'_> {
         match outcome {
             Ok(fetched) => {
                 self.watch_tombstones(position, &fetched, sent);
-                Ok((fetched.records_from(position)?, fetched.next))
+                Ok((fetched.batches, fetched.next))
             }
             Err(ClientError::OffsetOutOfRange { log_start, offset, .. }) if offset < log_start => {
                 tracing::error!(partition = %self.tp, %offset, %log_start, "records were deleted before they were loaded; continuing at the log start");
@@ -455,7 +459,7 @@ impl Drain<'_> {
         let mut position = self.manifest.next();
         let mut idle = IDLE.first;
         while (self.job.follow || position < goal) && !*stop.borrow() {
-            let (records, next) = match self.fetch(position).await {
+            let (batches, next) = match self.fetch(position).await {
                 Ok(fetched) => fetched,
                 Err(failure) => {
                     // If the topic was deleted, this is the last copy of these records.
@@ -474,8 +478,10 @@ impl Drain<'_> {
             }
 
             self.job.progress.inc(distance(position, next.min(goal)));
+            let records = records_from(batches, position);
             position = next;
             for record in records {
+                let record = record?;
                 if !self.job.follow && record.offset >= goal {
                     break;
                 }

@@ -5,6 +5,7 @@
 //! | `manifest` (pure) | what is loaded, what is uncertain after a kill, what a rewind replaces |
 //! | `set_aside` (pure) | the old files of a rewind, and when each may be deleted |
 //! | `file_limits` (pure) | where a file ends |
+//! | `memory`, `packed` (pure) | a partition's budget; the records of a row group, in little memory |
 //! | `layout` (pure), `dataset` | directories by time and column types; which of them a dataset has |
 //! | `staging` | the files of one range of offsets, before they are visible |
 //! | `environment` (pure) | the variables that configure an object store |
@@ -33,8 +34,10 @@ mod group;
 mod layout;
 mod local;
 mod manifest;
+mod memory;
 #[cfg(feature = "cloud")]
 mod object;
+mod packed;
 mod row;
 mod set_aside;
 mod staging;

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use loggos_protocol::batch::Record;
+use loggos_client::ClientError;
+use loggos_protocol::batch::{Batch, Record, records};
+use loggos_protocol::ids::Offset;
 use loggos_runtime::record_json::Decoded;
 use loggos_schema::{Partial, Value};
 use loggos_schema_registry::{Part, Resolved};
@@ -11,6 +13,23 @@ use crate::column_tree::Plan;
 use crate::typed::Typed;
 
 pub const BOTH: [Part; 2] = [Part::Key, Part::Value];
+
+/// The records from `offset` on. A batch is decompressed when its turn comes, and a record is decoded then.
+pub fn records_from(
+    batches: Vec<Batch>,
+    offset: Offset,
+) -> impl Iterator<Item = Result<Record, ClientError>> + Send {
+    let all = batches.into_iter().flat_map(|batch| {
+        let (decoded, failure) = match records(&batch) {
+            Ok(decoded) => (Some(decoded), None),
+            Err(error) => (None, Some(Err(error))),
+        };
+        decoded.into_iter().flatten().chain(failure)
+    });
+
+    let wanted = all.filter(move |record| !record.as_ref().is_ok_and(|record| record.offset < offset));
+    wanted.map(|record| record.map_err(ClientError::from))
+}
 
 pub struct Row {
     pub record: Record,

@@ -11,17 +11,17 @@ use std::sync::Arc;
 use loggos_protocol::ids::TopicPartition;
 
 use crate::column_tree::Tree;
-use crate::file_limits::weight;
 use crate::format::{Encoder, Format};
 use crate::layout::Layout;
+use crate::memory::WAITING_BYTES;
 use crate::row::Row;
 use crate::store::Store;
 use crate::store_types::TempFile;
 
 /// Files that are open at a time.
 const OPEN_FILES: usize = 4;
-/// The range ends when this many bytes wait in memory.
-const BUFFER_BYTES: u64 = 16 * 1024 * 1024;
+/// What the allocator adds to a short key, value or header.
+const ALLOCATION_BYTES: usize = 32;
 
 /// The unfinished files, by the start of their period.
 pub struct Staging {
@@ -34,7 +34,7 @@ pub struct Staging {
     pub undecoded: u64,
     open: BTreeMap<i64, (Option<PathBuf>, Encoder)>,
     buffered: BTreeMap<i64, Vec<Row>>,
-    buffered_bytes: u64,
+    buffered_bytes: usize,
 }
 
 impl Staging {
@@ -71,14 +71,17 @@ impl Staging {
             return Ok(());
         }
 
-        self.buffered_bytes += weight(&row.record) + size_of::<Row>() as u64;
+        // One late record would otherwise keep its whole batch in memory.
+        let row = Row { record: row.record.detached(), ..row };
+        let allocations = 3 + 2 * row.record.headers.len();
+        self.buffered_bytes += row.record.memory_bytes() + size_of::<Row>() + allocations * ALLOCATION_BYTES;
         self.buffered.entry(period).or_default().push(row);
         Ok(())
     }
 
     /// Whether the range must end to free memory.
     pub const fn is_full(&self) -> bool {
-        self.buffered_bytes >= BUFFER_BYTES
+        self.buffered_bytes >= WAITING_BYTES
     }
 
     /// Finishes one file and returns it with its directory; `None` when all are finished.

@@ -16,6 +16,7 @@ use parquet::file::writer::SerializedRowGroupWriter;
 use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
 
 use crate::column_tree::{Column, Kind, Leaf, Members, PRECISION, Plan, Step};
+use crate::memory::CHUNK_CELLS;
 
 /// Cells of one key or value. A null in a list takes no byte of a record, but a cell in each leaf below it.
 const ROW_CELLS: usize = 4_000_000;
@@ -129,34 +130,53 @@ impl Typed {
             let Cells { definitions, repetitions, numbers, bytes, .. } = std::mem::take(cells);
             let bytes = Bytes::from(bytes);
             let mut start = 0;
-            let slices = numbers.iter().map(|&end| {
+            let mut slice_to = |end: i64| {
                 ByteArray::from(bytes.slice(std::mem::replace(&mut start, end as usize)..end as usize))
-            });
+            };
+            let mut numbers = numbers.into_iter();
 
             let mut column =
                 group.next_column()?.ok_or(ParquetError::General("a column is missing".into()))?;
-            macro_rules! put {
-                ($writer:expr, $values:expr) => {
-                    $writer.write_batch(&$values.collect::<Vec<_>>(), Some(&definitions), Some(&repetitions))
-                };
+            let mut levels = 0..0;
+            while levels.end < definitions.len() {
+                levels = levels.end..chunk_end(&repetitions, levels.end);
+                let definitions = &definitions[levels.clone()];
+                let repetitions = &repetitions[levels.clone()];
+
+                // Only a level that is fully defined has a value.
+                macro_rules! put {
+                    ($writer:expr, $values:expr) => {{
+                        let defined = $writer.get_descriptor().max_def_level();
+                        let count = definitions.iter().filter(|level| **level == defined).count();
+                        let values: Vec<_> = $values.take(count).collect();
+                        $writer.write_batch(&values, Some(definitions), Some(repetitions))
+                    }};
+                }
+                let numbers = numbers.by_ref();
+                match column.untyped() {
+                    ColumnWriter::BoolColumnWriter(writer) => put!(writer, numbers.map(|bit| bit != 0)),
+                    ColumnWriter::Int32ColumnWriter(writer) => put!(writer, numbers.map(|days| days as i32)),
+                    ColumnWriter::Int64ColumnWriter(writer) => put!(writer, numbers),
+                    ColumnWriter::DoubleColumnWriter(writer) => {
+                        put!(writer, numbers.map(|bits| f64::from_bits(bits as u64)))
+                    }
+                    ColumnWriter::ByteArrayColumnWriter(writer) => put!(writer, numbers.map(&mut slice_to)),
+                    ColumnWriter::FixedLenByteArrayColumnWriter(writer) => {
+                        put!(writer, numbers.map(&mut slice_to).map(Into::into))
+                    }
+                    _ => unreachable!("no leaf has another type"),
+                }?;
             }
-            match column.untyped() {
-                ColumnWriter::BoolColumnWriter(writer) => put!(writer, numbers.iter().map(|&bit| bit != 0)),
-                ColumnWriter::Int32ColumnWriter(writer) => {
-                    put!(writer, numbers.iter().map(|&days| days as i32))
-                }
-                ColumnWriter::Int64ColumnWriter(writer) => put!(writer, numbers.iter().copied()),
-                ColumnWriter::DoubleColumnWriter(writer) => {
-                    put!(writer, numbers.iter().map(|&bits| f64::from_bits(bits as u64)))
-                }
-                ColumnWriter::ByteArrayColumnWriter(writer) => put!(writer, slices),
-                ColumnWriter::FixedLenByteArrayColumnWriter(writer) => put!(writer, slices.map(Into::into)),
-                _ => unreachable!("no leaf has another type"),
-            }?;
             column.close()?;
         }
         Ok(())
     }
+}
+
+/// Where the chunk of levels from `start` on ends: with a whole row.
+fn chunk_end(repetitions: &[i16], start: usize) -> usize {
+    let next_row = (start + CHUNK_CELLS..repetitions.len()).find(|index| repetitions[*index] == 0);
+    next_row.unwrap_or(repetitions.len())
 }
 
 impl Cells {

@@ -19,7 +19,7 @@ use crate::shape::is_filler;
 /// How many offsets before the common end are compared, and the size of their fetches.
 const WINDOW: i64 = 16;
 const WINDOW_BYTES: usize = 64 * 1024;
-const SCAN_BYTES: usize = 4 << 20;
+const SCAN_BYTES: usize = 1 << 20;
 
 /// A partition and its copy.
 #[derive(Clone, Debug)]

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::Trouble;
 use crate::recreated::{TopicIds, is_gone};
-use crate::shape::{Found, Piece, Rules, shape};
+use crate::shape::{Found, Piece, Rules, Shaped, shape};
 use crate::status::Status;
 use crate::writer::{self, Failure, Identity, Write, Written};
 
@@ -521,6 +521,7 @@ async fn chunks(
     // Fetches go by name, and records of a new topic must not follow those of the old one.
     let metadata = if topics.is_empty() { None } else { Some(from.cluster().refresh_now(&topics).await?) };
 
+    let room_bytes = QUEUE_BYTES.min(QUEUES_BYTES / reads.len());
     let mut chunks = Vec::with_capacity(reads.len());
     for (read, (source_tp, outcome)) in reads.iter().zip(fetched) {
         let topic = &source_tp.topic;
@@ -531,12 +532,14 @@ async fn chunks(
 
         chunks.push(outcome.map_err(|error| Trouble::Partition(source_tp.clone(), error)).and_then(|raw| {
             let offsets = read.from.offset..raw.next;
-            let found = Found { offsets, batches: &raw.batches, hidden: &raw.hidden, now: clock::now() };
+            let found =
+                Found { offsets, batches: &raw.batches, hidden: &raw.hidden, now: clock::now(), room_bytes };
             let must_reach = read.goal.is_some_and(|goal| raw.next >= goal);
-            let pieces = shape(read.rules, read.end, &found, must_reach);
+            let Shaped { pieces, next } = shape(read.rules, read.end, &found, must_reach)
+                .map_err(|error| Trouble::Shape(source_tp.clone(), error))?;
             Ok(Chunk {
-                pieces: pieces.map_err(|error| Trouble::Shape(source_tp.clone(), error))?,
-                next: raw.next,
+                pieces,
+                next,
                 readable_end: raw.readable_end,
                 high_watermark: raw.high_watermark,
                 has_gaps: raw.has_gaps,

@@ -104,31 +104,47 @@ pub struct Found<'a> {
     /// The offsets of markers and aborted batches, in order.
     pub hidden: &'a [Range<Offset>],
     pub now: Timestamp,
+    /// The memory for the writes, unless the batches take more themselves. Rebuilt in a weaker codec, a fetch
+    /// can take a hundred times its size.
+    pub room_bytes: usize,
 }
 
-/// The writes that continue a copy from its `end`. They reach the end of `found`, except where that would
-/// take a filler in a target that has no others and `must_reach` is false.
-pub fn shape(
-    rules: Rules,
-    end: Offset,
-    found: &Found<'_>,
-    must_reach: bool,
-) -> Result<Vec<Piece>, ShapeError> {
-    let mut shaper = Shaper { rules, hidden: found.hidden, end, open: None, pieces: Vec::new() };
+/// The writes for a fetch, or for its beginning.
+#[derive(Debug)]
+pub struct Shaped {
+    pub pieces: Vec<Piece>,
+    /// The next offset to fetch.
+    pub next: Offset,
+}
+
+/// The writes that continue a copy from its `end`. Unless its room runs out, they reach the end of `found`,
+/// except where that would take a filler in a target that has no others and `must_reach` is false.
+pub fn shape(rules: Rules, end: Offset, found: &Found<'_>, must_reach: bool) -> Result<Shaped, ShapeError> {
+    let mut shaper = Shaper { rules, hidden: found.hidden, end, open: None, pieces: Vec::new(), bytes: 0 };
     let is_small = |batch: &Batch| batch.len() < rules.small_bytes() && rules.append_time(batch).is_none();
+    let room_bytes = found.room_bytes.max(found.batches.iter().map(Batch::len).sum());
+
+    let mut next = found.offsets.end;
     for (index, batch) in found.batches.iter().enumerate() {
-        let has_neighbour = shaper.open.is_some() || found.batches.get(index + 1).is_some_and(is_small);
+        let following = found.batches.get(index + 1);
+        let has_neighbour = shaper.open.is_some() || following.is_some_and(is_small);
         shaper.add(batch, found.offsets.start, is_small(batch) && has_neighbour)?;
+
+        // This is as if the fetch had ended here. The other batches are fetched again.
+        let is_progress = batch.header.next_offset() > found.offsets.start;
+        if shaper.bytes > room_bytes && following.is_some() && is_progress {
+            next = batch.header.next_offset();
+            break;
+        }
     }
 
-    let next = found.offsets.end;
     let kind = shaper.open.as_ref().map_or(Kind::default(), |open| open.kind);
     shaper.bridge(next, found.now, kind)?;
-    if must_reach && shaper.end < next {
+    if must_reach && next == found.offsets.end && shaper.end < next {
         shaper.fill(next.plus(-1), found.now, kind);
     }
     shaper.close();
-    Ok(shaper.pieces)
+    Ok(Shaped { pieces: shaper.pieces, next })
 }
 
 pub fn is_filler(record: &Record) -> bool {
@@ -164,6 +180,8 @@ struct Shaper<'a> {
     end: Offset,
     open: Option<Open>,
     pieces: Vec<Piece>,
+    /// The size of `pieces`.
+    bytes: usize,
 }
 
 impl Shaper<'_> {
@@ -320,6 +338,7 @@ impl Shaper<'_> {
 
     fn push(&mut self, piece: Piece) {
         self.end = piece.offsets().end;
+        self.bytes += piece.bytes();
         self.pieces.push(piece);
     }
 }
@@ -358,7 +377,7 @@ mod tests {
     }
 
     fn found(offsets: Range<Offset>, batches: &[Batch]) -> Found<'_> {
-        Found { offsets, batches, hidden: &[], now: Timestamp::new(1) }
+        Found { offsets, batches, hidden: &[], now: Timestamp::new(1), room_bytes: usize::MAX }
     }
 
     fn decoded(batch: &Batch) -> impl Iterator<Item = (Record, Compression)> + use<> {
@@ -387,7 +406,7 @@ mod tests {
             let next = next.max(from).plus(trailing);
             let (mut copied, mut at) = (Vec::new(), end);
             let found = Found { hidden: &hidden, ..found(from..next, &batches) };
-            for piece in shape(rules, end, &found, true).unwrap() {
+            for piece in shape(rules, end, &found, true).unwrap().pieces {
                 prop_assert_eq!(piece.offsets().start, at);
                 at = piece.offsets().end;
                 let Piece::Batch(mut batch) = piece else { continue };
@@ -411,11 +430,48 @@ mod tests {
             let mut opaque = batch(Offset::ZERO, Compression::Zstd, &[(0, 9)]);
             opaque.payload = vec![1; 3_000].into();
             let batches = [opaque];
-            let pieces =
+            let shaped =
                 shape(rules(gaps), Offset::ZERO, &found(Offset::ZERO..Offset::new(1), &batches), true);
             let same =
                 |piece: &Piece| matches!(piece, Piece::Batch(one) if one.payload == batches[0].payload);
-            assert!(same(&pieces.unwrap()[0]), "{gaps:?}");
+            assert!(same(&shaped.unwrap().pieces[0]), "{gaps:?}");
+        }
+    }
+
+    #[test]
+    fn a_fetch_that_outgrows_its_room_is_copied_in_parts() {
+        let base = |index: i64| Offset::new(2 * index);
+        let source =
+            Vec::from_iter((0..20).map(|index| batch(base(index), Compression::Zstd, &[(0, 4_000)])));
+        let goal = base(19).next();
+
+        for gaps in GAPS {
+            let rules = Rules { codec: Some(Compression::None), ..rules(gaps) };
+            let mut position = Offset::ZERO;
+            let mut end = Offset::ZERO;
+            let mut copied = Vec::new();
+            while position < goal {
+                let rest = &source[source.partition_point(|batch| batch.header.base_offset < position)..];
+                let found = Found { room_bytes: 20_000, ..found(position..goal, rest) };
+                let Shaped { pieces, next } = shape(rules, end, &found, true).unwrap();
+                assert!(
+                    next > position && pieces.iter().map(Piece::bytes).sum::<usize>() < 40_000,
+                    "{gaps:?}"
+                );
+
+                for piece in pieces {
+                    assert_eq!(piece.offsets().start, end);
+                    end = piece.offsets().end;
+                    if let Piece::Batch(batch) = piece {
+                        copied
+                            .extend(decoded(&batch).map(|(record, _)| record).filter(|one| !is_filler(one)));
+                    }
+                }
+                position = next;
+            }
+
+            assert_eq!(end, goal);
+            assert_eq!(copied, Vec::from_iter(source.iter().flat_map(decoded).map(|(record, _)| record)));
         }
     }
 
@@ -424,8 +480,8 @@ mod tests {
         let far = Offset::new(5_000_000_000);
         let batches = [batch(far, Compression::None, &[(0, 9)])];
         for gaps in GAPS {
-            let pieces = shape(rules(gaps), Offset::ZERO, &found(Offset::ZERO..far.next(), &batches), false);
-            let end = pieces.ok().and_then(|pieces| Some(pieces.last()?.offsets().end));
+            let shaped = shape(rules(gaps), Offset::ZERO, &found(Offset::ZERO..far.next(), &batches), false);
+            let end = shaped.ok().and_then(|shaped| Some(shaped.pieces.last()?.offsets().end));
             assert_eq!(end, rules(gaps).takes_gaps().then_some(far.next()), "{gaps:?}");
         }
     }

@@ -10,7 +10,7 @@ use loggos_inspect::model::humanize::{self, count};
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_schema::{KEY_HEADER, VALUE_HEADER};
 use loggos_search::encoding;
-use loggos_search::search::{self, Found, Order, Search, Step};
+use loggos_search::search::{Found, Order, Search, Step};
 
 use super::plan::Plan;
 use crate::link::{Link, Params};
@@ -255,7 +255,7 @@ async fn matches(request: &Request, topic: &TopicName) -> Result<Matches> {
             None => break,
         };
 
-        bytes += search::size(&one.record);
+        bytes += one.record.memory_bytes();
         if bytes > RESEND_BYTES_MAX {
             return Err(Error::conflict(
                 "more than 16 MiB of records match; narrow the search by time or partition",

@@ -13,6 +13,8 @@ use crate::output::Output;
 
 /// Partitions that are searched at a time.
 const PARALLEL: usize = 16;
+/// The size of a fetch. It is small, because many partitions hold the records of one each at the same time.
+const FETCH_BYTES: usize = 128 << 10;
 
 /// The last records of each partition, oldest first.
 pub type Tails = BTreeMap<TopicPartition, Vec<(Offset, Timestamp)>>;
@@ -47,7 +49,7 @@ async fn tail(
     let mut found = Vec::new();
     while found.len() < count && end > first {
         let start = Offset::new(end.raw().saturating_sub(span)).max(first);
-        let mut range = consumer.range(partition, start..end, consumer.config().partition_max_bytes);
+        let mut range = consumer.range(partition, start..end, FETCH_BYTES);
         let mut window = Vec::new();
         while let Some(records) = range.read().await? {
             window.extend(records.iter().map(|record| (record.offset, record.timestamp)));
@@ -96,8 +98,7 @@ pub async fn print(
 
         let (records, marks) = fetched.entry(id).or_default();
         if records.is_empty() {
-            let (more, more_marks) =
-                consumer.fetch_available(id, offset, consumer.config().partition_max_bytes).await?;
+            let (more, more_marks) = consumer.fetch_available(id, offset, FETCH_BYTES).await?;
             *records = more.records.into();
             *marks = more_marks;
         }

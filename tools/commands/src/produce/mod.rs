@@ -3,10 +3,12 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `compressed` | recognises and decompresses gzip and zstd |
 //! | `lines` | splits the input into lines (pure) |
 //! | `decode` | turns a line into a record (pure) |
 //! | `encode` | encodes JSON by a schema |
 
+mod compressed;
 mod decode;
 mod encode;
 mod lines;
@@ -34,6 +36,7 @@ use loggos_runtime::telemetry::complain;
 use rustix::fs::FileType;
 use tokio::sync::mpsc;
 
+use self::compressed::decompressed;
 use self::decode::{Addressed, Decoder};
 use self::encode::Encoder;
 use self::lines::{Line, Splitter};
@@ -65,8 +68,8 @@ pub struct Options {
     #[arg(value_name = "TOPIC", required_unless_present_any = ["topic", "json", "format"])]
     first: Option<PathBuf>,
 
-    /// Files to read; stdin when there's none. CR LF and byte-order marks are removed, and UTF-16 after one
-    /// becomes UTF-8
+    /// Files to read; stdin when there's none. gzip and zstd are decompressed, CR LF and byte-order marks
+    /// are removed, and UTF-16 after one becomes UTF-8
     files: Vec<PathBuf>,
 
     /// The topic, in which case all other arguments are files
@@ -79,7 +82,7 @@ pub struct Options {
     #[command(flatten)]
     schemas: encode::Options,
 
-    /// Split at LF only and keep every other byte: CR, byte-order marks, UTF-16
+    /// Split at LF only and keep every other byte: CR, byte-order marks, UTF-16, compression
     #[arg(long)]
     raw: bool,
 
@@ -102,7 +105,6 @@ pub struct Options {
 struct Chunk {
     lines: Vec<Line>,
     first: LinePosition,
-    read: u64,
 }
 
 /// The index of a line's file, and the line's number from 1.
@@ -218,10 +220,10 @@ pub async fn run(mut options: Options) -> Result<(), Failure> {
 
     let (chunks, mut ahead) = mpsc::channel(CHUNKS_AHEAD);
     let names = files.clone();
-    let reading = tokio::task::spawn_blocking(move || read_all(&names, framing, &chunks));
+    let read_bar = bar.clone();
+    let reading = tokio::task::spawn_blocking(move || read_all(&names, framing, &chunks, &read_bar));
     let send_all = async {
         while let Some(chunk) = ahead.recv().await {
-            bar.inc(chunk.read);
             sender.send(chunk).await?;
         }
         // This waits for the outcome of every record. Those that have failed are counted below.
@@ -433,14 +435,22 @@ struct ReadError {
 }
 
 /// Reads the files or stdin on a blocking thread, and stops early if the receiver is dropped.
-fn read_all(files: &[PathBuf], framing: Framing, chunks: &mpsc::Sender<Chunk>) -> Result<(), ReadError> {
+fn read_all(
+    files: &[PathBuf],
+    framing: Framing,
+    chunks: &mpsc::Sender<Chunk>,
+    bar: &ProgressBar,
+) -> Result<(), ReadError> {
     for index in 0..files.len().max(1) {
         let mut splitter = Splitter::new(framing.limit, framing.raw);
         let mut read = |input: &mut dyn Read| {
+            let input = bar.wrap_read(input);
             if framing.whole {
                 read_whole(input, index, framing.limit, chunks)
-            } else {
+            } else if framing.raw {
                 read_pieces(input, index, &mut splitter, chunks)
+            } else {
+                read_pieces(decompressed(input)?, index, &mut splitter, chunks)
             }
         };
         let outcome = match files.get(index) {
@@ -461,7 +471,7 @@ fn read_whole(input: impl Read, index: usize, limit: usize, chunks: &mpsc::Sende
     let read = input.take(limit as u64 + 1).read_to_end(&mut bytes)?;
     let line = if read > limit { Line::TooLong } else { Line::Text(bytes.into()) };
     // The receiver is gone only if the command has failed.
-    let _ = chunks.blocking_send(Chunk { lines: vec![line], first: (index, 1), read: read as u64 });
+    let _ = chunks.blocking_send(Chunk { lines: vec![line], first: (index, 1) });
     Ok(())
 }
 
@@ -480,7 +490,7 @@ fn read_pieces(
         };
 
         let lines = splitter.push(&chunk[..read]).map_err(io::Error::other)?;
-        let input_chunk = Chunk { lines, first: (index, number), read: read as u64 };
+        let input_chunk = Chunk { lines, first: (index, number) };
         number += input_chunk.lines.len() as u64;
         let is_receiver_gone = chunks.blocking_send(input_chunk).is_err();
         if is_receiver_gone || read == 0 {

@@ -1,0 +1,232 @@
+//! Compares the loaded files with the ledger.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fs::File;
+use std::path::Path;
+
+use parquet::file::reader::{FileReader, SerializedFileReader};
+use parquet::record::{Field, RowAccessor};
+use parquet::schema::types::Type;
+
+use super::Tick;
+use super::host::{Host, LOST_FILE, Spool};
+use super::logs::{Generation, Log, Rotation};
+use super::sites::PARTITIONS;
+use crate::support::load::visible;
+
+/// The words of the agent's log for each segment that a full spool drops.
+const DROPPED_RECORDS: &str = "its oldest records are dropped";
+
+pub struct Row {
+    pub partition: i32,
+    pub offset: i64,
+    pub value: String,
+    headers: BTreeMap<String, String>,
+}
+
+/// All rows of a topic's Parquet files.
+pub fn read(dir: &Path) -> Vec<Row> {
+    let text = |field: &Field| match field {
+        Field::Str(text) => text.clone(),
+        other => panic!("{other} is not text"),
+    };
+
+    let mut rows = Vec::new();
+    for partition in 0..PARTITIONS {
+        for path in visible(&dir.join(format!("partition={partition}")), "parquet") {
+            let reader = SerializedFileReader::new(File::open(path).expect("readable")).expect("Parquet");
+            let schema = reader.metadata().file_metadata().schema();
+            let mut fields = schema.get_fields().to_vec();
+            fields.retain(|field| ["offset", "value", "header_map"].contains(&field.name()));
+            let projection =
+                Type::group_type_builder(schema.name()).with_fields(fields).build().expect("a schema");
+
+            for row in reader.get_row_iter(Some(projection)).expect("the columns") {
+                let row = row.expect("a row");
+                let headers = row.get_map(2).expect("a map").entries();
+                rows.push(Row {
+                    partition,
+                    offset: row.get_long(0).expect("a number"),
+                    value: row.get_string(1).expect("text").clone(),
+                    headers: headers.iter().map(|(name, value)| (text(name), text(value))).collect(),
+                });
+            }
+        }
+    }
+    rows
+}
+
+/// The rule of the agent's guide, under "Remove duplicates".
+fn without_duplicates(rows: &[Row]) -> Vec<&Row> {
+    let mut seen = HashSet::new();
+    let is_first = |row: &&'_ Row| {
+        let identity = ["host", "file-id", "offset"].map(|name| row.headers.get(name).cloned());
+        !row.headers.contains_key("file-id") || seen.insert((identity, row.value.clone()))
+    };
+    rows.iter().filter(is_first).collect()
+}
+
+pub fn check(hosts: &[Host], rows: &[Row]) {
+    let mut by_log: BTreeMap<(&str, &str), Vec<&Row>> = BTreeMap::new();
+    let distinct = without_duplicates(rows);
+    for row in &distinct {
+        by_log.entry((row.headers["host"].as_str(), row.headers["path"].as_str())).or_default().push(row);
+    }
+    assert_eq!(by_log.len(), hosts.len() * Rotation::ALL.len(), "the hosts and paths: {:?}", by_log.keys());
+
+    let mut violations = Vec::new();
+    let partitions = BTreeSet::from_iter(rows.iter().map(|row| row.partition));
+    if partitions.len() <= Rotation::ALL.len() {
+        violations.push(format!("all hosts write to the partitions {partitions:?}"));
+    }
+
+    for host in hosts {
+        let agent_log = host.agent_log();
+        let mut unreported_lines = 0;
+        let mut unreported_files = Vec::new();
+        for log in &host.logs {
+            let rows = &by_log[&(host.name.as_str(), log.rotation.path())];
+            let ids = file_ids(host, log, rows, &mut violations);
+            let mut losses = losses(host, log, rows, &mut violations);
+
+            // A file of which lines have arrived must be reported by its own id. Each other id stands for one
+            // of the files of which none has, the greatest first.
+            let reported = reported_files(&agent_log, log);
+            losses.retain(|(_, file)| !ids.get(&file.created).is_some_and(|id| reported.contains(id)));
+            let mut other_ids = reported.iter().filter(|id| !ids.values().any(|known| known == *id)).count();
+            losses.sort_by_key(|(lines, _)| Reverse(*lines));
+            for (lines, file) in losses {
+                if other_ids > 0 && !ids.contains_key(&file.created) {
+                    other_ids -= 1;
+                } else {
+                    unreported_lines += lines;
+                    unreported_files.push((log.rotation, lines, file));
+                }
+            }
+        }
+
+        let dropped = reported_drops(&agent_log);
+        if dropped > 0 && host.spool != Spool::Small("drop-oldest") {
+            violations.push(format!("{} has dropped {dropped} records", host.name));
+        }
+        if unreported_lines > dropped {
+            violations.push(format!(
+                "{} reports {dropped} dropped records, and not the loss of so many lines: {unreported_files:?}",
+                host.name
+            ));
+        }
+    }
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+
+    let written: usize = hosts.iter().flat_map(|host| &host.logs).map(|log| log.lines.len()).sum();
+    let duplicates = rows.len() - distinct.len();
+    println!("{written} lines, {duplicates} duplicates, {} lost as allowed", written - distinct.len());
+}
+
+/// The index of the line that a row has, if it was written.
+fn line_index(log: &Log, row: &Row) -> Option<usize> {
+    let index: usize = row.value.split(' ').nth(2)?.parse().ok()?;
+    (log.lines.get(index) == Some(&row.value)).then_some(index)
+}
+
+/// The `file-id` of each file of which lines have arrived, by the tick of its creation. Files and ids must
+/// correspond one to one, or the rule would merge equal lines of different files.
+fn file_ids<'a>(
+    host: &Host,
+    log: &Log,
+    rows: &[&'a Row],
+    violations: &mut Vec<String>,
+) -> BTreeMap<Tick, &'a str> {
+    let mut pairs: BTreeSet<(Tick, &'a str)> = BTreeSet::new();
+    for &row in rows {
+        let (Some(index), Some(id)) = (line_index(log, row), row.headers.get("file-id")) else { continue };
+        let file = log.generations.iter().find(|file| file.lines.contains(&index)).expect("its file");
+        pairs.insert((file.created, id.as_str()));
+    }
+
+    let ids: BTreeMap<Tick, &'a str> = pairs.iter().copied().collect();
+    let distinct: BTreeSet<&str> = pairs.iter().map(|(_, id)| *id).collect();
+    if pairs.is_empty() || ids.len() != pairs.len() || distinct.len() != pairs.len() {
+        violations.push(format!("{} {}: no id for each file: {pairs:?}", host.name, log.rotation.path()));
+    }
+    ids
+}
+
+/// The files of a log whose loss must have been reported, each with the number of its missing lines.
+fn losses<'a>(
+    host: &Host,
+    log: &'a Log,
+    rows: &[&Row],
+    violations: &mut Vec<String>,
+) -> Vec<(usize, &'a Generation)> {
+    let name = format!("{} {}", host.name, log.rotation.path());
+    let mut copies = vec![0_u32; log.lines.len()];
+    let mut fragments = Vec::new();
+    for row in rows {
+        match line_index(log, row) {
+            Some(index) => copies[index] += 1,
+            None => fragments.push(row.value.as_str()),
+        }
+    }
+
+    // A file may go when the agent has read the front of a line. That line is missing, and needs its report.
+    for fragment in fragments {
+        let is_missing_front = |index: usize| copies[index] == 0 && log.lines[index].starts_with(fragment);
+        if !(0..log.lines.len()).any(is_missing_front) {
+            violations.push(format!("{name} has a line that nobody wrote: {fragment:.80}"));
+        }
+    }
+
+    let repeated = Vec::from_iter((0..copies.len()).filter(|index| copies[*index] > 1));
+    if let [first, ..] = repeated[..] {
+        violations
+            .push(format!("{name}: the rule leaves {} lines repeated, from {first} on", repeated.len()));
+    }
+    if rows.iter().any(|row| row.partition != rows[0].partition) {
+        violations.push(format!("{name} is in several partitions"));
+    }
+
+    let mut losses = Vec::new();
+    for generation in &log.generations {
+        let missing = copies[generation.lines.clone()].iter().filter(|copies| **copies == 0).count();
+        if missing == 0 {
+            continue;
+        }
+
+        let downtime =
+            generation.deleted.and_then(|tick| host.downtimes.iter().find(|down| down.contains(&tick)));
+        let has_come_and_gone_unseen = downtime.is_some_and(|down| down.contains(&generation.created));
+        if has_come_and_gone_unseen {
+            continue;
+        }
+
+        let may_be_lost = match host.spool {
+            Spool::Ample => downtime.is_some(),
+            Spool::Small("block") => generation.deleted.is_some(),
+            Spool::Small(_) => true,
+        };
+        if !may_be_lost {
+            violations
+                .push(format!("{name} lacks {missing} lines that the agent could ship, of {generation:?}"));
+        }
+        losses.push((missing, generation));
+    }
+    losses
+}
+
+/// The ids of a log's files that the agent has reported lost. After a kill it may repeat a report.
+fn reported_files<'a>(agent_log: &'a str, log: &Log) -> BTreeSet<&'a str> {
+    let reports =
+        agent_log.lines().filter(|line| line.contains(LOST_FILE) && line.contains(log.rotation.path()));
+    let ids = reports.filter_map(|line| line.split("file-id ").nth(1)?.split(' ').next());
+    ids.collect()
+}
+
+fn reported_drops(agent_log: &str) -> usize {
+    let fields =
+        agent_log.lines().filter(|line| line.contains(DROPPED_RECORDS)).flat_map(|line| line.split(' '));
+    let counts =
+        fields.filter_map(|field| field.strip_prefix("records=").or(field.strip_prefix("in_memory=")));
+    counts.map(|count| count.parse::<usize>().expect("a number")).sum()
+}
