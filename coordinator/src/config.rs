@@ -10,7 +10,7 @@ use loggos_protocol::zookeeper::{USUAL_SESSION_MIN_MS, is_meant_session_ms};
 use loggos_storage::disk::{Disk, FsDisk};
 
 use crate::error::{CoordinatorError, Unusable};
-use crate::ledger::read_last_membership;
+use crate::ledger::{JOURNAL_FILE_BYTES, read_last_membership};
 use crate::paxos::membership::{VOTERS_LIMIT, ZONE_LIMIT};
 
 /// The longest host name in DNS, in bytes.
@@ -71,6 +71,8 @@ pub struct CoordinatorOptions {
     pub enforce_quota: bool,
     /// The longest frame of a client in bytes (ZooKeeper's `jute.maxbuffer`).
     pub frame_limit: usize,
+    /// The size of each file of a new ledger, a multiple of 4096. A write may take at most half of it.
+    pub ledger_file_bytes: u64,
     /// How many clients other than brokers may be connected at a time, if the descriptor limit allows it.
     pub connections_max: usize,
     /// How many clients may be connected from one address; 0 is no limit.
@@ -105,6 +107,7 @@ impl Default for CoordinatorOptions {
             super_digest: None,
             enforce_quota: false,
             frame_limit: 1_048_575,
+            ledger_file_bytes: JOURNAL_FILE_BYTES,
             connections_max: 10_000,
             connections_per_address: 0,
             unused_check: Duration::from_secs(60),

@@ -388,7 +388,8 @@ impl Starting<'_> {
     async fn read(&self, file: IdentityFile) -> Result<StoredState, CoordinatorError> {
         let dir = self.options.data_dir.clone();
         let alpha = self.options.engine().alpha;
-        on_disk(&self.options.data_dir, move || StoredState::read(&dir, file, alpha)).await
+        let file_bytes = self.options.ledger_file_bytes;
+        on_disk(&self.options.data_dir, move || StoredState::read(&dir, file, alpha, file_bytes)).await
     }
 }
 

@@ -85,8 +85,8 @@ pub(crate) struct StoredState {
 }
 
 impl StoredState {
-    pub fn read(dir: &Path, file: IdentityFile, alpha: u64) -> Result<Self, LedgerError> {
-        let (ledger, state) = Ledger::open(Arc::new(FsDisk), dir, 0, false)?;
+    pub fn read(dir: &Path, file: IdentityFile, alpha: u64, file_bytes: u64) -> Result<Self, LedgerError> {
+        let (ledger, state) = Ledger::open_sized(Arc::new(FsDisk), dir, 0, false, file_bytes)?;
         match restore(&state, file.get(), dir, alpha) {
             Ok(restored) => Ok(Self { file, ledger, state, restored }),
             Err(error) => {

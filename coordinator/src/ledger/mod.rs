@@ -50,8 +50,8 @@ pub use seed::write_seed;
 pub(crate) use seed::{read_seed, remove_seed, seed_path};
 use snapshot::SnapshotStore;
 pub use snapshot::{Received, Snapshot};
-pub(crate) use votes::ENTRY_BYTES_MAX;
 use votes::Votes;
+pub(crate) use votes::{JOURNAL_FILE_BYTES, entry_bytes_max};
 
 /// Bytes of each copy of the promise.
 const PROMISE_COPY_LEN: usize = 4096;
@@ -181,7 +181,18 @@ impl Ledger {
         keep: u64,
         inline: bool,
     ) -> Result<(Self, LedgerState), LedgerError> {
-        let open = || Self::open_with(Arc::clone(&disk), dir, keep, inline, votes::JOURNAL_FILE_BYTES);
+        Self::open_sized(disk, dir, keep, inline, JOURNAL_FILE_BYTES)
+    }
+
+    /// As [`Ledger::open`], with journal files of `file_bytes` if the ledger is new.
+    pub(crate) fn open_sized(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        keep: u64,
+        inline: bool,
+        file_bytes: u64,
+    ) -> Result<(Self, LedgerState), LedgerError> {
+        let open = || Self::open_with(Arc::clone(&disk), dir, keep, inline, file_bytes);
         let (ledger, state) = Reserve::new(Arc::clone(&disk), dir).spend_on(open)?;
 
         // A start must not shrink the reserve of a tree that has outgrown its snapshot.
@@ -367,7 +378,7 @@ impl Ledger {
         } else {
             let snapshot_bytes = self.snapshot_bytes.load(Ordering::Relaxed).max(tree_bytes);
             // In whole MiB, so that it seldom changes.
-            (RESERVE_BASE_BYTES + votes::JOURNAL_FILE_BYTES + 2 * snapshot_bytes) >> 20 << 20
+            (RESERVE_BASE_BYTES + JOURNAL_FILE_BYTES + 2 * snapshot_bytes) >> 20 << 20
         };
         self.reserve.keep(bytes).is_ok()
     }

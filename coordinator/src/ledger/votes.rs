@@ -21,18 +21,21 @@ use crate::paxos::codec::{CodecError, decode_record, encode_record};
 use crate::paxos::event::Record;
 
 pub(super) const DIR: &str = "votes";
-/// Bytes of each journal file.
-pub(super) const JOURNAL_FILE_BYTES: u64 = 16 << 20;
-/// The longest entry that may be proposed. With its framing it fits into a journal file.
-pub(crate) const ENTRY_BYTES_MAX: usize = JOURNAL_FILE_BYTES as usize / 2;
-/// The most bytes of records in one append. A leader's whole window is more than a journal file holds.
-const PIECE_BYTES: usize = 4 << 20;
+/// Bytes of each journal file, by default.
+pub(crate) const JOURNAL_FILE_BYTES: u64 = 16 << 20;
+/// One append fills at most this part of a journal file. A leader's whole window is more than a file holds.
+const PIECES_PER_FILE: usize = 4;
 /// The journal has one release point for each span of this length.
 const RELEASE_POINT_BYTES: u64 = 1 << 20;
 /// The tag of an entry that holds the end of the chosen prefix.
 const HINT: u8 = 0;
 /// The tag of an entry that holds a record.
 const RECORD: u8 = 1;
+
+/// The longest entry that may be proposed. With its framing it fits into a journal file of `file_bytes`.
+pub(crate) const fn entry_bytes_max(file_bytes: u64) -> usize {
+    file_bytes as usize / 2
+}
 
 /// The callback for when an append is durable, or has failed.
 pub(super) type Appended = Box<dyn FnOnce(Result<(), LedgerError>) + Send>;
@@ -126,10 +129,11 @@ impl Votes {
     /// Appends a write, and runs `done` when all of it is durable. Never blocks.
     pub fn append(&self, chosen_upto: Slot, records: &[Record], done: Appended) {
         let done = Arc::new(Mutex::new(Some(done)));
+        let piece_bytes_max = self.journal.file_bytes() as usize / PIECES_PER_FILE;
         let mut piece = Piece::default();
         for record in records {
             let body = encode_record(record);
-            if piece.bytes + body.len() > PIECE_BYTES && !piece.entries.is_empty() {
+            if piece.bytes + body.len() > piece_bytes_max && !piece.entries.is_empty() {
                 self.append_piece(std::mem::take(&mut piece), false, &done);
             }
             piece.bytes += body.len();

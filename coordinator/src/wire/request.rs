@@ -17,7 +17,6 @@ use loggos_protocol::zookeeper::{
 use loggos_trust::Subject;
 use sha1::{Digest as _, Sha1};
 
-use crate::ledger::ENTRY_BYTES_MAX;
 use crate::peer::handshake::ReconfigRequest;
 use crate::tree::{
     Command, CreateKind, Outcome, Part, Setting, Stamp, Tree, Write, login_schemes_mark, with_quotas,
@@ -57,6 +56,8 @@ pub(crate) struct WriteRules {
     pub quotas_bind: bool,
     /// Whether its ACLs may use the schemes `sasl` and `x509`.
     pub login_schemes: bool,
+    /// The longest entry that the ledger takes.
+    pub entry_bytes_max: usize,
 }
 
 /// A request as it was read from its socket.
@@ -165,7 +166,7 @@ pub(crate) fn classify(
         ids.push(login_schemes_mark());
     }
     let entry = Command::Write { session, stamp, ids, write }.encode();
-    if entry.len() > ENTRY_BYTES_MAX {
+    if entry.len() > rules.entry_bytes_max {
         // The operator may allow frames that are longer than a ledger entry.
         return Classified::Rejected { code: ErrorCode::MARSHALLING_ERROR, last: false };
     }

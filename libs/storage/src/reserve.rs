@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use loggos_sync::Mutex;
@@ -26,6 +27,14 @@ const STEP_FACTOR: u64 = 4;
 /// The lock that all handles of a directory's reserve share. This map is never held during I/O, so a hung
 /// disk blocks only its own reserves.
 static LOCKS: Mutex<BTreeMap<PathBuf, Weak<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+
+static IS_DISABLED: AtomicBool = AtomicBool::new(false);
+
+/// Keeps this process from creating or growing any reserve. It is for a server whose data is thrown away, and
+/// so need not recover from a full disk.
+pub fn disable() {
+    IS_DISABLED.store(true, Ordering::Relaxed);
+}
 
 /// An error that may be due to a full disk.
 pub trait SpaceError {
@@ -68,6 +77,10 @@ impl Reserve {
     /// The disk's. It counts as full unless [`HEADROOM_BYTES`] stay free, so that one reserve doesn't grow by
     /// what another has just released.
     pub fn keep(&self, bytes: u64) -> io::Result<()> {
+        if IS_DISABLED.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+
         let _resizing = self.resizing.lock();
         let file = self.disk.open(&self.dir.join(FILE), OpenMode { create: true, ..OpenMode::default() })?;
         let len = file.len()?;

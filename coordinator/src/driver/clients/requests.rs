@@ -15,6 +15,7 @@ use loggos_trust::PeerTls;
 use super::client::{Call, Client, Outcome, Pending, Progress, Stage};
 use super::{Clients, Output, Replica};
 use crate::client_log::Reason;
+use crate::ledger;
 use crate::metrics;
 use crate::tree::Applied;
 use crate::watches::ConnectionId;
@@ -331,7 +332,8 @@ impl Clients {
 fn write_rules(replica: &Replica) -> WriteRules {
     // A version without the login schemes has no TLS on its peer ports either.
     let login_schemes = replica.trust.peer_tls() == PeerTls::Required;
-    WriteRules { quotas_bind: replica.options.enforce_quota, login_schemes }
+    let entry_bytes_max = ledger::entry_bytes_max(replica.options.ledger_file_bytes);
+    WriteRules { quotas_bind: replica.options.enforce_quota, login_schemes, entry_bytes_max }
 }
 
 /// Two paths are served without the tree.
