@@ -16,7 +16,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Secure it", &["user", "acl", "quota", "why", "audit", "security", "secret"]),
     ("Diagnose", &["doctor", "health", "metrics", "perf", "dump-log"]),
     ("Move data", &["agent", "mirror", "load", "migrate", "import"]),
-    ("Other commands", &["generate", HELP.0]),
+    ("Other commands", &["lock", "generate", HELP.0]),
 ];
 
 /// The width to which the help wraps.

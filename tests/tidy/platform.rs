@@ -13,10 +13,14 @@ const PORTABLE: &[(&str, &str)] = &[
         "fs",
         "Access AtFlags CWD FileType FlockOperation OFlags SeekFrom access flock fstat linkat seek statvfs",
     ),
-    ("io", "Errno pwritev"),
+    ("io", "Errno dup pwritev"),
     ("net", "Shutdown shutdown sockopt"),
     ("param", "page_size"),
-    ("process", "Flock FlockType Pid Signal fcntl_getlk geteuid kill_process"),
+    (
+        "process",
+        "Flock FlockType Pid Signal WaitOptions fcntl_getlk geteuid kill_process kill_process_group setpgid \
+         test_kill_process_group wait waitpid",
+    ),
     ("system", "uname"),
 ];
 

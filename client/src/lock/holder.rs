@@ -11,6 +11,7 @@ use super::order::{Mode, predecessor};
 use super::owned_node::OwnedNode;
 use super::sequencer::{Sequencer, TEXT_MAX};
 use super::{LockError, LockService, RESPONSE_GRACE, deadline_after, until};
+use loggos_registry::lease::Moment;
 use loggos_registry::{RegistryError, Session};
 
 /// The bytes of a sequencer besides its lock's path.
@@ -193,6 +194,15 @@ impl Held {
     /// checking the sequencer is safe against that.
     pub fn is_held(&self) -> bool {
         self.service.is_safe(self.generation) && !*self.gone.borrow()
+    }
+
+    /// When the lease ends unless it is renewed, by [`loggos_registry::clock::moment`]; `None` unless the
+    /// lock [is held](Self::is_held). It is for work that takes time to stop.
+    pub fn lease_end(&self) -> Option<Moment> {
+        if *self.gone.borrow() {
+            return None;
+        }
+        self.service.monitor.lease_end(self.generation)
     }
 
     /// Waits until the lock is lost. Jeopardy is no loss yet: see [`LockService::lease`].

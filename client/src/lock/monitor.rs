@@ -84,6 +84,13 @@ impl Monitor {
         let mut current = self.current.lock();
         LeaseView { generation: current.generation, state: current.lease.state(clock::moment()).0 }
     }
+
+    /// When the lease of `generation` ends without a renewal; `None` unless it is safe now.
+    pub fn lease_end(&self, generation: u64) -> Option<Moment> {
+        let mut current = self.current.lock();
+        let (state, until) = current.lease.state(clock::moment());
+        if current.generation == generation && state == LeaseState::Safe { until } else { None }
+    }
 }
 
 impl Current {

@@ -1,7 +1,8 @@
-//! Limits, usage and priorities of processes. A function without an `id` is about this process.
+//! Limits, usage, priorities and children of processes. A function without an `id` is about this process.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 pub use crate::types::Limits;
@@ -50,6 +51,23 @@ in_both_halves! { process:
     /// The id of a process that has a file open for writing whose canonical path `is_wanted`. Only processes
     /// that this user can inspect are found. An error means that none could be inspected.
     pub fn find_writer(is_wanted: &dyn Fn(&Path) -> bool) -> io::Result<Option<u32>>;
+
+    /// A path that starts this program again. On Linux it works even after an upgrade has replaced the file.
+    pub fn own_program() -> io::Result<PathBuf>;
+
+    /// Makes this process the parent of each descendant whose own parent exits, so that none can leave
+    /// [`descendants`]. Returns whether the system can do that.
+    pub fn adopt_orphans() -> bool;
+
+    /// The ids of all children, their children and so on, each after its parent; none where the system can't
+    /// [`adopt_orphans`].
+    pub fn descendants() -> Vec<u32>;
+
+    /// Has the child of `command` killed when the thread that spawns it ends, where the system can do that.
+    pub fn kill_with_parent(command: &mut Command);
+
+    /// Whether this process is known to be in the process group to which its terminal sends Ctrl-C.
+    pub fn is_in_foreground() -> bool;
 }
 
 #[cfg(test)]
@@ -64,6 +82,19 @@ mod tests {
 
         let before = cpu_time().unwrap();
         assert!(cpu_time_of(std::process::id()).unwrap() >= before);
+    }
+
+    #[test]
+    fn a_child_is_a_descendant_where_those_are_known() {
+        let mut command = Command::new("sleep");
+        kill_with_parent(command.arg("60"));
+        let mut child = command.spawn().unwrap();
+
+        let is_found = descendants().contains(&child.id());
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(is_found, crate::IS_LINUX);
+        assert!(!descendants().contains(&child.id()));
     }
 
     #[test]

@@ -15,6 +15,7 @@
 //! | `http`, `local_broker` | requests to the HTTP port; whether a cluster runs on this machine |
 //! | `perf` | `loggos perf`, `loggos perf produce, consume` |
 //! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
+//! | `lock`, `job` | `loggos lock`; running the user's command, also for `serve --temporary` |
 //! | `registry_user` | `loggos registry user` |
 //! | `security` | `loggos security`, `loggos secret` |
 //! | `dump_log` | `loggos dump-log` |
@@ -46,8 +47,10 @@ mod group_redrive;
 mod group_reset;
 mod health;
 mod http;
+pub mod job;
 mod kubernetes;
 mod local_broker;
+mod lock;
 mod output;
 mod perf;
 mod preview;
@@ -124,6 +127,9 @@ pub enum OperatorTool {
     /// The subcommands of `loggos registry` for a running coordinator
     #[command(skip)]
     Registry(RegistryCommand),
+    /// Run a command while holding a lock of the coordinator, so that one machine runs it at a time
+    #[command(after_help = lock::EXAMPLES)]
+    Lock(Box<lock::Options>),
     /// Show whether the cluster requires TLS and logins, or change that while it runs
     Security(security::Options),
     /// Make, show and rotate the cluster secret
@@ -169,6 +175,7 @@ impl OperatorTool {
             match self {
                 Self::Perf(options) => perf::run(options).await,
                 Self::Registry(command) => registry::run(command).await,
+                Self::Lock(options) => lock::run(*options).await,
                 Self::Security(options) => security::run(options).await,
                 Self::Secret(command) => security::secret::run(command).await,
                 Self::DumpLog(options) => dump_log::run(&options),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use loggos_client::lock::{LockOptions, LockService};
 use loggos_registry::{RegistryError, Session, Znode};
 use loggos_runtime::credentials::{Access, Credentials};
 use loggos_runtime::terminal;
@@ -37,6 +38,13 @@ pub struct Named {
     #[arg(value_name = "PATH", value_parser = path)]
     path: String,
 
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Which coordinator, and how to log in.
+#[derive(Args)]
+pub struct Connection {
     /// The coordinator, Loggos' or a ZooKeeper; by default $LOGGOS_COORDINATOR, that of the data directory,
     /// or 127.0.0.1:2181
     #[arg(long, env = "LOGGOS_REGISTRY", value_name = "HOST:PORT,…[/CHROOT]")]
@@ -53,7 +61,25 @@ pub struct Named {
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:2181";
 
-impl Named {
+impl Connection {
+    async fn session(&self) -> Result<Session, Failure> {
+        let access = self.access()?;
+        let file = self.client_config.as_deref();
+        let registry =
+            registry_access::connect(&self.ensemble(&access), SESSION_TIMEOUT, file, &access).await?;
+        Ok(registry.session().clone())
+    }
+
+    pub(crate) async fn lock_service(&self, options: &LockOptions) -> Result<LockService, Failure> {
+        let access = self.access()?;
+        let file = self.client_config.as_deref();
+        registry_access::connect_for_locks(&self.ensemble(&access), options, file, &access).await
+    }
+
+    fn access(&self) -> Result<Access, Failure> {
+        Credentials::of_data_dir(self.data_dir.clone()).resolve()
+    }
+
     fn ensemble(&self, access: &Access) -> String {
         let of_broker = || std::env::var("LOGGOS_COORDINATOR").ok().filter(|named| !named.is_empty());
         self.coordinator
@@ -106,7 +132,7 @@ pub struct Watch {
     count: Option<u64>,
 }
 
-fn path(text: &str) -> Result<String, String> {
+pub(crate) fn path(text: &str) -> Result<String, String> {
     match text {
         "/" => Ok(text.to_owned()),
         _ if text.starts_with('/') => Ok(text.trim_end_matches('/').to_owned()),
@@ -124,25 +150,13 @@ pub async fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-async fn connect(named: &Named) -> Result<Session, Failure> {
-    let access = Credentials::of_data_dir(named.data_dir.clone()).resolve()?;
-    let registry = registry_access::connect(
-        &named.ensemble(&access),
-        SESSION_TIMEOUT,
-        named.client_config.as_deref(),
-        &access,
-    )
-    .await?;
-    Ok(registry.session().clone())
-}
-
 fn failed(path: &str, error: &RegistryError) -> Failure {
     Failure::Failed(format!("{path}: {error}"))
 }
 
 async fn list(ls: &Ls) -> Result<(), Failure> {
     let path = ls.named.path.as_str();
-    let session = connect(&ls.named).await?;
+    let session = ls.named.connection.session().await?;
     if session.get(path).await.map_err(|error| failed(path, &error))?.is_none() {
         return Err(failed(path, &RegistryError::Absent));
     }
@@ -173,7 +187,8 @@ fn described(node: &Znode) -> String {
 }
 
 async fn get(named: &Named) -> Result<(), Failure> {
-    let found = connect(named).await?.get(&named.path).await.map_err(|error| failed(&named.path, &error))?;
+    let session = named.connection.session().await?;
+    let found = session.get(&named.path).await.map_err(|error| failed(&named.path, &error))?;
     let node = found.ok_or_else(|| failed(&named.path, &RegistryError::Absent))?;
 
     let mut out = terminal::unescaped_stdout();
@@ -187,7 +202,7 @@ async fn get(named: &Named) -> Result<(), Failure> {
 async fn write(set: &Set) -> Result<(), Failure> {
     let path = set.named.path.as_str();
     let data = set.text.as_bytes();
-    let session = connect(&set.named).await?;
+    let session = set.named.connection.session().await?;
     let failure = |error: RegistryError| failed(path, &error);
 
     match session.set(path, data, set.version).await {
@@ -208,7 +223,7 @@ async fn write(set: &Set) -> Result<(), Failure> {
 
 async fn follow(watch: &Watch) -> Result<(), Failure> {
     let path = watch.named.path.as_str();
-    let session = connect(&watch.named).await?;
+    let session = watch.named.connection.session().await?;
     let mut changes = session.watch_tree(path).await.map_err(|error| failed(path, &error))?;
 
     let mut left = watch.count.unwrap_or(u64::MAX);

@@ -1,12 +1,16 @@
 //! Processes on Linux, mostly as `/proc` shows them.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use rustix::process::{
-    Resource, Rlimit, getpid, getpriority_process, getrlimit, setpriority_process, setrlimit,
+    Resource, Rlimit, Signal, getpid, getpriority_process, getrlimit, set_child_subreaper,
+    set_parent_process_death_signal, setpriority_process, setrlimit,
 };
 
 use super::cgroup;
@@ -19,6 +23,9 @@ const NICENESS: i32 = 5;
 const TIME_SLICE_NS: u64 = 10_000_000;
 
 /// Fields of a process's `stat`, counted from the one after its name.
+const PARENT: usize = 1;
+const PROCESS_GROUP: usize = 2;
+const FOREGROUND_GROUP: usize = 5;
 const USER_TIME: usize = 11;
 const SYSTEM_TIME: usize = 12;
 const START_TIME: usize = 19;
@@ -108,14 +115,20 @@ pub fn cpu_time_of(id: u32) -> io::Result<Duration> {
     sum_of_times(&directory_of(id), &[USER_TIME, SYSTEM_TIME])
 }
 
-/// Adds up fields of a process's `stat` that count clock ticks.
-fn sum_of_times(process: &Path, fields: &[usize]) -> io::Result<Duration> {
-    let stat = fs::read_to_string(process.join("stat"))?;
+/// Fields of a process's `stat`. A negative one is an error.
+fn stat_fields(process: &Path, fields: &[usize]) -> io::Result<Vec<u64>> {
+    let stat = fs::read(process.join("stat"))?;
     // The name may hold anything.
+    let stat = String::from_utf8_lossy(&stat);
     let (_, after_name) = stat.rsplit_once(") ").ok_or(io::ErrorKind::InvalidData)?;
 
     let field = |at: &usize| after_name.split(' ').nth(*at)?.parse::<u64>().ok();
-    let ticks = fields.iter().map(field).sum::<Option<u64>>().ok_or(io::ErrorKind::InvalidData)?;
+    Ok(fields.iter().map(field).collect::<Option<_>>().ok_or(io::ErrorKind::InvalidData)?)
+}
+
+/// Adds up fields of a process's `stat` that count clock ticks.
+fn sum_of_times(process: &Path, fields: &[usize]) -> io::Result<Duration> {
+    let ticks: u64 = stat_fields(process, fields)?.iter().sum();
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
@@ -150,4 +163,50 @@ pub fn find_writer(is_wanted: &dyn Fn(&Path) -> bool) -> io::Result<Option<u32>>
         let id = process.file_name().to_str()?.parse().ok()?;
         fs::read_dir(process.path().join("fd")).ok()?.flatten().any(writes).then_some(id)
     }))
+}
+
+pub fn own_program() -> io::Result<PathBuf> {
+    // Under an emulator or a loader, the link may start that instead, so the file's own path comes first.
+    let path = std::env::current_exe()?;
+    if path.exists() { Ok(path) } else { Ok(Path::new(OWN).join("exe")) }
+}
+
+pub fn adopt_orphans() -> bool {
+    // A `/proc` of another PID namespace would show the ids of other processes.
+    let own_id = std::process::id().to_string();
+    let shows_own_ids = fs::read_link(OWN).is_ok_and(|id| id == Path::new(&own_id));
+    shows_own_ids && set_child_subreaper(Some(getpid())).is_ok()
+}
+
+pub fn descendants() -> Vec<u32> {
+    let mut children: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
+    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        // A process may exit at any time.
+        if let Ok(id) = process.file_name().to_string_lossy().parse()
+            && let Ok(parent) = stat_fields(&process.path(), &[PARENT])
+        {
+            children.entry(parent[0]).or_default().push(id);
+        }
+    }
+
+    let mut found = Vec::new();
+    let mut parents = vec![std::process::id()];
+    while let Some(parent) = parents.pop() {
+        let own = children.remove(&u64::from(parent)).unwrap_or_default();
+        found.extend_from_slice(&own);
+        parents.extend(own);
+    }
+    found
+}
+
+#[expect(unsafe_code, reason = "only the child itself can set its parent-death signal")]
+pub fn kill_with_parent(command: &mut Command) {
+    let set_signal = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
+    // SAFETY: between fork and exec, the closure makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(set_signal) };
+}
+
+pub fn is_in_foreground() -> bool {
+    // Without a terminal, the foreground group is -1.
+    stat_fields(OWN.as_ref(), &[PROCESS_GROUP, FOREGROUND_GROUP]).is_ok_and(|groups| groups[0] == groups[1])
 }

@@ -1,6 +1,7 @@
 //! Processes without `/proc` and control groups.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -52,4 +53,22 @@ pub fn cpu_time() -> io::Result<Duration> {
 
 pub fn find_writer(_is_wanted: &dyn Fn(&Path) -> bool) -> io::Result<Option<u32>> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "only Linux shows the open files of other processes"))
+}
+
+pub fn own_program() -> io::Result<PathBuf> {
+    std::env::current_exe()
+}
+
+pub const fn adopt_orphans() -> bool {
+    false
+}
+
+pub const fn descendants() -> Vec<u32> {
+    Vec::new()
+}
+
+pub const fn kill_with_parent(_command: &mut Command) {}
+
+pub const fn is_in_foreground() -> bool {
+    false
 }

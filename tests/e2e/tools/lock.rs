@@ -1,0 +1,354 @@
+//! `loggos lock`: one command at a time, and none of its processes beside the next holder.
+
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use loggos_client::lock::Sequencer;
+use loggos_harness::{
+    Coordinator, Ensemble, Node, Process, Server, binary, eventually, free_address, loggos, loggos_ok, until,
+};
+use rustix::process::Signal;
+
+use crate::support::scratch::Scratch;
+use crate::support::zookeeper_proxy::{Fate, Proxy};
+
+const PATH: &str = "/locks/job";
+const MULTI: i32 = 14;
+
+/// Notes a SIGTERM and goes on, as does its child. It has started once `pids` exists.
+const STUBBORN: &str = "(trap '' TERM; while :; do sleep 1; done) &
+    trap 'touch terminated' TERM
+    echo $$ $! > new; mv new pids
+    while :; do sleep 1; done";
+/// Fails if a process of the former holder is left.
+const SUCCESSOR: &str = "for pid in $(cat pids); do if kill -0 $pid 2>/dev/null; then exit 9; fi; done";
+/// Runs until `finish` exists.
+const PATIENT: &str = "echo $$ > new; mv new pids; until [ -e finish ]; do sleep 0.1; done";
+
+/// Contenders of one lock, with a working directory in common.
+struct Contenders {
+    coordinator: String,
+    scratch: Scratch,
+}
+
+impl Contenders {
+    fn at(coordinator: String) -> Self {
+        Self { coordinator, scratch: Scratch::new() }
+    }
+
+    fn command(&self, coordinator: &str, flags: &str, program: &[&str]) -> Command {
+        let mut command = Command::new(binary());
+        command.args(["lock", PATH, "--coordinator", coordinator]).args(flags.split_whitespace());
+        command.arg("--").args(program).current_dir(self.scratch.path(""));
+        // Outside the foreground of a terminal in which the tests may run.
+        command.stdin(Stdio::null()).process_group(0);
+        command
+    }
+
+    fn start(&self, flags: &str, script: &str) -> Process {
+        Process::start_watched(&mut self.command(&self.coordinator, flags, &["sh", "-c", script]))
+    }
+
+    fn run(&self, flags: &str, program: &[&str]) -> Output {
+        self.command(&self.coordinator, flags, program).output().expect("it starts")
+    }
+
+    /// Starts a script through this address, and waits until it has written `pids`.
+    fn hold(&self, coordinator: &str, script: &str) -> Process {
+        let holder = Process::start_watched(&mut self.command(coordinator, "", &["sh", "-c", script]));
+        eventually("the command runs", || self.has("pids"));
+        holder
+    }
+
+    fn has(&self, file: &str) -> bool {
+        self.scratch.path(file).exists()
+    }
+
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.scratch.path(file)).expect("the command has written it")
+    }
+
+    fn wait_for_queue(&self, length: usize) -> Vec<String> {
+        until("the queue has its length", || {
+            let listed = loggos_ok(&["registry", "ls", PATH, "--coordinator", &self.coordinator]);
+            let names = Vec::from_iter(listed.lines().map(str::to_owned));
+            (names.len() == length).then_some(names)
+        })
+    }
+}
+
+fn exit_code(process: &mut Process) -> Option<i32> {
+    until("it exits", || process.exit_status()).code()
+}
+
+/// A coordinator on which a lost lock is soon free.
+fn with_short_sessions(scratch: &Scratch) -> Node {
+    let flags = ["--session-max-ms=4000".to_owned()];
+    let mut node = Node::new(scratch.path("data"), &flags, free_address().to_string());
+    node.start();
+    eventually("the coordinator is up", || std::net::TcpStream::connect(&node.client).is_ok());
+    node
+}
+
+/// Cuts a holder's link, and checks that its processes are gone when the next holder begins.
+fn cut_off_holder_is_ended_first(coordinator: String) {
+    let link = Proxy::start(coordinator.clone(), Duration::ZERO, |_| Fate::Pass);
+    let contenders = Contenders::at(coordinator);
+    let mut holder = contenders.hold(&link.address, STUBBORN);
+    let mut successor = contenders.start("", SUCCESSOR);
+    contenders.wait_for_queue(2);
+
+    link.close();
+    assert_eq!(exit_code(&mut successor), Some(0));
+    assert_eq!(exit_code(&mut holder), Some(125));
+    assert!(contenders.has("terminated"), "SIGTERM comes before SIGKILL");
+}
+
+#[test]
+fn the_command_gets_its_arguments_stdin_and_sequencer_and_gives_its_exit_code() {
+    let coordinator = Coordinator::start();
+    let contenders = Contenders::at(coordinator.address());
+
+    let printed = contenders.run("", &["printf", "%s|", "a b", "$HOME; *", "--timeout", ""]);
+    assert_eq!(String::from_utf8_lossy(&printed.stdout), "a b|$HOME; *|--timeout||", "{printed:?}");
+
+    contenders.scratch.write("input", "from stdin\n");
+    let script = r#"cat; echo "$LOGGOS_SEQUENCER"; echo "$LOGGOS_GENERATION"; exit 7"#;
+    let mut command = contenders.command(&coordinator.address(), "", &["sh", "-c", script]);
+    let output = command.stdin(fs::File::open(contenders.scratch.path("input")).unwrap()).output().unwrap();
+    assert_eq!(output.status.code(), Some(7), "{output:?}");
+
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let lines = Vec::from_iter(printed.lines());
+    let sequencer: Sequencer = lines[1].parse().unwrap();
+    assert_eq!((lines[0], sequencer.lock.as_str()), ("from stdin", PATH));
+    assert_eq!(lines[2], sequencer.generation.raw().to_string());
+
+    assert_eq!(contenders.run("", &["sh", "-c", "kill -9 $$"]).status.code(), Some(137));
+    assert_eq!(contenders.run("", &["./input"]).status.code(), Some(126));
+    assert_eq!(contenders.run("", &["./absent"]).status.code(), Some(127));
+}
+
+#[test]
+fn bad_arguments_exit_with_2() {
+    let coordinator = Coordinator::start();
+    let long = format!("/{}", "a".repeat(200));
+    for arguments in [
+        &["/", "--", "true"][..],
+        &["relative", "--", "true"],
+        &[long.as_str(), "--", "true"],
+        &[PATH],
+        &[PATH, "--timeout", "soon", "--", "true"],
+    ] {
+        let output = loggos(&[&["lock", "--coordinator", &coordinator.address()], arguments].concat());
+        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {output:?}");
+    }
+}
+
+#[test]
+fn contenders_take_turns_with_growing_generations() {
+    let coordinator = Coordinator::start();
+    let contenders = Contenders::at(coordinator.address());
+    // The command leaves a process behind, which must be gone before the next one starts.
+    let script = format!(
+        "touch pids; {SUCCESSOR}; sleep 600 & echo $! > pids
+         echo $LOGGOS_GENERATION >> turns; sleep 0.2; echo $LOGGOS_GENERATION >> turns"
+    );
+    for mut contender in [(); 4].map(|()| contenders.start("", &script)) {
+        assert_eq!(exit_code(&mut contender), Some(0));
+    }
+
+    let mut turns: Vec<i64> = contenders.read("turns").lines().map(|line| line.parse().unwrap()).collect();
+    assert!(turns.len() == 8 && turns.is_sorted(), "{turns:?}");
+    turns.dedup();
+    assert_eq!(turns.len(), 4);
+}
+
+#[test]
+fn a_waiter_leaves_at_its_timeout_or_a_signal_and_a_holder_passes_signals_on() {
+    let coordinator = Coordinator::start();
+    let contenders = Contenders::at(coordinator.address());
+    let script =
+        format!("trap 'touch interrupted' INT; trap 'touch hung-up' HUP; trap 'exit 3' TERM; {PATIENT}");
+    let mut holder = contenders.hold(&coordinator.address(), &script);
+
+    for timeout in ["--timeout 0s", "--timeout 300ms"] {
+        assert_eq!(contenders.run(timeout, &["touch", "ran"]).status.code(), Some(124));
+    }
+    for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+        contenders.wait_for_queue(1);
+        let mut waiter = contenders.start("", "touch ran");
+        contenders.wait_for_queue(2);
+        waiter.signal(signal);
+        assert_eq!(exit_code(&mut waiter), Some(code));
+    }
+
+    holder.signal(Signal::INT);
+    eventually("the command gets SIGINT", || contenders.has("interrupted"));
+    holder.signal(Signal::HUP);
+    eventually("the command gets SIGHUP", || contenders.has("hung-up"));
+    holder.signal(Signal::TERM);
+    assert_eq!(exit_code(&mut holder), Some(3));
+    assert!(!contenders.has("ran"));
+}
+
+#[test]
+fn under_nohup_a_hangup_of_all_processes_ends_nothing() {
+    let coordinator = Coordinator::start();
+    let scratch = Scratch::new();
+    let mut nohup = Command::new("nohup");
+    nohup.arg(binary()).args(["lock", PATH, "--coordinator", &coordinator.address()]);
+    nohup.args(["--", "sh", "-c", "sleep 1; kill -HUP 0 $PPID; sleep 0.2; exit 4"]).process_group(0);
+
+    let output = nohup.current_dir(scratch.path("")).output().unwrap();
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
+}
+
+#[test]
+fn a_holder_that_is_cut_off_is_ended_before_the_next_begins() {
+    let data = Scratch::new();
+    let node = with_short_sessions(&data);
+    cut_off_holder_is_ended_first(node.client.clone());
+}
+
+#[test]
+fn the_command_of_a_killed_or_stopped_holder_is_ended_before_the_next_begins() {
+    let data = Scratch::new();
+    let node = with_short_sessions(&data);
+    for signal in [Signal::KILL, Signal::STOP] {
+        let contenders = Contenders::at(node.client.clone());
+        let mut holder = contenders.hold(&node.client, STUBBORN);
+        holder.signal(signal);
+        assert_eq!(exit_code(&mut contenders.start("", SUCCESSOR)), Some(0), "{signal:?}");
+
+        if signal == Signal::STOP {
+            holder.signal(Signal::CONT);
+            assert_eq!(exit_code(&mut holder), Some(125));
+        }
+    }
+}
+
+#[test]
+fn a_failover_interrupts_neither_the_holder_nor_a_waiter() {
+    let mut ensemble = Ensemble::form(&[]);
+    let leader = ensemble.wait_for_leader();
+    let contenders = Contenders::at(ensemble.addresses());
+    let mut holder = contenders.hold(&ensemble.addresses(), PATIENT);
+    let mut waiter = contenders.start("", SUCCESSOR);
+    contenders.wait_for_queue(2);
+
+    ensemble.nodes[leader].kill();
+    ensemble.wait_for_leader();
+    // Longer than the lease, so only renewals by the new leader keep the command running.
+    assert_eq!(contenders.run("--timeout 13s", &["true"]).status.code(), Some(124));
+
+    contenders.scratch.write("finish", "");
+    assert_eq!(exit_code(&mut holder), Some(0));
+    assert_eq!(exit_code(&mut waiter), Some(0));
+}
+
+#[test]
+fn once_per_runs_the_command_once_even_if_it_fails_or_a_response_is_lost() {
+    let coordinator = Coordinator::start();
+    let has_lost = AtomicBool::new(false);
+    let link = Proxy::start(coordinator.address(), Duration::ZERO, move |request| {
+        let is_first = request.op == MULTI && !has_lost.swap(true, Ordering::AcqRel);
+        if is_first { Fate::ResponseLost } else { Fate::Pass }
+    });
+    let contenders = Contenders::at(link.address.clone());
+
+    let started = [(); 3].map(|()| contenders.start("--once-per 1h", "echo first >> runs; exit 5"));
+    let mut codes = started.map(|mut contender| exit_code(&mut contender));
+    codes.sort();
+    assert_eq!(codes, [Some(0), Some(0), Some(5)]);
+
+    assert_eq!(exit_code(&mut contenders.start("--once-per 1h", "echo early >> runs")), Some(0));
+    assert_eq!(exit_code(&mut contenders.start("--once-per 1ms", "echo due >> runs")), Some(0));
+    assert_eq!(contenders.read("runs"), "first\ndue\n");
+}
+
+#[test]
+fn once_per_skips_who_has_waited_for_a_run_that_outlasts_the_period() {
+    let coordinator = Coordinator::start();
+    let contenders = Contenders::at(coordinator.address());
+    let mut holder = contenders.hold(&coordinator.address(), PATIENT);
+    let waiters = [(); 2].map(|()| contenders.start("--once-per 1ms", "echo ran >> runs; sleep 0.1"));
+    contenders.wait_for_queue(3);
+
+    contenders.scratch.write("finish", "");
+    assert_eq!(exit_code(&mut holder), Some(0));
+    assert_eq!(waiters.map(|mut waiter| exit_code(&mut waiter)), [Some(0); 2]);
+    assert_eq!(contenders.read("runs"), "ran\n");
+}
+
+#[test]
+fn a_secured_cluster_needs_a_registry_user_with_the_path() {
+    let server = Server::secured(&[]);
+    let contenders = Contenders::at(server.addresses().coordinator.unwrap().to_string());
+    for (user, path) in [("cron", "/locks"), ("other", "/other")] {
+        contenders.scratch.ok(&format!("registry user create {user} --path {path} {}", server.as_server()));
+    }
+
+    for flags in ["", "--client-config other-registry/client.properties"] {
+        assert_eq!(contenders.run(flags, &["touch", "ran"]).status.code(), Some(1), "{flags}");
+    }
+    assert!(!contenders.has("ran"));
+
+    let flags = "--client-config cron-registry/client.properties --once-per 1h";
+    let output = contenders.run(flags, &["touch", "ran"]);
+    assert!(output.status.success() && contenders.has("ran"), "{output:?}");
+}
+
+mod on_linux {
+    use rustix::process::{Pid, kill_process};
+
+    use super::*;
+
+    /// Starts a daemon, which has neither the command's session nor a parent.
+    const DAEMON: &str = "setsid sh -c 'sleep 600 & echo $! > daemon'
+        echo $$ $(cat daemon) > new; echo $PPID > watchdog; mv new pids; sleep 600";
+
+    #[test]
+    fn a_daemon_is_ended_too_if_the_holders_node_is_deleted() {
+        let coordinator = Coordinator::start();
+        let contenders = Contenders::at(coordinator.address());
+        let mut holder = contenders.hold(&coordinator.address(), DAEMON);
+
+        let node = format!("{PATH}/{}", contenders.wait_for_queue(1)[0]);
+        crate::support::tree_client::runtime().block_on(async {
+            let session = loggos_registry::Session::connect(&coordinator.address(), Duration::from_secs(30));
+            session.await.unwrap().delete(&node).await.unwrap();
+        });
+        assert_eq!(exit_code(&mut holder), Some(125));
+        assert_eq!(exit_code(&mut contenders.start("", SUCCESSOR)), Some(0));
+    }
+
+    #[test]
+    fn the_command_of_a_killed_watchdog_is_ended_before_the_next_holder_begins() {
+        let coordinator = Coordinator::start();
+        let contenders = Contenders::at(coordinator.address());
+        let mut holder = contenders.hold(&coordinator.address(), DAEMON);
+        let mut successor = contenders.start("", SUCCESSOR);
+        contenders.wait_for_queue(2);
+
+        let watchdog = Pid::from_raw(contenders.read("watchdog").trim().parse().unwrap()).unwrap();
+        kill_process(watchdog, Signal::KILL).unwrap();
+        assert_eq!(exit_code(&mut successor), Some(0));
+        assert_eq!(exit_code(&mut holder), Some(1));
+    }
+}
+
+mod with_peers {
+    use loggos_harness::zookeeper::ZooKeeper;
+
+    use super::*;
+
+    #[test]
+    fn on_zookeeper_a_holder_that_is_cut_off_is_ended_before_the_next_begins() {
+        let Some(zookeeper) = ZooKeeper::start() else { return };
+        cut_off_holder_is_ended_first(zookeeper.address());
+    }
+}
