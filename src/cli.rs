@@ -9,6 +9,7 @@ use loggos_tools::{BrokerConfigCommand, ClientTool, OperatorTool};
 use loggos_translate::{Role as Target, Translation};
 
 use crate::config::{self, CoordinatorRoleOptions, RoleOptions, ServeOptions};
+use crate::temporary_options::{self, TemporaryArgs};
 use crate::{foreign_config, help};
 
 /// A partitioned log broker that speaks Kafka's protocol, with a Paxos coordinator that speaks
@@ -25,6 +26,7 @@ const EXAMPLES: &str = "Examples:
   loggos topic create orders --partitions 12
   echo hello | loggos produce orders
   loggos consume orders --last 10
+  loggos serve --temporary -- npm test              a server that lives as long as your tests
   loggos serve --servers a:2888,b:2888,c:2888       the same line on three machines is a cluster
   loggos serve --secure --servers a,b,c             the same with TLS and logins
   loggos serve --coordinator zk1:2181,zk2:2181/kafka  a broker alone, on an existing coordinator";
@@ -32,7 +34,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Subcommand)]
 enum Subcommands {
     /// Run a broker and a coordination server (or a broker alone, with --coordinator)
-    Serve(Box<Role<ServeOptions>>),
+    Serve(Box<ServeArgs>),
     /// Run a coordination server alone, or show and change the coordinator's members
     #[command(after_help = COORDINATOR_EXAMPLES)]
     Coordinator(Box<CoordinatorArgs>),
@@ -102,6 +104,16 @@ pub enum Tool {
     Backup(loggos_backup::BackupTool),
 }
 
+/// A server to run.
+#[derive(Args)]
+struct ServeArgs {
+    #[command(flatten)]
+    role: Role<ServeOptions>,
+
+    #[command(flatten)]
+    for_tests: TemporaryArgs,
+}
+
 /// A coordination server to run, or a command for a running one.
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -140,6 +152,8 @@ struct Role<O: Args> {
 /// The requested command, with every option resolved.
 pub enum Command {
     Serve(Box<ServeOptions>),
+    /// `serve --temporary`, with the command to run, which may be empty.
+    Temporary(Box<ServeOptions>, Vec<OsString>),
     Coordinator(Box<CoordinatorRoleOptions>),
     Console(Box<loggos_console::standalone::Options>),
     Agent(Box<loggos_agent::Options>),
@@ -186,12 +200,13 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
         arguments.push("serve".into());
     }
 
-    let is_profile =
-        |word: &OsString| word.to_str().is_some_and(|word| word.split('=').next() == Some("--profile"));
-    let has_profile = arguments.iter().any(is_profile);
-    let matches = without_unused_variables(definition(), has_profile)
-        .try_get_matches_from(arguments)
-        .map_err(Exit::Usage)?;
+    // The environment may describe a real cluster, which a temporary server must not join.
+    let definition = if has_flag(&arguments, "--temporary") {
+        definition().mut_subcommand("serve", without_variables)
+    } else {
+        without_unused_variables(definition(), has_flag(&arguments, "--profile"))
+    };
+    let matches = definition.try_get_matches_from(arguments).map_err(Exit::Usage)?;
     let cli = Cli::from_arg_matches(&matches).map_err(Exit::Usage)?;
 
     let mut role_matches = &matches;
@@ -200,7 +215,17 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     }
 
     match cli.command {
-        Some(Subcommands::Serve(role)) => resolve(*role, role_matches, Target::Serve, server),
+        Some(Subcommands::Serve(arguments)) => {
+            let ServeArgs { role, for_tests } = *arguments;
+            if !for_tests.temporary {
+                return resolve(role, role_matches, Target::Serve, server);
+            }
+
+            // Kafka's and ZooKeeper's variables are not merged either.
+            let options =
+                temporary_options::with_defaults(role.options, role_matches).map_err(Exit::Options)?;
+            Ok(Command::Temporary(Box::new(options), for_tests.command))
+        }
         Some(Subcommands::Config(ConfigCommand::Broker(command))) => {
             Ok(Command::Tool(Tool::Client(ClientTool::BrokerConfig(command))))
         }
@@ -241,6 +266,16 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
             "name a command, or give no argument at all to serve on the defaults",
         ))),
     }
+}
+
+/// Whether the flag is among the arguments. What follows `--` is another program's.
+fn has_flag(arguments: &[OsString], flag: &str) -> bool {
+    let own = arguments.iter().take_while(|word| *word != "--");
+    own.filter_map(|word| word.to_str()).any(|word| word.split('=').next() == Some(flag))
+}
+
+fn without_variables(command: clap::Command) -> clap::Command {
+    command.mut_args(|argument| argument.env(clap::builder::Resettable::Reset))
 }
 
 /// Treats an empty environment variable as unset: container files write absent values that way. `--profile`

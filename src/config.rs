@@ -338,6 +338,11 @@ pub struct EnsembleOptions {
         hide_env_values = true
     )]
     pub super_digest: String,
+
+    /// Whether the ledger's files are only as large as the largest request needs, as for `--temporary`.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub has_small_ledger: bool,
 }
 
 impl EnsembleOptions {

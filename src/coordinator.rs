@@ -18,6 +18,8 @@ use crate::error::StartError;
 const FALLBACK_PORTS: u16 = 100;
 /// The file that records the peer address, if the default port was in use.
 const PEER_FILE: &str = "peer-address";
+/// A ledger entry may fill half of a file, and is somewhat longer than its request.
+const REQUESTS_PER_SMALL_FILE: u64 = 4;
 
 pub fn coordinator_options(
     data_dir: &Path,
@@ -31,8 +33,15 @@ pub fn coordinator_options(
         return Err(StartError::MaxBuffer(ensemble.jute_maxbuffer));
     }
 
+    let mut ledger_file_bytes = CoordinatorOptions::default().ledger_file_bytes;
+    if ensemble.has_small_ledger {
+        let needed = (REQUESTS_PER_SMALL_FILE * ensemble.jute_maxbuffer as u64).next_power_of_two();
+        ledger_file_bytes = ledger_file_bytes.min(needed);
+    }
+
     Ok(CoordinatorOptions {
         frame_limit: ensemble.jute_maxbuffer,
+        ledger_file_bytes,
         data_dir: data_dir.join("coordinator"),
         client_listen: ensemble.coordinator_listen,
         peer_listen: ensemble.peer_listen,

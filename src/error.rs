@@ -32,6 +32,8 @@ pub enum StartError {
     ApiAddress(String),
     #[error("--api-listen: can't listen on {0}: {1}")]
     ApiListen(SocketAddr, #[source] io::Error),
+    #[error("--temporary: can't get a free port on {}: {}", .0.ip(), .1)]
+    FreePort(SocketAddr, #[source] io::Error),
     #[error("--set {name}={value}: that is no config here, give {option}")]
     ConfigIsOption { name: &'static str, value: String, option: &'static str },
     #[error("--names: '{0}' is neither a host name nor an IP address; give it without a port or wildcard")]

@@ -18,7 +18,7 @@ const DEFAULT_TARGET: &str = "127.0.0.1:9644";
 const DEFAULT_CONSOLE: &str = "http://127.0.0.1:9644";
 const DEFAULT_MANUAL: &str = "file:///usr/share/doc/loggos";
 /// Options of `serve` that have no line of their own in a file.
-const NOT_IN_FILE: [&str; 3] = ["config", "dump-config", "set"];
+const NOT_IN_FILE: [&str; 4] = ["config", "dump-config", "set", "temporary"];
 
 /// What to write.
 #[derive(Subcommand)]

@@ -21,6 +21,9 @@ mod roles;
 mod security_options;
 mod settings;
 mod supervisor;
+mod temporary;
+mod temporary_dir;
+mod temporary_options;
 mod variables;
 mod wildcard;
 
@@ -29,12 +32,20 @@ use std::process::ExitCode;
 
 use loggos_runtime::exit::{self, Failure};
 use loggos_runtime::{signals, terminal};
+use loggos_tools::job::watchdog;
 
 fn main() -> ExitCode {
     address_space::limit_arenas();
     signals::handle_as_pid_1();
 
-    let command = match cli::parse(std::env::args_os()) {
+    let arguments = Vec::from_iter(std::env::args_os());
+    if let Some((program, rest)) = arguments.split_first()
+        && program == watchdog::NAME
+    {
+        return watchdog::run(rest);
+    }
+
+    let command = match cli::parse(arguments) {
         Ok(command) => command,
         Err(cli::Exit::Usage(error)) => error.exit(),
         Err(cli::Exit::Options(error)) => return Failure::usage(error).report(),
@@ -56,6 +67,7 @@ fn main() -> ExitCode {
             let origins = options.common.origins.clone();
             roles::serve(*options).unwrap_or_else(|error| report(&error, &origins))
         }
+        cli::Command::Temporary(options, command) => temporary::serve(*options, &command),
         cli::Command::Coordinator(options) => {
             let origins = options.common.origins.clone();
             roles::coordinate(*options).unwrap_or_else(|error| report(&error, &origins))

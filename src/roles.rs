@@ -1,7 +1,9 @@
 //! The start and shutdown order of `loggos serve` and `loggos coordinator`.
 
+use std::fmt::Debug;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::pin::{Pin, pin};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,6 +23,7 @@ use loggos_runtime::{data_dir, host_address};
 use loggos_runtime::{systemd, telemetry};
 use loggos_trust::Trust;
 use tokio::runtime::Builder;
+use tokio::sync::oneshot;
 
 use crate::banner::{self, Addresses};
 use crate::config::{CommonOptions, CoordinatorRoleOptions, EnsembleOptions, ServeOptions};
@@ -30,7 +33,7 @@ use crate::error::StartError;
 use crate::local_ensemble;
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts};
-use crate::{address_space, endpoints, panics, reload, variables, wildcard};
+use crate::{address_space, endpoints, panics, reload, temporary_dir, variables, wildcard};
 
 /// How long a stopping server may take to flush and deregister before the process exits regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
@@ -45,8 +48,50 @@ pub fn serve(mut options: ServeOptions) -> Result<ExitCode, StartError> {
     start_logging(&options.common, Some(&options))?;
     let running = reload::Options::of(&options);
 
-    open_ports_beside_peer_port(&mut options)?;
-    let mut broker_options = broker_options(&options)?;
+    let (mut broker_options, declared) = check_options(&mut options)?;
+    let _lock = claim(&options.common.data_dir)?;
+    wildcard::choose_for_server(&mut options, &mut broker_options)?;
+
+    let builder = thread_pool(options.common.threads, true)?;
+    run_until_signal(builder, running, started, start_server(options, broker_options), declared)
+}
+
+/// Runs a server until `stop` is sent or dropped, and sends its addresses when it is ready. The caller has
+/// started the log and locked the data directory.
+pub fn serve_until(
+    mut options: ServeOptions,
+    ready: oneshot::Sender<Addresses>,
+    stop: oneshot::Receiver<()>,
+) -> Result<ExitCode, StartError> {
+    let (mut broker_options, declared) = check_options(&mut options)?;
+    wildcard::choose_for_server(&mut options, &mut broker_options)?;
+
+    let stop = async {
+        let _ = stop.await;
+        "none"
+    };
+    let announce = |up: Ready| drop(ready.send(up.addresses));
+
+    let builder = thread_pool(options.common.threads, true)?;
+    let starting = async {
+        let parts = start_server(options, broker_options).await?;
+        Ok(Parts { reloads_at_hangup: false, ..parts })
+    };
+    block_on(builder, start_and_run(starting, declared, stop, announce))
+}
+
+/// Locks the data directory, which is then kept even if a temporary server has left it.
+fn claim(dir: &Path) -> Result<Box<dyn Debug + Send + Sync>, StartError> {
+    let lock = data_dir::claim(dir)?;
+    temporary_dir::make_permanent(dir)
+        .map_err(|source| StartError::Write { path: dir.to_owned(), source })?;
+    Ok(lock)
+}
+
+/// Checks the options and the data without a change to the disk, and reads the file of `--apply`.
+fn check_options(options: &mut ServeOptions) -> Result<(BrokerOptions, Option<Declared>), StartError> {
+    open_ports_beside_peer_port(options)?;
+    let mut broker_options = broker_options(options)?;
     let external = !options.coordinator.is_empty();
     if external
         && (!options.ensemble.servers.is_empty()
@@ -59,15 +104,11 @@ pub fn serve(mut options: ServeOptions) -> Result<ExitCode, StartError> {
         return Err(StartError::ConfigWithoutCoordinator);
     }
 
-    let declared = Declared::read(&options)?;
+    let declared = Declared::read(options)?;
     broker_options.declared_topics = declared.as_ref().map(Declared::topics).unwrap_or_default();
     check_data(&options.common)?;
     loggos_import::kafka::check_log_dirs(&options.common.data_dir, &broker_options.log_dirs)?;
-    let _lock = data_dir::claim(&options.common.data_dir)?;
-    wildcard::choose_for_server(&mut options, &mut broker_options)?;
-
-    let builder = thread_pool(options.common.threads, true)?;
-    run_until_signal(builder, running, started, start_server(options, broker_options), declared)
+    Ok((broker_options, declared))
 }
 
 /// A server whose peer port alone was opened is about to be joined by other machines, which need its broker
@@ -114,32 +155,63 @@ fn start_logging(common: &CommonOptions, serve: Option<&ServeOptions>) -> Result
 
 /// Starts the server and runs it until a signal, which may arrive during start-up.
 fn run_until_signal(
-    mut builder: Builder,
+    builder: Builder,
     options: reload::Options,
     started: Instant,
     starting: impl Future<Output = Result<Parts, StartError>>,
     declared: Option<Declared>,
 ) -> Result<ExitCode, StartError> {
-    raise_descriptor_limit();
-    let runtime = builder.enable_all().build().map_err(StartError::Runtime)?;
+    let announce = |up: Ready| {
+        banner::announce(&up.data_dir, &up.addresses, up.advertised.as_deref(), &up.trust, started.elapsed());
+    };
 
-    let outcome = runtime.block_on(async {
+    block_on(builder, async {
         let mut shutdown = Shutdown::handle().map_err(StartError::Signals)?;
         options.follow().map_err(StartError::Signals)?;
-        let up = tokio::select! {
-            up = starting => up?,
-            signal = shutdown.signal() => {
-                systemd::notify_stopping();
-                tracing::info!(signal, "stopped before everything was up");
-                return Ok(ExitCode::SUCCESS);
-            }
-        };
-        run(up, declared, shutdown, started).await
-    });
+        start_and_run(starting, declared, shutdown.signal(), announce).await
+    })
+}
+
+/// Runs a server to its end on a new runtime.
+fn block_on(
+    mut builder: Builder,
+    server: impl Future<Output = Result<ExitCode, StartError>>,
+) -> Result<ExitCode, StartError> {
+    raise_descriptor_limit();
+    let runtime = builder.enable_all().build().map_err(StartError::Runtime)?;
+    let outcome = runtime.block_on(server);
 
     // Disk work of an unfinished start is safe to abort, as by a kill.
     runtime.shutdown_timeout(ABORT_DEADLINE);
     outcome
+}
+
+/// A server that has become ready.
+struct Ready {
+    data_dir: PathBuf,
+    addresses: Addresses,
+    /// What its clients are given, as one line.
+    advertised: Option<String>,
+    trust: Trust,
+}
+
+/// Starts the server and runs it until `stop` returns a signal's name, which may happen during start-up.
+async fn start_and_run(
+    starting: impl Future<Output = Result<Parts, StartError>>,
+    declared: Option<Declared>,
+    stop: impl Future<Output = &'static str>,
+    announce: impl FnOnce(Ready),
+) -> Result<ExitCode, StartError> {
+    let mut stop = pin!(stop);
+    let up = tokio::select! {
+        up = starting => up?,
+        signal = &mut stop => {
+            systemd::notify_stopping();
+            tracing::info!(signal, "stopped before everything was up");
+            return Ok(ExitCode::SUCCESS);
+        }
+    };
+    run(up, declared, stop, announce).await
 }
 
 /// Starts a broker, and a coordination server unless the ensemble is external.
@@ -188,7 +260,17 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
 
     let broker = Some(BrokerPart::new(broker, given, policy));
     let data_dir = options.common.data_dir;
-    Ok(Parts { data_dir, trust, port, api, guard, coordinator, broker, is_applying: Arc::default() })
+    Ok(Parts {
+        data_dir,
+        trust,
+        port,
+        api,
+        guard,
+        coordinator,
+        broker,
+        is_applying: Arc::default(),
+        reloads_at_hangup: true,
+    })
 }
 
 /// Checks that a directory from `loggos import kafka` is started with the settings that it needs.
@@ -225,7 +307,7 @@ pub fn coordinate(mut options: CoordinatorRoleOptions) -> Result<ExitCode, Start
     let started = Instant::now();
     start_logging(&options.common, None)?;
     check_data(&options.common)?;
-    let _lock = data_dir::claim(&options.common.data_dir)?;
+    let _lock = claim(&options.common.data_dir)?;
 
     let running = reload::Options::of(&options);
     wildcard::choose_for_coordinator(&mut options.common, &mut options.ensemble)?;
@@ -250,6 +332,7 @@ pub fn coordinate(mut options: CoordinatorRoleOptions) -> Result<ExitCode, Start
             coordinator,
             broker: None,
             is_applying: Arc::default(),
+            reloads_at_hangup: true,
         })
     };
 
@@ -322,23 +405,23 @@ async fn open_api(text: &str, port: &Port) -> Result<Option<SocketAddr>, StartEr
     Ok(Some(bound))
 }
 
-/// After start-up: applies the file of `--apply`, prints the banner, waits for a signal, and stops in reverse
-/// order.
+/// After start-up: applies the file of `--apply`, announces the server, waits for a signal, and stops in
+/// reverse order.
 async fn run(
     mut parts: Parts,
     declared: Option<Declared>,
-    mut shutdown: Shutdown,
-    started: Instant,
+    signal: Pin<&mut impl Future<Output = &'static str>>,
+    announce: impl FnOnce(Ready),
 ) -> Result<ExitCode, StartError> {
     parts.is_applying.store(declared.is_some(), Ordering::Relaxed);
     let addresses = parts.publish().await?;
-    let completion = complete_start(&parts, addresses, declared, started);
+    let completion = complete_start(&parts, addresses, declared, announce);
 
     // In this order, so that without a file the banner comes before the server counts as ready.
     let outcome = tokio::select! {
         biased;
         Err(error) = completion => Err(error),
-        signal = shutdown.signal() => Ok(signal),
+        signal = signal => Ok(signal),
         error = parts.supervise() => {
             tracing::error!(%error, "the coordination server has failed; exiting");
             return Ok(ExitCode::FAILURE);
@@ -355,12 +438,12 @@ async fn run(
 
 /// Applies the file, if there is one, and then announces the server. It borrows nothing, because the parts
 /// are supervised meanwhile: the file may have to wait for other brokers.
-fn complete_start(
+fn complete_start<F: FnOnce(Ready)>(
     parts: &Parts,
     addresses: Addresses,
     declared: Option<Declared>,
-    started: Instant,
-) -> impl Future<Output = Result<(), StartError>> + use<> {
+    announce: F,
+) -> impl Future<Output = Result<(), StartError>> + use<F> {
     let broker = parts.broker.as_ref().and_then(|part| Some((part.handle.as_ref()?, &part.options)));
     let advertised = broker.map(|(broker, given)| banner::describe_advertised(given, broker.listeners()));
     let applying = declared.zip(broker).map(|(declared, (broker, _))| declared.apply(broker));
@@ -377,7 +460,7 @@ fn complete_start(
             readiness.wait("");
             addresses.save(&data_dir)?;
         }
-        banner::announce(&data_dir, &addresses, advertised.as_deref(), &trust, started.elapsed());
+        announce(Ready { data_dir, addresses, advertised, trust });
         Ok(())
     }
 }

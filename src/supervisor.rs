@@ -162,6 +162,8 @@ pub struct Parts {
     pub broker: Option<BrokerPart>,
     /// Whether the file of `--apply` is yet to be applied.
     pub is_applying: Arc<AtomicBool>,
+    /// Whether SIGHUP reloads the broker's certificates. It ends a temporary server instead.
+    pub reloads_at_hangup: bool,
 }
 
 impl Parts {
@@ -179,9 +181,11 @@ impl Parts {
                 };
                 part.console =
                     Some(Embedded::start(broker, &self.port, part.policy, &self.data_dir, ensemble));
-                let authentication = broker.authentication();
-                let reloading = signals::on_hangup(move || authentication.reload_certificates());
-                part.reloading = Some(reloading.map_err(StartError::Signals)?);
+                if self.reloads_at_hangup {
+                    let authentication = broker.authentication();
+                    let reloading = signals::on_hangup(move || authentication.reload_certificates());
+                    part.reloading = Some(reloading.map_err(StartError::Signals)?);
+                }
             }
         }
 

@@ -12,8 +12,10 @@ use crate::config::ServeOptions;
 
 const PREFIX: &str = "LOGGOS_";
 
-/// The variables that are read without an option that declares them.
-const UNDECLARED: [&str; 5] = [
+/// The variables that are read without an option that declares them, or that `loggos lock` sets.
+const UNDECLARED: [&str; 7] = [
+    "LOGGOS_SEQUENCER",
+    "LOGGOS_GENERATION",
     "LOGGOS_PROFILE",
     "LOGGOS_BYPASS_BYTES",
     "LOGGOS_FAIL_POINTS",
@@ -42,6 +44,14 @@ pub fn warnings(serve: Option<&ServeOptions>) -> Vec<String> {
 
     let options = variables_of(&ServeOptions::augment_args(clap::Command::new("serve")));
     unknown.iter().map(|name| warning(name, &options)).collect()
+}
+
+/// The variables that configure a command, apart from its log.
+pub fn settings() -> BTreeSet<String> {
+    let mut names = variables_of(&crate::cli::definition());
+    names.insert("LOGGOS_PROFILE".to_owned());
+    names.retain(|name| name != "LOGGOS_LOG" && name != "LOGGOS_LOG_FORMAT");
+    names
 }
 
 /// An empty variable counts as unset, and Kubernetes sets several for each service called `loggos…`.

@@ -1,45 +1,37 @@
-//! A Rust test with a Loggos of its own. It needs `tempfile`, `serde_json`, and any Kafka client.
+//! A Rust test with a Loggos of its own. It needs `serde_json` and any Kafka client.
 
 use std::error::Error;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use loggos_client::{Message, Producer, ProducerConfig};
-use tempfile::TempDir;
 
-/// A server on free ports, which ends with this value.
+/// A server on free ports. It ends with this value, or when the test's process is killed.
 struct Loggos {
     bootstrap: String,
     process: Child,
-    data: TempDir,
 }
 
 impl Loggos {
     fn start() -> Result<Self, Box<dyn Error>> {
-        let data = tempfile::tempdir()?;
-        let process = Command::new(option_env!("CARGO_BIN_EXE_loggos").unwrap_or("loggos"))
-            .args(["serve", "--session-timeout-ms=30000", "--set=loggos.journal.bytes=8388608", "--data-dir"])
-            .arg(data.path())
-            .args(
-                ["", "coordinator-", "peer-", "bulk-", "http-"]
-                    .map(|port| format!("--{port}listen=127.0.0.1:0")),
-            )
+        let mut process = Command::new(option_env!("CARGO_BIN_EXE_loggos").unwrap_or("loggos"))
+            .args(["serve", "--temporary"])
+            .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let mut server = Self { bootstrap: String::new(), process, data };
+
         // The first line comes when the server is ready.
-        let stdout = server.process.stdout.as_mut().ok_or("no pipe")?;
-        BufReader::new(stdout).lines().next().ok_or("Loggos has exited")??;
-        let addresses = std::fs::read(server.data.path().join("addresses.json"))?;
-        let addresses: serde_json::Value = serde_json::from_slice(&addresses)?;
-        server.bootstrap = addresses["kafka"].as_str().ok_or("no address")?.to_owned();
-        Ok(server)
+        let stdout = process.stdout.as_mut().ok_or("no pipe")?;
+        let line = BufReader::new(stdout).lines().next().ok_or("Loggos has exited")??;
+        let addresses: serde_json::Value = serde_json::from_str(&line)?;
+        let bootstrap = addresses["kafka"].as_str().ok_or("no address")?.to_owned();
+        Ok(Self { bootstrap, process })
     }
 }
 
 impl Drop for Loggos {
     fn drop(&mut self) {
-        let _ = self.process.kill();
+        // `wait` closes the server's stdin, which ends it.
         let _ = self.process.wait();
     }
 }

@@ -2,27 +2,27 @@
 
 import json
 import os
+import signal
 import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer
 
 
 @pytest.fixture
-def bootstrap(tmp_path: Path) -> Iterator[str]:
-    data = tmp_path / "loggos"
-    ports = [f"--{port}listen=127.0.0.1:0" for port in ["", "coordinator-", "peer-", "bulk-", "http-"]]
-    options = ["--session-timeout-ms=30000", "--set=loggos.journal.bytes=8388608"]
-    command = [os.environ.get("LOGGOS", "loggos"), "serve", f"--data-dir={data}", *ports, *options]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
+def bootstrap() -> Iterator[str]:
+    command = [os.environ.get("LOGGOS", "loggos"), "serve", "--temporary"]
+    # The server ends when its stdin closes, even if pytest is killed.
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
         try:
-            # The first line comes when the server is ready.
-            assert server.stdout and server.stdout.readline(), "Loggos has exited"
-            yield json.loads((data / "addresses.json").read_text())["kafka"]
+            assert server.stdout and (line := server.stdout.readline()), "Loggos has exited"
+            yield json.loads(line)["kafka"]
         finally:
-            server.kill()
+            # A process that the test has forked would keep the pipe open.
+            server.terminate()
+            # The test may have left it stopped.
+            server.send_signal(signal.SIGCONT)
 
 
 def test_an_order_arrives(bootstrap: str) -> None:

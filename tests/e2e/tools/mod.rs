@@ -9,6 +9,7 @@ mod doctor;
 mod documents;
 #[cfg(feature = "librdkafka-tests")]
 mod kafka_tools;
+mod lock;
 mod machine;
 #[cfg(feature = "librdkafka-tests")]
 mod monitoring;
@@ -20,3 +21,4 @@ mod records;
 mod remedies;
 mod service;
 mod strays;
+mod temporary;

@@ -1,6 +1,7 @@
 //! The body of `/metrics`: the Prometheus recorder, and the metrics of the process and its disk.
 
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
 
 use loggos_metrics::{Descriptor, Kind, Unit};
@@ -27,8 +28,15 @@ const LATENCY_BUCKETS_SECONDS: [f64; 13] =
 /// Upper bounds of histograms that count.
 const COUNT_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1024.0, 4096.0];
 
+/// A process has one recorder, even if its server starts several times.
+static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
+
 /// Installs the recorder behind `/metrics`. Before anything is counted: what comes earlier is lost.
 pub fn install() -> Result<PrometheusHandle, BuildError> {
+    if let Some(recorder) = RECORDER.get() {
+        return Ok(recorder.clone());
+    }
+
     let declared = loggos_metrics::declared();
     let latencies =
         declared.iter().filter(|metric| (metric.kind, metric.unit) == (Kind::Histogram, Unit::Seconds));
@@ -43,7 +51,7 @@ pub fn install() -> Result<PrometheusHandle, BuildError> {
         // The recorder keeps one text for a name, whatever its kind.
         metrics::describe_gauge!(metric.name, metric.help);
     }
-    Ok(recorder)
+    Ok(RECORDER.get_or_init(|| recorder).clone())
 }
 
 /// The name and HELP text of each metric, for `loggos metrics`. Those of `/metrics/kafka` are

@@ -9,14 +9,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use loggos_client::admin::{Admin, NewTopic};
 use loggos_client::{Cluster, ClusterConfig, ConsumerConfig, OffsetSpec, SimpleConsumer};
-use loggos_platform::process::cpu_time_of;
+use loggos_config::BrokerConfig;
+use loggos_platform::process::{cpu_time_of, own_program};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{PartitionId, TopicPartition};
 use loggos_protocol::kafka::messages::ProduceRequest;
 use loggos_protocol::kafka::{decode_response, encode_request, produce};
-use loggos_runtime::data_dir;
 use loggos_runtime::options::now;
 use loggos_storage::probe::incompressible;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::ChildStdout;
 
 use super::report::BrokerFigures;
 use super::workload::{APPEND_BYTES, Budget, FILES, RECORD_BYTES, time_lone_writes};
@@ -28,26 +30,27 @@ const PRODUCE_VERSION: i16 = 9;
 const WINDOW: usize = 16;
 /// How long the broker may take to start, and to respond.
 const DEADLINE: Duration = Duration::from_secs(30);
-const START_POLL: Duration = Duration::from_millis(20);
 
-/// A `loggos serve` with its defaults. It is killed when the value is dropped.
+/// A `loggos serve --temporary`. It is killed when the value is dropped, and ends by itself if this process
+/// is killed.
 pub struct ScratchBroker {
     process: Child,
     address: String,
 }
 
 impl ScratchBroker {
+    /// Starts it in a new directory below `dir`.
     pub async fn start(dir: &Path) -> Result<Self, Failure> {
-        let mut command = Command::new(std::env::current_exe()?);
-        // The environment may describe a real cluster, which this one must not join.
-        command.env_clear().args(["serve", "--log", "error", "--data-dir"]).arg(dir);
-        for flag in ["--listen", "--coordinator-listen", "--peer-listen", "--http-listen"] {
-            command.args([flag, "127.0.0.1:0"]);
-        }
+        // A temporary server's small journal would limit the rate.
+        let journal = format!("--set=loggos.journal.bytes={}", BrokerConfig::default().loggos_journal_bytes);
+        let mut command = Command::new(own_program()?);
+        command.env_clear().args(["serve", "--temporary", "--log=error", &journal]).env("TMPDIR", dir);
 
-        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
+        let process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut broker = Self { process, address: String::new() };
-        broker.address = broker.wait_for_address(dir).await?;
+        let address = tokio::time::timeout(DEADLINE, broker.read_address()).await.ok().flatten();
+        broker.address =
+            address.ok_or_else(|| Failure::failed("the broker for the measurement did not start"))?;
 
         let cluster = Cluster::new(ClusterConfig::new(&broker.address));
         let topic = NewTopic {
@@ -65,18 +68,12 @@ impl ScratchBroker {
         Ok(broker)
     }
 
-    async fn wait_for_address(&mut self, dir: &Path) -> Result<String, Failure> {
-        let deadline = Instant::now() + DEADLINE;
-        while self.process.try_wait()?.is_none() && Instant::now() < deadline {
-            let text = std::fs::read(dir.join(data_dir::ADDRESSES_FILE)).unwrap_or_default();
-            if let Some(address) =
-                serde_json::from_slice::<serde_json::Value>(&text).unwrap_or_default()["kafka"].as_str()
-            {
-                return Ok(address.to_owned());
-            }
-            tokio::time::sleep(START_POLL).await;
-        }
-        Err(Failure::Failed("the broker for the measurement did not start".to_owned()))
+    /// The server prints its addresses when it is ready.
+    async fn read_address(&mut self) -> Option<String> {
+        let stdout = ChildStdout::from_std(self.process.stdout.take()?).ok()?;
+        let line = BufReader::new(stdout).lines().next_line().await.ok()??;
+        let addresses: serde_json::Value = serde_json::from_str(&line).ok()?;
+        addresses["kafka"].as_str().map(str::to_owned)
     }
 
     pub fn client(&self) -> Client {
