@@ -159,6 +159,7 @@ impl StraySweeper {
             return;
         };
         let is_leader_alone = partition.isr.len() <= 1;
+        let unclean_epoch = partition.unclean_epoch;
         let is_compacted = TopicConfig::new(&topic.configs, &self.table.configs()).cleanup_policy.compact;
 
         let (requests, mut requested) = mpsc::channel(1);
@@ -169,7 +170,7 @@ impl StraySweeper {
                 requests.blocking_send((offset, respond)).ok()?;
                 response.blocking_recv().ok()?
             };
-            dir.drop_if_held(&stray, Comparison { is_leader_alone, is_compacted, read })
+            dir.drop_if_held(&stray, Comparison { is_leader_alone, is_compacted, unclean_epoch, read })
         });
 
         while let Some((offset, respond)) = requested.recv().await {

@@ -61,6 +61,7 @@ fn cause(stray: &Stray, view: &View) -> StrayCause {
 
     let topic = view.names.get(&id.topic_id).and_then(|name| view.topics.get(name));
     match topic.and_then(|topic| topic.partitions.get(&id.partition)) {
+        Some(_) if stray.is_acknowledged => StrayCause::Truncated,
         Some(_) => StrayCause::Unverified,
         None => StrayCause::UnknownPartition,
     }

@@ -9,6 +9,7 @@ use loggos_broker::controller::states::Due;
 use loggos_broker::features;
 use loggos_broker::metadata::{BrokerView, PartitionView, TopicView, View};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
+use loggos_protocol::registry::deletion::Deletion;
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::PartitionState;
 use loggos_registry::{Assignment, Fate, NewState, Op, StoredState};
@@ -33,7 +34,7 @@ pub struct Registry {
     pub states: BTreeMap<PartitionId, PartitionState>,
     /// When a partition's state or a registration changed last.
     pub changed_at: i64,
-    pub deleted_topics: Vec<TopicId>,
+    pub deleted_topics: Vec<Deletion>,
     /// Each session's deadline.
     sessions: BTreeMap<u64, i64>,
     /// The session of each registration.
@@ -129,11 +130,13 @@ impl Registry {
     /// Returns whether the topic existed.
     pub fn delete_topic(&mut self, name: &str) -> bool {
         let Some(topic) = self.view.topics.get(&TopicName::new(name)).cloned() else { return false };
-        self.deleted_topics.push(topic.id);
+        let deletion = Deletion::recorded_in(topic.id.to_string().as_bytes())[0];
+        self.deleted_topics.push(deletion);
 
         let view = self.edit();
         view.names.remove(&topic.id);
         view.topics.remove(&topic.name);
+        view.note_deleted(&topic.name, deletion);
         true
     }
 

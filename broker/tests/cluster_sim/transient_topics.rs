@@ -49,8 +49,10 @@ impl World {
         let process = self.running.get_mut(&broker).unwrap();
         let dir = process.table.dir();
         for stray in dir.strays() {
-            if stray.id.as_ref().is_some_and(|id| self.registry.deleted_topics.contains(&id.topic_id)) {
-                let _ = dir.drop_stray(&stray, Evidence::TopicDeleted);
+            let Some(id) = &stray.id else { continue };
+            let mut deletions = self.registry.deleted_topics.iter();
+            if let Some(evidence) = deletions.find_map(|deletion| Evidence::of_deletion(id, *deletion)) {
+                let _ = dir.drop_stray(&stray, evidence);
             }
         }
 

@@ -321,6 +321,9 @@ pub struct PartitionState {
     /// The replica in sync to which the leader is to hand the partition over (ours).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<BrokerId>,
+    /// The leader epoch that the last unclean election has begun (ours).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unclean_epoch: Option<LeaderEpoch>,
 }
 
 /// The eligible leader replicas (KIP-966): outside the ISR, but with every committed record, because the high
@@ -386,6 +389,7 @@ impl PartitionState {
             awaited: BTreeMap::new(),
             elr: Elr::NONE,
             successor: None,
+            unclean_epoch: None,
         }
     }
 
@@ -398,6 +402,12 @@ impl PartitionState {
     /// Sets the replica to which the leader is to hand the partition over.
     pub fn with_successor(mut self, successor: Option<BrokerId>) -> Self {
         self.successor = successor;
+        self
+    }
+
+    /// Sets the leader epoch that the last unclean election has begun.
+    pub fn with_unclean_epoch(mut self, epoch: Option<LeaderEpoch>) -> Self {
+        self.unclean_epoch = epoch;
         self
     }
 

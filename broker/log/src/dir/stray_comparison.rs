@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use loggos_protocol::batch::{self, BatchHeader};
-use loggos_protocol::ids::Offset;
+use loggos_protocol::ids::{LeaderEpoch, Offset};
 
 use super::LogDir;
 use crate::removal::Evidence;
@@ -37,6 +37,8 @@ pub struct Comparison<'a> {
     pub is_leader_alone: bool,
     /// Whether the cleaner rewrites the topic's batches, and so changes their checksums.
     pub is_compacted: bool,
+    /// The leader epoch that the partition's last unclean election has begun.
+    pub unclean_epoch: Option<LeaderEpoch>,
     /// Reads from the leader; `None` if that fails.
     pub read: &'a mut dyn FnMut(Offset) -> Option<LeaderRead>,
 }
@@ -71,7 +73,8 @@ impl LogDir {
         }
         let segments = segments_among(&self.inner.files, &stray.path, &entries);
 
-        let own_start = Note::read(disk, &stray.path).and_then(|note| note.record).map(|record| record.start);
+        let record = Note::read(disk, &stray.path).and_then(|note| note.record);
+        let own_start = record.as_ref().map(|record| record.start);
         let mut leader = Leader {
             // On an older registry the leader may have another history, whose retention says nothing here.
             // Only a note rules that out.
@@ -95,9 +98,12 @@ impl LogDir {
         if rest > 0 {
             let (first, position) = held_end;
             let now = (self.inner.clock)();
-            let origin = stray.origin.clone();
+            let unclean_epoch = leader.comparison.unclean_epoch;
+            let is_acknowledged =
+                record.is_some_and(|record| record.was_acknowledged(next_offset, unclean_epoch));
+            let note = Note { origin: stray.origin.clone(), is_acknowledged, record: None };
             let end = (&*segments[first], &segments[first + 1..]);
-            let kept = aside::keep_end(self.path(), id, end, (position, next_offset), origin, now);
+            let kept = aside::keep_end(self.path(), id, end, (position, next_offset), &note, now);
             self.inner.commit.keeping.announce_truncation(kept.map_err(failed)?);
         }
 

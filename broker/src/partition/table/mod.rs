@@ -326,6 +326,7 @@ impl Table {
                     isr: new.state.isr.iter().copied().collect(),
                     elr: new.state.elr.clone(),
                     successor: new.state.successor,
+                    unclean_epoch: new.state.unclean_epoch,
                     replicas: replication.role().replicas.clone(),
                     replication_factor: replication.role().replication_factor,
                     // `new.version` was the write's condition, and the write has raised it by one.

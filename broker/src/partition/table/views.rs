@@ -272,6 +272,7 @@ impl Table {
                 isr: view.isr.iter().copied().collect(),
                 elr: view.elr.clone(),
                 successor: view.successor,
+                unclean_epoch: view.unclean_epoch,
                 replicas: view.replicas.clone(),
                 replication_factor: view.replication_factor(),
                 version: view.state_version.unwrap_or(-1),

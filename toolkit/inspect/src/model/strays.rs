@@ -27,8 +27,8 @@ fn awaits_comparison(strays: &StraySummary, now: Timestamp) -> bool {
 
 fn finding(summary: &BrokerSummary, strays: &StraySummary) -> Finding {
     let broker = summary.broker;
-    let restore =
-        "If the registry is an old copy, put the right one back, and the records return by themselves.";
+    let restore = "If the registry is an old copy or has lost nodes, put the right one back or rebuild it, and the \
+                   records return by themselves.";
     let (severity, kind, why, first_remedy) = match strays.cause {
         StrayCause::RegistryBehind => (
             Critical,
