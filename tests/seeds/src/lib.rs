@@ -127,6 +127,15 @@ pub fn data_seed(stream: impl Hash) -> u64 {
     hasher.finish()
 }
 
+/// The size of a costly test: small in the gate, and full in `make full-size`. Both must reach every assertion.
+pub fn sized<T>(gate: T, full: T) -> T {
+    match std::env::var("LOGGOS_FULL_SIZE").as_deref() {
+        Ok("true") => full,
+        Ok("false") | Err(_) => gate,
+        Ok(text) => panic!("LOGGOS_FULL_SIZE={text} is neither true nor false"),
+    }
+}
+
 /// The number in an environment variable. A typing error fails the test, rather than running the default.
 pub fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
