@@ -106,6 +106,10 @@ pub fn check(hosts: &[Host], rows: &[Row]) {
             }
         }
 
+        if !host.has_counted_reports {
+            violations.push(format!("files_lost of {} differs from its log", host.name));
+        }
+
         let dropped = reported_drops(&agent_log);
         if dropped > 0 && host.spool != Spool::Small("drop-oldest") {
             violations.push(format!("{} has dropped {dropped} records", host.name));

@@ -38,6 +38,8 @@ pub struct Host {
     pub logs: [Log; 3],
     /// The ticks at which the agent was down.
     pub downtimes: Vec<Range<Tick>>,
+    /// Whether `files_lost` of its last run agreed with its log in the end.
+    pub has_counted_reports: bool,
     index: usize,
     dir: PathBuf,
     bootstrap: String,
@@ -66,6 +68,7 @@ impl Host {
             name,
             spool,
             downtimes: Vec::new(),
+            has_counted_reports: false,
             index,
             dir,
             bootstrap: bootstrap.to_owned(),
@@ -165,13 +168,12 @@ impl Host {
         self.logs.iter().filter_map(|log| log.lines.last().cloned()).collect()
     }
 
-    /// Stops the agent, whose counter must agree with its log.
+    /// Stops the agent once no record is in flight.
     pub fn finish(&mut self) {
-        eventually("each reported file is counted, and no record is left", || {
-            let reported = self.agent_log()[self.earlier_log_bytes..].matches(LOST_FILE).count();
-            let status = self.status();
-            status["files_lost"] == reported && status["in_flight_records"] == 0
-        });
+        eventually("no record is in flight", || self.status()["in_flight_records"] == 0);
+
+        let reported = self.agent_log()[self.earlier_log_bytes..].matches(LOST_FILE).count();
+        self.has_counted_reports = self.status()["files_lost"] == reported;
         assert!(self.agent.take().expect("a running agent").stop().success());
     }
 
