@@ -303,6 +303,7 @@ fn a_secured_cluster_needs_a_registry_user_with_the_path() {
 }
 
 mod on_linux {
+    use loggos_registry::Session;
     use rustix::process::{Pid, kill_process};
 
     use super::*;
@@ -319,8 +320,8 @@ mod on_linux {
 
         let node = format!("{PATH}/{}", contenders.wait_for_queue(1)[0]);
         crate::support::tree_client::runtime().block_on(async {
-            let session = loggos_registry::Session::connect(&coordinator.address(), Duration::from_secs(30));
-            session.await.unwrap().delete(&node).await.unwrap();
+            let session = Session::connect(&coordinator.address(), Duration::from_secs(30)).await.unwrap();
+            session.delete(&node).await.unwrap();
         });
         assert_eq!(exit_code(&mut holder), Some(125));
         assert_eq!(exit_code(&mut contenders.start("", SUCCESSOR)), Some(0));
