@@ -26,7 +26,8 @@ type Selection = Option<BTreeMap<TopicName, BTreeSet<PartitionId>>>;
 
 pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     let selection = selection_of(&request);
-    if request.unknown_tagged_fields.contains_key(&LOG_END_TAG) {
+    let with_ends = request.unknown_tagged_fields.contains_key(&LOG_END_TAG);
+    if with_ends {
         request_recovery(context, &selection);
     }
 
@@ -63,6 +64,13 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
     }
 
     let mut response = DescribeLogDirsResponse::default().with_results(results);
+    if with_ends {
+        // By this, an election knows that a replica which is not listed is still being recovered.
+        response.unknown_tagged_fields.insert(LOG_END_TAG, Default::default());
+        if let Some(first) = response.results.first_mut() {
+            first.topics.extend(without_logs(context, &selection));
+        }
+    }
     if let Some(after) = request.unknown_tagged_fields.get(&STRAYS_TAG) {
         response.unknown_tagged_fields.insert(STRAYS_TAG, strays::page(&context.table, after));
     }
@@ -87,6 +95,35 @@ fn request_recovery(context: &Context, selection: &Selection) {
             ids.iter().for_each(|id| dir.request_recovery((topic.id, *id)));
         }
     }
+}
+
+/// The selected replicas that have no log, each with an empty one's end. A broker creates none while the
+/// partition awaits the directory that it has had before.
+fn without_logs(context: &Context, selection: &Selection) -> Vec<DescribeLogDirsTopic> {
+    let view = context.table.view();
+    let mut topics = Vec::new();
+    for (name, ids) in selection.iter().flatten() {
+        let Some(topic) = view.topics.get(name) else { continue };
+        let is_awaited = |id: &PartitionId| {
+            topic.partitions.get(id).is_some_and(|partition| partition.awaited.contains_key(&context.me))
+        };
+        let has_log = |id: &PartitionId| {
+            let mut dirs = context.table.dirs().open.iter();
+            dirs.any(|dir| dir.holds(topic.id, *id))
+        };
+
+        let empty = ids.iter().filter(|id| is_awaited(id) && !has_log(id)).map(|id| {
+            DescribeLogDirsPartition::default()
+                .with_partition_index(id.raw())
+                .with_unknown_tagged_field(LOG_END_TAG, LogEnd::default().to_bytes())
+        });
+        let partitions = Vec::from_iter(empty);
+        if !partitions.is_empty() {
+            let listed = DescribeLogDirsTopic::default().with_name(names::wire_topic(name));
+            topics.push(listed.with_partitions(partitions));
+        }
+    }
+    topics
 }
 
 fn describe(

@@ -77,6 +77,19 @@ fn after_a_restore_from_files_one_command_elects_the_longest_logs_of_all_topics(
 }
 
 #[test]
+fn a_wiped_replica_reports_an_empty_log_and_loses() {
+    let mut cluster = killed_in_turn();
+    std::fs::remove_dir_all(cluster.brokers[1].data_dir()).expect("it is wiped");
+    cluster.brokers.iter_mut().for_each(Server::restart);
+    await_brokers(&cluster, 3);
+
+    let command = "topic elect-leaders --unclean orders";
+    eventually("its end is shown", || run(&cluster, command).contains("broker 12 ends at offset 0 without"));
+    let result = run(&cluster, &format!("{command} --execute"));
+    assert!(result.contains("orders-0: leader none -> 11"), "{result}");
+}
+
+#[test]
 fn the_logs_decide_among_the_replicas_that_a_topics_config_lets_win() {
     let mut cluster = Cluster::combined(&["--session-timeout-ms", "3000"]);
     await_brokers(&cluster, 3);

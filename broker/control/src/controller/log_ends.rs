@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPartition};
-use loggos_protocol::kafka::log_end::LogEnd;
+use loggos_protocol::kafka::log_end::{LOG_END_TAG, LogEnd};
 use tokio::time::Instant;
 
 use super::states::Due;
@@ -68,11 +68,12 @@ impl LogEnds {
             for (replicas, response) in missing.values().zip(join_all(calls).await) {
                 let Some(response) = response.filter(|response| response.error_code == 0) else { continue };
                 let reported = LogEnd::all_in(&response);
+                let knows_log_ends = response.unknown_tagged_fields.contains_key(&LOG_END_TAG);
                 for (id, replica) in replicas {
                     let report = match reported.get(id) {
                         Some(Some(end)) => Report::End(*end),
-                        Some(None) => Report::Unable,
-                        None => Report::Recovering,
+                        None if knows_log_ends => Report::Recovering,
+                        Some(None) | None => Report::Unable,
                     };
                     ends.0.insert(*replica, report);
                 }
