@@ -2,9 +2,10 @@
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use loggos_client::{ClusterConfig, Compression, Message, Producer, ProducerConfig};
-use loggos_harness::{Process, STEADY, Server, binary, until};
+use loggos_harness::{DEADLINE, Process, STEADY, Server, binary};
 
 use crate::support::load::visible;
 use crate::support::scratch::Scratch;
@@ -24,14 +25,21 @@ fn peak_mib(dir: &Scratch, line: &str) -> u64 {
     let mut process = Process::start_watched(&mut command);
 
     let mut peak_kib: u64 = 0;
-    let status = until("the command ends", || {
+    // The commands work for seconds, which a busy machine stretches.
+    let deadline = Instant::now() + 10 * DEADLINE;
+    let status = loop {
         let status = fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap_or_default();
         let field = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
         let kib =
             field.map_or(0, |field| field.trim_end_matches("kB").trim().parse::<u64>().expect("a number"));
         peak_kib = peak_kib.max(kib);
-        process.exit_status()
-    });
+
+        if let Some(status) = process.exit_status() {
+            break status;
+        }
+        assert!(Instant::now() < deadline, "{line} doesn't end");
+        std::thread::sleep(Duration::from_millis(20));
+    };
     assert!(status.success(), "{line}");
     peak_kib >> 10
 }
