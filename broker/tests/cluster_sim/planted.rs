@@ -21,7 +21,7 @@ const BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::ElectsOnAnyDirectory, Invariant::CandidatesHaveAllAcknowledged, 0),
     (Bug::LeaseNeverEnds, Invariant::NoAcknowledgementAfterExpiry, 132),
     (Bug::IgnoresMinInSync, Invariant::AcknowledgedByMinInSync, 12),
-    (Bug::ForgetsEligibleReplicas, Invariant::WritesContinue, 13),
+    (Bug::ForgetsEligibleReplicas, Invariant::WritesContinue, 309),
     (Bug::IgnoresFollowersWithoutLease, Invariant::WritesContinue, 17),
     (Bug::StaysWithSickDisk, Invariant::WritesContinue, 26),
     (Bug::TrustsCorruptLogs, Invariant::ClusterHeals, 15),
