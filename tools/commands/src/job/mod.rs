@@ -83,8 +83,8 @@ async fn next_signal(signals: &mut Shutdown) -> Signal {
     if signals.signal().await == "SIGINT" { Signal::INT } else { Signal::TERM }
 }
 
-/// Runs `command` until it and all its descendants have exited, and passes `signals` and SIGHUP on to them. An
-/// exit code other than 0 is a [`Failure::Reported`]. Dropping the future has them killed.
+/// Runs `command` until it and all its descendants have exited, and passes `signals` and SIGHUP on to them.
+/// An exit code other than 0 is a [`Failure::Reported`]. Dropping the future has them killed.
 pub async fn run(
     command: &[OsString],
     variables: &[Variable<'_>],
