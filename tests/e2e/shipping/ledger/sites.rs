@@ -149,16 +149,21 @@ impl Sites {
         });
     }
 
-    /// Waits until the group has printed these lines.
+    /// Waits until the group has printed these lines. Each new record renews the deadline, since a busy
+    /// machine drains the spools slowly.
     pub fn await_consumed(&mut self, lines: &[String]) {
         let mut missing = BTreeSet::from_iter(lines.iter().cloned());
-        eventually("the group prints the last line of each log", || {
-            self.follow(&[]);
-            for line in self.read_consumed() {
-                missing.remove(&line);
-            }
-            missing.is_empty()
-        });
+        while !missing.is_empty() {
+            let before = self.consumed.len();
+            let goal = format!("the group goes on towards {missing:?}");
+            eventually(&goal, || {
+                self.follow(&[]);
+                for line in self.read_consumed() {
+                    missing.remove(&line);
+                }
+                self.consumed.len() > before
+            });
+        }
     }
 
     /// Waits until the group has printed the records that were loaded, and asserts that it has printed no
