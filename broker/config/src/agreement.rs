@@ -156,8 +156,8 @@ impl Proposal {
 /// The defaults that an operator has just changed, by the names of their topic configs.
 pub type Changed = BTreeSet<&'static str>;
 
-/// The defaults that a request sets or resets, which applies `change` to the dynamic configs `stored`. One that
-/// it sets to the stored value counts too: that value may not be in effect.
+/// The defaults that a request sets or resets, which applies `change` to the dynamic configs `stored`. One
+/// that it sets to the stored value counts too: that value may not be in effect.
 pub fn changed_by_request(stored: &Configs, change: impl Fn(Configs) -> Option<Configs>) -> Changed {
     let Some(after) = change(stored.clone()) else { return Changed::new() };
 
@@ -193,7 +193,8 @@ pub fn next_after(last: &Configs, participants: &[Proposal], changed: &Changed) 
     for key in keys() {
         let unanimous = unanimous_value(key, participants);
         let new = match agreed.get(key.name) {
-            None => unanimous.filter(|_| participants.iter().all(|broker| broker.publishes(key.name))),
+            None if participants.iter().all(|broker| broker.publishes(key.name)) => unanimous,
+            None => None,
             Some(held) => unanimous
                 .filter(|value| changed.contains(key.name) || !deletes_more(key, held, value))
                 .or_else(|| raised_retention(key, held, participants)),
@@ -225,9 +226,9 @@ fn raised_retention(key: &Key, held: &str, participants: &[Proposal]) -> Option<
     (size(held) < size(&shortest)).then_some(shortest)
 }
 
-/// A value for all brokers that settles a difference among their `values`. It is one that deletes no more than
-/// any other, if there is one. Among equals it is the one in effect, so that nothing changes, or else the
-/// greatest. No dynamic config can stand for [`UNSET`].
+/// A value for all brokers that settles a difference among their `values`. It is one that deletes no more
+/// than any other, if there is one. Among equals it is the one in effect, so that nothing changes, or else
+/// the greatest. No dynamic config can stand for [`UNSET`].
 pub fn settlement<'a>(
     key: &Key,
     agreed: Option<&'a str>,

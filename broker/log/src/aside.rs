@@ -50,8 +50,8 @@ impl LogRecord {
 }
 
 impl Log {
-    /// Notes that a batch with `acks=1` was appended in `epoch`. The first of an epoch has a checkpoint record
-    /// that soon, so that it is still known after a crash.
+    /// Notes that a batch with `acks=1` was appended in `epoch`. The first of an epoch has a checkpoint
+    /// record that soon, so that it is still known after a crash.
     pub fn note_acks_one(&self, epoch: LeaderEpoch) {
         if self.core.acks_one_epoch.load(Ordering::Relaxed) >= epoch.raw() {
             return;

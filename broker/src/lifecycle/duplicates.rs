@@ -81,7 +81,7 @@ fn all_but_one(custody: &mut Custody, key: PartitionKey, mut copies: Copies, nee
     let leaving = custody.keep_one(key, ranks, needed);
 
     let others: Vec<_> = copies.extract_if(.., |dir, _| leaving.contains(dir)).collect();
-    let twin = copies.into_values().next().filter(|_| may_be_move);
+    let twin = if may_be_move { copies.into_values().next() } else { None };
     others.into_iter().map(|(dir, log)| Duplicate { dir, log, twin: twin.clone() }).collect()
 }
 

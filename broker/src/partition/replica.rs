@@ -256,8 +256,8 @@ impl Replica {
 
     /// Saves the records from `offset` on, and has `doctor` report those that may have been acknowledged.
     ///
-    /// No copy is needed of other records at or above a high watermark that this replica has learned since the
-    /// process started: a clean election truncates only uncommitted records, which lie there.
+    /// No copy is needed of other records at or above a high watermark that this replica has learned since
+    /// the process started: a clean election truncates only uncommitted records, which lie there.
     pub(super) fn put_aside(&self, offset: Offset) -> Result<(), LogError> {
         let LogId { topic, partition, .. } = self.log.id();
         let end = self.log.log_end();

@@ -352,7 +352,8 @@ impl World {
         }
     }
 
-    /// Adds what the probes find, as far as it replaces a leader: a broker that no other reaches stands aside.
+    /// Adds what the probes find, as far as it replaces a leader: a broker that no other reaches stands
+    /// aside.
     fn judge_links(&self, view: &mut View) {
         let others = |broker: BrokerId| self.brokers().into_iter().filter(move |other| *other != broker);
         let is_unreachable = |broker: &BrokerId| {

@@ -124,8 +124,8 @@ fn boxed_signature(mut sig: Signature, is_method: bool) -> (Signature, syn::Type
     let declared = sig.generics.lifetimes().map(|declared| &declared.lifetime);
     let all: Vec<_> = declared.chain(&lifetimes.named).collect();
 
-    // The type of a last argument implies that all lifetimes outlive the future. With written bounds, the compiler
-    // proves `Send` anew for each function, which takes a quarter of the client's compilation.
+    // The type of a last argument implies that all lifetimes outlive the future. With written bounds, the
+    // compiler proves `Send` anew for each function, which takes a quarter of the client's compilation.
     let receiver = is_method.then(|| quote!(&'future Self,));
     let implied_bounds: FnArg =
         parse_quote!(_: ::std::marker::PhantomData<(#receiver #(&'future &#all (),)*)>);

@@ -11,7 +11,10 @@ use crate::{limits, safety, space, successor};
 pub fn withdraw_from_gone_targets(draft: &mut Draft<'_>) {
     for slot in 0..draft.slots.len() {
         let partition = draft.slots[slot].partition;
-        let Some(reason) = partition.reason.filter(|_| partition.is_well_formed()) else { continue };
+        let Some(reason) = partition.reason else { continue };
+        if !partition.is_well_formed() {
+            continue;
+        }
         if partition.leader.is_none() {
             draft.block(slot, reason, Cause::NoLeader, None);
             continue;

@@ -1,5 +1,6 @@
-//! Where a replica's log ends, which ranks the candidates of an unclean election. It travels as JSON in a tagged
-//! field of DescribeLogDirs, to clients that put the same tag into their request. Apache Kafka ignores the tag.
+//! Where a replica's log ends, which ranks the candidates of an unclean election. It travels as JSON in a
+//! tagged field of DescribeLogDirs, to clients that put the same tag into their request. Apache Kafka ignores
+//! the tag.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

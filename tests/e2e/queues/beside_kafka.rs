@@ -1,10 +1,10 @@
 //! Apache Kafka as the judge: it passes our tests of its semantics, and responds to seeded histories of
 //! requests as Loggos does. `LOGGOS_SHARE_HISTORY_SEED` replays one history.
 //!
-//! The histories avoid the differences that docs/reference/differences.md lists: they stay below the lock limit, and
-//! have small batches, no transactions and no retention. Two things depend on how Kafka has grouped the
-//! records in its memory, and are compared loosely: how many redelivered records come in one response, and
-//! which of two errors an offset gets that was never delivered.
+//! The histories avoid the differences that docs/reference/differences.md lists: they stay below the lock
+//! limit, and have small batches, no transactions and no retention. Two things depend on how Kafka has
+//! grouped the records in its memory, and are compared loosely: how many redelivered records come in one
+//! response, and which of two errors an offset gets that was never delivered.
 
 use std::collections::BTreeSet;
 use std::panic::catch_unwind;

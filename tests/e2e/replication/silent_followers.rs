@@ -30,7 +30,8 @@ fn first(cluster: &Cluster) -> &Server {
 fn acks_one_waits_for_a_silent_follower_and_succeeds_when_that_leaves_the_isr() {
     let mut cluster = start("replica.lag.time.max.ms=15000");
 
-    // The leader's session sets the time after which a follower is silent. The follower's has to outlast that.
+    // The leader's session sets the time after which a follower is silent. The follower's has to outlast
+    // that.
     let coordinator = first(&cluster).addresses().coordinator.expect("a combined server").to_string();
     let follower = &mut cluster.brokers[1];
     follower.stop();

@@ -127,7 +127,8 @@ pub fn data_seed(stream: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// The size of a costly test: small in the gate, and full in `make full-size`. Both must reach every assertion.
+/// The size of a costly test: small in the gate, and full in `make full-size`. Both must reach every
+/// assertion.
 pub fn sized<T>(gate: T, full: T) -> T {
     match std::env::var("LOGGOS_FULL_SIZE").as_deref() {
         Ok("true") => full,

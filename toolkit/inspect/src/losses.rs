@@ -196,8 +196,8 @@ impl Inspector {
         ranges.len() < ids.len() || ranges.iter().any(|(_, range)| !range.is_empty())
     }
 
-    /// The topic itself, those with a replica on the broker, or all without an owner. While brokers differ, one
-    /// broker's default may complete an agreement, and so apply to all.
+    /// The topic itself, those with a replica on the broker, or all without an owner. While brokers differ,
+    /// one broker's default may complete an agreement, and so apply to all.
     fn topics_of(&self, owner: Option<&ConfigOwner>) -> Vec<ConfigOwner> {
         let broker = match owner {
             Some(topic @ ConfigOwner::Topic(_)) => return vec![topic.clone()],

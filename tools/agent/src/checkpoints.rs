@@ -1,7 +1,7 @@
 //! The saved state of followed files: an append-only file of JSON lines, so that a commit costs what has
 //! changed and not what exists. The line with the highest version counts for each path and part; the file is
-//! compacted when it has doubled. A path has any number of sightings, which count until it has a cursor with a
-//! higher version.
+//! compacted when it has doubled. A path has any number of sightings, which count until it has a cursor with
+//! a higher version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

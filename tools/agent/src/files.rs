@@ -270,7 +270,9 @@ impl Follower {
                     }
                 }
                 Output::Lost { path, id, position } => {
-                    add(&self.status.files_lost, 1);
+                    if !self.status.count_lost_file(id) {
+                        continue;
+                    }
                     let file = id.map_or_else(|| "it".to_owned(), |id| format!("file-id {id}"));
                     self.status.unread.report_loss(&path, &format!("{file} was read up to byte {position}"));
                 }

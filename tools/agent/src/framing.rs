@@ -49,8 +49,8 @@ impl Framer {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next frame, masked and of at most `limit` bytes. When the stream has `ended`, an incomplete message
-    /// is returned too.
+    /// The next frame, masked and of at most `limit` bytes. When the stream has `ended`, an incomplete
+    /// message is returned too.
     pub fn next(&mut self, ended: bool, limit: usize, filter: &Filter) -> Option<Frame> {
         if !self.continued && self.remaining.is_none() {
             self.buffer.advance(self.buffer.iter().take_while(|byte| is_trailer(**byte)).count());

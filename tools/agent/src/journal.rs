@@ -268,7 +268,8 @@ impl Follower {
     }
 }
 
-/// The bytes of a field's value: `journalctl` prints text as a string, and anything else as a list of numbers.
+/// The bytes of a field's value: `journalctl` prints text as a string, and anything else as a list of
+/// numbers.
 fn field_bytes(value: &Value) -> Option<Vec<u8>> {
     match value {
         Value::String(text) => Some(text.as_bytes().to_vec()),

@@ -1,11 +1,17 @@
 //! The agent's metrics: JSON at `/status`, Prometheus at `/metrics`.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::faults::Faults;
+use crate::file_identity::GenerationId;
 use crate::unread::Unread;
+
+/// How many lost files are remembered, so that a reload doesn't count them again.
+const LOST_IDS_LIMIT: usize = 4_096;
 
 loggos_metrics::declare! {
     FAULTS: Gauge(Count) = "loggos_agent_faults", "Current problems, which /status lists";
@@ -19,12 +25,14 @@ macro_rules! numbers {
             $(#[doc = $help] pub $name: AtomicU64,)*
             pub faults: Faults,
             pub unread: Unread,
+            /// The last files that `files_lost` has counted.
+            lost_ids: Mutex<VecDeque<GenerationId>>,
         }
 
         impl Status {
             /// The status after a reload. Only the counters go on, so that no loss is hidden.
             pub fn after_reload(&self) -> Self {
-                let next = Self::default();
+                let next = Self { lost_ids: Mutex::new(self.lost_ids.lock().clone()), ..Self::default() };
                 $(if stringify!($kind) == "Counter" {
                     set(&next.$name, self.$name.load(Ordering::Relaxed));
                 })*
@@ -81,6 +89,22 @@ numbers! {
 }
 
 impl Status {
+    /// Counts a lost file, and returns whether it is new. The cursor that forgets a file waits behind its
+    /// topic's records, so until then each reload finds the loss again.
+    pub fn count_lost_file(&self, id: Option<GenerationId>) -> bool {
+        let mut lost_ids = self.lost_ids.lock();
+        if id.is_some_and(|id| lost_ids.contains(&id)) {
+            return false;
+        }
+
+        if lost_ids.len() == LOST_IDS_LIMIT {
+            lost_ids.pop_front();
+        }
+        lost_ids.extend(id);
+        add(&self.files_lost, 1);
+        true
+    }
+
     /// Counts a message of this length that was read and matches a `drop` pattern.
     pub fn count_filtered(&self, bytes: usize) {
         add(&self.records_read, 1);
@@ -95,4 +119,21 @@ pub fn add(counter: &AtomicU64, count: u64) {
 
 pub fn set(gauge: &AtomicU64, value: u64) {
     gauge.store(value, Ordering::Relaxed);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reload_keeps_the_counters_and_counts_no_lost_file_again() {
+        let id = |number: u64| Some(serde_json::from_value(json!(number)).unwrap());
+        let status = Status::default();
+        assert!(status.count_lost_file(id(1)));
+        set(&status.spool_full, 1);
+
+        let status = status.after_reload();
+        assert!(!status.count_lost_file(id(1)) && status.count_lost_file(id(2)));
+        assert_eq!([&status.to_json()["files_lost"], &status.to_json()["spool_full"]], [2, 0]);
+    }
 }

@@ -30,10 +30,9 @@ use std::time::Duration;
 
 use loggos_protocol::ids::TopicName;
 
-pub use self::log::{Archived, Cursor, Saved};
+pub use self::log::{Archived, Cursor, Saved, Sighting};
 use self::log::{FileState, Log};
 use self::reading::{Outcome, Turn};
-pub use self::sightings::Sighting;
 use crate::file_identity::{Disk, GenerationId, Span, has_compressed_name};
 use crate::input::{Input, Selection, Selector, select};
 use crate::text::Records;
@@ -91,8 +90,8 @@ enum Change {
 /// All logs.
 pub struct Tail<D> {
     pub disk: D,
-    /// Set during a run's first scan, to the patterns of all earlier runs. `from = "end"` applies to the files
-    /// that this scan finds and none of those patterns selects.
+    /// Set during a run's first scan, to the patterns of all earlier runs. `from = "end"` applies to the
+    /// files that this scan finds and none of those patterns selects.
     pub first_scan: Option<Vec<Selector>>,
     /// The rotated files of a new log are read if they were written after this time, in nanoseconds.
     pub unseen_since: u64,
@@ -367,7 +366,8 @@ impl<D: Disk> Tail<D> {
         }
     }
 
-    /// Gives up the missing files of a log that isn't being read, so that their loss is reported without delay.
+    /// Gives up the missing files of a log that isn't being read, so that their loss is reported without
+    /// delay.
     fn retire_missing(&mut self, path: &Arc<str>, input: Arc<Input>) {
         let Some(log) = self.logs.get_mut(path).filter(|log| log.is_searching()) else { return };
         self.polled.insert(Arc::clone(path));

@@ -419,8 +419,8 @@ fn play_with_pauses(seed: u64, probability: f64) -> Option<String> {
         // A reused inode looks like a file that was empty or held only a banner, so the order may suffer.
         agent.delivered.sort();
     }
-    // Each line has one identity however often it was sent, and no other line has it. A file that was seen with
-    // only its banner can't be told from the others after a kill.
+    // Each line has one identity however often it was sent, and no other line has it. A file that was seen
+    // with only its banner can't be told from the others after a kill.
     let identities: BTreeSet<_> = disk.identities.iter().map(|(_, id, offset)| (id, offset)).collect();
     let are_identified =
         setup.banner > 0 || (disk.identities.len() == disk.written && identities.len() == disk.written);

@@ -2,11 +2,12 @@
 //! delivered. Each topic has its own channels, window and spool, so one that the brokers refuse holds up no
 //! other.
 //!
-//! Lines of files are sent directly. Those that have waited `spool.after-ms` go to the spool, so that rotation
-//! can't remove them. While brokers acknowledge, they may fill only half of it; beyond that, the file is the
-//! buffer. Input that can't be read twice (sockets, stdin) goes through the spool at once, so that killing the
-//! agent doesn't lose it. An input's records stay in order: what is in the spool is sent before what came
-//! later. A position advances when the brokers have acknowledged its record, or when the spool has it on disk.
+//! Lines of files are sent directly. Those that have waited `spool.after-ms` go to the spool, so that
+//! rotation can't remove them. While brokers acknowledge, they may fill only half of it; beyond that, the
+//! file is the buffer. Input that can't be read twice (sockets, stdin) goes through the spool at once, so
+//! that killing the agent doesn't lose it. An input's records stay in order: what is in the spool is sent
+//! before what came later. A position advances when the brokers have acknowledged its record, or when the
+//! spool has it on disk.
 
 use std::collections::VecDeque;
 use std::io;
@@ -335,8 +336,8 @@ impl TopicSender {
         Ok(true)
     }
 
-    /// Moves the waiting records to the spool. A spooled record advances its input's position past all earlier
-    /// records, so `spool_in_flight` must have succeeded first.
+    /// Moves the waiting records to the spool. A spooled record advances its input's position past all
+    /// earlier records, so `spool_in_flight` must have succeeded first.
     fn spool_waiting(&mut self, share: Share) -> io::Result<()> {
         let waiting = std::mem::take(&mut self.waiting);
         self.waiting = self.spooler.append(waiting.into(), share)?.into();
@@ -351,9 +352,10 @@ impl TopicSender {
         Ok(())
     }
 
-    /// A turn during the shutdown: spools the live inputs' records, and sends what it can of the spool's batch
-    /// that was begun. The spool's position moves only with whole batches, so the next run would send its first
-    /// records again. It would also send copies of records in flight, so reading goes on past those.
+    /// A turn during the shutdown: spools the live inputs' records, and sends what it can of the spool's
+    /// batch that was begun. The spool's position moves only with whole batches, so the next run would send
+    /// its first records again. It would also send copies of records in flight, so reading goes on past
+    /// those.
     pub async fn finish_batch(&mut self, link: &mut Link) -> io::Result<()> {
         self.append_live()?;
 

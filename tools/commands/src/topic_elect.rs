@@ -58,8 +58,8 @@ pub struct Options {
     #[arg(long, short = 'p', alias = "partitions", value_name = "N,...", value_delimiter = ',', requires = "topics", value_parser = partition)]
     partition: Vec<PartitionId>,
 
-    /// Give partitions without a leader the live replica whose log goes furthest, which loses the records that
-    /// it lacks; only shown without --execute
+    /// Give partitions without a leader the live replica whose log goes furthest, which loses the records
+    /// that it lacks; only shown without --execute
     #[arg(long, requires = "scope")]
     unclean: bool,
 
@@ -82,8 +82,8 @@ struct Candidate {
     partition: PartitionId,
     /// Before the election.
     leader: Option<BrokerId>,
-    /// The preferred replica. For an unclean election, the one that would lead if that is known, and afterwards
-    /// the one that does.
+    /// The preferred replica. For an unclean election, the one that would lead if that is known, and
+    /// afterwards the one that does.
     candidate: Option<BrokerId>,
     /// Before an unclean election.
     #[serde(skip_serializing_if = "Vec::is_empty")]

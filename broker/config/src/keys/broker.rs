@@ -106,7 +106,7 @@ configs! {
         loggos_facts_clients_enable: bool = ("loggos.facts.clients.enable", Boolean, "true");
         /// How often lag and traffic are sampled for metrics and charts; the same on all brokers.
         loggos_facts_interval: Duration = ("loggos.facts.interval.ms", Int(at_least(100)), "15000");
-        /// Committed offsets that all groups may have, and as many share partitions; each broker holds at least a third.
+        /// Committed offsets of all groups, and as many share partitions; split among at most three brokers.
         loggos_group_offsets_max: usize = ("loggos.group.offsets.max", Int(at_least(1)), "200000");
         /// Whether small appends share the commit journal, or each flush syncs each segment.
         loggos_journal: Journal = ("loggos.journal", OneOf(Journal::NAMES), "direct").read_only();

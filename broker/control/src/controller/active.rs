@@ -203,8 +203,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Holds the unclean elections that topics' configs allow. It runs beside the clean ones, because it waits
-    /// for the candidates' log ends. An election that fails stays due, and is announced again.
+    /// Holds the unclean elections that topics' configs allow. It runs beside the clean ones, because it
+    /// waits for the candidates' log ends. An election that fails stays due, and is announced again.
     async fn elect_uncleanly(&self, fence: &Fence, mut announced: watch::Receiver<Vec<TopicPartition>>) {
         while announced.changed().await.is_ok() {
             let partitions = announced.borrow_and_update().clone();

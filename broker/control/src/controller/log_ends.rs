@@ -39,8 +39,8 @@ enum Report {
 pub(super) struct LogEnds(BTreeMap<Replica, Report>);
 
 impl LogEnds {
-    /// Requests the ends that the unclean elections of `partitions` need, until all are there or the `deadline`
-    /// has passed. Returns them with the newest view, in which the elections are to be held.
+    /// Requests the ends that the unclean elections of `partitions` need, until all are there or the
+    /// `deadline` has passed. Returns them with the newest view, in which the elections are to be held.
     #[boxed]
     pub async fn request(
         peers: &Peers,
@@ -82,7 +82,8 @@ impl LogEnds {
         }
     }
 
-    /// A candidate that is still recovering its log. The election must wait for it: that log may be the longest.
+    /// A candidate that is still recovering its log. The election must wait for it: that log may be the
+    /// longest.
     pub fn recovering(&self, view: &View, contest: &Contest<'_>) -> Option<BrokerId> {
         let is_recovering =
             |broker: &BrokerId| self.report(view, contest, *broker) == Some(Report::Recovering);

@@ -1,5 +1,5 @@
-//! Unclean elections: a partition without a live replica in its ISR or ELR gets the leader that loses the fewest
-//! acknowledged records. Pure.
+//! Unclean elections: a partition without a live replica in its ISR or ELR gets the leader that loses the
+//! fewest acknowledged records. Pure.
 
 use loggos_config::planted::Bug;
 use loggos_config::{BrokerConfig, TopicConfig};
@@ -84,8 +84,8 @@ impl<'a> Contest<'a> {
         (!candidates.is_empty()).then_some(Self { view, topic, id, partition, candidates })
     }
 
-    /// The candidate whose log goes furthest. If one has not reported its end, the logs can't be compared, and
-    /// the registry's [`Remains`] decide.
+    /// The candidate whose log goes furthest. If one has not reported its end, the logs can't be compared,
+    /// and the registry's [`Remains`] decide.
     pub fn winner(&self, end_of: impl Fn(BrokerId) -> Option<LogEnd>) -> BrokerId {
         let candidates = self.candidates.iter().copied();
         let logs: Option<Vec<_>> =
@@ -115,8 +115,8 @@ impl<'a> Contest<'a> {
     }
 }
 
-/// Whether a replica may win an election that nobody has requested: never a copy that was not in sync, because
-/// all other replicas would truncate their logs to it.
+/// Whether a replica may win an election that nobody has requested: never a copy that was not in sync,
+/// because all other replicas would truncate their logs to it.
 ///
 /// A replaced directory wins only if all replicas are on one, so that no stopped broker can bring records
 /// back. The topic's config is then how an operator accepts their loss.

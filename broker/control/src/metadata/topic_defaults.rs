@@ -52,8 +52,8 @@ impl Recorded {
         Self { values, version: Some(node.version) }
     }
 
-    /// Replaces the node that this was read from. False if another broker was faster, whose write brings a new
-    /// view.
+    /// Replaces the node that this was read from. False if another broker was faster, whose write brings a
+    /// new view.
     async fn replace(&self, registry: &Registry, values: &Configs) -> Result<bool, RegistryError> {
         let data = ConfigRecord::new(values.clone()).to_bytes();
         let op = match self.version {
@@ -286,8 +286,8 @@ pub(super) fn has_other_participants(view: &View) -> bool {
 /// Gives `view` the defaults for its brokers, replicas and dynamic configs.
 ///
 /// The agreement is read first. Beside older proposals, one that an operator has just lowered would be raised
-/// again for good. A node that has vanished counts as it was in the last view, so that no broker falls back to
-/// a default of its own.
+/// again for good. A node that has vanished counts as it was in the last view, so that no broker falls back
+/// to a default of its own.
 pub(super) async fn read(registry: &Registry, view: &mut View) -> Result<(), RegistryError> {
     let earlier = Arc::clone(&view.topic_defaults);
     let brokers = participants(view);

@@ -283,7 +283,7 @@ impl Watcher {
 
         for topic in gone {
             let TopicView { name, id, .. } = &*topic;
-            let successor = view.topics.get(name).filter(|_| !view.deletions.contains(name));
+            let successor = if view.deletions.contains(name) { None } else { view.topics.get(name) };
             let seen = self.marks.deletion_of(name, *id, successor.map(|successor| successor.id));
             match recorded.get(id).copied().or(seen) {
                 Some(deletion) => view.note_deleted(name, deletion),

@@ -12,8 +12,8 @@ use super::Replication;
 pub enum LeaderAck {
     /// Once the leader has flushed it.
     Alone,
-    /// Once it is committed, or [released](Replication::release_delayed). All followers in the ISR are silent,
-    /// so the controller may replace this leader for its links.
+    /// Once it is committed, or [released](Replication::release_delayed). All followers in the ISR are
+    /// silent, so the controller may replace this leader for its links.
     Delayed,
     /// Once it is committed. The successor of a handover needs a fixed offset to reach, or would never lead.
     Committed,

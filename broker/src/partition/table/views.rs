@@ -370,8 +370,8 @@ impl Table {
         Ok(())
     }
 
-    /// A replica that is merely absent from `view` proves nothing: somebody may have removed its nodes, or the
-    /// registry may be an older one.
+    /// A replica that is merely absent from `view` proves nothing: somebody may have removed its nodes, or
+    /// the registry may be an older one.
     fn evidence_against(&self, replica: &Unassigned, last: &View, view: &View) -> Option<Evidence> {
         let id = replica.log.id();
         let Some(topic) = view.topic_by_id(id.topic_id) else {

@@ -210,8 +210,8 @@ async fn note_created(session: &Session, ids: Vec<TopicId>) -> Result<(), Regist
     Ok(())
 }
 
-/// An abandoned fork's heads may go, because they are copies. A fork that takes longer than `FORK_MAX_MS` then
-/// fails, since it creates its topic on the condition that the node of its heads exists.
+/// An abandoned fork's heads may go, because they are copies. A fork that takes longer than `FORK_MAX_MS`
+/// then fails, since it creates its topic on the condition that the node of its heads exists.
 async fn fate_without_deletion(
     session: &Session,
     id: TopicId,

@@ -13,13 +13,14 @@ use crate::support::load::{has_module, python};
 /// renamed, copied and truncated, and compressed.
 fn ship_twice() -> Site {
     let mut site = Site::new("a.log");
-    site.sh("sed -i 's/^commit-ms.*/commit-ms = 60000/' ../agent.toml");
     site.sh("seq 2 >a.log").start().gets("a.log", 1..=2);
     site.sh("mv a.log a.log.9; seq 2 >a.log").gets("a.log", 1..=2);
     site.sh("mv a.log a.log.8; seq 2 >a.log").gets("a.log", 1..=2);
     site.sh("cp a.log a.log.7; : >a.log").until("files_truncated", 1).sh("seq 2 >a.log").gets("a.log", 1..=2);
     site.agent.kill();
 
+    // Only the first cursor stays, as if no acknowledgement had reached the agent before the kill.
+    site.sh(r"cd ../state; awk '!/.archive.:/ && !(/.cursor.:/ && seen++)' files.checkpoints >new; mv new files.checkpoints");
     site.sh("gzip a.log.8; mv a.log a.log.6; seq 2 >a.log").once();
     site.gets("a.log", [1, 2].repeat(5));
     site

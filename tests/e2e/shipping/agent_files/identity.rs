@@ -203,7 +203,7 @@ fn from_end_applies_to_the_first_start_of_a_pattern_only() {
 fn from_end_holds_for_a_later_pattern_and_skips_no_file_of_an_earlier_one() {
     let mut site = Site::with("[[files]]\npaths = ['a*.log']\nfrom = 'end'", &[]);
     let set_paths = |paths: &str| format!("sed -i \"s/^paths.*/paths = [{paths}]/\" ../agent.toml");
-    site.sh("echo old | tee a1.log b.log >c.txt").once();
+    site.sh("for name in a1.log b.log c.txt; do echo old $name >$name; done").once();
 
     site.sh("echo 1 >a2.log").sh(&set_paths("'*.log'")).once();
     site.sh("echo 1 >>b.log").once().add("a2.log", [1]).gets("b.log", [1]);

@@ -1,5 +1,5 @@
-//! A ZooKeeper client, with which the operator copies, removes and creates the registry's nodes. Each function
-//! has no result if the connection has failed.
+//! A ZooKeeper client, with which the operator copies, removes and creates the registry's nodes. Each
+//! function has no result if the connection has failed.
 
 use std::time::Duration;
 

@@ -8,8 +8,8 @@ use loggos_protocol::ids::{ProducerEpoch, Timestamp, TopicName};
 
 use crate::routing::Routing;
 
-/// The producer epoch that marks a batch with [`Routing::HostAndKey`]. A spooled batch has no producer, so the
-/// field is free. The CRC covers it, and releases up to 0.5.0 ignore it.
+/// The producer epoch that marks a batch with [`Routing::HostAndKey`]. A spooled batch has no producer, so
+/// the field is free. The CRC covers it, and releases up to 0.5.0 ignore it.
 const HOST_AND_KEY: ProducerEpoch = ProducerEpoch::new(1);
 
 /// Records that share their topic and their routing.

@@ -9,11 +9,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::log::{Cursor, FileState, Log, Saved};
+use super::log::{Cursor, FileState, Log, Saved, Sighting};
 use super::names::Stamp;
 use super::ownership::Claim;
 use super::rotation::{Findings, Search};
-use super::sightings::{self, Sighting};
+use super::sightings;
 use super::{Change, Output, Save, Tail, survey};
 use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
 use crate::input::Input;

@@ -6,8 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::names::Scheme;
-use super::sightings::Sighting;
-use crate::file_identity::{FileId, FileStat, Fingerprint, GenerationId};
+use crate::file_identity::{FileId, FileStat, Fingerprint, GenerationId, Span};
 use crate::input::Input;
 use crate::text::{Assembler, Framer};
 
@@ -117,6 +116,17 @@ pub enum Role {
     CopyOf(u32),
     /// It was there before the log was followed, or it belongs to another log.
     Foreign,
+}
+
+/// A generation as it was when it got its id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sighting {
+    pub(super) id: GenerationId,
+    pub(super) file: FileId,
+    /// The first line.
+    pub(super) first: Span,
+    /// The first bytes.
+    pub(super) head: Span,
 }
 
 /// A log as an earlier run saved it.

@@ -8,21 +8,8 @@
 
 use std::cmp::Reverse;
 
-use serde::{Deserialize, Serialize};
-
-use super::log::{FileState, Generation, Log};
-use crate::file_identity::{Disk, FileId, GenerationId, Span};
-
-/// A generation as it was when it got its id.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sighting {
-    pub(super) id: GenerationId,
-    file: FileId,
-    /// The first line.
-    first: Span,
-    /// The first bytes.
-    head: Span,
-}
+use super::log::{FileState, Generation, Log, Sighting};
+use crate::file_identity::{Disk, GenerationId};
 
 /// Gives an id to each generation that has data and no id. Returns the sightings to be saved. The saved
 /// sightings that remain in the log are those of files that have gone.

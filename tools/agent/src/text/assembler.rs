@@ -272,8 +272,8 @@ impl Buffer {
         }
     }
 
-    /// Filters the `rest` of a line together with the parts that a timeout has passed on. A program that buffers
-    /// its output can pause anywhere, also within a secret.
+    /// Filters the `rest` of a line together with the parts that a timeout has passed on. A program that
+    /// buffers its output can pause anywhere, also within a secret.
     fn filter_with_sent(&mut self, rules: &Rules, rest: &mut [u8]) {
         if self.sent.is_empty() {
             return;

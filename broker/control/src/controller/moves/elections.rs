@@ -166,7 +166,11 @@ fn find_in_use<'a>(
     view: &'a View,
     (name, id): &TopicPartition,
 ) -> Result<(&'a TopicView, &'a PartitionView), AdminError> {
-    let topic = view.topics.get(name).filter(|_| !view.deletions.contains(name)).ok_or_else(unknown)?;
+    if view.deletions.contains(name) {
+        return Err(unknown());
+    }
+
+    let topic = view.topics.get(name).ok_or_else(unknown)?;
     Ok((topic, topic.partitions.get(id).ok_or_else(unknown)?))
 }
 

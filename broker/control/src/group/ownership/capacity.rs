@@ -21,8 +21,8 @@ loggos_metrics::declare! {
 /// How long a request evicts while its group's heartbeats wait. Its retry goes on from there.
 const EVICTION_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The most brokers that divide the limit. A group lies whole on one broker, so a share that shrank with every new
-/// broker would evict groups from a cluster that is far below its limit.
+/// The most brokers that divide the limit. A group lies whole on one broker, so a share that shrank with
+/// every new broker would evict groups from a cluster that is far below its limit.
 const DIVISOR_MAX: usize = 3;
 
 /// The part of `loggos.group.offsets.max` that each of these brokers may hold.

@@ -1,5 +1,5 @@
-//! Servers join a founder whose default for topics deletes less than theirs, and then the founder leaves. Only
-//! an operator may make the default delete more.
+//! Servers join a founder whose default for topics deletes less than theirs, and then the founder leaves.
+//! Only an operator may make the default delete more.
 
 use crate::cluster::Standing;
 use crate::faults::Faults;
@@ -52,7 +52,8 @@ impl Faults<'_> {
         self.restart(FOUNDER).await;
     }
 
-    /// Requires that every replica keeps every record, and that every broker has the founder's value in effect.
+    /// Requires that every replica keeps every record, and that every broker has the founder's value in
+    /// effect.
     async fn require_founders_default(&self, dissent: Dissent, event: &str) {
         let world = self.world;
         checks::await_recovery(world).await;

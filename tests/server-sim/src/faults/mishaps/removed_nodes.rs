@@ -65,7 +65,8 @@ impl Faults<'_> {
         }
     }
 
-    /// Gives the topic all that a deletion would take: records, a committed offset, and a history in the tier.
+    /// Gives the topic all that a deletion would take: records, a committed offset, and a history in the
+    /// tier.
     async fn prepare_removal(&self, removal: &Removal) {
         let world = self.world;
         let topic = &world.plan.topics[0];
