@@ -2,6 +2,9 @@
 """Opens the data directories that an earlier release wrote, with a given binary, compares everything in them, and writes on.
 
 usage: check.py LOGGOS RELEASE_DIR      exit 0 if all is there
+
+The last release's archives are each opened twice and then written on. An older release's are only opened
+once and compared, unless LOGGOS_FULL_SIZE=true.
 """
 
 import json
@@ -10,6 +13,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from pathlib import Path
 
 import server
 from confluent_kafka import ConsumerGroupTopicPartitions, Producer
@@ -18,6 +22,10 @@ from kazoo.client import KazooClient
 
 exe, release = os.path.abspath(sys.argv[1]), sys.argv[2]
 expected = json.load(open(os.path.join(release, "expected.json")))
+is_last = Path(release).resolve().name == Path(__file__).with_name("last").read_text().strip()
+is_full_size = is_last or os.environ.get("LOGGOS_FULL_SIZE") == "true"
+# The second start reads what this release has written.
+starts = ("", " again") if is_full_size else ("",)
 wrong = []
 
 
@@ -59,7 +67,7 @@ for archive, topics in (("stopped", "topics"), ("killed", "killed_topics")):
         ["tar", "--use-compress-program=zstd", "-xf", os.path.join(release, archive + ".tar.zst"), "-C", root],
         check=True,
     )
-    for again in ("", " again"):  # the second start reads what this release has written
+    for again in starts:
         s = server.start(exe, os.path.join(root, "data"))
         got = server.read_topics(s.kafka)
         for name, rows in expected[topics].items():

@@ -6,19 +6,31 @@ use std::process::Command;
 
 use loggos_harness::{python, root};
 
-/// Runs a script of this directory for each release that has the file `expected`.
-fn for_each_release(script: &str, expected: &str) {
-    let Some(python) = python() else { return };
-    let here = root().join("tests/released");
-    let dirs = std::fs::read_dir(&here).expect("this directory").flatten().map(|entry| entry.path());
+/// The directories of the releases that have the file `expected`.
+fn releases_with(expected: &str) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(root().join("tests/released")).expect("this directory");
+    let dirs = entries.flatten().map(|entry| entry.path());
     let releases: Vec<PathBuf> = dirs.filter(|dir| dir.join(expected).exists()).collect();
     assert!(!releases.is_empty());
-    for release in releases {
-        let mut command = Command::new(&python);
-        command.arg("-B").arg(here.join(script)).arg(env!("CARGO_BIN_EXE_loggos")).arg(&release);
-        let output = command.output().expect("Python starts");
-        let said = [output.stdout, output.stderr].concat();
-        assert!(output.status.success(), "{}:\n{}", release.display(), String::from_utf8_lossy(&said));
+    releases
+}
+
+/// Runs a script of this directory once, with these releases as its arguments.
+fn run_script(script: &str, releases: &[PathBuf]) {
+    let Some(python) = python() else { return };
+    let mut command = Command::new(&python);
+    command.arg("-B").arg(root().join("tests/released").join(script));
+    command.arg(env!("CARGO_BIN_EXE_loggos")).args(releases);
+
+    let output = command.output().expect("Python starts");
+    let said = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{releases:?}:\n{}", String::from_utf8_lossy(&said));
+}
+
+/// Runs a script of this directory for each release that has the file `expected`.
+fn for_each_release(script: &str, expected: &str) {
+    for release in releases_with(expected) {
+        run_script(script, &[release]);
     }
 }
 
@@ -32,7 +44,7 @@ mod with_peers {
 
     #[test]
     fn released_commands_flags_keys_routes_and_metrics_are_served() {
-        for_each_release("commands.py", "commands.json");
+        run_script("commands.py", &releases_with("commands.json"));
     }
 
     #[test]

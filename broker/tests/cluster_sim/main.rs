@@ -46,7 +46,7 @@ mod world;
 
 use std::ops::Range;
 
-use loggos_seeds::{FRESH_SEEDS, Seeds, reached};
+use loggos_seeds::{FRESH_SEEDS, Seeds, reached, sized};
 use plan::Plan;
 use world::{Counts, World};
 
@@ -61,8 +61,16 @@ const FIRST_TIERED: u64 = 10_000_000_000;
 /// In these seeds, of plain and of tiered topics, one broker's clock is wrong too.
 const WRONG_CLOCK_SEEDS: [Range<u64>; 2] = [1_000_000_000..2_000_000_000, 20_000_000_000..30_000_000_000];
 
+/// So many seeds have every rare event.
+const FULL_SEEDS: u64 = 80;
+
 fn seeds() -> Seeds {
-    Seeds::first(80)
+    Seeds::first(sized(24, FULL_SEEDS))
+}
+
+/// The events that a test may expect if its seeds grow with [`seeds`]: none in a smaller run.
+fn at_full_size<'a>(events: &'a [&'a str]) -> &'a [&'a str] {
+    if seeds().all().end >= FULL_SEEDS { events } else { &[] }
 }
 
 /// Seeds that only a run from seed 0 has.
@@ -107,7 +115,8 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
 #[test]
 fn acknowledged_records_stay_and_every_fault_occurs_with_many_seeds() {
     if !seeds().is_replay() {
-        simulate(seeds().all().chain(from_zero(COPY_SEEDS)).chain(tiered_seeds()), world::EXPECTED);
+        let chosen = seeds().all().chain(from_zero(COPY_SEEDS)).chain(tiered_seeds());
+        simulate(chosen, at_full_size(world::EXPECTED));
     }
 }
 
@@ -134,7 +143,7 @@ fn wrong_clock_seeds(each: usize) -> impl Iterator<Item = u64> {
 #[test]
 fn a_wrong_clock_loses_nothing_with_many_seeds() {
     let each = (seeds().all().end / 6) as usize;
-    simulate(wrong_clock_seeds(each), &["expiry suspended", "expired beside a wrong clock"]);
+    simulate(wrong_clock_seeds(each), at_full_size(&["expiry suspended", "expired beside a wrong clock"]));
 }
 
 mod system_tests {

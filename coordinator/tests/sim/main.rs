@@ -50,7 +50,7 @@ use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 
 use loggos_coordinator::paxos::mutation::Mutations;
-use loggos_seeds::{FRESH_SEEDS, Seeds};
+use loggos_seeds::{FRESH_SEEDS, Seeds, sized};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
@@ -133,8 +133,11 @@ fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
     (world.judge.coverage, outcome)
 }
 
+/// So many seeds have every rare event.
+const FULL_SEEDS: u64 = 128;
+
 fn seeds() -> Seeds {
-    Seeds::first(128)
+    Seeds::first(sized(48, FULL_SEEDS))
 }
 
 /// One for every eight other seeds.
@@ -176,7 +179,8 @@ fn every_invariant_holds_with_many_seeds() {
 fn every_invariant_holds_and_every_fault_occurs_with_many_seeds() {
     let [_, second] = halves();
     let missing = simulate(second).missing();
-    assert!(missing.is_empty() || !seeds().has_defaults(), "never happened: {missing:?}");
+    let is_full_size = seeds().has_defaults() && seeds().all().end >= FULL_SEEDS;
+    assert!(missing.is_empty() || !is_full_size, "never happened: {missing:?}");
 }
 
 #[test]

@@ -1,18 +1,18 @@
-//! kill -9 under a produce load, twenty times; `LOGGOS_KILLS=n` kills more often (`make chaos`).
+//! kill -9 under a produce load, again and again; `LOGGOS_KILLS=n` kills more often (`make chaos`).
 
 use loggos_harness::{Server, loggos_ok};
+use loggos_seeds::sized;
 
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
-const KILLS: u64 = 20;
 const PARTITIONS: i32 = 4;
 /// Acknowledgements between two kills.
 const RECORDS_BETWEEN: usize = 300;
 
 #[test]
-fn nothing_acknowledged_is_lost_duplicated_or_reordered_over_twenty_kills() {
+fn nothing_acknowledged_is_lost_duplicated_or_reordered_over_many_kills() {
     let kills = loggos_seeds::number("LOGGOS_KILLS");
-    storm_over_kills(&[], kills.unwrap_or(KILLS));
+    storm_over_kills(&[], kills.unwrap_or_else(|| sized(6, 20)));
 }
 
 #[test]

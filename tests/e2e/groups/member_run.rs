@@ -161,7 +161,7 @@ fn all_seen(cluster: &Cluster, runtime: &Runtime, members: &[&Member]) {
 fn members_come_and_go(server: &mut Server, cluster: &Cluster) {
     let runtime = runtime();
     cluster.create_topic(PARTITIONS);
-    let load = ProduceLoad::start(cluster.plan());
+    let load = ProduceLoad::start_light(cluster.plan());
     let first = Member::start(cluster, "g");
     cluster.owned_by(&runtime, "g", 1);
     load.wait_for(300);

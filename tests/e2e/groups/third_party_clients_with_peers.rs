@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use loggos_harness::{DEADLINE, Java, Process, Server, fetched, have, loggos_ok, peer_path, root};
+use loggos_seeds::sized;
 use rdkafka::producer::{BaseRecord, Producer};
 
 use crate::support::librdkafka;
@@ -83,7 +84,10 @@ impl Traffic {
     fn start(bootstrap: &str) -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let ended = Arc::clone(&over);
-        let producer = librdkafka::producer(bootstrap, "enable.idempotence=true");
+        // With the default of 5 ms, each record costs a produce request and a fetch.
+        let linger_ms = sized(50, 5);
+        let producer =
+            librdkafka::producer(bootstrap, &format!("enable.idempotence=true linger.ms={linger_ms}"));
         let thread = std::thread::spawn(move || {
             let mut next = 0u32;
             while !ended.load(Ordering::Relaxed) {

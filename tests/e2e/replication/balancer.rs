@@ -54,7 +54,7 @@ fn gain_and_lose_a_broker(coordinator: &str) {
     cluster.create("spread", PARTITIONS);
     Client::connect(&cluster.brokers[0]).create("by-hand", &[11, 12, 13], &[]);
     let plan = Plan::on(&cluster, "spread", PARTITIONS);
-    let load = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start_light(plan.clone());
     load.wait_for(RECORDS_BETWEEN);
 
     cluster.brokers.push(join(coordinator, "14", &settings));

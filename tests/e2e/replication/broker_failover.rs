@@ -16,7 +16,7 @@ fn a_paused_leader_is_replaced_and_acknowledges_nothing_when_it_resumes() {
     let cluster = Cluster::combined(&[]);
     cluster.create("paused", PARTITIONS);
     let plan = Plan::on(&cluster, "paused", PARTITIONS);
-    let load = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start_light(plan.clone());
     for victim in [0, 1] {
         load.wait_for(RECORDS_BETWEEN);
         let id = (victim + 11).to_string();
@@ -39,7 +39,7 @@ fn a_stopping_broker_hands_over_first_and_leads_again_after_its_restart() {
     cluster.create("stopped", PARTITIONS);
     assert_eq!(cluster.leaders("stopped").len(), 3, "leaders are spread");
     let plan = Plan::on(&cluster, "stopped", PARTITIONS);
-    let load = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start_light(plan.clone());
     load.wait_for(RECORDS_BETWEEN);
     assert_eq!(cluster.brokers[0].stop(), Some(0));
     let leaders = cluster.leaders("stopped");
@@ -56,7 +56,7 @@ fn a_broker_whose_disk_was_replaced_refills_itself() {
     let mut cluster = Cluster::combined(&[]);
     cluster.create("refilled", PARTITIONS);
     let plan = Plan::on(&cluster, "refilled", PARTITIONS);
-    let load = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start_light(plan.clone());
     for _ in 0..2 {
         load.wait_for(RECORDS_BETWEEN);
         cluster.brokers[0].kill();
@@ -81,7 +81,7 @@ mod with_peers {
         let mut cluster = Cluster { first: None, brokers: brokers(&ensemble, 3, &[]) };
         cluster.create("elsewhere", PARTITIONS);
         let plan = Plan::on(&cluster, "elsewhere", PARTITIONS);
-        let load = ProduceLoad::start(plan.clone());
+        let load = ProduceLoad::start_light(plan.clone());
         load.wait_for(RECORDS_BETWEEN);
         cluster.brokers[1].kill();
         load.wait_for(RECORDS_BETWEEN);

@@ -25,7 +25,7 @@ fn whichever_of_three_combined_servers_dies_nothing_acknowledged_is_lost() {
         idempotent: true,
         record_bytes: 200,
     };
-    let load = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start_light(plan.clone());
     for victim in [0, 1, 2] {
         load.wait_for(RECORDS_BETWEEN);
         servers[victim].kill();

@@ -54,7 +54,7 @@ fn nothing_acknowledged_is_lost_when_leaders_are_killed() {
         idempotent: true,
         record_bytes: 200,
     };
-    let load = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start_light(plan.clone());
     for victim in [0, 1, 0] {
         load.wait_for(RECORDS_BETWEEN);
         others[victim].kill();
@@ -80,7 +80,7 @@ fn with_too_few_replicas_in_sync_writes_are_rejected_and_reads_go_on() {
         idempotent: true,
         record_bytes: 50,
     };
-    let load = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start_light(plan.clone());
     load.wait_for(RECORDS_BETWEEN);
     for other in &mut others {
         other.kill();

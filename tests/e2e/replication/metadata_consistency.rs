@@ -28,7 +28,7 @@ fn a_lost_broker_leaves_the_metadata_which_stays_consistent() {
     let all: Vec<SocketAddr> =
         std::iter::once(first).chain(cluster.brokers.iter().map(|server| server.addresses().kafka)).collect();
     let truth = MetadataCheck::watch(&all, "named");
-    let load = ProduceLoad::start(Plan::on(&cluster, "named", 6));
+    let load = ProduceLoad::start_light(Plan::on(&cluster, "named", 6));
     for (victim, loss) in ["killed", "paused", "stopped", "killed"].iter().enumerate() {
         let (victim, other) = (victim % 2, (victim + 1) % 2);
         let id = victim as i32 + 11;

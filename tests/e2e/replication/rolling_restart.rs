@@ -29,7 +29,7 @@ fn a_restarted_server_is_ready_for_the_next_restart_once_it_is_in_sync() {
     let bootstrap = servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",");
     let plan =
         Plan { bootstrap, topic: "orders".to_owned(), partitions: 3, idempotent: true, record_bytes: 1500 };
-    let load = ProduceLoad::start(plan.clone());
+    let load = ProduceLoad::start_light(plan.clone());
     load.wait_for(100);
 
     // The throttle stands in for a large backlog.

@@ -10,6 +10,7 @@ use base64::Engine;
 use loggos_harness::{
     DEADLINE, Process, Server, binary, child_log, eventually, free_port, loggos, loggos_ok,
 };
+use loggos_seeds::sized;
 use rand::RngExt;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer};
@@ -156,13 +157,13 @@ fn killed_runs_leave_whole_files_and_each_record_once() {
     let server = Server::start(&[]);
     let bootstrap = server.bootstrap();
     create(&bootstrap, "bulk");
-    let expected = fill(&bootstrap, "bulk", 0..60_000);
+    let expected = fill(&bootstrap, "bulk", 0..sized(24_000, 60_000));
     let dir = TempDir::with_prefix("loggos-load-").expect("a directory");
     let (to, root) = (dir.path().display().to_string(), dir.path().join("bulk"));
     let arguments =
         ["bulk", "--to", &to, "--format", "jsonl", "--max-records", "700", "--bootstrap", &bootstrap];
     let mut random = seeded("kills");
-    for _ in 0..12 {
+    for _ in 0..sized(4, 12) {
         // Two runs at a time share the partitions: each takes what the other hasn't.
         let mut runs: Vec<_> = (0..2).map(|_| spawn(&arguments)).collect();
         wait_for_progress(&mut runs, random.random_range(1..6), || visible(&root, "jsonl").len());
@@ -256,10 +257,12 @@ mod with_peers {
         let server = Server::start(&[]);
         let bootstrap = server.bootstrap();
         create(&bootstrap, "columns");
-        let expected = fill(&bootstrap, "columns", 0..30_000);
+        let records = sized(9_000, 30_000);
+        let expected = fill(&bootstrap, "columns", 0..records);
         let dir = TempDir::with_prefix("loggos-load-").expect("a directory");
         let (to, root) = (dir.path().display().to_string(), dir.path().join("columns"));
-        let arguments = ["columns", "--to", &to, "--max-records", "3000", "--bootstrap", &bootstrap];
+        let per_file = (records / 10).to_string();
+        let arguments = ["columns", "--to", &to, "--max-records", &per_file, "--bootstrap", &bootstrap];
         let mut runs = [spawn(&arguments)];
         wait_for_progress(&mut runs, 1, || visible(&root, "parquet").len());
         drop(runs);
@@ -291,7 +294,9 @@ fn runs_in_a_group_share_the_work_and_finish_that_of_one_that_is_killed() {
     let server = Server::start(&["--set", "group.consumer.session.timeout.ms=6000"]);
     let bootstrap = server.bootstrap();
     create(&bootstrap, "shared");
-    let mut expected = fill(&bootstrap, "shared", 0..60_000);
+    let backlog = sized(24_000, 60_000);
+    let step = sized(600, 3_000);
+    let mut expected = fill(&bootstrap, "shared", 0..backlog);
     let dir = TempDir::with_prefix("loggos-load-").expect("a directory");
     let (to, root) = (dir.path().display().to_string(), dir.path().join("shared"));
     let arguments = [
@@ -318,17 +323,17 @@ fn runs_in_a_group_share_the_work_and_finish_that_of_one_that_is_killed() {
     // One that follows hands over to another, and back.
     let follow = [&arguments[..], &["--follow", "--max-seconds", "1"]].concat();
     let first = spawn(&follow);
-    expected.extend(fill(&bootstrap, "shared", 60_000..63_000));
+    expected.extend(fill(&bootstrap, "shared", backlog..backlog + step));
     eventually("one follows", || loaded(&root).len() == expected.len());
     let second = spawn(&follow);
     eventually("both are members", || {
         let described = loggos_ok(&["group", "describe", "loaders", "--bootstrap", &bootstrap]);
         described.lines().any(|line| line == "members 2")
     });
-    expected.extend(fill(&bootstrap, "shared", 63_000..66_000));
+    expected.extend(fill(&bootstrap, "shared", backlog + step..backlog + 2 * step));
     eventually("two follow", || loaded(&root).len() == expected.len());
     drop(first);
-    expected.extend(fill(&bootstrap, "shared", 66_000..69_000));
+    expected.extend(fill(&bootstrap, "shared", backlog + 2 * step..backlog + 3 * step));
     eventually("the other follows", || loaded(&root).len() == expected.len());
     drop(second);
     same(&loaded(&root), &expected);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use loggos_harness::brokers::Brokers;
 use loggos_harness::kafka::Kafka;
 use loggos_harness::{DEADLINE, Process, Server, binary, eventually, free_port, http_get, loggos, loggos_ok};
+use loggos_seeds::sized;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer};
 
@@ -100,7 +101,7 @@ fn a_mirror_that_is_killed_leaves_no_gap_and_no_record_twice() {
     loggos_ok(&["topic", "create", "orders", "--partitions", "3", "--bootstrap", &from]);
     produce(&from, "orders", 3, 0..2_000);
     let mut mirror = Mirror::start(&["--from", &from, "--to", &to, "--topics", "ord.*"]);
-    for round in 0..5u32 {
+    for round in 0..sized(2_u32, 5) {
         produce(&from, "orders", 3, 2_000 + round * 8_000..10_000 + round * 8_000);
         wait_for_copy(&to, "orders", (2_000 + round * 9_500) / 3);
         mirror.kill_and_restart();
@@ -243,7 +244,8 @@ fn mirrors_in_a_group_share_the_partitions_and_take_over_from_one_that_is_killed
         (Server::start(&[]), Server::start(&["--set", "group.consumer.session.timeout.ms=6000"]));
     let (from, to) = (here.bootstrap(), there.bootstrap());
     loggos_ok(&["topic", "create", "orders", "--partitions", "6", "--bootstrap", &from]);
-    produce(&from, "orders", 6, 0..3_000);
+    let unit: u32 = sized(200, 1_000);
+    produce(&from, "orders", 6, 0..3 * unit);
     let ports: Vec<std::net::SocketAddr> = (0..3).map(|_| ([127, 0, 0, 1], free_port()).into()).collect();
     let member = |at: usize| {
         let http = ports[at].to_string();
@@ -254,20 +256,20 @@ fn mirrors_in_a_group_share_the_partitions_and_take_over_from_one_that_is_killed
     };
     let first = member(0);
     eventually("one has all", || share_of(ports[0]) == 6);
-    produce(&from, "orders", 6, 3_000..20_000);
+    produce(&from, "orders", 6, 3 * unit..20 * unit);
     let mut second = member(1);
     eventually("two share", || share_of(ports[0]) == 3 && share_of(ports[1]) == 3);
-    produce(&from, "orders", 6, 20_000..40_000);
+    produce(&from, "orders", 6, 20 * unit..40 * unit);
     // A killed mirror doesn't leave the group; its session expires.
     second.child.kill();
-    produce(&from, "orders", 6, 40_000..50_000);
+    produce(&from, "orders", 6, 40 * unit..50 * unit);
     eventually("one has all again", || share_of(ports[0]) == 6);
     // A stopped mirror leaves the group, and the records that follow have no gap either.
     let third = member(2);
     eventually("two share again", || share_of(ports[0]) == 3 && share_of(ports[2]) == 3);
     let pid = rustix::process::Pid::from_child(&first.child);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("a signal to our own child");
-    produce(&from, "orders", 6, 50_000..60_000);
+    produce(&from, "orders", 6, 50 * unit..60 * unit);
     eventually("the other has all", || share_of(ports[2]) == 6);
     same(&from, "orders", &to, "orders");
     drop(third);
@@ -279,7 +281,7 @@ fn a_mirror_that_slept_through_its_successor_writes_nothing_twice() {
     let (from, to) = (here.bootstrap(), there.bootstrap());
     loggos_ok(&["topic", "create", "orders", "--partitions", "2", "--bootstrap", &from]);
     produce(&from, "orders", 2, 0..30_000);
-    for round in 0..4u32 {
+    for round in 0..sized(1_u32, 4) {
         let sleeper = Mirror::start(&["--from", &from, "--to", &to]);
         produce(&from, "orders", 2, 30_000 + round * 20_000..40_000 + round * 20_000);
         wait_for_copy(&to, "orders", (30_000 + round * 22_000) / 2);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use loggos_harness::DEADLINE;
 use loggos_harness::cluster::Cluster;
+use loggos_seeds::sized;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
@@ -19,6 +20,9 @@ use super::librdkafka;
 const OUTSTANDING_LIMIT: usize = 2_000;
 /// Paces the load, so that a test's data stays small.
 const PAUSE_EVERY: u64 = 64;
+const SHORT_PAUSE: Duration = Duration::from_millis(1);
+/// The pause of a light load while the test waits for none of its records.
+const LONG_PAUSE: Duration = Duration::from_millis(50);
 
 /// The target and settings of a load.
 #[derive(Clone)]
@@ -61,6 +65,7 @@ impl ProducerContext for Remember {
 /// A running load.
 pub struct ProduceLoad {
     stop: Arc<AtomicBool>,
+    is_awaited: Arc<AtomicBool>,
     acknowledged: Acknowledged,
     thread: JoinHandle<()>,
 }
@@ -68,13 +73,27 @@ pub struct ProduceLoad {
 impl ProduceLoad {
     /// Starts to produce numbered records, round-robin over the partitions.
     pub fn start(plan: Plan) -> Self {
+        Self::start_with_pause(plan, SHORT_PAUSE)
+    }
+
+    /// For a test that needs traffic, and no more volume than it waits for. In the gate this load has its
+    /// full rate only during [`Self::wait_for`], so that a slow machine doesn't also get more to check.
+    pub fn start_light(plan: Plan) -> Self {
+        Self::start_with_pause(plan, sized(LONG_PAUSE, SHORT_PAUSE))
+    }
+
+    fn start_with_pause(plan: Plan, unawaited_pause: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
+        let is_awaited = Arc::new(AtomicBool::new(false));
         let acknowledged = Acknowledged::default();
         let thread = {
             let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));
-            std::thread::spawn(move || produce(&plan, &stop, acknowledged))
+            let is_awaited = Arc::clone(&is_awaited);
+            let pause =
+                move || if is_awaited.load(Ordering::Relaxed) { SHORT_PAUSE } else { unawaited_pause };
+            std::thread::spawn(move || produce(&plan, &stop, pause, acknowledged))
         };
-        Self { stop, acknowledged, thread }
+        Self { stop, is_awaited, acknowledged, thread }
     }
 
     /// How many records have been acknowledged so far.
@@ -91,10 +110,12 @@ impl ProduceLoad {
     pub fn wait_for(&self, count: usize) {
         let goal = self.acknowledged() + count;
         let deadline = Instant::now() + DEADLINE;
+        self.is_awaited.store(true, Ordering::Relaxed);
         while self.acknowledged() < goal {
             assert!(Instant::now() < deadline, "{} of {goal} acknowledged in time", self.acknowledged());
             std::thread::sleep(Duration::from_millis(2));
         }
+        self.is_awaited.store(false, Ordering::Relaxed);
     }
 
     /// The records acknowledged so far; the load goes on.
@@ -118,7 +139,7 @@ impl ProduceLoad {
     }
 }
 
-fn produce(plan: &Plan, stop: &AtomicBool, acknowledged: Acknowledged) {
+fn produce(plan: &Plan, stop: &AtomicBool, pause: impl Fn() -> Duration, acknowledged: Acknowledged) {
     let producer: BaseProducer<Remember> =
         librdkafka::config(&plan.bootstrap, "acks=all linger.ms=2 message.timeout.ms=120000")
             .set("enable.idempotence", if plan.idempotent { "true" } else { "false" })
@@ -146,7 +167,7 @@ fn produce(plan: &Plan, stop: &AtomicBool, acknowledged: Acknowledged) {
             number += 1;
         }
         if number.is_multiple_of(PAUSE_EVERY) {
-            producer.poll(Duration::from_millis(1));
+            producer.poll(pause());
         }
     }
     let _ = producer.flush(DEADLINE);

@@ -9,7 +9,7 @@ mod operations;
 mod world;
 
 use loggos_harness::zookeeper::{SUPER_DIGEST, ZooKeeper};
-use loggos_seeds::Seeds;
+use loggos_seeds::{Seeds, sized};
 use operations::{Operations, Step};
 use world::World;
 
@@ -17,8 +17,6 @@ use crate::support::Server;
 
 /// Steps of one run.
 const STEPS: usize = 60;
-/// The default number of seeds.
-const SEEDS: u64 = 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_operations_give_what_a_real_zookeeper_gives() {
@@ -29,7 +27,7 @@ async fn random_operations_give_what_a_real_zookeeper_gives() {
         options.enforce_quota = true;
     })
     .await;
-    let seeds = Seeds::from_env("LOGGOS_DIFFERENTIAL_SEED", "LOGGOS_DIFFERENTIAL_SEEDS", SEEDS);
+    let seeds = Seeds::from_env("LOGGOS_DIFFERENTIAL_SEED", "LOGGOS_DIFFERENTIAL_SEEDS", sized(20, 60));
     let mut different = Vec::new();
     for seed in seeds.all() {
         if let Err(difference) = run(seed, ours.address(), &zookeeper.address()).await {
