@@ -68,9 +68,13 @@ fn seeds() -> Seeds {
     Seeds::first(sized(24, FULL_SEEDS))
 }
 
+fn is_full_size() -> bool {
+    seeds().all().end >= FULL_SEEDS
+}
+
 /// The events that a test may expect if its seeds grow with [`seeds`]: none in a smaller run.
 fn at_full_size<'a>(events: &'a [&'a str]) -> &'a [&'a str] {
-    if seeds().all().end >= FULL_SEEDS { events } else { &[] }
+    if is_full_size() { events } else { &[] }
 }
 
 /// Seeds that only a run from seed 0 has.
@@ -111,12 +115,13 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
     simulate(seeds().slice(plain).chain(others), &[]);
 }
 
-/// It repeats the slice, which alone has some of the rare events.
+/// At its full size it repeats the slice, which alone has some of the rare events.
 #[test]
 fn acknowledged_records_stay_and_every_fault_occurs_with_many_seeds() {
     if !seeds().is_replay() {
-        let chosen = seeds().all().chain(from_zero(COPY_SEEDS)).chain(tiered_seeds());
-        simulate(chosen, at_full_size(world::EXPECTED));
+        let (plain, copies, tiered) = if is_full_size() { (0, 0, 0) } else { SLICE };
+        let others = from_zero(COPY_SEEDS).skip(copies).chain(tiered_seeds().skip(tiered));
+        simulate(seeds().after_slice(plain).chain(others), at_full_size(world::EXPECTED));
     }
 }
 
