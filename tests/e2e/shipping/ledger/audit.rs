@@ -125,7 +125,7 @@ pub fn check(hosts: &[Host], rows: &[Row]) {
 
     let written: usize = hosts.iter().flat_map(|host| &host.logs).map(|log| log.lines.len()).sum();
     let duplicates = rows.len() - distinct.len();
-    println!("{written} lines, {duplicates} duplicates, {} lost as allowed", written - distinct.len());
+    eprintln!("{written} lines, {duplicates} duplicates, {} lost as allowed", written - distinct.len());
 }
 
 /// The index of the line that a row has, if it was written.
