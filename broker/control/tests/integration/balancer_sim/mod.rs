@@ -15,7 +15,7 @@ mod world;
 use loggos_control::balancer::departures::KEPT_FOR;
 use loggos_planner::BrokerState;
 use loggos_protocol::ids::BrokerId;
-use loggos_seeds::{Seeds, reached};
+use loggos_seeds::{Seeds, reached, sized};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
@@ -34,7 +34,7 @@ fn the_balancer_loses_nothing_and_converges() {
 
 #[test]
 fn the_balancer_loses_nothing_and_converges_with_many_seeds() {
-    let seeds = Seeds::first(100);
+    let seeds = Seeds::first(sized(24, 100));
     seeds.run(seeds.after_slice(SLICE), simulate);
 }
 

@@ -9,14 +9,14 @@ mod share;
 mod torn;
 mod world;
 
-use loggos_seeds::Seeds;
+use loggos_seeds::{Seeds, sized};
 use world::{Protocols, run};
 
 /// The seeds of `make test`.
 const SLICE: u64 = 16;
 
 fn seeds() -> Seeds {
-    Seeds::first(300)
+    Seeds::first(sized(100, 300))
 }
 
 #[test]
