@@ -14,7 +14,7 @@
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
 //! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
 //! | `aside` | copies of truncated records |
-//! | `evidence`, `removal`, `stray`, `keeping` | the evidence with which records are deleted; those that are kept for lack of it |
+//! | `evidence`, `duplicate`, `removal`, `stray`, `keeping` | the evidence with which records are deleted; those that are kept for lack of it |
 //! | `scrub`, `integrity`, `survey`, `repair` | scanning for corruption; what is known of it; finding and filling holes |
 //! | `reader`, `checksums` | reads, which return slices of files; checking what comes from the disk |
 //! | `read_positions` | where readers will continue |
@@ -46,6 +46,7 @@ mod commit;
 mod compaction;
 mod dir;
 mod direct_read;
+mod duplicate;
 mod entry;
 mod epochs;
 mod erasure;

@@ -14,12 +14,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::handovers::Handovers;
-use super::log_ends::{LogEnds, REPORT_TIMEOUT};
+use super::log_ends::{LogDirsSource, LogEnds, REPORT_TIMEOUT};
 use super::states::{Due, due_completions, due_elections, new_state, overdue_handover, unsettled};
 use super::unclean::{self, Trigger};
 use super::{TopicPartition, balance};
 use crate::metadata::{Metadata, TopicView, View, complete_deletion};
-use crate::transaction::Peers;
 use loggos_config::{BrokerConfig, Configs};
 
 loggos_metrics::declare! {
@@ -41,14 +40,21 @@ pub struct Controller {
     me: BrokerId,
     registry: Registry,
     metadata: Metadata,
-    peers: Peers,
+    peers: Box<dyn LogDirsSource>,
     start: Configs,
     /// The partitions for which the last view has called for an unclean election.
     unclean_due: watch::Sender<Vec<TopicPartition>>,
 }
 
 impl Controller {
-    pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, peers: Peers, start: Configs) -> Self {
+    pub fn new(
+        me: BrokerId,
+        registry: Registry,
+        metadata: Metadata,
+        peers: impl LogDirsSource + 'static,
+        start: Configs,
+    ) -> Self {
+        let peers = Box::new(peers);
         Self { me, registry, metadata, peers, start, unclean_due: watch::Sender::default() }
     }
 
@@ -210,7 +216,7 @@ impl Controller {
             let partitions = announced.borrow_and_update().clone();
             let deadline = Instant::now() + REPORT_TIMEOUT;
             let (view, ends) =
-                LogEnds::request(&self.peers, &self.metadata, &partitions, Trigger::Config, deadline).await;
+                LogEnds::request(&*self.peers, &self.metadata, &partitions, Trigger::Config, deadline).await;
 
             // The newest view decides again: a complete replica may have returned, or the config changed.
             let configs = view.broker_config(self.me, &self.start);

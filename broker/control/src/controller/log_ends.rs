@@ -4,22 +4,34 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPartition};
 use loggos_protocol::kafka::log_end::{LOG_END_TAG, LogEnd};
+use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use tokio::time::Instant;
 
 use super::states::Due;
 use super::unclean::{Contest, Trigger};
 use crate::metadata::{Metadata, View};
-use crate::transaction::Peers;
 
 /// How long an election waits for a live replica's end. A broker registers before it serves its logs.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The first version of DescribeLogDirs with tagged fields.
 const VERSION: i16 = 2;
+
+/// The controller's way to other brokers. Their connections are authenticated by code that uses the
+/// controller, so the controller can't name them itself.
+pub trait LogDirsSource: Send + Sync {
+    /// The broker's response; `None` if the call has failed.
+    fn describe_log_dirs<'a>(
+        &'a self,
+        broker: BrokerId,
+        request: &'a DescribeLogDirsRequest,
+        version: i16,
+    ) -> BoxFuture<'a, Option<DescribeLogDirsResponse>>;
+}
 
 /// A replica, for as long as its log can't change: no leader was elected, and its broker has not restarted.
 type Replica = (TopicId, PartitionId, LeaderEpoch, BrokerId, BrokerEpoch);
@@ -43,7 +55,7 @@ impl LogEnds {
     /// `deadline` has passed. Returns them with the newest view, in which the elections are to be held.
     #[boxed]
     pub async fn request(
-        peers: &Peers,
+        peers: &dyn LogDirsSource,
         metadata: &Metadata,
         partitions: &[super::TopicPartition],
         trigger: Trigger,
@@ -63,7 +75,7 @@ impl LogEnds {
             tokio::time::sleep_until(retry_at).await;
             let calls = missing.iter().map(|(broker, replicas)| async move {
                 let request = LogEnd::request(replicas.keys());
-                peers.call(*broker, &request, VERSION).await
+                peers.describe_log_dirs(*broker, &request, VERSION).await
             });
             for (replicas, response) in missing.values().zip(join_all(calls).await) {
                 let Some(response) = response.filter(|response| response.error_code == 0) else { continue };

@@ -5,15 +5,18 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::connection::Connection;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicPartition};
+use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes, messages, produce};
 use loggos_protocol::registry::transaction::Participant;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::controller::LogDirsSource;
 use crate::dialer::{Dialer, Symptom};
 use crate::metadata::{Metadata, TopicView, View};
 
@@ -122,6 +125,17 @@ impl Peers {
             self.idle.lock().remove(&broker);
         }
         result
+    }
+}
+
+impl LogDirsSource for Peers {
+    fn describe_log_dirs<'a>(
+        &'a self,
+        broker: BrokerId,
+        request: &'a DescribeLogDirsRequest,
+        version: i16,
+    ) -> BoxFuture<'a, Option<DescribeLogDirsResponse>> {
+        Box::pin(self.call(broker, request, version))
     }
 }
 

@@ -7,6 +7,7 @@ use loggos_registry::{Fate, Fence, NewState, Op, RegistryError};
 use tokio::time::Instant;
 
 use super::{TopicPartition, not_elected, not_handed_over, unknown};
+use crate::controller::LogDirsSource;
 use crate::controller::active::STATES_MAX;
 use crate::controller::election::{self, NotElected};
 use crate::controller::log_ends::{LogEnds, REPORT_TIMEOUT};
@@ -14,7 +15,6 @@ use crate::controller::states::{Due, clean_successor, new_state};
 use crate::controller::unclean::{Contest, Trigger};
 use crate::controller::{Admin, AdminError};
 use crate::metadata::{PartitionView, TopicView, View};
-use crate::transaction::Peers;
 
 /// What a requested election takes.
 enum Election {
@@ -40,7 +40,7 @@ impl Admin {
         &self,
         requested: Option<&[TopicPartition]>,
         unclean: bool,
-        peers: &Peers,
+        peers: &dyn LogDirsSource,
         deadline: Instant,
     ) -> Vec<(TopicPartition, Result<(), AdminError>)> {
         let view = self.metadata.view();
