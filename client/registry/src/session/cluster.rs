@@ -35,7 +35,8 @@ impl ClusterBinding {
         self.mismatch.read().is_some()
     }
 
-    /// For an ensemble that no longer responds, and may return with another tree.
+    /// For an ensemble that has taken the old session back, or no longer responds and may return with another
+    /// tree.
     pub fn forget_mismatch(&self) {
         *self.mismatch.write() = None;
     }

@@ -308,7 +308,13 @@ pub(super) async fn replace_expired(shared: Weak<Shared>) {
                 };
                 tokio::select! {
                     biased;
-                    () = wait_for(&mut states, |state| state == zk::SessionState::SyncConnected) => continue,
+                    () = wait_for(&mut states, |state| state == zk::SessionState::SyncConnected) => {
+                        // A session can't move to another tree, so the right one is back.
+                        if let Some(held) = shared.upgrade() {
+                            held.dialer.cluster.forget_mismatch();
+                        }
+                        continue;
+                    }
                     next = replacement => next,
                 }
             }
