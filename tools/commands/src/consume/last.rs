@@ -10,7 +10,6 @@ use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
 use loggos_search::decoding::Decoder;
 use loggos_search::filter::Filter;
-use loggos_search::search::Order;
 
 use super::filter::Matcher;
 use super::scan::{Ranges, Scan};
@@ -58,8 +57,7 @@ impl Newest {
         let tails = ranges.iter().map(|(id, range)| Tail { id: id.clone(), start: range.end, matches: 0 });
         let mut newest = Self { count, tails: tails.collect(), chosen: BinaryHeap::new() };
 
-        let mut scan = Scan::new(consumer, ranges.clone(), Order::NewestFirst, matcher).with_progress();
-        scan.search.expect_at_most(count);
+        let mut scan = Scan::backward(consumer, ranges.clone(), count, matcher).with_progress();
         while !newest.is_full() {
             let Some(record) = scan.next_match().await? else { return Ok(newest) };
             newest.offer(scan.search.partition(), &record);
@@ -68,8 +66,7 @@ impl Newest {
 
         // A record that arrived late ends the merge of its partition, and may hide newer ones before it.
         let hidden = newest.unread_but_newer(consumer, &ranges).await?;
-        let mut scan = Scan::new(consumer, hidden, Order::NewestFirst, matcher).with_progress();
-        scan.search.expect_at_most(count);
+        let mut scan = Scan::backward(consumer, hidden, count, matcher).with_progress();
         while let Some(record) = scan.next_match().await? {
             let matches = newest.offer(scan.search.partition(), &record);
             if matches == count {
@@ -158,8 +155,7 @@ pub async fn tail_starts(
         let mut start = range.end;
         let mut matcher = Matcher::new(Filter { until, ..Filter::default() }, Decoder::default());
         let ranges = Ranges::from([(id.clone(), range)]);
-        let mut scan = Scan::new(consumer, ranges, Order::NewestFirst, &mut matcher);
-        scan.search.expect_at_most(count);
+        let mut scan = Scan::backward(consumer, ranges, count, &mut matcher);
 
         for _ in 0..count {
             let Some(record) = scan.next_match().await? else { break };

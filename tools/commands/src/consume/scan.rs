@@ -79,6 +79,13 @@ impl<'a> Scan<'a> {
         Self { search: Search::new(consumer.clone(), query), matcher, progress: None }
     }
 
+    /// A scan from the ends of `ranges`, for a caller that takes about `count` matches.
+    pub fn backward(consumer: &SimpleConsumer, ranges: Ranges, count: u64, matcher: &'a mut Matcher) -> Self {
+        let mut scan = Self::new(consumer, ranges, Order::NewestFirst, matcher);
+        scan.search.expect_at_most(count);
+        scan
+    }
+
     pub fn with_progress(self) -> Self {
         Self { progress: Some(Progress::new()), ..self }
     }
