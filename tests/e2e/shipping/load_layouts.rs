@@ -131,6 +131,30 @@ fn added_partitions_are_loaded_whole_and_a_recreated_topic_is_rejected() {
 }
 
 #[test]
+fn records_that_are_deleted_before_their_load_fail_one_run() {
+    let (server, dir) = (Server::start(&STEADY), Scratch::new());
+    let topic = format!("t --bootstrap {}", server.bootstrap());
+    let load = format!("load {topic} --to lake --format raw");
+    dir.produce(&topic, "a");
+    dir.ok(&load);
+
+    dir.produce(&topic, "b\nc");
+    dir.ok(&format!("topic delete-records {topic} --before 2 --execute"));
+    dir.run(&load, 1, &["1 records", "the output lacks"]);
+    dir.ok(&load);
+    assert_eq!(lines(&dir, "lake"), ["a", "c"]);
+
+    // No record follows this gap, so no file moves the manifest past it.
+    dir.produce(&topic, "d");
+    dir.ok(&format!("topic delete-records {topic} --before 4 --execute"));
+    let follower = dir.start(&format!("{load} --follow"));
+    eventually("the gap is reported", || follower.log().contains("deleted before they were loaded"));
+    follower.signal(Signal::TERM);
+    follower.ends(1, &["the output lacks"]);
+    dir.ok(&load);
+}
+
+#[test]
 fn a_rewind_keeps_the_files_whose_records_the_topic_no_longer_has() {
     let (server, dir) = (Server::start(&STEADY), Scratch::new());
     let topic = format!("t --bootstrap {}", server.bootstrap());

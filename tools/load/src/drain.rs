@@ -39,6 +39,8 @@ use crate::tombstones::Tombstones;
 
 pub const MISSED_DELETIONS: &str = "deleted keys may look alive: compaction has removed records that were not loaded \
     within delete.retention.ms, and so perhaps tombstones; --rewind beginning reloads the current state";
+pub const MISSED_RECORDS: &str = "the output lacks the offsets named above, which were deleted before they were \
+    loaded; load more often, or raise the topic's retention";
 pub const STRANDED_FILES: &str = "records expired during a --rewind, and the output may lack them; they are in the \
     _*.rewound files named above: take what you need from those, and move them away";
 /// The first and the longest pause after an empty fetch.
@@ -56,6 +58,8 @@ pub struct Loaded {
     pub files: u64,
     /// Another run owns the partition, or has taken it over.
     pub taken: bool,
+    /// Retention or a deletion has taken records before they were loaded.
+    pub missed_records: bool,
     /// Tombstones may have expired before they were loaded.
     pub missed_deletions: bool,
     /// Files that a rewind has set aside may hold records that the output lacks.
@@ -418,6 +422,7 @@ impl Drain<'_> {
             }
             Err(ClientError::OffsetOutOfRange { log_start, offset, .. }) if offset < log_start => {
                 tracing::error!(partition = %self.tp, %offset, %log_start, "records were deleted before they were loaded; continuing at the log start");
+                self.loaded.missed_records = true;
                 self.strand(position..log_start);
                 Ok((Vec::new(), log_start))
             }
@@ -511,10 +516,14 @@ impl Drain<'_> {
         }
 
         self.end(open).await?;
-        // Transaction markers at the end are not records, but count as loaded.
-        if !self.job.follow && position >= goal && self.manifest.next() < goal {
-            self.swap(self.manifest.moved(&self.job.run, goal)).await?;
+
+        // Each record before `reached` is in a committed file, or was reported as deleted. The manifest also
+        // passes the transaction markers and deleted offsets at the end, so that no later run misses them.
+        let reached = if self.job.follow { position } else { position.min(goal) };
+        if self.manifest.next() < reached {
+            self.swap(self.manifest.moved(&self.job.run, reached)).await?;
         }
+
         if !self.job.follow
             && let Some(tombstones) = &mut self.tombstones
         {

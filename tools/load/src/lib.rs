@@ -64,7 +64,7 @@ use loggos_schema_registry::DecodeOptions;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use self::drain::{Job, Loaded, MISSED_DELETIONS, STRANDED_FILES};
+use self::drain::{Job, Loaded, MISSED_DELETIONS, MISSED_RECORDS, STRANDED_FILES};
 use self::error::LoadError;
 use self::file_limits::Limits;
 use self::format::Format;
@@ -212,10 +212,13 @@ fn start(options: &Options, positions: Positions) -> Result<ExitCode, LoadError>
         if done.iter().any(|one| one.has_stranded_files) {
             return Err(exit::Failure::failed(STRANDED_FILES));
         }
-        match done.iter().any(|one| one.missed_deletions) {
-            true => Err(exit::Failure::failed(MISSED_DELETIONS)),
-            false => Ok(()),
+        if done.iter().any(|one| one.missed_deletions) {
+            return Err(exit::Failure::failed(MISSED_DELETIONS));
         }
+        if done.iter().any(|one| one.missed_records) {
+            return Err(exit::Failure::failed(MISSED_RECORDS));
+        }
+        Ok(())
     };
     Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
