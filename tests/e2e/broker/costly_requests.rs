@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::net::TcpStream;
 use std::thread;
+use std::time::Duration;
 
 use bytes::BufMut;
 use loggos_harness::wire::{Client, name, read_frame};
@@ -18,6 +19,8 @@ use super::overload::{USED, flags, metric, records, with_topic, within_memory};
 const BUDGET: &str = "queued.max.request.bytes=33554432";
 /// What that limit leaves beside an idle server.
 const SPARE_MIB: i64 = 200;
+/// Costly requests take turns, so the last one waits for all the others. Each takes seconds in a debug build.
+const RESPONSE_TIMEOUT: Duration = DEADLINE.saturating_mul(5);
 
 const PRODUCE: u8 = 0;
 const FETCH: u8 = 1;
@@ -63,7 +66,7 @@ impl Shape<'_> {
 
 fn send(server: &Server, frames: &[u8]) -> TcpStream {
     let mut socket = TcpStream::connect(server.addresses().kafka).expect("it listens");
-    socket.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+    socket.set_read_timeout(Some(RESPONSE_TIMEOUT)).expect("a timeout");
     socket.write_all(frames).expect("sent");
     socket
 }
