@@ -77,4 +77,24 @@ mod system_tests {
         await_stable_offset(&source, 18);
         copy(&[&COMMITTED[..], &["more"]].concat());
     }
+
+    #[test]
+    fn an_expired_marker_is_no_loss_after_the_kill_of_an_idle_load() {
+        let (server, dir) = (server_with_topic(), Scratch::new());
+        let topic = format!("{TOPIC} --bootstrap {}", server.bootstrap());
+        let load = format!("load {topic} --to lake --format raw");
+        Producer::new(&server, "p").send("only").end(true);
+        await_stable_offset(&server, 2);
+
+        let follower = dir.start(&format!("{load} --follow --max-seconds 1"));
+        let stored_offset = || {
+            let manifest = std::fs::read(dir.path("lake/in/partition=0/_manifest.json")).ok()?;
+            serde_json::from_slice::<serde_json::Value>(&manifest).ok()?["next"].as_i64()
+        };
+        eventually("the manifest passes the marker", || stored_offset() == Some(2));
+        drop(follower);
+
+        dir.ok(&format!("topic delete-records {topic} --before 2 --execute"));
+        dir.ok(&load);
+    }
 }

@@ -140,7 +140,7 @@ fn records_that_are_deleted_before_their_load_fail_one_run() {
 
     dir.produce(&topic, "b\nc");
     dir.ok(&format!("topic delete-records {topic} --before 2 --execute"));
-    dir.run(&load, 1, &["1 records", "the output lacks"]);
+    dir.run(&load, 1, &["1 records", "may lack records"]);
     dir.ok(&load);
     assert_eq!(lines(&dir, "lake"), ["a", "c"]);
 
@@ -150,8 +150,11 @@ fn records_that_are_deleted_before_their_load_fail_one_run() {
     let follower = dir.start(&format!("{load} --follow"));
     eventually("the gap is reported", || follower.log().contains("deleted before they were loaded"));
     follower.signal(Signal::TERM);
-    follower.ends(1, &["the output lacks"]);
+    follower.ends(1, &["may lack records"]);
     dir.ok(&load);
+
+    // A first load has missed nothing.
+    dir.run(&format!("load {topic} --to first --format raw --since 0"), 0, &["begins at offset 4"]);
 }
 
 #[test]

@@ -39,8 +39,8 @@ use crate::tombstones::Tombstones;
 
 pub const MISSED_DELETIONS: &str = "deleted keys may look alive: compaction has removed records that were not loaded \
     within delete.retention.ms, and so perhaps tombstones; --rewind beginning reloads the current state";
-pub const MISSED_RECORDS: &str = "the output lacks the offsets named above, which were deleted before they were \
-    loaded; load more often, or raise the topic's retention";
+pub const MISSED_RECORDS: &str = "the output may lack records: the offsets named above were deleted before they \
+    were loaded; load more often, or raise the topic's retention";
 pub const STRANDED_FILES: &str = "records expired during a --rewind, and the output may lack them; they are in the \
     _*.rewound files named above: take what you need from those, and move them away";
 /// The first and the longest pause after an empty fetch.
@@ -160,6 +160,22 @@ impl Job {
         if is_added { OffsetSpec::Earliest } else { self.since }
     }
 
+    /// The offset of [`Self::start_of`], or the log start if that is later.
+    async fn first_offset(&self, tp: &TopicPartition) -> Result<Offset, LoadError> {
+        let start = self.start_of(tp);
+        let requested = self.consumer.offset(tp, start).await?;
+        // The brokers look up every other position, so it lies within the log.
+        if !matches!(start, OffsetSpec::Exactly(_)) {
+            return Ok(requested);
+        }
+
+        let log_start = self.consumer.offset(tp, OffsetSpec::Earliest).await?;
+        if requested < log_start {
+            telemetry::complain(&format!("{tp}: --since begins at offset {log_start}, where the log starts"));
+        }
+        Ok(requested.max(log_start))
+    }
+
     /// The topic's current partitions; none while the brokers don't respond.
     pub async fn partitions(&self) -> Vec<TopicPartition> {
         let topic = self.subject.topic.as_str().into();
@@ -260,7 +276,7 @@ impl Job {
             None if !names.is_empty() => {
                 return Err(LoadError::Partition(tp.clone(), PartitionError::NoManifest));
             }
-            None => Manifest::begun(subject, &self.run, self.consumer.offset(tp, self.start_of(tp)).await?),
+            None => Manifest::begun(subject, &self.run, self.first_offset(tp).await?),
         };
         Ok(store.swap(&manifest.to_bytes()).await?.then_some((manifest, files)))
     }
@@ -459,6 +475,17 @@ impl Drain<'_> {
         }
     }
 
+    /// Moves the manifest past the transaction markers and deleted offsets after the last file, so that no
+    /// later run takes them for lost records.
+    ///
+    /// No file may be open. Each record before `position` is then committed, or was reported as deleted.
+    async fn store_position(&mut self, position: Offset) -> Held {
+        if self.manifest.next() < position {
+            self.swap(self.manifest.moved(&self.job.run, position)).await?;
+        }
+        Ok(())
+    }
+
     async fn run(&mut self, goal: Offset, stop: &mut watch::Receiver<bool>) -> Held {
         let mut open: Option<Open> = None;
         let mut position = self.manifest.next();
@@ -473,6 +500,9 @@ impl Drain<'_> {
                 }
             };
             if next == position {
+                if open.is_none() {
+                    self.store_position(position).await?;
+                }
                 self.renew(false).await?;
                 tokio::select! {
                     () = sleep(idle) => idle = IDLE.after(idle),
@@ -516,13 +546,8 @@ impl Drain<'_> {
         }
 
         self.end(open).await?;
-
-        // Each record before `reached` is in a committed file, or was reported as deleted. The manifest also
-        // passes the transaction markers and deleted offsets at the end, so that no later run misses them.
         let reached = if self.job.follow { position } else { position.min(goal) };
-        if self.manifest.next() < reached {
-            self.swap(self.manifest.moved(&self.job.run, reached)).await?;
-        }
+        self.store_position(reached).await?;
 
         if !self.job.follow
             && let Some(tombstones) = &mut self.tombstones
