@@ -5,10 +5,10 @@ use loggos_protocol::ids::{Offset, TopicId, TopicName, TopicPartition};
 
 use crate::Options;
 use crate::column_store::agree;
-use crate::drain::parse;
 use crate::error::LoadError;
 use crate::file_limits::weight;
 use crate::format::Format;
+use crate::job::parse;
 use crate::layout::{Layout, TextColumns};
 use crate::manifest::Subject;
 use crate::store::{Root, dir_of};

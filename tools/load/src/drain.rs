@@ -13,13 +13,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use loggos_client::simple::FetchedRaw;
-use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
+use loggos_client::{ClientError, OffsetSpec};
 use loggos_limits::Backoff;
 use loggos_protocol::batch::{Batch, Record};
-use loggos_protocol::ids::{Offset, Timestamp, TopicId, TopicPartition};
+use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
 use loggos_registry::clock;
 use loggos_runtime::telemetry;
-use loggos_schema_registry::{Part, Resolver};
+use loggos_schema_registry::Part;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
@@ -27,14 +27,15 @@ use tokio::time::{Instant, sleep};
 use crate::column_store;
 use crate::decoding::{Decoder, Obstacle};
 use crate::error::LoadError;
-use crate::file_limits::{Extent, Limits, weight};
+use crate::file_limits::{Extent, weight};
 use crate::format::Format;
+use crate::job::{Job, distance, parse};
 use crate::manifest::{Manifest, PartitionError, Span, Subject};
 use crate::memory::FETCH_BYTES;
 use crate::row::{Row, records_from};
 use crate::set_aside::{SetAside, hidden_name, visible_name};
 use crate::staging::Staging;
-use crate::store::{Root, Store, dir_of};
+use crate::store::{Store, dir_of};
 use crate::tombstones::Tombstones;
 
 pub const MISSED_DELETIONS: &str = "deleted keys may look alive: compaction has removed records that were not loaded \
@@ -64,32 +65,6 @@ pub struct Loaded {
     pub missed_deletions: bool,
     /// Files that a rewind has set aside may hold records that the output lacks.
     pub has_stranded_files: bool,
-}
-
-#[derive(Clone)]
-pub struct Job {
-    pub consumer: SimpleConsumer,
-    /// Finds the schemas of records, with `--decode`.
-    pub resolver: Option<Resolver>,
-    pub root: Root,
-    pub format: Format,
-    /// The subject of the manifests, apart from the partition's number.
-    pub subject: Subject,
-    pub limits: Limits,
-    /// Where a partition without a manifest starts.
-    pub since: OffsetSpec,
-    /// Replace the files from this position on.
-    pub rewind: Option<OffsetSpec>,
-    /// Keep loading new records.
-    pub follow: bool,
-    /// This run's name in manifests.
-    pub run: String,
-    /// How long the topic keeps tombstones, if it is compacted.
-    pub tombstone_ms: Option<i64>,
-    /// A time before the goals were read.
-    pub started: Timestamp,
-    /// Counts the offsets that are read.
-    pub progress: indicatif::ProgressBar,
 }
 
 /// A partition that this run owns.
@@ -136,159 +111,74 @@ struct Open {
     extent: Extent,
 }
 
-impl Job {
-    /// Fails if the name now belongs to another topic. Fetches go by name, so this follows each that returned
-    /// data.
-    async fn check_topic(&self, tp: &TopicPartition) -> Result<(), LoadError> {
-        let cluster = self.consumer.cluster();
-        let refresh = || cluster.refresh_now(std::slice::from_ref(&tp.topic));
-        let metadata = cluster.retry("fetching metadata").read_only().run(refresh).await?;
-        let id = metadata.topics.get(&tp.topic).map(|topic| topic.id).filter(|id| *id != TopicId::NONE);
-        if !self.subject.topic_id.is_empty() && id.is_some_and(|id| id.to_string() != self.subject.topic_id) {
-            return Err(LoadError::Partition(
-                tp.clone(),
-                PartitionError::OtherTopic(self.subject.topic.clone()),
-            ));
-        }
-        Ok(())
-    }
+/// Loads a partition up to `goal`, or with `follow` until it is stopped. Fetched records are committed at
+/// a stop too.
+pub async fn drain(
+    job: &Job,
+    tp: &TopicPartition,
+    goal: Offset,
+    mut stop: watch::Receiver<bool>,
+) -> Result<Loaded, LoadError> {
+    let taken = Loaded { taken: true, ..Loaded::default() };
+    let Some(mut store) = job.root.claim(&dir_of(tp))? else { return Ok(taken) };
+    let Some((manifest, files)) = claim(job, tp, &mut store).await? else { return Ok(taken) };
 
-    /// Where a partition without a manifest begins. All records of one that was added after the first load
-    /// are new.
-    fn start_of(&self, tp: &TopicPartition) -> OffsetSpec {
-        let is_added = self.subject.initial_partitions.is_some_and(|count| tp.partition.raw() >= count);
-        if is_added { OffsetSpec::Earliest } else { self.since }
-    }
-
-    /// The offset of [`Self::start_of`], or the log start if that is later.
-    async fn first_offset(&self, tp: &TopicPartition) -> Result<Offset, LoadError> {
-        let start = self.start_of(tp);
-        let requested = self.consumer.offset(tp, start).await?;
-        // The brokers look up every other position, so it lies within the log.
-        if !matches!(start, OffsetSpec::Exactly(_)) {
-            return Ok(requested);
-        }
-
-        let log_start = self.consumer.offset(tp, OffsetSpec::Earliest).await?;
-        if requested < log_start {
-            telemetry::complain(&format!("{tp}: --since begins at offset {log_start}, where the log starts"));
-        }
-        Ok(requested.max(log_start))
-    }
-
-    /// The topic's current partitions; none while the brokers don't respond.
-    pub async fn partitions(&self) -> Vec<TopicPartition> {
-        let topic = self.subject.topic.as_str().into();
-        let metadata =
-            self.consumer.cluster().refresh(std::slice::from_ref(&topic)).await.unwrap_or_default();
-        let numbers = metadata.topics.get(&topic).into_iter().flat_map(|known| known.partitions.keys());
-        numbers.map(|number| TopicPartition { topic: topic.clone(), partition: *number }).collect()
-    }
-
-    /// Whether everything before `goal` is committed, by any run.
-    pub async fn is_loaded(&self, tp: &TopicPartition, goal: Offset) -> Result<bool, LoadError> {
-        let found = self.root.peek(&dir_of(tp)).await?;
-        let manifest = found.map(|bytes| parse(tp, &bytes)).transpose()?;
-        Ok(manifest.is_some_and(|manifest| manifest.next() >= goal))
-    }
-
-    /// Shows a progress bar over the offsets that are left before `goals`, if there is a terminal.
-    pub async fn show_progress(&mut self, goals: &BTreeMap<TopicPartition, Offset>) -> Result<(), LoadError> {
-        let bar = loggos_runtime::progress::records(0);
-        if bar.is_hidden() {
-            return Ok(());
-        }
-
-        for (tp, goal) in goals {
-            let manifest = self.root.peek(&dir_of(tp)).await?;
-            let start = match (manifest, self.rewind) {
-                (Some(manifest), None) => parse(tp, &manifest)?.next(),
-                (_, rewind) => self.consumer.offset(tp, rewind.unwrap_or(self.start_of(tp))).await?,
-            };
-            bar.inc_length(distance(start, *goal));
-        }
-        self.progress = bar;
-        Ok(())
-    }
-
-    /// Loads a partition up to `goal`, or with `follow` until it is stopped. Fetched records are committed at
-    /// a stop too.
-    pub async fn drain(
-        &self,
-        tp: &TopicPartition,
-        goal: Offset,
-        mut stop: watch::Receiver<bool>,
-    ) -> Result<Loaded, LoadError> {
-        let taken = Loaded { taken: true, ..Loaded::default() };
-        let Some(mut store) = self.root.claim(&dir_of(tp))? else { return Ok(taken) };
-        let Some((manifest, files)) = self.claim(tp, &mut store).await? else { return Ok(taken) };
-
-        let clock = Instant::now();
-        let loaded = Loaded::default();
-        let decoder = self.resolver.clone().map(|resolver| Decoder::new(resolver, tp.topic.clone()));
-        let mut drain = Drain {
-            job: self,
-            tp,
-            store,
-            manifest,
-            loaded,
-            clock,
-            tombstones: None,
-            decoder,
-            set_aside: SetAside::default(),
-        };
-        let outcome = match drain.recover(files, &mut stop).await {
-            Ok(()) => drain.run(goal, &mut stop).await,
-            aborted => aborted,
-        };
-        match outcome {
-            Ok(()) => Ok(drain.loaded),
-            Err(Abort::Lost) => Ok(Loaded { taken: true, ..drain.loaded }),
-            Err(Abort::Failed(error)) => Err(error),
-        }
-    }
-
-    /// Writes this run's name into the manifest, and returns the existing files; `None` if another run was
-    /// quicker.
-    async fn claim(
-        &self,
-        tp: &TopicPartition,
-        store: &mut Store,
-    ) -> Result<Option<(Manifest, Files)>, LoadError> {
-        let subject = Subject { partition: tp.partition.raw(), ..self.subject.clone() };
-        let known = store.manifest().await?.map(|bytes| parse(tp, &bytes)).transpose()?;
-        let names = store.names().await?;
-        let mut files = Files::default();
-        let span_of = |name: &str| Span::parse(name, self.format.extension());
-        for name in &names {
-            if let Some(span) = span_of(name) {
-                files.visible.entry(span).or_default().push(name.clone());
-            } else if let Some(span) = visible_name(name).as_deref().and_then(span_of) {
-                files.set_aside.insert(span, name.clone());
-            }
-        }
-
-        let manifest = match known {
-            Some(known) => {
-                known.is_of(&subject).map_err(|error| LoadError::Partition(tp.clone(), error))?;
-                known.claimed(&self.run).with_initial_partitions(subject.initial_partitions)
-            }
-            None if !names.is_empty() => {
-                return Err(LoadError::Partition(tp.clone(), PartitionError::NoManifest));
-            }
-            None => Manifest::begun(subject, &self.run, self.first_offset(tp).await?),
-        };
-        Ok(store.swap(&manifest.to_bytes()).await?.then_some((manifest, files)))
+    let clock = Instant::now();
+    let loaded = Loaded::default();
+    let decoder = job.resolver.clone().map(|resolver| Decoder::new(resolver, tp.topic.clone()));
+    let mut drain = Drain {
+        job,
+        tp,
+        store,
+        manifest,
+        loaded,
+        clock,
+        tombstones: None,
+        decoder,
+        set_aside: SetAside::default(),
+    };
+    let outcome = match drain.recover(files, &mut stop).await {
+        Ok(()) => drain.run(goal, &mut stop).await,
+        aborted => aborted,
+    };
+    match outcome {
+        Ok(()) => Ok(drain.loaded),
+        Err(Abort::Lost) => Ok(Loaded { taken: true, ..drain.loaded }),
+        Err(Abort::Failed(error)) => Err(error),
     }
 }
 
-fn distance(from: Offset, to: Offset) -> u64 {
-    u64::try_from(to.raw() - from.raw()).unwrap_or(0)
-}
+/// Writes this run's name into the manifest, and returns the existing files; `None` if another run was
+/// quicker.
+async fn claim(
+    job: &Job,
+    tp: &TopicPartition,
+    store: &mut Store,
+) -> Result<Option<(Manifest, Files)>, LoadError> {
+    let subject = Subject { partition: tp.partition.raw(), ..job.subject.clone() };
+    let known = store.manifest().await?.map(|bytes| parse(tp, &bytes)).transpose()?;
+    let names = store.names().await?;
+    let mut files = Files::default();
+    let span_of = |name: &str| Span::parse(name, job.format.extension());
+    for name in &names {
+        if let Some(span) = span_of(name) {
+            files.visible.entry(span).or_default().push(name.clone());
+        } else if let Some(span) = visible_name(name).as_deref().and_then(span_of) {
+            files.set_aside.insert(span, name.clone());
+        }
+    }
 
-pub fn parse(tp: &TopicPartition, bytes: &[u8]) -> Result<Manifest, LoadError> {
-    Manifest::parse(bytes)
-        .map_err(|error| LoadError::Partition(tp.clone(), PartitionError::InvalidManifest(error)))
+    let manifest = match known {
+        Some(known) => {
+            known.is_of(&subject).map_err(|error| LoadError::Partition(tp.clone(), error))?;
+            known.claimed(&job.run).with_initial_partitions(subject.initial_partitions)
+        }
+        None if !names.is_empty() => {
+            return Err(LoadError::Partition(tp.clone(), PartitionError::NoManifest));
+        }
+        None => Manifest::begun(subject, &job.run, job.first_offset(tp).await?),
+    };
+    Ok(store.swap(&manifest.to_bytes()).await?.then_some((manifest, files)))
 }
 
 impl Drain<'_> {

@@ -11,8 +11,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::drain::{Job, Loaded};
+use crate::drain::{Loaded, drain};
 use crate::error::LoadError;
+use crate::job::Job;
 
 /// How often to check whether the others have finished, and whether another run's partitions are free.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -113,7 +114,7 @@ impl GroupRun<'_> {
             let tp = tp.clone();
             self.running.spawn(async move {
                 let _turn = turns.acquire().await.expect("the semaphore is never closed");
-                let outcome = job.drain(&tp, goal, stopped).await;
+                let outcome = drain(&job, &tp, goal, stopped).await;
                 if outcome.as_ref().is_ok_and(|loaded| loaded.taken) {
                     // Its previous owner is still running, so back off.
                     sleep(POLL_INTERVAL).await;

@@ -10,6 +10,7 @@
 //! | `staging` | the files of one range of offsets, before they are visible |
 //! | `environment` (pure) | the variables that configure an object store |
 //! | `tombstones` (pure) | whether deletions may have been missed |
+//! | `job` | a run's settings; where a partition begins, and how much of it is left |
 //! | `drain` | one partition, from its manifest's offset on |
 //! | `group` | several runs as members of a group |
 //! | `store`, `store_types`, `local`, `object` | a partition's files, in a directory or in a bucket |
@@ -31,6 +32,7 @@ mod error;
 mod file_limits;
 mod format;
 mod group;
+mod job;
 mod layout;
 mod local;
 mod manifest;
@@ -64,10 +66,11 @@ use loggos_schema_registry::DecodeOptions;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use self::drain::{Job, Loaded, MISSED_DELETIONS, MISSED_RECORDS, STRANDED_FILES};
+use self::drain::{Loaded, MISSED_DELETIONS, MISSED_RECORDS, STRANDED_FILES, drain};
 use self::error::LoadError;
 use self::file_limits::Limits;
 use self::format::Format;
+use self::job::Job;
 use self::layout::{ColumnType, Period};
 use self::store::Root;
 
@@ -313,7 +316,7 @@ async fn load_without_group(
             let stopped = stop.subscribe();
             running.spawn(async move {
                 let _turn = slots.acquire().await.expect("the semaphore is never closed");
-                if *stopped.borrow() { Ok(Loaded::default()) } else { job.drain(&tp, goal, stopped).await }
+                if *stopped.borrow() { Ok(Loaded::default()) } else { drain(&job, &tp, goal, stopped).await }
             });
         }
 

@@ -1,0 +1,134 @@
+//! The settings of one run, and its lookups that need no claim on a partition.
+
+use std::collections::BTreeMap;
+
+use loggos_client::{ClientError, OffsetSpec, SimpleConsumer};
+use loggos_protocol::ids::{Offset, Timestamp, TopicId, TopicPartition};
+use loggos_runtime::telemetry;
+use loggos_schema_registry::Resolver;
+
+use crate::error::LoadError;
+use crate::file_limits::Limits;
+use crate::format::Format;
+use crate::manifest::{Manifest, PartitionError, Subject};
+use crate::store::{Root, dir_of};
+
+#[derive(Clone)]
+pub struct Job {
+    pub consumer: SimpleConsumer,
+    /// Finds the schemas of records, with `--decode`.
+    pub resolver: Option<Resolver>,
+    pub root: Root,
+    pub format: Format,
+    /// The subject of the manifests, apart from the partition's number.
+    pub subject: Subject,
+    pub limits: Limits,
+    /// Where a partition without a manifest starts.
+    pub since: OffsetSpec,
+    /// Replace the files from this position on.
+    pub rewind: Option<OffsetSpec>,
+    /// Keep loading new records.
+    pub follow: bool,
+    /// This run's name in manifests.
+    pub run: String,
+    /// How long the topic keeps tombstones, if it is compacted.
+    pub tombstone_ms: Option<i64>,
+    /// A time before the goals were read.
+    pub started: Timestamp,
+    /// Counts the offsets that are read.
+    pub progress: indicatif::ProgressBar,
+}
+
+impl Job {
+    /// Fails if the name now belongs to another topic. Fetches go by name, so this follows each that returned
+    /// data.
+    pub async fn check_topic(&self, tp: &TopicPartition) -> Result<(), LoadError> {
+        let cluster = self.consumer.cluster();
+        let refresh = || cluster.refresh_now(std::slice::from_ref(&tp.topic));
+        let metadata = cluster.retry("fetching metadata").read_only().run(refresh).await?;
+        let id = metadata.topics.get(&tp.topic).map(|topic| topic.id).filter(|id| *id != TopicId::NONE);
+        if !self.subject.topic_id.is_empty() && id.is_some_and(|id| id.to_string() != self.subject.topic_id) {
+            return Err(LoadError::Partition(
+                tp.clone(),
+                PartitionError::OtherTopic(self.subject.topic.clone()),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Where a partition without a manifest begins. All records of one that was added after the first load
+    /// are new.
+    fn start_of(&self, tp: &TopicPartition) -> OffsetSpec {
+        let is_added = self.subject.initial_partitions.is_some_and(|count| tp.partition.raw() >= count);
+        if is_added { OffsetSpec::Earliest } else { self.since }
+    }
+
+    /// The offset of `position`, or the log start if that is later.
+    async fn offset_in_log(&self, tp: &TopicPartition, position: OffsetSpec) -> Result<Offset, ClientError> {
+        match position {
+            OffsetSpec::Exactly(requested) => {
+                let log_start = self.consumer.offset(tp, OffsetSpec::Earliest).await?;
+                Ok(requested.max(log_start))
+            }
+            // The brokers look up every other position, so it lies within the log.
+            _ => self.consumer.offset(tp, position).await,
+        }
+    }
+
+    /// The offset at which a partition without a manifest begins.
+    pub async fn first_offset(&self, tp: &TopicPartition) -> Result<Offset, LoadError> {
+        let start = self.start_of(tp);
+        let offset = self.offset_in_log(tp, start).await?;
+
+        if matches!(start, OffsetSpec::Exactly(requested) if requested < offset) {
+            telemetry::complain(&format!("{tp}: --since begins at offset {offset}, where the log starts"));
+        }
+        Ok(offset)
+    }
+
+    /// The topic's current partitions; none while the brokers don't respond.
+    pub async fn partitions(&self) -> Vec<TopicPartition> {
+        let topic = self.subject.topic.as_str().into();
+        let metadata =
+            self.consumer.cluster().refresh(std::slice::from_ref(&topic)).await.unwrap_or_default();
+        let numbers = metadata.topics.get(&topic).into_iter().flat_map(|known| known.partitions.keys());
+        numbers.map(|number| TopicPartition { topic: topic.clone(), partition: *number }).collect()
+    }
+
+    /// Whether everything before `goal` is committed, by any run.
+    pub async fn is_loaded(&self, tp: &TopicPartition, goal: Offset) -> Result<bool, LoadError> {
+        let found = self.root.peek(&dir_of(tp)).await?;
+        let manifest = found.map(|bytes| parse(tp, &bytes)).transpose()?;
+        Ok(manifest.is_some_and(|manifest| manifest.next() >= goal))
+    }
+
+    /// Shows a progress bar over the offsets that are left before `goals`, if there is a terminal.
+    pub async fn show_progress(&mut self, goals: &BTreeMap<TopicPartition, Offset>) -> Result<(), LoadError> {
+        let bar = loggos_runtime::progress::records(0);
+        if bar.is_hidden() {
+            return Ok(());
+        }
+
+        for (tp, goal) in goals {
+            let manifest = self.root.peek(&dir_of(tp)).await?;
+            let start = match (manifest, self.rewind) {
+                (Some(manifest), None) => parse(tp, &manifest)?.next(),
+                (_, rewind) => self.offset_in_log(tp, rewind.unwrap_or(self.start_of(tp))).await?,
+            };
+            bar.inc_length(distance(start, *goal));
+        }
+        self.progress = bar;
+        Ok(())
+    }
+}
+
+/// The number of offsets from one to the other, or 0 if `to` is the earlier.
+pub fn distance(from: Offset, to: Offset) -> u64 {
+    u64::try_from(to.raw() - from.raw()).unwrap_or(0)
+}
+
+/// Parses a partition's manifest. An error names the partition.
+pub fn parse(tp: &TopicPartition, bytes: &[u8]) -> Result<Manifest, LoadError> {
+    Manifest::parse(bytes)
+        .map_err(|error| LoadError::Partition(tp.clone(), PartitionError::InvalidManifest(error)))
+}
