@@ -22,24 +22,25 @@ pub const TAG: i32 = PrivateTag::Strays as i32;
 const TOPICS_MAX: usize = 5;
 
 /// Why a broker can't delete a stray by itself.
+// Serde needs `Other` last. The numbers keep what a program gets from a cast when a cause is added before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum StrayCause {
     /// It was set aside while the registry was older than the logs.
-    RegistryBehind,
+    RegistryBehind = 0,
     /// The registry has neither its topic id and partition, nor their deletion.
-    UnknownPartition,
+    UnknownPartition = 1,
     /// Its `replica.json` can't be read.
-    Unidentified,
+    Unidentified = 2,
     /// Its partition exists, but the leader is not shown to hold the same batches.
-    Unverified,
+    Unverified = 3,
     /// Its records may have been acknowledged, and were truncated for a new leader that lacks them.
-    Truncated,
+    Truncated = 5,
     /// A cause of a later version.
     #[default]
     #[serde(other)]
-    Other,
+    Other = 4,
 }
 
 /// One directory of records that are set aside.
