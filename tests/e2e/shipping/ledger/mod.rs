@@ -76,6 +76,7 @@ fn run(host_count: usize, rounds: Tick) {
     let last_lines = Vec::from_iter(hosts.iter_mut().flat_map(Host::write_last_lines));
     sites.await_consumed(&last_lines);
     hosts.iter_mut().for_each(Host::finish);
+    sites.await_throttled_requests();
 
     let rows = audit::read(&sites.finish_load());
     sites.await_consumed_offsets(&rows);

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use loggos_harness::cluster::create_replicated;
 use loggos_harness::{Process, Server, binary, combined, eventually, loggos_ok};
@@ -21,6 +22,9 @@ const SERVER_FLAGS: [&str; 5] = [
     "--set=group.consumer.min.heartbeat.interval.ms=500",
     "--set=group.consumer.heartbeat.interval.ms=500",
 ];
+
+/// A throttle lasts at most 25 s. The rest is for a busy machine.
+const THROTTLE_WAIT: Duration = Duration::from_secs(30);
 
 /// A record's partition and offset.
 pub type Position = (i32, i64);
@@ -63,6 +67,8 @@ pub struct Sites {
     quota_change: Option<(bool, Process)>,
     /// `None` after a change that has failed.
     has_quota: Option<bool>,
+    /// When the last command for the quota had ended.
+    quota_changed: Instant,
     servers: Vec<Server>,
     target: Server,
     lake: PathBuf,
@@ -105,6 +111,7 @@ impl Sites {
             load: Service::new(dir, load),
             quota_change: None,
             has_quota: Some(false),
+            quota_changed: Instant::now(),
             servers,
             target,
             lake: dir.join("lake"),
@@ -136,6 +143,7 @@ impl Sites {
             let Some(status) = process.exit_status() else { return };
             self.has_quota = status.success().then_some(*state);
             self.quota_change = None;
+            self.quota_changed = Instant::now();
         }
 
         if self.has_quota != Some(is_wanted) {
@@ -153,6 +161,13 @@ impl Sites {
             self.follow(&[]);
             self.has_quota == Some(false) && self.servers.iter_mut().all(Server::is_up) && self.target.is_up()
         });
+    }
+
+    /// Waits until the topic can't grow any more. As in Kafka, a broker appends a throttled request when its
+    /// time is up, even if the quota and the agent have gone. The records are duplicates by then.
+    pub fn await_throttled_requests(&self) {
+        assert_eq!(self.has_quota, Some(false));
+        std::thread::sleep(THROTTLE_WAIT.saturating_sub(self.quota_changed.elapsed()));
     }
 
     /// Waits until the group has printed these lines. Each new record renews the deadline, since a busy
@@ -181,9 +196,11 @@ impl Sites {
             self.consumed.len() >= rows.len()
         });
 
-        assert_eq!(self.consumed.len(), rows.len(), "records that were consumed, and loaded");
         let loaded =
             BTreeMap::from_iter(rows.iter().map(|row| ((row.partition, row.offset), row.value.clone())));
+        let unloaded = Vec::from_iter(self.consumed.keys().filter(|position| !loaded.contains_key(position)));
+        assert!(unloaded.is_empty(), "the files lack records that were consumed: {unloaded:?}");
+        assert_eq!(self.consumed.len(), rows.len(), "records that were consumed, and loaded");
         assert!(loaded == self.consumed, "the files and the group have different records");
     }
 
