@@ -121,8 +121,8 @@ mod tests {
             (StrayCause::UnknownPartition, Critical, true),
             (StrayCause::Unidentified, Critical, false),
             (StrayCause::Unverified, Warning, false),
-            (StrayCause::Truncated, Warning, false),
             (StrayCause::Other, Critical, false),
+            (StrayCause::Truncated, Warning, false),
         ];
         let strays = expected.map(|(cause, ..)| [stray("a", cause, 1), stray("b", cause, 2)]).concat();
 
