@@ -163,8 +163,8 @@ impl Sites {
         });
     }
 
-    /// Waits until the topic can't grow any more. As in Kafka, a broker appends a throttled request when its
-    /// time is up, even if the quota and the agent have gone. The records are duplicates by then.
+    /// Waits until the topic can't grow any more. A broker appends a throttled request when its time is up,
+    /// even if the quota and the agent have gone. The records are duplicates by then.
     pub fn await_throttled_requests(&self) {
         assert_eq!(self.has_quota, Some(false));
         std::thread::sleep(THROTTLE_WAIT.saturating_sub(self.quota_changed.elapsed()));
