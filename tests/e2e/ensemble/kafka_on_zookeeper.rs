@@ -100,12 +100,8 @@ impl Cluster {
     }
 }
 
-fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+fn eventually(what: &str, condition: impl FnMut() -> bool) {
+    loggos_harness::eventually_within(TIMEOUT, what, condition);
 }
 
 async fn produce(bootstrap: &str, numbers: std::ops::Range<u32>) {

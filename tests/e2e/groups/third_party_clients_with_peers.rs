@@ -168,12 +168,8 @@ fn one_three_one(server: &Server, member: impl Fn(&str) -> Command) {
 }
 
 /// Waits until `condition` holds.
-pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub fn eventually(what: &str, condition: impl FnMut() -> bool) {
+    loggos_harness::eventually_within(TIMEOUT, what, condition);
 }
 
 /// Nothing is missing, every partition's order is kept, and little is read twice: what a member had read and

@@ -71,4 +71,4 @@ pub use process::{Process, child_log};
 pub use server::{Addresses, STEADY, Server};
 pub use skip::{have, is_root, report_skip};
 pub use store_proxy::{StoreFault, StoreProxy};
-pub use wait::{DEADLINE, eventually, until};
+pub use wait::{DEADLINE, eventually, eventually_within, until};
