@@ -20,6 +20,7 @@ help:
 	@echo 'make fix              applies the fixes of rustfmt and clippy'
 	@echo 'make build            the release binary, target/release/loggos'
 	@echo 'make soak             20 minutes of simulations with fresh seeds'
+	@echo 'make test-changed BASE=main   the broad tests, which the gate leaves out, of what you have changed'
 	@echo 'make verify           the whole gate; needs root, and installs packages'
 	@echo 'docs/internals/testing.md describes these and all other targets.'
 
@@ -28,9 +29,10 @@ verify:
 	.ci/run $(PART)
 
 # All that `verify` leaves out and a release needs, in turn and with a line for each. It needs root, and takes hours.
+# RUNS chooses some of them.
 .PHONY: long-runs
 long-runs:
-	tests/long-runs
+	tests/long-runs $(RUNS)
 
 # The programs that test-peers, test-root and the lints need. Fails with the names of those that it can't get.
 setup:
@@ -39,10 +41,14 @@ setup:
 fmt:
 	$(CARGO) fmt --all --check
 
-# With all features, and so with the fuzz targets; then e2e as `make test` builds it, and the client with no feature.
-# The second line keeps the libraries' features of the first, so that it checks only the root package again.
+# With all features, and so with the fuzz targets.
 lint:
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
+
+# With fewer features: e2e as `make test` builds it, and the client with none.
+# The first line keeps the libraries' features of `lint`, so that it checks only the root package again.
+.PHONY: lint-features
+lint-features:
 	$(CARGO) clippy --workspace --test e2e --features loggos-coordinator/mutants,loggos-registry/sim,loggos-storage/sim -- -D warnings
 	$(CARGO) clippy -p loggos-client --no-default-features -- -D warnings
 
@@ -56,7 +62,7 @@ lint-programs:
 deny:
 	tests/deny
 
-# The client and the crates that it re-exports, which programs link. The last package selects the features of `lint`.
+# `docs` has the client and the crates that it re-exports, which programs link. Its last package selects the features of `lint`.
 .PHONY: all-docs
 docs all-docs: export RUSTDOCFLAGS = -D warnings
 docs:
@@ -70,14 +76,14 @@ check: fmt
 	$(CARGO) clippy --all-targets -- -D warnings
 	$(CARGO) test --lib --bins --test tidy -- --skip as_root:: --skip with_peers:: --skip system_tests:: --skip many_seeds
 
-# A test's module path assigns it to one of these four. None of them skips a test.
+# A test's module path assigns it to one of these four, unless it is a broad test. None of them skips a test.
 .PHONY: test test-system test-peers test-root build-tests
 
 # Needs Rust and a C compiler: unit and property tests, a slice of each simulation, end-to-end tests of each feature.
 test:
 	tests/run $@
 
-# Also needs a C++ compiler and git: the other end-to-end tests, slow tests, more seeds, model checking, doc tests.
+# Also needs a C++ compiler and git: the other end-to-end tests, slow tests, more seeds, doc tests.
 test-system:
 	tests/run $@
 
@@ -91,10 +97,16 @@ test-root:
 	-tests/setup
 	tests/run $@
 
-# The gate's tests again, with the larger inputs and further rounds that its costliest ones have (root).
+# The features' broad tests, which tests/broad-tests.txt lists (root). `test-broad` runs all suites, or those in SUITES.
+# `test-changed` runs the suites of what differs from the commit BASE.
+.PHONY: test-broad test-changed
+test-broad test-changed: setup
+	tests/run $@
+
+# The gate's tests and the broad ones, with the larger inputs and further rounds that the costliest have (root).
 .PHONY: full-size
 full-size:
-	LOGGOS_FULL_SIZE=true LOGGOS_FULL_BUILD=true $(MAKE) --keep-going test test-system test-peers test-root
+	LOGGOS_FULL_SIZE=true LOGGOS_FULL_BUILD=true $(MAKE) --keep-going test test-system test-peers test-root test-broad
 	$(CARGO) test $(E2E) -- --ignored journal_size_as_root::power_cuts
 
 # Checks that everything compiles for macOS, and runs `make test` on Linux with the code that macOS uses.
@@ -179,34 +191,43 @@ soak-with-release: soak-runner
 	$(LAST_RELEASE) $(SOAK) soak
 
 # The server simulation searches for each of its planted bugs. It shares the soak's build.
-PLANTED := $(CARGO) test --profile soak -p loggos -p loggos-server-sim --lib -- --ignored planted::
+PLANTED := $(CARGO) test --profile soak -p loggos -p loggos-server-sim --lib
 planted:
 	$(CARGO) build --profile soak -p loggos
-	$(PLANTED) --list | grep -q ': test$$' || { echo "make $@ has no test on this platform" >&2; exit 1; }
-	$(PLANTED) --show-output
+	$(PLANTED) -- --ignored planted:: --list | grep -q ': test$$' || { echo "make $@ has no test on this platform" >&2; exit 1; }
+	$(PLANTED) -- --ignored planted:: --show-output
 
 # These are gates: a test that lacks a client or a privilege fails instead of being skipped.
-interop upgrades chaos failover: export LOGGOS_SKIPS_FAIL ?= true
+full-size interop-coordinator interop-schemas interop-clients upgrades chaos every-chaos failover-tests: export LOGGOS_SKIPS_FAIL ?= true
 
-# Hundreds of MB of real lines through every client and codec, byte by byte; thousands of random histories beside a
-# real ZooKeeper, and the coordinator's conformance cases on one; then the upgrades and the applications.
-# ONLY runs just the applications that it names.
+# Its parts in turn, also after a failure. ONLY runs just the applications that it names.
 ifdef ONLY
 interop: applications
 else
-interop: setup
+interop:
 	$(PRINT_SEED)
+	$(MAKE) --keep-going --jobs=1 interop-coordinator interop-schemas interop-clients upgrades applications
+endif
+
+.PHONY: interop-setup interop-coordinator interop-schemas interop-clients
+interop-setup:
 	benches/peers/fetch
 	tests/setup --interop
+
+# Thousands of random histories beside a real ZooKeeper, and the coordinator's conformance cases on one.
+interop-coordinator: interop-setup
 	LOGGOS_DIFFERENTIAL_SEEDS=$${LOGGOS_DIFFERENTIAL_SEEDS:-3000} \
 	$(CARGO) test $(LONG_TESTS) --test integration differential_with_peers::
 	tests/interop/conformance $(LONG_TESTS)
+
+# Schemas beside Java's Avro, and with many seeds.
+interop-schemas: interop-setup
 	$(CARGO) test $(LONG_TESTS) --test schemas -- --ignored --nocapture interop_
 	LOGGOS_SCHEMA_SEEDS=$${LOGGOS_SCHEMA_SEEDS:-20000} $(CARGO) test -p loggos -p loggos-schema --lib --test schemas
+
+# Hundreds of MB of real lines through every client and codec, byte by byte; Kafka itself, its tools, Streams and Connect.
+interop-clients: interop-setup
 	$(CARGO) test $(E2E) -- --ignored --nocapture real_input apache_kafka_ interop_
-	$(MAKE) upgrades
-	$(MAKE) applications
-endif
 
 # Clusters of the last release, and of older ones, upgrade one server at a time; those of the last one also go back (root).
 .PHONY: upgrades
@@ -239,18 +260,26 @@ conformance: build
 	tests/conformance/run "$$TESTS"
 
 # Short rounds of real servers under faults, with fresh seeds and the variables of `soak` (root).
-chaos: soak-runner
-	-tests/setup
+chaos: soak-runner setup
 	$(SOAK) chaos
+
+# One round of each kind, since a budget of time reaches only some (root).
+.PHONY: every-chaos
+every-chaos: soak-runner setup
+	names=$$($(SOAK) chaos-names) || exit; status=0; for name in $$names; do \
+	  ONLY=$$name SEED=$(RANDOM_SEED) $(SOAK) chaos || { status=1; echo "FAILED: make chaos ONLY=$$name SEED=$(RANDOM_SEED)"; }; \
+	done; exit $$status
 
 # Figures, on a quiet machine: how long clients wait for a new leader of the ensemble, groups for another broker, producers
 # for a new leader of a partition; a hundred partitions that move under load.
-failover:
-	-tests/setup
-	$(CARGO) test $(E2E) -- --ignored --nocapture --test-threads 1 how_soon_groups longest_gaps
-	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test $(E2E) -- --nocapture --test-threads 1 fail_over_after
+failover: failover-tests
 	$(CARGO) bench $(ALL_TESTS) --bench failover -- --runs $${LOGGOS_FAILOVER_RUNS:-30} $(BENCH_FAILOVER)
 	$(CARGO) bench $(ALL_TESTS) --bench scale -- moves
+
+.PHONY: failover-tests
+failover-tests: setup
+	$(CARGO) test $(E2E) -- --ignored --nocapture --test-threads 1 how_soon_groups longest_gaps
+	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test $(E2E) -- --nocapture --test-threads 1 fail_over_after
 
 # How long librdkafka and Java wait during each fault of the network, and whether a full load demotes a broker (root).
 # ARGUMENTS=--help lists the options. With LOGGOS_BINARY, nothing is built.

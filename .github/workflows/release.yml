@@ -19,6 +19,9 @@ jobs:
   test:
     uses: ./.github/workflows/test.yml
 
+  long-runs:
+    uses: ./.github/workflows/long-runs.yml
+
   archives:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
@@ -43,7 +46,7 @@ jobs:
 
   # Only this job may write, and it compiles nothing: no dependency's build script sees its token.
   publish:
-    needs: [test, archives]
+    needs: [test, long-runs, archives]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -35,6 +35,12 @@ use turn::Failure;
 const LINES_SHOWN: usize = 30;
 
 fn main() -> ExitCode {
+    // For `make every-chaos`.
+    if std::env::args().nth(1).as_deref() == Some("chaos-names") {
+        catalog::CHAOS.iter().for_each(|entry| println!("{}", entry.name));
+        return ExitCode::SUCCESS;
+    }
+
     match Options::from_env().and_then(|options| run(&options)) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
