@@ -60,7 +60,7 @@ class Reader:
         self.network.install(self.options.binary)
         self.run_block("a$ loggos broker drain 1001\n")
 
-        # The second start of b is a step of docs/upgrading/from-0.3.0.md.
+        # The second start of b is a step of docs/upgrading/older-releases.md.
         for name in "abcb":
             self.run_block(f"{name}$ kill $!; wait\n")
             self.serve(name)
