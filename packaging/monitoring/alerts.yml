@@ -308,7 +308,7 @@ groups:
         annotations:
           summary: 'A certificate of {{ $labels.instance }} expires soon, or has expired. Replace its files.'
           console: 'http://127.0.0.1:9644/ui/brokers'
-          runbook_url: 'file:///usr/share/doc/loggos/guides/listeners-and-authentication.md#your-own-certificates'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/security.md#your-own-certificates'
       - alert: LoggosAgentLosesRecords
         expr: >-
           sum by (job, instance) (

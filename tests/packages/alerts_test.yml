@@ -179,12 +179,12 @@ tests:
             exp_annotations:
               summary: A certificate of a expires soon, or has expired. Replace its files.
               console: http://127.0.0.1:9644/ui/brokers
-              runbook_url: file:///usr/share/doc/loggos/guides/listeners-and-authentication.md#your-own-certificates
+              runbook_url: file:///usr/share/doc/loggos/guides/security.md#your-own-certificates
           - exp_labels: {job: loggos, severity: ticket, instance: c}
             exp_annotations:
               summary: A certificate of c expires soon, or has expired. Replace its files.
               console: http://127.0.0.1:9644/ui/brokers
-              runbook_url: file:///usr/share/doc/loggos/guides/listeners-and-authentication.md#your-own-certificates
+              runbook_url: file:///usr/share/doc/loggos/guides/security.md#your-own-certificates
   # What shows in no trend and no failed scrape: a pod that is no target, and a disk that has stopped filling.
   - interval: 1m
     input_series:
