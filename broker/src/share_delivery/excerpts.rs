@@ -21,6 +21,7 @@ use crate::partition::Partition;
 
 /// Smaller batches are always sent whole.
 const LARGE_BATCH_BYTES: usize = 64 << 10;
+/// Decoded batches are kept for the next fetches up to this size and this age, and then decoded again.
 const CACHE_BYTES: usize = 32 << 20;
 const CACHE_TIME: Duration = Duration::from_secs(5);
 /// A batch that expands by more than this is sent whole.
