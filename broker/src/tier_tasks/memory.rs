@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::partition::remote_log::TRAILER_BYTES;
 
+/// The memory of all parts that are being uploaded. Further uploads wait.
 const BUDGET_BYTES: usize = 4 * PART_BYTES;
 /// A part of this size counts as a full one.
 pub(super) const LARGE_BYTES: u64 = 1 << 20;
