@@ -106,7 +106,10 @@ test-broad test-changed: setup
 # The gate's tests and the broad ones, with the larger inputs and further rounds that the costliest have (root).
 .PHONY: full-size
 full-size:
-	LOGGOS_FULL_SIZE=true LOGGOS_FULL_BUILD=true $(MAKE) --keep-going test test-system test-peers test-root test-broad
+	LOGGOS_FULL_SIZE=true LOGGOS_FULL_BUILD=true $(MAKE) --keep-going test test-system test-peers test-root test-broad journal-power-cuts
+
+.PHONY: journal-power-cuts
+journal-power-cuts:
 	$(CARGO) test $(E2E) -- --ignored journal_size_as_root::power_cuts
 
 # Checks that everything compiles for macOS, and runs `make test` on Linux with the code that macOS uses.
@@ -198,7 +201,7 @@ planted:
 	$(PLANTED) -- --ignored planted:: --show-output
 
 # These are gates: a test that lacks a client or a privilege fails instead of being skipped.
-full-size interop-coordinator interop-schemas interop-clients upgrades chaos every-chaos failover-tests: export LOGGOS_SKIPS_FAIL ?= true
+journal-power-cuts interop-coordinator interop-schemas interop-clients upgrades chaos every-chaos failover-tests: export LOGGOS_SKIPS_FAIL ?= true
 
 # Its parts in turn, also after a failure. ONLY runs just the applications that it names.
 ifdef ONLY

@@ -2,18 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use crate::test_names::{self, Test};
+use crate::test_names::{self, END_TO_END, Test};
 
 const MAKEFILE: &str = include_str!("../../Makefile");
 const SCRIPT: &str = include_str!("../long-runs");
 const WORKFLOW: &str = include_str!("../../.github/workflows/long-runs.yml");
 const SOAK_CATALOG: &str = include_str!("../soak/src/catalog.rs");
 
-/// Parts of the names of ignored functions that are no tests by themselves, each with the reason.
-const EXEMPT: &[(&str, &str)] = &[
-    ("::capped_", "a test of the gate runs them in a process with limits"),
-    ("chaos::group_faults::member::one_member", "the chaos of groups starts it as a member"),
-    ("::print_plans", "it checks nothing, and helps to choose seeds"),
+/// How the Makefile chooses each binary that has ignored tests, and the directory of its sources.
+const BINARIES: &[(&str, &str)] = &[
+    ("$(E2E)", END_TO_END),
+    ("--test schemas", "libs/schema/tests/schemas"),
+    ("$(PLANTED)", "tests/server-sim"),
+];
+
+/// The ignored functions that are no tests by themselves.
+const EXEMPT: &[Filter] = &[
+    // A test of the gate runs them in a process with limits.
+    Filter { text: "::capped_", directory: "libs/schema" },
+    // The chaos of groups starts it as a member.
+    Filter { text: "chaos::group_faults::member::one_member", directory: END_TO_END },
+    // It checks nothing, and helps to choose seeds.
+    Filter { text: "::print_plans", directory: "tests/server-sim" },
 ];
 
 /// The targets that `tests/long-runs` names.
@@ -59,13 +69,19 @@ fn reached_recipes() -> Vec<&'static str> {
 /// Cargo's filter for some ignored tests.
 struct Filter {
     text: &'static str,
-    is_for_end_to_end: bool,
+    /// The sources of the binary that gets the filter.
+    directory: &'static str,
 }
 
 impl Filter {
     fn selects(&self, test: &Test) -> bool {
-        self.is_for_end_to_end == test.is_end_to_end() && test.name.contains(self.text)
+        test.file.starts_with(self.directory) && test.name.contains(self.text)
     }
+}
+
+fn directory_of(command: &str) -> &'static str {
+    let binary = BINARIES.iter().find(|(choice, _)| command.contains(choice));
+    binary.unwrap_or_else(|| panic!("add the binary of `{command}` to BINARIES")).1
 }
 
 fn filters_of_the_long_runs() -> Vec<Filter> {
@@ -75,14 +91,14 @@ fn filters_of_the_long_runs() -> Vec<Filter> {
             let words = arguments.split_whitespace().take_while(|word| *word != "|");
             let texts =
                 words.filter(|word| word.starts_with(|first: char| first.is_alphabetic() || first == ':'));
-            filters.extend(texts.map(|text| Filter { text, is_for_end_to_end: command.contains("$(E2E)") }));
+            filters.extend(texts.map(|text| Filter { text, directory: directory_of(command) }));
         }
 
         // Each round of chaos is a row like `round("NAME", WEIGHT, SECONDS, "FILTER", VARIABLES)`.
         if recipe.contains("chaos-names") {
             let rounds = SOAK_CATALOG.lines().filter(|line| line.trim_start().starts_with("round(\""));
             let texts = rounds.filter_map(|round| round.split('"').nth(3));
-            filters.extend(texts.map(|text| Filter { text, is_for_end_to_end: true }));
+            filters.extend(texts.map(|text| Filter { text, directory: END_TO_END }));
         }
     }
     filters
@@ -94,13 +110,12 @@ fn every_ignored_test_belongs_to_a_long_run() {
     let mut ignored = test_names::all();
     ignored.retain(|test| test.is_ignored);
 
-    let is_exempt = |test: &Test| EXEMPT.iter().any(|(part, _)| test.name.contains(part));
-    let is_run = |test: &Test| filters.iter().any(|filter| filter.selects(test));
-    let left_out = ignored.iter().filter(|test| !is_run(test) && !is_exempt(test));
+    let is_covered = |test: &Test| filters.iter().chain(EXEMPT).any(|filter| filter.selects(test));
+    let left_out = ignored.iter().filter(|test| !is_covered(test));
     let left_out = Vec::from_iter(left_out.map(|test| &test.name));
     assert!(
         left_out.is_empty(),
-        "no long run has these; begin their names with `interop_` or `upgrade_`, or give them a round of chaos: {left_out:#?}"
+        "no long run has these; an end-to-end test joins one by a name like `interop_` or `upgrade_`: {left_out:#?}"
     );
 
     let unused = filters.iter().filter(|filter| !ignored.iter().any(|test| filter.selects(test)));

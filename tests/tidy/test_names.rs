@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::sources::SOURCES;
 
-const END_TO_END: &str = "tests/e2e";
+pub const END_TO_END: &str = "tests/e2e";
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Test {
