@@ -7,6 +7,9 @@ use loggos_protocol::ids::{BrokerId, Offset};
 
 use super::Replication;
 
+/// The controller replaces a running leader for its links only if two other replicas can take over.
+const REPLICAS_FOR_ELECTION: usize = 3;
+
 /// When a batch with `acks=1` is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaderAck {
@@ -27,7 +30,7 @@ impl Replication {
 
         if self.is_handing_over() {
             LeaderAck::Committed
-        } else if self.has_only_silent_followers() {
+        } else if self.may_be_replaced() {
             self.delayed_end = self.delayed_end.max(end);
             LeaderAck::Delayed
         } else {
@@ -37,10 +40,10 @@ impl Replication {
     }
 
     /// Lets the delayed batches be acknowledged alone, if a new batch would be: a follower in the ISR makes
-    /// progress again, or none is left.
+    /// progress again, none is left, or too few replicas remain for an election.
     pub fn release_delayed(&mut self) {
         let is_any_delayed = self.delayed_end > self.leader_acknowledged;
-        if is_any_delayed && self.leads() && !self.is_handing_over() && !self.has_only_silent_followers() {
+        if is_any_delayed && self.leads() && !self.is_handing_over() && !self.may_be_replaced() {
             self.acknowledge_alone(self.delayed_end);
         }
     }
@@ -72,6 +75,12 @@ impl Replication {
 
     fn is_handing_over(&self) -> bool {
         self.role.successor.is_some() || self.progress().is_resigning
+    }
+
+    /// Whether an election for this leader's links could take the partition away. Replicas that a move adds
+    /// count, as they do for the controller. With fewer, only the leader's death loses what it acknowledges.
+    fn may_be_replaced(&self) -> bool {
+        self.role.replicas.len() >= REPLICAS_FOR_ELECTION && self.has_only_silent_followers()
     }
 
     /// Whether the ISR has followers, and all of them are silent.

@@ -202,6 +202,28 @@ fn acks_one_waits_only_while_the_isr_has_followers_and_all_are_silent() {
 }
 
 #[test]
+fn acks_one_waits_only_with_three_replicas_of_which_a_move_may_add_one() {
+    let of_two = |replicas: &[BrokerId]| Role {
+        replicas: replicas.to_vec(),
+        replication_factor: 2,
+        ..role(1, 3, &[1, 2], 1)
+    };
+    let mut replica = ahead_of_followers(&[1, 2], 2);
+    replica.set_silent(&BTreeSet::from([TWO]));
+
+    assert!(replica.set_role(of_two(&[ME, TWO]), AT));
+    assert_eq!(replica.leader_ack(Offset::new(11)), LeaderAck::Alone);
+
+    assert!(replica.set_role(of_two(&[ME, TWO, THREE]), AT));
+    assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Delayed);
+
+    // The move is cancelled.
+    assert!(replica.set_role(of_two(&[ME, TWO]), AT));
+    replica.release_delayed();
+    assert_eq!(replica.progress().released_end, Offset::new(12));
+}
+
+#[test]
 fn a_delayed_batch_is_released_by_a_follower_that_is_heard_or_has_left_but_not_to_a_successor() {
     let released_after = |change: &dyn Fn(&mut Replication)| {
         let mut replica = ahead_of_followers(&[1, 2], 2);
