@@ -9,6 +9,7 @@ use std::time::Duration;
 use loggos_broker::BrokerOptions;
 use loggos_broker::listeners::ListenerSpec;
 use loggos_runtime::data_dir::ADDRESSES_FILE;
+use loggos_runtime::log_queue;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::{Mode, Trust};
 use serde::Serialize;
@@ -103,8 +104,14 @@ fn in_container() -> bool {
     ["/.dockerenv", "/run/.containerenv"].iter().any(|sign| Path::new(sign).exists())
 }
 
+/// Prints a line of the banner behind the log's lines, because stdout often has the log's reader too.
+macro_rules! say {
+    ($($argument:tt)+) => {
+        log_queue::print_to_stdout(format!($($argument)+) + "\n")
+    };
+}
+
 /// Prints the listeners, the data directory and the next commands to type.
-#[expect(clippy::print_stdout, reason = "the banner is for the user who started the server")]
 pub fn announce(
     dir: &Path,
     addresses: &Addresses,
@@ -112,20 +119,20 @@ pub fn announce(
     trust: &Trust,
     elapsed: Duration,
 ) {
-    println!("Loggos {} is up, {} ms after its start", env!("CARGO_PKG_VERSION"), elapsed.as_millis());
+    say!("Loggos {} is up, {} ms after its start", env!("CARGO_PKG_VERSION"), elapsed.as_millis());
     if let Some(kafka) = addresses.kafka {
-        println!("  kafka        {kafka}");
+        say!("  kafka        {kafka}");
     }
     if let Some(advertised) = advertised {
-        println!("  clients      {advertised}");
+        say!("  clients      {advertised}");
     }
     match (addresses.coordinator, addresses.peer) {
-        (Some(coordinator), _) => println!("  coordinator  {coordinator}   (ZooKeeper's protocol)"),
-        (None, Some(peer)) => println!("  witness      {peer}   (for the other servers alone)"),
+        (Some(coordinator), _) => say!("  coordinator  {coordinator}   (ZooKeeper's protocol)"),
+        (None, Some(peer)) => say!("  witness      {peer}   (for the other servers alone)"),
         (None, None) => {}
     }
-    println!("  http         {}   (the console, /metrics /healthz /readyz)", addresses.http);
-    println!("  data         {}", dir.display());
+    say!("  http         {}   (the console, /metrics /healthz /readyz)", addresses.http);
+    say!("  data         {}", dir.display());
 
     let data_dir = if dir == Path::new("./loggos-data") {
         String::new()
@@ -139,25 +146,24 @@ pub fn announce(
     let mut at = if is_default { String::new() } else { format!(" --bootstrap {kafka}") };
     if trust.mode() == Mode::Required {
         at += &data_dir;
-        println!("Make a client:");
-        println!("  loggos user create NAME --produce TOPIC --consume TOPIC{at}");
+        say!("Make a client:");
+        say!("  loggos user create NAME --produce TOPIC --consume TOPIC{at}");
     }
-    println!("Try, in another terminal:");
-    println!("  loggos topic create orders --partitions 3{at}");
-    println!("  echo hello | loggos produce orders{at}");
-    println!("  loggos consume orders --from beginning{at}");
+    say!("Try, in another terminal:");
+    say!("  loggos topic create orders --partitions 3{at}");
+    say!("  echo hello | loggos produce orders{at}");
+    say!("  loggos consume orders --from beginning{at}");
 }
 
 /// Prints what clients need. An open cluster is also logged as a warning, for the operator of a service.
-#[expect(clippy::print_stdout, reason = "part of the banner")]
 fn announce_security(trust: &Trust, data_dir: &str) {
     match (trust.mode(), trust.credentials()) {
         (Mode::Required, Some(own)) if own.secret().is_witness() => {
-            println!("  secured      the other servers need TLS and the cluster secret")
+            say!("  secured      the other servers need TLS and the cluster secret")
         }
         (Mode::Required, Some(own)) => {
-            println!("  secured      clients need TLS and a login");
-            println!("  authority    {}   (must be the same on every server)", own.authority().fingerprint());
+            say!("  secured      clients need TLS and a login");
+            say!("  authority    {}   (must be the same on every server)", own.authority().fingerprint());
         }
         (Mode::Open, _) => {
             let flag = if trust.options().secure {
@@ -167,7 +173,7 @@ fn announce_security(trust: &Trust, data_dir: &str) {
             };
             let risk = "anybody who can connect may read, write and delete everything";
             let remedy = format!("{flag}; secure this one with `loggos security required{data_dir}`");
-            println!("  OPEN         {risk}:\n               {remedy}");
+            say!("  OPEN         {risk}:\n               {remedy}");
             tracing::warn!("this cluster is open, {risk}: {remedy}");
         }
         _ => {}

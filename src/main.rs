@@ -32,10 +32,16 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use loggos_runtime::exit::{self, Failure};
-use loggos_runtime::{signals, terminal};
+use loggos_runtime::{log_queue, signals, terminal};
 use loggos_tools::job::watchdog;
 
 fn main() -> ExitCode {
+    let code = run();
+    log_queue::drain();
+    code
+}
+
+fn run() -> ExitCode {
     address_space::limit_arenas();
     signals::handle_as_pid_1();
 

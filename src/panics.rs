@@ -4,11 +4,9 @@
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
-use std::io::Write;
 
 use loggos_broker::{CLEANER_THREAD, TaskFailure};
-use loggos_protocol::printable;
-use loggos_runtime::essential;
+use loggos_runtime::{essential, log_queue, telemetry};
 use tracing::Level;
 
 use crate::reload;
@@ -53,16 +51,16 @@ pub fn on_task_failure(failure: TaskFailure) {
 /// Exits as if killed: a shutdown would need the part that has failed, and would mark its state as clean.
 fn exit(cause: &dyn Display) -> ! {
     log(&format_args!("{cause}; exiting, the next start recovers"));
+    log_queue::drain();
     std::process::exit(1)
 }
 
 /// No log filter hides these lines.
 fn log(line: &dyn Display) {
     if tracing::enabled!(Level::ERROR) {
-        tracing::error!("{line}");
+        tracing::error!(reserved = tracing::field::Empty, "{line}");
     } else {
-        // Unlike `eprintln!`, this doesn't panic again when the log's disk is full.
-        let _ = writeln!(std::io::stderr(), "loggos: {}", printable::escape(&line.to_string()));
+        telemetry::complain(&line.to_string());
     }
 }
 

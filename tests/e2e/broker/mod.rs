@@ -24,6 +24,7 @@ mod fetch_progress;
 #[cfg(feature = "librdkafka-tests")]
 mod flush_visibility;
 mod heartbeats;
+mod hung_log;
 mod journal_dir;
 mod named_hosts_as_root;
 mod newer_formats;

@@ -13,6 +13,7 @@ pub mod host_address;
 pub mod http;
 pub mod instant;
 pub mod json;
+pub mod log_queue;
 pub mod options;
 pub mod partitioner;
 pub mod private_file;

@@ -84,6 +84,7 @@ pub fn handle_as_pid_1() {
         runtime.block_on(async {
             let name = Shutdown::listen()?.signal().await;
             if !IS_WAITED_FOR.load(Ordering::Acquire) {
+                crate::log_queue::drain();
                 std::process::exit(INTERRUPTED[usize::from(name == "SIGINT")]);
             }
             Ok::<_, std::io::Error>(())

@@ -1,11 +1,10 @@
 //! Running as a systemd service: readiness notifications, and log priorities for the journal.
 
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tracing::{Level, Metadata};
-use tracing_subscriber::fmt::MakeWriter;
+use tracing::Level;
 
 static ARE_NOTIFICATIONS_DISABLED: AtomicBool = AtomicBool::new(false);
 
@@ -38,38 +37,19 @@ pub fn notify_stopping() {
     notify("STOPPING=1");
 }
 
-/// Standard error. When that is the journal, each line begins with its syslog priority.
-pub struct Stderr {
-    is_journal: bool,
+/// Whether standard error leads to the journal. The variable alone is not enough, since child processes
+/// inherit it.
+pub(crate) fn is_stderr_journal() -> bool {
+    let stream = rustix::fs::fstat(io::stderr()).map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino));
+    std::env::var("JOURNAL_STREAM").is_ok_and(|journal| Ok(journal) == stream)
 }
 
-impl Stderr {
-    /// Finds out where standard error leads. The variable alone is not enough, since child processes inherit
-    /// it.
-    pub fn detect() -> Self {
-        let stream = rustix::fs::fstat(io::stderr()).map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino));
-        Self { is_journal: std::env::var("JOURNAL_STREAM").is_ok_and(|journal| Ok(journal) == stream) }
-    }
-}
-
-impl MakeWriter<'_> for Stderr {
-    type Writer = io::StderrLock<'static>;
-
-    fn make_writer(&self) -> Self::Writer {
-        io::stderr().lock()
-    }
-
-    fn make_writer_for(&self, event: &Metadata<'_>) -> Self::Writer {
-        let mut stderr = self.make_writer();
-        if self.is_journal {
-            // If this write fails, so does that of the line.
-            let _ = stderr.write_all(match *event.level() {
-                Level::ERROR => b"<3>",
-                Level::WARN => b"<4>",
-                Level::INFO => b"<6>",
-                _ => b"<7>",
-            });
-        }
-        stderr
+/// The syslog priority with which a line for the journal begins.
+pub(crate) fn priority_prefix(level: Level) -> &'static [u8] {
+    match level {
+        Level::ERROR => b"<3>",
+        Level::WARN => b"<4>",
+        Level::INFO => b"<6>",
+        _ => b"<7>",
     }
 }

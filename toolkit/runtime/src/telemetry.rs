@@ -11,6 +11,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::{EnvFilter, reload};
 
 use crate::json_log::JsonLines;
+use crate::log_queue::{self, Stderr};
 use crate::log_targets;
 
 pub const DEFAULT_FILTER: &str = "info";
@@ -80,10 +81,12 @@ impl<'a> LogOptions<'a> {
     }
 }
 
-/// Starts logging for a long-running command, as `--log` specifies.
+/// Starts logging for a long-running command, as `--log` specifies. No thread waits for the log's reader
+/// from then on, so the process must [drain](log_queue::drain) the queue before it exits.
 pub fn start_for_server(text: &str) -> Result<(), LogFilterError> {
     let options = LogOptions::parse(text)?;
     start(options.filter()?, options.json);
+    log_queue::start();
     *directives() = options.directives.join(",");
     Ok(())
 }
@@ -170,8 +173,7 @@ fn log_of_environment() -> Option<(EnvFilter, bool)> {
 }
 
 fn start(filter: EnvFilter, json: bool) {
-    let lines =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(crate::systemd::Stderr::detect());
+    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(Stderr::detect());
     // A failed write would be reported on stderr again, which panics when its disk is full.
     let lines = lines.log_internal_errors(false);
 
@@ -212,10 +214,12 @@ pub fn complain(message: &str) {
 
 /// Prints a message for the user on stderr, with a line below it for each item. Control characters are shown
 /// as text.
-#[expect(clippy::print_stderr, reason = "the one place where the binary speaks to its user about errors")]
 pub fn complain_with_list(message: &str, items: &[String]) {
-    eprintln!("loggos: {}", printable::escape(message));
-    items.iter().for_each(|item| eprintln!("  {}", printable::escape(item)));
+    let mut text = format!("loggos: {}\n", printable::escape(message));
+    for item in items {
+        text += &format!("  {}\n", printable::escape(item));
+    }
+    log_queue::print_to_stderr(text);
 }
 
 #[cfg(test)]

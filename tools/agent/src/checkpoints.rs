@@ -214,6 +214,9 @@ impl Checkpoints {
     }
 
     fn append(&mut self) -> io::Result<()> {
+        // A checkpoint may pass a loss, of which no later run would warn.
+        loggos_runtime::log_queue::wait_for_reserved();
+
         let mut file = File::options().create(true).append(true).mode(MODE).open(self.dir.join(FILE))?;
         // The empty line ends whatever a crash or a full disk has left unfinished.
         let text: String =

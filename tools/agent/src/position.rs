@@ -151,6 +151,9 @@ impl Positions {
 
     /// Makes the positions durable; `clean` marks a clean shutdown.
     pub fn save(&mut self, clean: bool) -> io::Result<()> {
+        // A position may pass a loss, of which no later run would warn.
+        loggos_runtime::log_queue::wait_for_reserved();
+
         self.files.save()?;
         if !self.dirty && !clean {
             return Ok(());

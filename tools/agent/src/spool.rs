@@ -302,7 +302,8 @@ impl Spool {
 
         // The log line precedes the deletion, so that a kill can't hide the loss.
         if records + in_memory > 0 {
-            tracing::warn!(%topic, records, in_memory, "the spool is full; its oldest records are dropped");
+            tracing::warn!(reserved = tracing::field::Empty, %topic, records, in_memory, "the spool is full; its oldest records are dropped");
+            loggos_runtime::log_queue::wait_for_reserved();
             self.dropped += records;
             self.is_evicting = true;
         }
@@ -331,6 +332,7 @@ impl Spool {
                     return Ok(Some(found));
                 }
                 tracing::error!(
+                    reserved = tracing::field::Empty,
                     file = segment.number,
                     at = self.read.at,
                     "a spool file is corrupt; skipping the rest of it"

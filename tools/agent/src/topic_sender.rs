@@ -406,12 +406,12 @@ impl TopicSender {
 
         let records = self.spooler.drop_evicted(positions.spool(&self.topic));
         if records > 0 {
-            tracing::error!(topic = %self.topic, records, "records are lost: the full spool dropped them in flight");
+            tracing::error!(reserved = tracing::field::Empty, topic = %self.topic, records, "records are lost: the full spool dropped them in flight");
         }
 
         let records = self.spooler.drop_unsaved();
         if records > 0 {
-            tracing::error!(topic = %self.topic, records, "records are lost: the disk was full at shutdown");
+            tracing::error!(reserved = tracing::field::Empty, topic = %self.topic, records, "records are lost: the disk was full at shutdown");
         }
         Ok(())
     }

@@ -105,7 +105,13 @@ impl Unread {
     /// Records that a file of the log at `path` has gone. Every loss is logged, since only the log outlasts
     /// the process.
     pub fn report_loss(&self, path: &Arc<str>, detail: &str) {
-        tracing::warn!(path = &**path, detail, "{}", Reason::Lost.message());
+        tracing::warn!(
+            reserved = tracing::field::Empty,
+            path = &**path,
+            detail,
+            "{}",
+            Reason::Lost.message()
+        );
 
         // No loss is ever resolved, so the list makes room by itself.
         let mut groups = self.0.lock();

@@ -161,7 +161,7 @@ impl Plan {
         let outcome = tokio::time::timeout(RUN_TIMEOUT, self.run).await.unwrap_or_else(|_| Err(late()));
 
         let error = outcome.as_ref().err().map(|error| error.message.as_str());
-        tracing::info!(target: "audit", user, action = self.title, steps = ?self.steps, error, "console action");
+        tracing::info!(target: "audit", reserved = tracing::field::Empty, user, action = self.title, steps = ?self.steps, error, "console action");
         outcome
     }
 

@@ -18,6 +18,8 @@ loggos_metrics::declare! {
     MAX_FDS: Gauge(Count) = "process_max_fds", "Files and connections that this process may have open";
     START_TIME_SECONDS: Gauge(Seconds) = "process_start_time_seconds",
         "When this process began, in seconds since 1970";
+    LOG_LINES_DROPPED_TOTAL: Counter(Count) = "loggos_log_lines_dropped_total",
+        "Lines of this process's log that were dropped, because stderr was not read in time or failed";
     DISK_BYTES: Gauge(Bytes) = "loggos_disk_bytes",
         "The file system of the data directory: its size (total), and what is free of it";
 }
@@ -66,6 +68,7 @@ pub fn list() -> String {
 /// All metrics in Prometheus' text format.
 pub fn render(recorder: &PrometheusHandle, data_dir: Option<&Path>) -> String {
     record_process();
+    LOG_LINES_DROPPED_TOTAL.set(crate::log_queue::dropped());
     if let Some(dir) = data_dir {
         record_disk(dir);
     }

@@ -43,7 +43,12 @@ pub fn read_frame(
             return Ok(Some((frame, next)));
         }
 
-        tracing::error!(file = segment.number, at, "skipping a corrupt frame of a spool file");
+        tracing::error!(
+            reserved = tracing::field::Empty,
+            file = segment.number,
+            at,
+            "skipping a corrupt frame of a spool file"
+        );
         *corruptions += 1;
         at = next.at;
     }
@@ -82,7 +87,12 @@ pub fn truncate_to_intact(file: &File, number: u64) -> io::Result<u64> {
 
     let bytes = file.metadata()?.len().saturating_sub(intact_end);
     if bytes > 0 {
-        tracing::warn!(file = number, bytes, "truncating the torn or corrupt end of a spool file");
+        tracing::warn!(
+            reserved = tracing::field::Empty,
+            file = number,
+            bytes,
+            "truncating the torn or corrupt end of a spool file"
+        );
         file.set_len(intact_end)?;
     }
     Ok(intact_end)

@@ -223,7 +223,7 @@ impl Audit {
         // Held to the end, so that the log and the queue are in the chain's order.
         let mut next = self.next.lock();
         let entry = next.append(clock::now().raw(), event, count);
-        tracing::info!(target: "audit", "audit {entry}");
+        tracing::info!(target: "audit", reserved = tracing::field::Empty, "audit {entry}");
 
         self.queue.send_modify(|queue| {
             if queue.bytes + entry.len() > QUEUE_BYTES {
