@@ -10,7 +10,6 @@ use loggos_protocol::ids::{Offset, PartitionId, TopicId};
 use loggos_registry::clock;
 use tokio::sync::oneshot;
 
-use crate::config::BrokerConfig;
 use crate::controller::{Admin, FeatureError};
 use crate::features::Feature;
 use crate::log::{CleanerResources, LogError};
@@ -99,7 +98,7 @@ pub async fn run(admin: Admin, table: Arc<Table>, dir: Arc<Directory>) {
             }
         }
 
-        let paused = pause_reason(&table.configs(), is_supported == Some(true));
+        let paused = pause_reason(&table, is_supported == Some(true));
         let table = Arc::clone(&table);
         let (done, outcome) = oneshot::channel();
         // A shutdown ends the thread by closing the logs.
@@ -116,9 +115,13 @@ pub async fn run(admin: Admin, table: Arc<Table>, dir: Arc<Directory>) {
     }
 }
 
-fn pause_reason(configs: &BrokerConfig, is_supported: bool) -> Option<&'static str> {
+fn pause_reason(table: &Table, is_supported: bool) -> Option<&'static str> {
+    let configs = table.configs();
     if !configs.log_cleaner_enable {
         return Some("disabled by log.cleaner.enable");
+    }
+    if table.view().topic_defaults.lacks_majority && configs.sources().is_compaction_imposed() {
+        return Some("waiting for a majority of the brokers, since this one's log.cleanup.policy differs");
     }
     (!is_supported).then_some("waiting until all brokers are updated")
 }

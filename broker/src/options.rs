@@ -121,16 +121,11 @@ impl BrokerOptions {
         let implied = if self.tier.is_some() { LOCAL_RETENTION.as_slice() } else { &[] };
         let implied = implied.iter().map(|&(key, value)| (key.to_owned(), value.to_owned()));
 
-        let defaults = BrokerConfig::default();
-        // A producer state takes about 256 bytes. With four times as many active ones, they get an eighth.
-        let fitted = [
-            ("loggos.producer.states.max", defaults.loggos_producer_states_max, 256 * 5 * 8),
-            ("log.cleaner.dedupe.buffer.size", defaults.log_cleaner_dedupe_buffer_size, 16),
-        ];
-        let fitted = fitted.into_iter().filter_map(|(key, default, divisor)| {
-            let value = loggos_budget::fitted(default, divisor);
-            (value < default).then(|| (key.to_owned(), value.to_string()))
-        });
+        let default = BrokerConfig::default().log_cleaner_dedupe_buffer_size;
+        let bytes = loggos_budget::fitted(default, 16);
+        let fitted =
+            (bytes < default).then(|| ("log.cleaner.dedupe.buffer.size".to_owned(), bytes.to_string()));
+
         // Later entries win, so the operator's configs override these defaults.
         implied.chain(fitted).chain(self.configs.clone()).collect()
     }

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use loggos_registry::clock;
 
+use crate::config::BrokerConfig;
+use crate::config::keys::broker::loggos_producer_states_max;
 use crate::log::{ProducerCensus, ReplicaProgress, limit_producers};
 use crate::partition::{Partition, Table};
 use crate::tasks;
@@ -21,12 +23,14 @@ const STEPS: usize = 8;
 /// They are also counted at this interval, because expiry, recovery and configs change them without appends.
 const INTERVAL: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+/// A state takes about 256 bytes. With four times as many active ones, they get an eighth of the memory.
+const MEMORY_PER_STATE: u64 = 256 * 5 * 8;
 
 pub(crate) async fn run(table: Arc<Table>) {
     let growths: Vec<_> = table.dirs().open.iter().map(|dir| dir.producer_growth()).collect();
     let mut warned_at = None::<Instant>;
     loop {
-        let limit = table.configs().loggos_producer_states_max;
+        let limit = limit_under(&table.configs());
         let table = Arc::clone(&table);
         let census = tasks::spawn_blocking(move || evict(&table, limit)).await.unwrap_or_default();
         STATES.set(census.remaining as f64);
@@ -44,6 +48,18 @@ pub(crate) async fn run(table: Arc<Table>) {
         let step = limit.div_ceil(STEPS * growths.len());
         let grown = futures::future::select_all(growths.iter().map(|growth| Box::pin(growth.wait(step))));
         let _ = tokio::time::timeout(INTERVAL, grown).await;
+    }
+}
+
+/// A memory limit lowers only the built-in default. That is no part of the brokers' agreement, or a large
+/// founder's default would exhaust the memory of a small broker.
+fn limit_under(configs: &BrokerConfig) -> usize {
+    let limit = configs.loggos_producer_states_max;
+    let is_default = loggos_producer_states_max.default == Some(limit.to_string().as_str());
+    if is_default && !configs.sources().is_set(loggos_producer_states_max) {
+        loggos_budget::fitted(limit, MEMORY_PER_STATE)
+    } else {
+        limit
     }
 }
 

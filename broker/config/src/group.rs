@@ -60,7 +60,7 @@ fn exceeded_bound(key: &Key, value: &str, broker: &BrokerConfig) -> Option<(i64,
     let value: i64 = value.parse().ok()?;
 
     let beyond = |bound: &'static Key, relation, is_beyond: fn(&i64, &i64) -> bool| {
-        let limit: i64 = broker.sources.broker_synonyms(bound).first()?.value.parse().ok()?;
+        let limit: i64 = broker.sources.in_effect(bound).as_deref().or(bound.default)?.parse().ok()?;
         let error = ChangeError::OutOfBounds { name: key.name, relation, other: bound.name };
         is_beyond(&value, &limit).then_some((limit, error))
     };

@@ -21,6 +21,9 @@ pub struct Key {
     pub update_mode: UpdateMode,
     /// Whether the mirror copies this topic config to the topics that it creates.
     pub is_mirrored: bool,
+    /// Whether a lower value of this broker config deletes or forgets more. The brokers then
+    /// [agree](crate::agreement) on it as on a retention.
+    pub is_agreed: bool,
     /// What all brokers must support before this topic or group config may differ from its default.
     pub(crate) feature: Option<Feature>,
     /// The config's description.
@@ -50,6 +53,7 @@ impl Key {
             unit: 1,
             update_mode,
             is_mirrored: false,
+            is_agreed: false,
             feature: None,
             doc,
         }
@@ -76,8 +80,18 @@ impl Key {
         Self { is_mirrored: true, ..self }
     }
 
+    pub(crate) const fn agreed(self) -> Self {
+        Self { is_agreed: true, ..self }
+    }
+
     pub(crate) const fn requires(self, feature: Feature) -> Self {
         Self { feature: Some(feature), ..self }
+    }
+
+    /// The broker configs that give the value on which the brokers agree: this config itself, or the
+    /// defaults of a topic config.
+    pub const fn broker_keys(&self) -> &[Self] {
+        if self.is_agreed { std::slice::from_ref(self) } else { self.synonyms }
     }
 
     /// The feature that a change of configs needs for this config. Keeping its value needs none, and neither

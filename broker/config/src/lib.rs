@@ -7,7 +7,7 @@
 //! | [`value`] | validates text, with Kafka's rules and messages |
 //! | `typed`, `throttled`, `offset_reset` | convert valid text to a field's type |
 //! | `sources` | precedence: topic, broker, cluster default, startup, built-in default |
-//! | [`agreement`] | the topic defaults on which all brokers agree, which replace a broker's own |
+//! | [`agreement`] | the topic defaults and the limits on which all brokers agree, which replace a broker's own |
 //! | [`layers`] | a topic's overrides, and the configs that Loggos adds below them |
 //! | `resolve` | builds the typed configs from the sources |
 //! | `group` | a group's overrides, within the broker's bounds |

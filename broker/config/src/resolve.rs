@@ -43,14 +43,13 @@ fn validate_startup(name: &str, value: &str) -> Result<String, StartupProblem> {
 impl BrokerConfig {
     /// Resolves all broker configs, and the defaults of topics and groups.
     pub fn new(sources: ConfigSources) -> Self {
-        let mut config =
-            Self::default().overridden(&|key| Some(sources.first_set(std::slice::from_ref(key))?.value));
+        let mut config = Self::default().overridden(&|key| sources.in_effect(key));
 
         config.topic_defaults =
             config.topic_defaults.overridden(&|key| Some(sources.defaults(key).first()?.converted()));
         config.topic_defaults.producer_id_expiration_ms = config.producer_id_expiration_ms;
 
-        let of_groups = |key: &'static Key| Some(sources.first_set(key.synonyms)?.value);
+        let of_groups = |key: &'static Key| sources.in_effect(key.synonyms.first()?);
         config.group_defaults = Arc::new(GroupConfig::default().overridden(&of_groups));
         Self { sources, ..config }
     }

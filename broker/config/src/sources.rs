@@ -1,7 +1,8 @@
 //! The sources of a config's value, and their precedence.
 
 use crate::agreement::{self, UNSET};
-use crate::{Configs, Key, layers};
+use crate::keys::topic::cleanup_policy;
+use crate::{CleanupPolicy, ConfigValue, Configs, Key, layers};
 
 /// Where a value comes from. The numbers are Kafka's `ConfigSource`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +56,7 @@ impl Synonym {
 }
 
 /// A broker's static and dynamic configs, as text.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfigSources {
     /// From `--set` and the config file.
     pub startup: Configs,
@@ -63,13 +64,13 @@ pub struct ConfigSources {
     pub broker: Configs,
     /// From the registry, for all brokers.
     pub cluster_default: Configs,
-    /// The topic defaults on which all brokers last agreed, by topic config. They replace this broker's own.
+    /// The values that the [agreement] gives its keys. They replace this broker's own.
     pub agreed: Configs,
 }
 
 impl ConfigSources {
-    /// The values of a broker config, the effective one first. A dynamic value comes before an agreed topic
-    /// default, because tools must see what they have stored in order to keep or delete it.
+    /// The values of a broker config, the effective one first. A dynamic value comes before an agreed one,
+    /// because tools must see what they have stored in order to keep or delete it.
     pub fn broker_synonyms(&self, key: &'static Key) -> Vec<Synonym> {
         // Requested by its own name, a config keeps its own unit.
         let own = self.synonyms(std::slice::from_ref(key)).map(|synonym| Synonym { unit: 1, ..synonym });
@@ -87,11 +88,26 @@ impl ConfigSources {
         all
     }
 
-    /// The agreed value of the topic default that a broker config gives, if this broker has another.
+    /// The value that applies for a broker config; `None` if that is its built-in default.
+    pub(crate) fn in_effect(&self, key: &Key) -> Option<String> {
+        let own = || Some(self.first_set(std::slice::from_ref(key))?.value);
+        agreement::agreed_value(&self.agreed, key).or_else(own)
+    }
+
+    /// Whether the agreed default compacts topics, and this broker's own does not.
+    pub fn is_compaction_imposed(&self) -> bool {
+        let compacts = |value: &str| CleanupPolicy::parse(value).is_some_and(|policy| policy.compact);
+        let own = self.first_set(cleanup_policy.synonyms);
+        let agreed = agreement::agreed_value(&self.agreed, cleanup_policy);
+        agreed.is_some_and(|agreed| compacts(&agreed)) && !own.is_some_and(|own| compacts(&own.value))
+    }
+
+    /// The agreed value of a broker config, or of the topic default that it gives, if this broker has
+    /// another.
     fn agreed_in_place_of(&self, broker_key: &Key) -> Option<String> {
-        let key = agreement::keys().find(|key| key.synonyms[0].name == broker_key.name)?;
+        let key = agreement::keys().find(|key| key.broker_keys()[0].name == broker_key.name)?;
         let agreed = agreement::agreed_value(&self.agreed, key)?;
-        let own = self.synonyms(key.synonyms).next().map(|first| agreement::comparable(key, &first));
+        let own = self.synonyms(key.broker_keys()).next().map(|first| agreement::comparable(key, &first));
         (own.as_deref().unwrap_or(UNSET) != agreed).then_some(agreed)
     }
 
@@ -123,7 +139,9 @@ impl ConfigSources {
     /// topics come from here.
     pub(crate) fn defaults(&self, key: &Key) -> Vec<Synonym> {
         let own = self.synonyms(key.synonyms);
-        let Some(agreed) = agreement::agreed_value(&self.agreed, key) else { return own.collect() };
+        // A group's default is agreed under the name of its broker config.
+        let agreed_key = key.synonyms.iter().find(|synonym| synonym.is_agreed).unwrap_or(key);
+        let Some(agreed) = agreement::agreed_value(&self.agreed, agreed_key) else { return own.collect() };
 
         let from_agreed: Vec<_> = own.skip_while(|one| agreement::comparable(key, one) != agreed).collect();
         if !from_agreed.is_empty() || agreed == UNSET {
@@ -140,17 +158,17 @@ impl ConfigSources {
         self.defaults(key).first().is_some_and(|first| first.source != Source::Default)
     }
 
-    /// Whether anything but the built-in default gives a broker config its value.
+    /// Whether this broker has a value of its own for a broker config, other than the built-in default.
     pub fn is_set(&self, key: &'static Key) -> bool {
         self.first_set(std::slice::from_ref(key)).is_some()
     }
 
-    pub(crate) fn first_set(&self, keys: &'static [Key]) -> Option<Synonym> {
+    pub(crate) fn first_set(&self, keys: &[Key]) -> Option<Synonym> {
         self.synonyms(keys).next().filter(|synonym| synonym.source != Source::Default)
     }
 
     /// The values of these broker configs, the most specific source first.
-    fn synonyms(&self, keys: &'static [Key]) -> impl Iterator<Item = Synonym> {
+    fn synonyms(&self, keys: &[Key]) -> impl Iterator<Item = Synonym> {
         let sources = [
             (Source::Broker, &self.broker),
             (Source::ClusterDefault, &self.cluster_default),

@@ -33,7 +33,8 @@ fn overridable(head: &str, keys: &[Key]) -> String {
 fn brokers() -> String {
     let row = |key: &Key| {
         let when = if key.update_mode == UpdateMode::ReadOnly { " Read at startup." } else { "" };
-        format!("| `{}` | {} | {}{when} |", key.name, default(key), key.doc)
+        let agreed = if key.is_agreed { " [Agreed](#agreed-broker-configs)." } else { "" };
+        format!("| `{}` | {} | {}{when}{agreed} |", key.name, default(key), key.doc)
     };
     let head = ["| config | default | meaning |", "|---|---|---|"].map(str::to_owned);
     head.into_iter().chain(BROKER_KEYS.iter().map(row)).collect::<Vec<_>>().join("\n")

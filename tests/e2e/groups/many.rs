@@ -110,6 +110,7 @@ fn the_longest_empty_groups_make_room_and_those_in_use_stay() {
     assert_eq!(codes("standalone", &[0, 1]), [0, 0]);
     assert_eq!(listed(&mut client), ["__loggos_mirror", "job-2", "live", "standalone"]);
     server.logs(&["evicting", "job-1", "loggos.group.offsets.max"]);
+    server.logs(&["former offsets", r#"cause="eviction""#, r#"offsets="shared,0,5"#, r#"group="job-1""#]);
 
     let near = Doctor::of(&server).finds(Kind::GroupOffsets);
     assert!(near.finding.contains("have 6 offsets; at 7"), "{}", near.finding);

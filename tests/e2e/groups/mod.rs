@@ -1,5 +1,6 @@
 //! Consumer groups, run by brokers or by their members.
 
+mod agreed_configs;
 #[cfg(feature = "librdkafka-tests")]
 mod broker_run;
 pub mod error_codes;

@@ -98,7 +98,7 @@ impl Member {
 }
 
 /// Repeats a request while its group moves. Any other error fails the test.
-fn on_coordinator(brokers: &Brokers, id: &str, mut request: impl FnMut(&mut Client) -> i16) {
+pub fn on_coordinator(brokers: &Brokers, id: &str, mut request: impl FnMut(&mut Client) -> i16) {
     eventually("the coordinator responds", || {
         brokers.try_coordinator(id).is_some_and(|mut client| match ErrorCode::new(request(&mut client)) {
             ErrorCode::NONE => true,

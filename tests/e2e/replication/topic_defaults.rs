@@ -3,8 +3,8 @@
 use loggos_harness::cluster::brokers;
 use loggos_harness::wire::{Client, text};
 use loggos_harness::{STEADY, Server, eventually, until};
-use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
+use loggos_protocol::kafka::messages::{DescribeConfigsRequest, MetadataRequest};
 
 use crate::support::doctor::{Doctor, Kind};
 use crate::support::scratch::Scratch;
@@ -64,6 +64,26 @@ fn a_lone_server_changes_a_default_at_once_and_a_second_one_does_not() {
 
     expect(&first, "config set log.retention.ms=1h --allow-data-loss", 0, &[]);
     eventually("a value for all applies", || retention(&first) == HOUR && retention(&second) == HOUR);
+}
+
+#[test]
+fn a_longer_retention_holds_while_no_majority_runs_and_does_not_outlast_that() {
+    let mut first = Server::start(&first_broker_with("log.retention.hours=1"));
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    let settings = [&STEADY[..], &["--set", "log.retention.hours=1"]].concat();
+    let mut second = brokers(&coordinator, 1, &settings).remove(0);
+    eventually("both are known", || {
+        Client::connect(&first).call(12, &MetadataRequest::default()).brokers.len() == 2
+    });
+    Client::connect(&first).create("ledger", &[1, 11], &[]);
+
+    assert_eq!(second.stop(), Some(0));
+    assert_eq!(first.stop(), Some(0));
+    first.restart_with(&first_broker_with("log.retention.hours=-1"));
+    assert_eq!(retention(&first), "-1");
+
+    second.restart();
+    eventually("the agreed value holds again", || retention(&first) == HOUR && retention(&second) == HOUR);
 }
 
 #[test]

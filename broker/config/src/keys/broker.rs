@@ -1,4 +1,7 @@
 //! The broker configs. Those that only serve a topic or group config are declared in `topic` and `group`.
+//!
+//! A config by which a broker deletes or forgets something unasked is declared `agreed`. Exceptions are the
+//! percentages of a broker's own disks, and the switches and intervals that only say when it does its work.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,14 +110,15 @@ configs! {
         /// How often lag and traffic are sampled for metrics and charts; the same on all brokers.
         loggos_facts_interval: Duration = ("loggos.facts.interval.ms", Int(at_least(100)), "15000");
         /// Committed offsets of all groups, and as many share partitions; split among at most three brokers.
-        loggos_group_offsets_max: usize = ("loggos.group.offsets.max", Int(at_least(1)), "200000");
+        loggos_group_offsets_max: usize = ("loggos.group.offsets.max", Int(at_least(1)), "200000").agreed();
         /// Whether small appends share the commit journal, or each flush syncs each segment.
         loggos_journal: Journal = ("loggos.journal", OneOf(Journal::NAMES), "direct").read_only();
         /// The size of the commit journal. Unless it is set, a journal with many replicas grows up to 1 GiB.
         loggos_journal_bytes: u64 = ("loggos.journal.bytes", Long(at_least(8 << 20)), "268435456")
             .read_only();
         /// Producer states, one for each producer and partition, above which the longest idle are evicted.
-        loggos_producer_states_max: usize = ("loggos.producer.states.max", Int(at_least(1)), "200000");
+        loggos_producer_states_max: usize = ("loggos.producer.states.max", Int(at_least(1)), "200000")
+            .agreed();
         /// Rate at which flushed data is checked for corruption; 0 disables it.
         loggos_scrub_bytes_per_second: i64 = ("loggos.scrub.bytes.per.second", Long(at_least(0)), "4194304");
         /// The pause between two passes of the scrubber.
@@ -134,17 +138,20 @@ configs! {
         loggos_tier_snapshot_interval: Duration =
             ("loggos.tier.snapshot.interval.ms", Long(at_least(100)), "60000");
         /// For how many hours one snapshot per hour is kept, with the deleted records that it has.
-        loggos_tier_snapshots_hours: u32 = ("loggos.tier.snapshots.hours", Int(between(0, 2400)), "24");
+        loggos_tier_snapshots_hours: u32 = ("loggos.tier.snapshots.hours", Int(between(0, 2400)), "24")
+            .agreed();
         /// How many of the newest snapshots are kept.
-        loggos_tier_snapshots_newest: usize = ("loggos.tier.snapshots.newest", Int(between(1, 1000)), "3");
+        loggos_tier_snapshots_newest: usize = ("loggos.tier.snapshots.newest", Int(between(1, 1000)), "3")
+            .agreed();
         /// The disk cache for reads from the tier. It also stays within a tenth of the disk.
         loggos_tier_cache_bytes: u64 = ("loggos.tier.cache.bytes", Long(at_least(1)), "4294967296");
         /// Transactional ids above which the longest idle are evicted. At twice as many, new ones are
         /// rejected.
-        loggos_transaction_ids_max: usize = ("loggos.transaction.ids.max", Int(at_least(1)), "200000");
+        loggos_transaction_ids_max: usize = ("loggos.transaction.ids.max", Int(at_least(1)), "200000")
+            .agreed();
         /// How long a transactional id must be idle before it may be evicted.
         loggos_transaction_ids_min_idle: Duration =
-            ("loggos.transaction.ids.min.idle.ms", Long(at_least(1)), "3600000");
+            ("loggos.transaction.ids.min.idle.ms", Long(at_least(1)), "3600000").agreed();
         /// Maximum new connections per second; more wait.
         max_connection_creation_rate: u32 = ("max.connection.creation.rate", Int(at_least(1)), "2147483647");
         /// Maximum open connections.
@@ -164,12 +171,12 @@ configs! {
         offsets_retention_check_interval: Duration =
             ("offsets.retention.check.interval.ms", Long(at_least(1)), "600000");
         /// How long offsets outlive their group's last member.
-        offsets_retention_minutes: i64 = ("offsets.retention.minutes", Int(at_least(1)), "10080");
+        offsets_retention_minutes: i64 = ("offsets.retention.minutes", Int(at_least(1)), "10080").agreed();
         /// How often idle producers expire; at least as often as retention is checked.
         producer_id_expiration_check_interval: Duration =
             ("producer.id.expiration.check.interval.ms", Int(at_least(1)), "600000");
         /// How long an idle producer's sequence is remembered.
-        producer_id_expiration_ms: i64 = ("producer.id.expiration.ms", Int(at_least(1)), "86400000");
+        producer_id_expiration_ms: i64 = ("producer.id.expiration.ms", Int(at_least(1)), "86400000").agreed();
         /// Memory for the requests of both ports; -1 is 32 to 256 MiB, at most an eighth of the memory limit.
         queued_max_request_bytes: i64 = ("queued.max.request.bytes", Long(ANY), "-1").read_only();
         /// A client may save up its quota of this many windows for a burst.

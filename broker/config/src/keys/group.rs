@@ -61,7 +61,7 @@ configs! {
         share_auto_offset_reset: OffsetReset = ("share.auto.offset.reset", Kind::OffsetReset, "latest");
         /// How often a record is delivered at most.
         share_delivery_count_limit: u32 = ("share.delivery.count.limit", Int(DELIVERIES), "5")
-            broker("group.share.delivery.count.limit");
+            .with_synonyms(DELIVERY_COUNT_LIMIT);
         /// Heartbeat interval in a share group.
         share_heartbeat_interval: Duration = ("share.heartbeat.interval.ms", Int(POSITIVE), "5000")
             broker("group.share.heartbeat.interval.ms");
@@ -101,6 +101,14 @@ configs! {
 
 const POSITIVE: Bounds = at_least(1);
 const DELIVERIES: Bounds = between(2, 25);
+/// A share group gives a record up after its last delivery, so the brokers must agree on this default.
+const DELIVERY_COUNT_LIMIT: &[Key] = &[Key::new(
+    "group.share.delivery.count.limit",
+    Int(DELIVERIES),
+    "Default share.delivery.count.limit of groups.",
+)
+.with_default("5")
+.agreed()];
 
 choice! {
     /// How many records a share fetch acquires (KIP-1206).
@@ -125,6 +133,12 @@ pub(crate) struct Limits {
     pub(crate) key: &'static Key,
     pub(crate) min: Option<Key>,
     pub(crate) max: Key,
+}
+
+impl Limits {
+    const fn with_agreed_max(self) -> Self {
+        Self { max: self.max.agreed(), ..self }
+    }
 }
 
 /// The limits are pairs of a broker config's name and its default.
@@ -158,7 +172,8 @@ pub(crate) const LIMITS: &[Limits] = &[
         share_delivery_count_limit,
         Some(("group.share.min.delivery.count.limit", "2")),
         ("group.share.max.delivery.count.limit", "10"),
-    ),
+    )
+    .with_agreed_max(),
     limits(
         share_heartbeat_interval,
         Some(("group.share.min.heartbeat.interval.ms", "5000")),

@@ -107,7 +107,7 @@ pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
             && settled.broker_states == view.broker_states
             && settled.links.verdict == view.links.verdict
             && settled.broker_configs == view.broker_configs
-            && settled.topic_defaults.agreed == view.topic_defaults.agreed
+            && settled.topic_defaults.has_effect_of(&view.topic_defaults)
     });
 
     let empty = View::default();

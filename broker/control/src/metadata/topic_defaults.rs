@@ -1,4 +1,5 @@
-//! The topic defaults that hold in the whole cluster. `loggos_config::agreement` has the rules.
+//! The topic defaults and the agreed broker configs that hold in the whole cluster.
+//! `loggos_config::agreement` has the rules.
 //!
 //! Each view derives them from what the brokers have published and from the last agreement in the registry.
 //! So a change takes effect with the view that shows it, and waits for no write. Any broker then records the
@@ -12,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_boxed::boxed;
-use loggos_config::Configs;
 use loggos_config::agreement::{self, Changed, Proposal};
 use loggos_config::keys::topic::{min_insync_replicas, retention_bytes, retention_ms};
+use loggos_config::{ConfigSources, Configs};
 use loggos_protocol::facts::DifferingDefault;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path;
@@ -74,8 +75,12 @@ impl Recorded {
 /// The topic defaults of one view.
 #[derive(Clone, Debug, Default)]
 pub struct TopicDefaults {
-    /// The defaults in effect, by topic config. For one that is missing, each broker applies its own.
-    pub agreed: Configs,
+    /// The agreement, by the names of `agreement::keys`.
+    agreed: Configs,
+    /// The defaults in effect while a majority runs. For one that is missing, each broker applies its own.
+    in_effect: Configs,
+    /// Whether at most half of the brokers run that are live or hold replicas.
+    pub lacks_majority: bool,
     /// The default `min.insync.replicas`. Before an agreement it is the lowest of the brokers', below which
     /// no leader commits.
     pub min_in_sync: Option<usize>,
@@ -89,7 +94,10 @@ pub struct TopicDefaults {
 impl TopicDefaults {
     /// The defaults that follow the `last` agreement. The caller adds what is `recorded`, and the hosts.
     fn following(last: &Configs, proposals: BTreeMap<BrokerId, Proposal>) -> Self {
-        let agreed = agreement::next(last, &Vec::from_iter(proposals.values().cloned()));
+        let participants = Vec::from_iter(proposals.values().cloned());
+        let agreed = agreement::next(last, &participants);
+        let in_effect = agreement::in_effect(&agreed, &participants);
+        let lacks_majority = !agreement::is_majority_running(&participants);
 
         let count = |value: &str| value.parse::<usize>().unwrap_or(1);
         let min_in_sync = match agreed.get(min_insync_replicas.name) {
@@ -99,7 +107,23 @@ impl TopicDefaults {
                 known.map(|value| count(&value)).min()
             }
         };
-        Self { agreed, min_in_sync, proposals, ..Self::default() }
+        Self { agreed, in_effect, lacks_majority, min_in_sync, proposals, ..Self::default() }
+    }
+
+    /// The defaults that replace those of a broker with these sources.
+    pub(super) fn applied_by(&self, own: &ConfigSources) -> Configs {
+        if !self.lacks_majority {
+            return self.in_effect.clone();
+        }
+
+        let published = agreement::published(&own.startup);
+        let own = Proposal::new(published, own.broker.clone(), own.cluster_default.clone());
+        agreement::without_majority(&self.in_effect, &own)
+    }
+
+    /// Whether each broker applies the same defaults as under `other`, if its own configs are the same.
+    pub fn has_effect_of(&self, other: &Self) -> bool {
+        self.in_effect == other.in_effect && self.lacks_majority == other.lacks_majority
     }
 
     /// The defaults for which a broker has another value than the other brokers, or than the one in effect.
@@ -108,7 +132,7 @@ impl TopicDefaults {
         for key in agreement::keys() {
             let mut difference = DifferingDefault::default();
             difference.name = key.name.to_owned();
-            difference.in_effect = self.agreed.get(key.name).cloned();
+            difference.in_effect = self.in_effect.get(key.name).cloned();
             for (id, broker) in &self.proposals {
                 let Some(value) = broker.value(key) else { continue };
                 difference.brokers.entry(value).or_default().push(*id);
@@ -189,7 +213,7 @@ impl TopicDefaults {
             }
 
             if recorded.replace(registry, &new).await? {
-                tracing::info!(defaults = ?changed, "all brokers have the changed topic defaults, which now apply");
+                tracing::info!(defaults = ?changed, "all brokers have the changed defaults, which now apply");
                 let is_shown = |view: &View| view.topic_defaults.recorded.version > recorded.version;
                 metadata.wait_for(VIEW_TIMEOUT, is_shown).await;
                 return Ok(());

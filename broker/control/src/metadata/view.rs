@@ -215,12 +215,20 @@ impl View {
         self.broker_configs.get(&broker).cloned().unwrap_or_default()
     }
 
-    /// The configs of a broker that was started with `startup`, with the cluster's topic defaults.
+    /// The configs of a broker that was started with `startup`, with the cluster's defaults.
     pub fn broker_config(&self, broker: BrokerId, startup: &Configs) -> BrokerConfig {
-        let broker = self.dynamic_configs(Some(broker));
-        let cluster_default = self.dynamic_configs(None);
-        let agreed = self.topic_defaults.agreed.clone();
-        BrokerConfig::new(ConfigSources { startup: startup.clone(), broker, cluster_default, agreed })
+        BrokerConfig::new(self.config_sources(broker, startup))
+    }
+
+    /// The sources of [`View::broker_config`].
+    pub fn config_sources(&self, broker: BrokerId, startup: &Configs) -> ConfigSources {
+        let own = ConfigSources {
+            startup: startup.clone(),
+            broker: self.dynamic_configs(Some(broker)),
+            cluster_default: self.dynamic_configs(None),
+            agreed: Configs::new(),
+        };
+        ConfigSources { agreed: self.topic_defaults.applied_by(&own), ..own }
     }
 
     /// A group's effective configs; without overrides they are shared with `broker`.

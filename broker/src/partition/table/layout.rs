@@ -145,15 +145,12 @@ impl Table {
     /// Applies the view's dynamic broker configs and topic defaults.
     fn take_configs(&self, view: &View) {
         let before = self.configs();
-        let sources = before.sources();
-        if sources.broker == view.dynamic_configs(Some(self.me))
-            && sources.cluster_default == view.dynamic_configs(None)
-            && sources.agreed == view.topic_defaults.agreed
-        {
+        let sources = view.config_sources(self.me, &before.sources().startup);
+        if sources == *before.sources() {
             return;
         }
 
-        let configs = view.broker_config(self.me, &sources.startup);
+        let configs = BrokerConfig::new(sources);
         if configs.cordoned_log_dirs != before.cordoned_log_dirs {
             self.dirs.warn_of_unknown(&configs.cordoned_log_dirs);
         }

@@ -268,10 +268,11 @@ fn remarks_on(change: &ConfigChange, resource: &Resource, rows: &[Row]) -> Vec<S
         remarks.extend(impact::meaning(key, value));
         remarks.extend(ignored_key(key).map(|known| format!("{key} has no effect in Loggos. {}", known.doc)));
 
-        let mut of_topics = agreement::keys().flat_map(|known| known.synonyms);
-        if matches!(resource, Resource::Broker(_)) && of_topics.any(|synonym| synonym.name == key) {
-            remarks
-                .push(format!("{key} is a default of topics, and applies once all brokers have that value."));
+        let mut agreed = agreement::keys().flat_map(|known| known.broker_keys());
+        if matches!(resource, Resource::Broker(_)) && agreed.any(|known| known.name == key) {
+            remarks.push(format!(
+                "{key} holds in the whole cluster, and applies once all brokers have that value."
+            ));
         }
     }
 

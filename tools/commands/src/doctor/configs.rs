@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_config::{Key, agreement, topic_key};
+use loggos_config::{Key, agreement};
 use loggos_inspect::model::hosts::Hosts;
 use loggos_inspect::{Inspector, Kind};
 use loggos_protocol::facts::{DifferingDefault, Query};
@@ -51,7 +51,7 @@ fn default_check(difference: &DifferingDefault, hosts: &Hosts) -> Check {
 
 /// How all brokers get one value, and which values delete more; `None` for a config of a later version.
 fn remedy(difference: &DifferingDefault) -> Option<String> {
-    let key = topic_key(&difference.name)?;
+    let key = agreement::keys().find(|key| key.name == difference.name)?;
     let in_effect = difference.in_effect.as_deref();
     let values = difference.brokers.keys().map(String::as_str);
     let advised = agreement::settlement(key, in_effect, values.clone())?;
@@ -59,19 +59,20 @@ fn remedy(difference: &DifferingDefault) -> Option<String> {
     let commands = settling_commands(key, advised, difference)?;
     let mut remedy = format!("start all brokers with {advised}, or run `{commands}`");
 
+    let loss = if key.is_agreed { "forgets what" } else { "deletes records which" };
     let others: BTreeSet<&str> = values.chain(in_effect).collect();
     if let Some(other) = others.iter().find(|other| agreement::deletes_more(key, other, advised)) {
-        remedy += &format!(". That deletes records which {other} keeps");
+        remedy += &format!(". That {loss} {other} keeps");
     }
     if let Some(other) = others.iter().find(|other| agreement::deletes_more(key, advised, other)) {
-        remedy += &format!(". Setting {other} instead deletes records which {advised} keeps");
+        remedy += &format!(". Setting {other} instead {loss} {advised} keeps");
     }
     Some(remedy)
 }
 
 /// The commands after which all brokers have this `value`.
 fn settling_commands(key: &Key, value: &str, difference: &DifferingDefault) -> Option<String> {
-    let name = key.synonyms.first()?.name;
+    let name = key.broker_keys().first()?.name;
 
     // A broker's own dynamic config ranks above the one for all brokers.
     let mut commands = vec![format!("loggos config set {name}={}", shell_word(value))];
@@ -110,6 +111,12 @@ mod tests {
             remedy_for("retention.ms", "5", &["5", "-1"]),
             "start all brokers with -1, or run `loggos config set log.retention.ms=-1`. Setting 5 instead \
              deletes records which -1 keeps"
+        );
+
+        assert_eq!(
+            remedy_for("offsets.retention.minutes", "70", &["5", "70"]),
+            "start all brokers with 70, or run `loggos config set offsets.retention.minutes=70`. Setting 5 \
+             instead forgets what 70 keeps"
         );
 
         let policy = remedy_for("cleanup.policy", "delete", &["compact", "delete"]);

@@ -1,5 +1,5 @@
-//! Logs the offsets that a reset or a deletion replaces, in the form that `loggos group reset-offsets
-//! --from-file` reads.
+//! Logs the offsets that are reset, deleted, expired or evicted, in the form that `loggos group
+//! reset-offsets --from-file` reads.
 
 use loggos_protocol::ids::{GroupId, Offset};
 use loggos_protocol::registry::group::OffsetRecord;
@@ -17,6 +17,8 @@ pub(crate) enum Cause {
     /// assigns partitions itself.
     OutsideCommit,
     Deletion,
+    Expiry,
+    Eviction,
 }
 
 /// Logs the committed offsets among `records`.
@@ -39,6 +41,8 @@ pub(crate) fn log_offsets(
         Cause::Reset => "reset",
         Cause::OutsideCommit => "commit from outside",
         Cause::Deletion => "deletion",
+        Cause::Expiry => "expiry",
+        Cause::Eviction => "eviction",
     };
     let at = clock::now().raw();
     let entries = offsets.map(|((topic, partition), offset)| format!("{topic},{partition},{offset}"));
@@ -46,6 +50,7 @@ pub(crate) fn log_offsets(
     for line in Vec::from_iter(entries).chunks(ENTRIES_PER_LINE) {
         let offsets = line.join(" ");
         tracing::info!(
+            reserved = tracing::field::Empty,
             cause,
             at,
             offsets = offsets.as_str(),

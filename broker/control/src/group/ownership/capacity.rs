@@ -12,6 +12,7 @@ use loggos_registry::clock;
 
 use super::inventory::Usage;
 use super::table::{Group, Groups, LockedGroup};
+use crate::group::offsets::former::{self, Cause};
 
 loggos_metrics::declare! {
     GROUPS_EVICTED_TOTAL: Counter(Count) = "loggos_groups_evicted_total",
@@ -146,6 +147,7 @@ impl Groups {
             unused_seconds = clock::now().raw().saturating_sub(last_used.raw()) / 1000,
             "evicting the group that has been empty longest, with its offsets; raise loggos.group.offsets.max to keep more"
         );
+        former::log_records(id, Cause::Eviction, group.committed.offsets());
         GROUPS_EVICTED_TOTAL.increment(1);
         self.delete_locked(id, group).await
     }

@@ -18,6 +18,7 @@ use crate::group::TopicNamePartition;
 use crate::group::assignor::Topics;
 use crate::group::event::Event;
 use crate::group::offsets::committed::Committed;
+use crate::group::offsets::former::{self, Cause};
 use crate::group::record::Kind;
 use crate::metadata::View;
 
@@ -200,6 +201,7 @@ impl Groups {
         let obsolete = expired(&group, oldest);
         if !obsolete.is_empty() {
             tracing::info!(group = %id, offsets = obsolete.len(), "removing expired committed offsets");
+            former::log_records(id, Cause::Expiry, group.committed.latest_of(obsolete.iter()));
             GROUP_OFFSETS_EXPIRED_TOTAL.increment(obsolete.len() as u64);
             // Under the lock, or this could delete a commit that was accepted meanwhile.
             if self.remove_offsets(id, &group.committed, obsolete).await.is_err() {

@@ -148,6 +148,7 @@ impl Groups {
             }
         };
 
+        self.log_share_starts(id, Cause::Expiry, |_| true).await;
         let names = Vec::from_iter(nodes.counts().map(|(name, _)| name.clone()));
         if let Some(tombstone) = Tombstone::new(names, &states, &topics) {
             let parent = self.store.session().create_if_absent(path::EXPIRED_SHARE_GROUPS, b"").await;

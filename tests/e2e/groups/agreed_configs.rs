@@ -1,0 +1,144 @@
+//! Stopped jobs keep their offsets among brokers whose retention and limit of offsets differ.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use loggos_harness::brokers::{Brokers, batch_of};
+use loggos_harness::cluster::{Cluster, brokers};
+use loggos_harness::{Addresses, Release, STEADY, Server, binary, eventually, released_binary};
+use loggos_protocol::kafka::messages::OffsetFetchRequest;
+use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
+
+use super::error_codes::{code, commit_of, group};
+use super::upgrade::on_coordinator;
+use crate::support::doctor::{Doctor, Kind};
+use crate::support::scratch::Scratch;
+
+const TOPIC: &str = "orders";
+/// Enough that every broker coordinates some.
+const JOBS: usize = 16;
+
+fn commit(brokers: &Brokers, id: &str, offset: i64) {
+    let request = commit_of(id, ("", -1), (offset, ""), TOPIC);
+    on_coordinator(brokers, id, |client| code(&client.call(9, &request)));
+}
+
+fn offset_of(brokers: &Brokers, id: &str) -> Option<i64> {
+    let requested = OffsetFetchRequestGroup::default().with_group_id(group(id)).with_topics(None);
+    let request = OffsetFetchRequest::default().with_groups(vec![requested]);
+
+    let mut offset = None;
+    on_coordinator(brokers, id, |client| {
+        let fetched = client.call(8, &request).groups.remove(0);
+        offset = fetched.topics.first().map(|topic| topic.partitions[0].committed_offset);
+        fetched.error_code
+    });
+    offset
+}
+
+fn run_jobs(brokers: &Brokers, name: &str) {
+    (0..JOBS).for_each(|number| commit(brokers, &format!("{name}-{number}"), 5));
+}
+
+#[track_caller]
+fn assert_jobs_have_offsets(brokers: &Brokers, name: &str) {
+    let offsets = Vec::from_iter((0..JOBS).map(|number| offset_of(brokers, &format!("{name}-{number}"))));
+    assert_eq!(offsets, [Some(5); JOBS]);
+}
+
+#[test]
+fn a_newcomers_lower_limit_evicts_no_offsets_and_doctor_names_it() {
+    let first = Server::start(&STEADY);
+    let cluster = Brokers::new(&first.bootstrap());
+    cluster.create(TOPIC, 1, 1, &[]);
+    run_jobs(&cluster, "monthly");
+
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    let _second = brokers(&coordinator, 1, &[&STEADY[..], &["--set", "loggos.group.offsets.max=2"]].concat());
+    let found = Doctor::of(&first).finds(Kind::TopicDefaults);
+    run_jobs(&cluster, "daily");
+    assert_jobs_have_offsets(&cluster, "monthly");
+
+    assert_eq!(found.command("config set"), "loggos config set loggos.group.offsets.max=200000");
+    found.run("config set");
+    found.goes();
+}
+
+/// Three servers of the `released` binary, of which only the second keeps offsets for over a minute.
+fn differing_cluster(released: &std::path::Path, scratch: &Scratch) -> Cluster {
+    let start = |id: &str, minutes: u32, limit: u32, flags: &[&str]| {
+        let configs = [
+            format!("offsets.retention.minutes={minutes}"),
+            format!("loggos.group.offsets.max={limit}"),
+            "offsets.retention.check.interval.ms=500".to_owned(),
+        ];
+        let mut arguments = [&STEADY[..], &["--broker-id", id], flags].concat();
+        arguments.extend(configs.iter().flat_map(|config| ["--set", config.as_str()]));
+
+        let mut server = Server::at(&scratch.path(id), Addresses::free(), Vec::new(), &arguments);
+        released.clone_into(&mut server.binary);
+        server.restart();
+        server
+    };
+
+    let first = start("1", 1, 3, &[]);
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    let joins = ["--coordinator", &coordinator];
+    Cluster { first: Some(first), brokers: vec![start("2", 525_600, 3000, &joins), start("3", 1, 3, &joins)] }
+}
+
+/// Writes records until `is_over`. Returns the acknowledged offsets.
+fn write_until(bootstrap: &str, is_over: &AtomicBool) -> Vec<i64> {
+    let brokers = Brokers::new(bootstrap);
+    let mut acknowledged = Vec::new();
+    while !is_over.load(Ordering::Relaxed) {
+        acknowledged.push(brokers.produce(TOPIC, 0, &batch_of(["order"])));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    acknowledged
+}
+
+#[test]
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_of_servers_that_differ_in_the_offsets_limits_loses_no_offset() {
+    let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
+    let mut cluster = differing_cluster(&released, &scratch);
+    let bootstrap = cluster.bootstrap();
+    let brokers = Brokers::new(&bootstrap);
+    let config = |words: &str| scratch.ok(&format!("config {words} --bootstrap {bootstrap}"));
+
+    // The step that UPGRADING.md asks for. The jobs follow it, or the last release itself would lose theirs.
+    config("set offsets.retention.minutes=525600 loggos.group.offsets.max=3000");
+    cluster.create(TOPIC, 1);
+    run_jobs(&brokers, "monthly");
+    let stopped_at = Instant::now();
+
+    let is_over = std::sync::Arc::new(AtomicBool::new(false));
+    let writer = std::thread::spawn({
+        let (bootstrap, is_over) = (bootstrap.clone(), is_over.clone());
+        move || write_until(&bootstrap, &is_over)
+    });
+    for index in 0..3 {
+        let server = cluster.first.iter_mut().chain(&mut cluster.brokers).nth(index).expect("three servers");
+        assert_eq!(server.stop(), Some(0));
+        server.binary = binary();
+        server.restart();
+        eventually("all replicas are in sync", || cluster.in_sync(TOPIC) == Some(3));
+
+        run_jobs(&brokers, &format!("round{index}"));
+        assert_jobs_have_offsets(&brokers, "monthly");
+    }
+    is_over.store(true, Ordering::Relaxed);
+    let acknowledged = writer.join().expect("the writer ends");
+    assert!(acknowledged.is_sorted_by(|earlier, later| earlier < later));
+    assert!(acknowledged.last().is_some_and(|last| *last < brokers.list_offset(TOPIC, 0, -1)));
+
+    // The agreement now holds by itself, also beyond the others' retention.
+    config("reset offsets.retention.minutes loggos.group.offsets.max");
+    Doctor::of(&cluster.brokers[0]).finds(Kind::TopicDefaults);
+    std::thread::sleep(Duration::from_secs(60).saturating_sub(stopped_at.elapsed()) + Duration::from_secs(3));
+    run_jobs(&brokers, "daily");
+    for name in ["monthly", "round0", "round1", "round2", "daily"] {
+        assert_jobs_have_offsets(&brokers, name);
+    }
+}
