@@ -13,7 +13,7 @@ const PORTABLE: &[(&str, &str)] = &[
         "fs",
         "Access AtFlags CWD FileType FlockOperation OFlags SeekFrom access flock fstat linkat seek statvfs",
     ),
-    ("io", "Errno dup pwritev"),
+    ("io", "Errno dup pwritev write"),
     ("net", "Shutdown shutdown sockopt"),
     ("param", "page_size"),
     (

@@ -189,7 +189,7 @@ mod system_tests {
         run_chosen_or_first(World::with_lost_founder, |plan| {
             let mishap::Kind::LostFounder(lost) = &plan.mishap.as_ref().unwrap().kind else { return false };
             let is_small = plan.topics[0].partitions == 1 && !lost.restarts_another;
-            is_small && lost.departure == Departure::Loss && lost.dissent.topic_config == "retention.ms"
+            is_small && lost.departure == Departure::Loss && lost.dissent.broker_config == "log.retention.ms"
         });
     }
 

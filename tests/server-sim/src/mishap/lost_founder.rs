@@ -1,5 +1,5 @@
-//! The plan of a mishap in which the founder leaves, and all other servers have a default for topics that
-//! deletes more than the founder's.
+//! The plan of a mishap in which the founder leaves, and all other servers have a default that deletes more
+//! records or committed offsets than the founder's.
 
 use rand::prelude::*;
 use rand::rngs::SmallRng;
@@ -34,43 +34,60 @@ pub enum Departure {
 /// A default on which the founder and the others differ.
 #[derive(Clone, Copy, Debug)]
 pub struct Dissent {
-    pub topic_config: &'static str,
+    /// The topic config that gets this default; `None` for a config that decides on committed offsets.
+    pub topic_config: Option<&'static str>,
     pub broker_config: &'static str,
-    /// With this value, the topic keeps every record.
+    /// With this value, the cluster keeps every record and offset.
     pub of_founder: &'static str,
     pub of_others: &'static str,
-    /// The configs of all servers, with which the others' value soon deletes records.
+    /// The configs of all servers, with which the others' value soon deletes some.
     pub shared: &'static [&'static str],
 }
 
-const DISSENTS: [Dissent; 4] = [
+pub const OFFSETS_RETENTION: &str = "offsets.retention.minutes";
+
+const DISSENTS: [Dissent; 6] = [
     Dissent {
-        topic_config: "retention.ms",
+        topic_config: Some("retention.ms"),
         broker_config: "log.retention.ms",
         of_founder: "-1",
         of_others: "500",
         shared: &[],
     },
     Dissent {
-        topic_config: "retention.bytes",
+        topic_config: Some("retention.bytes"),
         broker_config: "log.retention.bytes",
         of_founder: "1000000000",
         of_others: "1",
         shared: &[],
     },
     Dissent {
-        topic_config: "cleanup.policy",
+        topic_config: Some("cleanup.policy"),
         broker_config: "log.cleanup.policy",
         of_founder: "compact",
         of_others: "delete",
         shared: &["log.retention.ms=500", "log.cleaner.min.compaction.lag.ms=86400000"],
     },
     Dissent {
-        topic_config: "cleanup.policy",
+        topic_config: Some("cleanup.policy"),
         broker_config: "log.cleanup.policy",
         of_founder: "delete",
         of_others: "compact",
         shared: &["log.cleaner.max.compaction.lag.ms=1000"],
+    },
+    Dissent {
+        topic_config: None,
+        broker_config: OFFSETS_RETENTION,
+        of_founder: "525600",
+        of_others: "1",
+        shared: &["offsets.retention.check.interval.ms=1000"],
+    },
+    Dissent {
+        topic_config: None,
+        broker_config: "loggos.group.offsets.max",
+        of_founder: "3000",
+        of_others: "3",
+        shared: &[],
     },
 ];
 

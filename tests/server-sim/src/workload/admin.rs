@@ -26,6 +26,7 @@ use crate::world::World;
 
 const TIMEOUT_MS: i32 = 2_000;
 const TOPIC_RESOURCE: i8 = 2;
+const BROKER_RESOURCE: i8 = 4;
 
 pub async fn run(world: &World, topic: &TopicPlan) {
     loop {
@@ -203,9 +204,19 @@ pub async fn grown(world: &World, topic: &TopicPlan) -> Option<()> {
 
 /// The value of a topic's config that a broker has in effect.
 pub async fn described_value(world: &World, topic: &TopicPlan, config: &str, broker: Host) -> Option<String> {
+    describe(world, (TOPIC_RESOURCE, &topic.name), config, broker).await
+}
+
+/// The value of a broker config that this broker has in effect.
+pub async fn described_broker_value(world: &World, config: &str, broker: Host) -> Option<String> {
+    let id = world.oracle().broker_of(broker).to_string();
+    describe(world, (BROKER_RESOURCE, &id), config, broker).await
+}
+
+async fn describe(world: &World, (kind, name): (i8, &str), config: &str, broker: Host) -> Option<String> {
     let resource = DescribeConfigsResource::default()
-        .with_resource_type(TOPIC_RESOURCE)
-        .with_resource_name(text(&topic.name))
+        .with_resource_type(kind)
+        .with_resource_name(text(name))
         .with_configuration_keys(Some(vec![text(config)]));
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
 

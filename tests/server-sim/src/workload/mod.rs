@@ -21,6 +21,7 @@ pub mod queue;
 pub mod routing;
 mod session;
 pub mod steady;
+pub mod stopped_jobs;
 pub mod transactions;
 pub mod wide_producer;
 pub mod zookeeper;
