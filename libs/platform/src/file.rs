@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub use crate::types::Volatile;
 
@@ -24,6 +24,10 @@ in_both_halves! { file:
     /// Opens the same file again for direct writes that are not durable yet. Its path may name another file
     /// by now. `InvalidInput` without direct I/O.
     pub fn reopen_direct(file: &File) -> io::Result<File>;
+
+    /// Where an open file is now, without links. The caller must check that the path leads to this file,
+    /// which may have been deleted. `None` where the system doesn't tell.
+    pub fn current_path(file: &File) -> Option<PathBuf>;
 
     /// Whether the file was opened for direct I/O.
     pub fn is_direct(file: &File) -> io::Result<bool>;

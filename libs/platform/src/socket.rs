@@ -31,6 +31,10 @@ in_both_halves! { socket:
     /// A size of buffer that holds the next datagram whole.
     pub fn next_datagram_bytes(socket: BorrowedFd<'_>) -> io::Result<usize>;
 
+    /// How many datagrams the kernel has dropped for this socket, mostly because its buffer was full. The
+    /// count wraps around. `None` where the system doesn't count them for each socket.
+    pub fn dropped_datagrams(socket: BorrowedFd<'_>) -> Option<u32>;
+
     /// Fails with `AddrInUse` if a listener has `address` through a wildcard, or the reverse. Call it before
     /// binding a TCP listener with `SO_REUSEADDR`, which on macOS would take that listener's clients.
     pub fn check_not_listening(address: std::net::SocketAddr) -> io::Result<()>;

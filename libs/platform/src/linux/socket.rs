@@ -68,6 +68,21 @@ pub fn next_datagram_bytes(socket: BorrowedFd<'_>) -> io::Result<usize> {
     Ok(rustix::net::recv(socket, &mut [0_u8; 0], RecvFlags::PEEK | RecvFlags::TRUNC)?.1)
 }
 
+#[expect(unsafe_code, reason = "neither rustix nor socket2 has SO_MEMINFO")]
+pub fn dropped_datagrams(socket: BorrowedFd<'_>) -> Option<u32> {
+    const DROPS: usize = libc::SK_MEMINFO_DROPS as usize;
+    let mut counters = [0_u32; DROPS + 1];
+    let mut len = size_of_val(&counters) as libc::socklen_t;
+    let out = counters.as_mut_ptr().cast();
+
+    // SAFETY: The kernel writes at most `len` bytes to `counters`, for which any bytes are valid. The
+    // descriptor is open for as long as it is borrowed.
+    let result = unsafe {
+        libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_MEMINFO, out, &raw mut len)
+    };
+    (result == 0).then_some(counters[DROPS])
+}
+
 /// The kernel refuses such a bind.
 pub const fn check_not_listening(_address: std::net::SocketAddr) -> io::Result<()> {
     Ok(())

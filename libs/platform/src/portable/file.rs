@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -13,6 +13,10 @@ pub use super::native::{flush_all, flush_all as flush_data, volatile_kind};
 
 fn no_direct_io() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, "this platform has no direct I/O")
+}
+
+pub const fn current_path(_file: &File) -> Option<PathBuf> {
+    None
 }
 
 /// macOS accepts `O_DSYNC`, but such a write stays in the drive's cache. A journal that trusted it would skip

@@ -69,6 +69,10 @@ pub fn next_datagram_bytes(socket: BorrowedFd<'_>) -> io::Result<usize> {
     Ok(rustix::io::ioctl_fionread(socket)? as usize)
 }
 
+pub const fn dropped_datagrams(_socket: BorrowedFd<'_>) -> Option<u32> {
+    None
+}
+
 /// It connects, since a trial bind would miss an IPv6 wildcard that also takes IPv4, as Java's does.
 pub fn check_not_listening(address: std::net::SocketAddr) -> io::Result<()> {
     if address.port() == 0 {
