@@ -56,11 +56,9 @@ impl Job {
         Ok(())
     }
 
-    /// Where a partition without a manifest begins. All records of one that was added after the first load
-    /// are new.
-    fn start_of(&self, tp: &TopicPartition) -> OffsetSpec {
-        let is_added = self.subject.initial_partitions.is_some_and(|count| tp.partition.raw() >= count);
-        if is_added { OffsetSpec::Earliest } else { self.since }
+    /// Whether a partition was added after the first load.
+    fn is_added(&self, tp: &TopicPartition) -> bool {
+        self.subject.initial_partitions.is_some_and(|count| tp.partition.raw() >= count)
     }
 
     /// The offset of `position`, or the log start if that is later.
@@ -77,13 +75,34 @@ impl Job {
 
     /// The offset at which a partition without a manifest begins.
     pub async fn first_offset(&self, tp: &TopicPartition) -> Result<Offset, LoadError> {
-        let start = self.start_of(tp);
-        let offset = self.offset_in_log(tp, start).await?;
+        // All records of an added partition are new, so those that are deleted already are a gap.
+        if self.is_added(tp) {
+            return Ok(Offset::ZERO);
+        }
 
-        if matches!(start, OffsetSpec::Exactly(requested) if requested < offset) {
+        let offset = self.offset_in_log(tp, self.since).await?;
+        if matches!(self.since, OffsetSpec::Exactly(requested) if requested < offset) {
             telemetry::complain(&format!("{tp}: --since begins at offset {offset}, where the log starts"));
         }
         Ok(offset)
+    }
+
+    /// Stores where a partition begins, unless it has a manifest or files. If a run ended before the
+    /// partition's turn, the next one would otherwise begin later, and see no gap.
+    pub async fn store_first_offset(&self, tp: &TopicPartition) -> Result<(), LoadError> {
+        let dir = dir_of(tp);
+        if self.root.peek(&dir).await?.is_some() {
+            return Ok(());
+        }
+
+        // A run that has the directory, or wins the compare-and-set, stores a first offset of its own.
+        let Some(mut store) = self.root.claim(&dir)? else { return Ok(()) };
+        if store.manifest().await?.is_none() && store.names().await?.is_empty() {
+            let subject = Subject { partition: tp.partition.raw(), ..self.subject.clone() };
+            let manifest = Manifest::begun(subject, &self.run, self.first_offset(tp).await?);
+            store.swap(&manifest.to_bytes()).await?;
+        }
+        Ok(())
     }
 
     /// The topic's current partitions; none while the brokers don't respond.
@@ -113,7 +132,8 @@ impl Job {
             let manifest = self.root.peek(&dir_of(tp)).await?;
             let start = match (manifest, self.rewind) {
                 (Some(manifest), None) => parse(tp, &manifest)?.next(),
-                (_, rewind) => self.offset_in_log(tp, rewind.unwrap_or(self.start_of(tp))).await?,
+                (None, _) if self.is_added(tp) => Offset::ZERO,
+                (_, rewind) => self.offset_in_log(tp, rewind.unwrap_or(self.since)).await?,
             };
             bar.inc_length(distance(start, *goal));
         }

@@ -54,6 +54,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use futures::{StreamExt, TryStreamExt, stream};
 use loggos_client::admin::ConfigOwner;
 use loggos_client::{Admin, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
@@ -76,6 +77,9 @@ use self::store::Root;
 
 /// How often a follower looks for new partitions.
 const DISCOVERY: Duration = Duration::from_secs(2);
+/// How many partitions store their first offsets at a time.
+const STORE_CONCURRENCY: usize = 16;
+const INTERRUPTED: &str = "stopped before the end; the next run loads the rest";
 /// Kafka's default `delete.retention.ms`.
 const DEFAULT_TOMBSTONE_MS: i64 = 86_400_000;
 
@@ -198,7 +202,8 @@ fn start(options: &Options, positions: Positions) -> Result<ExitCode, LoadError>
     let source = Target::new(&file.unwrap_or_default(), options.bootstrap.as_deref());
 
     let work = async {
-        let done = load(options, positions, source, root).await.map_err(exit::Failure::failed)?;
+        let (stop, stopped) = watch::channel(false);
+        let done = load(options, positions, source, root, stop).await.map_err(exit::Failure::failed)?;
         let taken = done.iter().filter(|one| one.taken).count();
         let records: u64 = done.iter().map(|one| one.records).sum();
         let files: u64 = done.iter().map(|one| one.files).sum();
@@ -221,16 +226,21 @@ fn start(options: &Options, positions: Positions) -> Result<ExitCode, LoadError>
         if done.iter().any(|one| one.missed_records) {
             return Err(exit::Failure::failed(MISSED_RECORDS));
         }
+        if !options.follow && *stopped.borrow() {
+            return Err(exit::Failure::failed(INTERRUPTED));
+        }
         Ok(())
     };
     Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
 
+/// A signal sets `stop`, which ends the run.
 async fn load(
     options: &Options,
     positions: Positions,
     source: Target,
     root: Root,
+    stop: watch::Sender<bool>,
 ) -> Result<Vec<Loaded>, LoadError> {
     let config = ConsumerConfig {
         cluster: source.cluster,
@@ -255,7 +265,7 @@ async fn load(
         progress: indicatif::ProgressBar::hidden(),
     };
 
-    let (stop, stopped) = watch::channel(false);
+    let stopped = stop.subscribe();
     tokio::spawn(async move {
         signals::wait().await;
         stop.send_replace(true);
@@ -271,6 +281,12 @@ async fn load(
     // A follower has no end, and a member of a group does not know its share.
     if !options.follow && options.group.is_none() {
         job.show_progress(&goals).await?;
+    }
+
+    let must_take_turns = !options.follow && goals.len() > options.parallel as usize;
+    if must_take_turns {
+        let stores = stream::iter(goals.keys()).map(|tp| job.store_first_offset(tp));
+        stores.buffer_unordered(STORE_CONCURRENCY).try_collect::<()>().await?;
     }
 
     let job = Arc::new(job);

@@ -60,7 +60,7 @@ pub struct PartitionCopy {
     pub is_held: bool,
     /// No offset from here on was missing in the source.
     pub last_gap: Offset,
-    /// The last offsets that the source deleted before they were fetched.
+    /// From the first to the last offset that the source deleted before it was fetched.
     pub lost: Option<Range<Offset>>,
     /// The last error since any progress.
     pub trouble: Option<Trouble>,
@@ -137,7 +137,8 @@ impl Flow {
                 if offset < log_start =>
             {
                 copy.position = log_start;
-                copy.lost = Some(offset..log_start);
+                let first_lost = copy.lost.as_ref().map_or(offset, |earlier| earlier.start);
+                copy.lost = Some(first_lost..log_start);
             }
             // What was fetched before the trouble is still written.
             Err(_) if !self.queue.is_empty() => self.not_before = Instant::now() + RETRY_BACKOFF,

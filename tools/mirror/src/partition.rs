@@ -19,7 +19,7 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use crate::compare::Pair;
 use crate::copier::PartitionCopy;
 use crate::error::Trouble;
-use crate::origin::Checked;
+use crate::origin::{Checked, Origin};
 use crate::recreated::TopicIds;
 use crate::topic::Copying;
 use crate::writer::Identity;
@@ -46,6 +46,8 @@ pub struct Partition {
     pub missed: Option<Trouble>,
     /// From the first to the last offset that the source deleted before it was mirrored.
     pub lost: Option<Range<Offset>>,
+    /// What the source has deleted before this offset is no loss. It is set when the copy first resumes.
+    pub first_offset: Option<Offset>,
     /// The copy's offsets before this one are padding, which a pass deletes. Zero if there is none to delete.
     pub padded_to: Offset,
     /// How far the copy is known to have missed no tombstone. `None` unless the source is compacted.
@@ -83,8 +85,25 @@ impl Partition {
         self.lost = Some(first_lost..lost.end);
     }
 
-    /// The state with which the copier resumes at the target's end. `stored` is `checked` as the target has
-    /// stored it in the partition's origin.
+    /// The `first_offset` of a partition for which neither this session nor its origin has one.
+    fn choose_first_offset(&self, pair: &Pair, copying: &Copying, has_origin: bool) -> Offset {
+        let number = usize::try_from(pair.source.partition.raw()).unwrap_or(0);
+        let is_added = copying.origin.initial_partitions.is_some_and(|count| number >= count);
+        if is_added || pair.in_target.end > Offset::ZERO {
+            return Offset::ZERO;
+        }
+
+        // An earlier release has left this copy empty. With `--once` it would have padded the copy to the
+        // source's start, so that was 0. A following mirror pads only in front of a record.
+        let may_await_padding = self.goal.is_none() && pair.in_source.is_empty();
+        if has_origin && !may_await_padding {
+            return Offset::ZERO;
+        }
+        pair.in_source.start
+    }
+
+    /// The state with which the copier resumes at the target's end. `stored` is the partition's origin in the
+    /// target.
     ///
     /// A record has the same offset in both clusters, so resuming there neither repeats nor skips one. The
     /// caller has checked that the target is not ahead of the source, and that their last records agree.
@@ -93,29 +112,33 @@ impl Partition {
         pair: &Pair,
         copying: &Copying,
         identity: Option<Identity>,
-        stored: Option<Checked>,
+        stored: Option<&Origin>,
         now: Timestamp,
     ) -> PartitionCopy {
         let target_end = pair.in_target.end;
         let source_start = pair.in_source.start;
-        let is_new_copy = target_end == Offset::ZERO;
+        let is_empty_copy = target_end == Offset::ZERO;
 
-        if is_new_copy {
-            // What the source deleted before mirroring began is no loss.
+        let known = stored.and_then(|origin| origin.first_offset).or(self.first_offset);
+        let first_offset = known.unwrap_or_else(|| self.choose_first_offset(pair, copying, stored.is_some()));
+        self.first_offset = Some(first_offset);
+
+        let next_needed = target_end.max(first_offset);
+        if next_needed < source_start {
+            self.note_lost(next_needed..source_start);
+        }
+        if is_empty_copy {
             self.padded_to = source_start;
-        } else if target_end < source_start && source_start > self.padded_to {
-            // Retention has overtaken the copy, and the gap is more than unfinished padding.
-            self.note_lost(target_end..source_start);
         }
 
         self.checked = if copying.tombstone_ms.is_none() {
             None
-        } else if is_new_copy {
+        } else if is_empty_copy {
             // An empty copy has no key whose tombstone it could have missed.
             Some(Checked { end: target_end, at: now })
         } else {
             // The default counts nothing as checked.
-            Some(self.checked.or(stored).unwrap_or_default())
+            Some(self.checked.or(stored.and_then(|origin| origin.checked)).unwrap_or_default())
         };
 
         PartitionCopy {

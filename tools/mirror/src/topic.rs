@@ -71,6 +71,8 @@ pub struct Topic {
     is_new: bool,
     /// This run has found that the topic can go back to its original.
     is_returning: bool,
+    /// How many partitions the copy of an earlier run had, before this run added any.
+    inherited_partitions: Option<usize>,
     /// The values that the target has rejected.
     rejected: BTreeMap<String, (String, ClientError)>,
 }
@@ -97,6 +99,7 @@ impl Topic {
             is_borrowed: false,
             is_new: false,
             is_returning: false,
+            inherited_partitions: None,
             rejected: BTreeMap::new(),
         }
     }
@@ -201,6 +204,11 @@ impl Topic {
             }
         }
 
+        let initial_partitions = match ours.map(|ours| ours.initial_partitions) {
+            None => metadata.partitions.len(),
+            Some(Some(stored)) => stored,
+            Some(None) => *self.inherited_partitions.get_or_insert(copy.partitions.len()),
+        };
         self.grow(pass, metadata, copy).await?;
         // A factor that a move has inflated is corrected by a later pass, so it is worth no request.
         let listed = Reassignments::default();
@@ -225,6 +233,8 @@ impl Topic {
             reversals,
             configs: Some(baseline),
             checked: None,
+            initial_partitions: Some(initial_partitions),
+            first_offset: None,
         };
         self.copying = Some(Copying {
             origin,

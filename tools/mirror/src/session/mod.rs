@@ -130,7 +130,8 @@ impl Session<'_> {
         };
         let outcome = outcome.map(|report| {
             report.unwrap_or_else(|| {
-                let mut report = self.report();
+                self.learn();
+                let mut report = self.log_problems();
                 if self.source.spec.once {
                     report.error = Some(format!("{}: stopped before the end", self.source.name));
                 }

@@ -299,7 +299,7 @@ impl Session<'_> {
                 Ok(pair) => {
                     let stored =
                         to.origins.get(&pair.target).filter(|(origin, _)| origin.ids == partition.ids);
-                    let stored = stored.and_then(|(origin, _)| origin.checked);
+                    let stored = stored.map(|(origin, _)| origin);
                     fresh.insert(source_tp, partition.resume(&pair, &copying, identity, stored, now));
                 }
                 Err(trouble) => {
@@ -312,6 +312,11 @@ impl Session<'_> {
         // The origins are stored before the first record, so that a mirror that is killed now has left them.
         let ends = fresh.iter().map(|(source_tp, copy)| (source_tp.clone(), copy.acknowledged)).collect();
         self.store_origins(ends).await?;
+
+        // A copy that has passed a gap shows no trace of it, so the log must have the gap first.
+        if fresh.keys().any(|source_tp| self.partitions[source_tp].lost.is_some()) {
+            self.log_problems();
+        }
 
         for (source_tp, copy) in fresh {
             if copy.trouble.is_none() {
@@ -411,7 +416,11 @@ impl Session<'_> {
             let Some(copying) = self.copying(&source_tp) else { continue };
             let Some(partition) = self.partitions.get(&source_tp) else { continue };
 
-            let origin = Origin { checked: partition.checked, ..copying.origin.clone() };
+            let origin = Origin {
+                checked: partition.checked,
+                first_offset: partition.first_offset,
+                ..copying.origin.clone()
+            };
             let target =
                 TopicPartition::new(self.topics[&source_tp.topic].target.clone(), source_tp.partition);
             origins.insert(target, (origin, offset));

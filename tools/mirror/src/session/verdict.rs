@@ -133,12 +133,15 @@ impl Session<'_> {
         (report, problems)
     }
 
-    pub(super) fn report(&self) -> Report {
-        self.assess().0
-    }
-
     /// Sends the report to its watchers, and logs each problem once.
     pub(super) fn publish(&mut self) -> Report {
+        let report = self.log_problems();
+        self.progress.send_replace(report.clone());
+        report
+    }
+
+    /// Logs each problem once, and returns the report.
+    pub(super) fn log_problems(&mut self) -> Report {
         let (report, problems) = self.assess();
         self.problems.retain(|text, _| problems.contains_key(text));
         for (text, is_lasting) in problems {
@@ -150,14 +153,14 @@ impl Session<'_> {
             }
 
             *since = None;
-            if is_lasting {
+            if report.topics.values().any(|topic| topic.losses.contains(&text)) {
+                tracing::error!(reserved = tracing::field::Empty, source = self.source.name, "{text}");
+            } else if is_lasting {
                 tracing::error!(source = self.source.name, "{text}");
             } else {
                 tracing::warn!(source = self.source.name, "{text}; retrying");
             }
         }
-
-        self.progress.send_replace(report.clone());
         report
     }
 }
