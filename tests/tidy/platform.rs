@@ -9,6 +9,7 @@ const CLIENT_CLOCK: &str = "client/registry/src/clock.rs";
 /// The items of `rustix` that exist on Linux and macOS, and mean the same there. `rustix::fs::fsync`, for
 /// one, compiles for macOS and flushes nothing to the disk.
 const PORTABLE: &[(&str, &str)] = &[
+    ("event", "PollFd PollFlags poll"),
     (
         "fs",
         "Access AtFlags CWD FileType FlockOperation OFlags SeekFrom access flock fstat linkat seek statvfs",

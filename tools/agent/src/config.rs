@@ -12,6 +12,8 @@ use loggos_runtime::config_file;
 use loggos_runtime::terminal::regex_error;
 use serde::{Deserialize, Deserializer, de};
 
+use crate::headers::{self, HeaderError};
+use crate::journal_selection::{self, Priority};
 use crate::listener::{self, Format, ListenError};
 use crate::text::{self, Encoding, LongLines};
 
@@ -35,6 +37,15 @@ pub enum ConfigError {
     Regex(#[source] regex::Error),
     #[error("expected a regular expression, found an empty text")]
     EmptyRegex,
+    #[error(
+        "the pattern holds a backspace (U+0008), which \\b stands for in double quotes; put the pattern in \
+         single quotes, or write \\x08 for a backspace"
+    )]
+    Backspace,
+    #[error(transparent)]
+    Header(HeaderError),
+    #[error("expected the name of a unit, found an empty text")]
+    EmptyUnit,
     #[error("'{0}' is not a shell pattern: {1}")]
     Pattern(String, #[source] glob::PatternError),
     #[error(transparent)]
@@ -64,6 +75,8 @@ pub struct Config {
     pub http_listen: SocketAddr,
     /// The value of the `host` header; the machine's name when empty.
     pub host: String,
+    /// Fixed headers of all inputs' records.
+    pub headers: headers::Table,
     /// none, gzip, snappy, lz4 or zstd.
     pub compression: String,
     /// With `--once`, how long failed deliveries are retried, in milliseconds.
@@ -109,6 +122,7 @@ impl Default for Config {
             state_dir: "./loggos-agent".into(),
             http_listen: SocketAddr::from(([127, 0, 0, 1], 9645)),
             host: String::new(),
+            headers: headers::Table::new(),
             compression: "lz4".to_owned(),
             once_retry_ms: 15_000,
             linger_ms: 100,
@@ -189,6 +203,9 @@ pub struct Files {
     pub topic: Option<String>,
     #[serde(default)]
     pub key: Key,
+    /// Fixed headers, beside those of the agent.
+    #[serde(default)]
+    pub headers: headers::Table,
     /// Regular expressions; a record that matches one is not shipped.
     #[serde(default)]
     pub drop: Vec<String>,
@@ -240,6 +257,9 @@ pub struct Stdin {
     pub topic: Option<String>,
     #[serde(default)]
     pub key: Key,
+    /// Fixed headers, beside those of the agent.
+    #[serde(default)]
+    pub headers: headers::Table,
     /// Regular expressions; a record that matches one is not shipped.
     #[serde(default)]
     pub drop: Vec<String>,
@@ -259,6 +279,9 @@ pub struct Listener {
     pub topic: Option<String>,
     #[serde(default)]
     pub key: Key,
+    /// Fixed headers, beside those of the agent.
+    #[serde(default)]
+    pub headers: headers::Table,
     /// Regular expressions; a record that matches one is not shipped.
     #[serde(default)]
     pub drop: Vec<String>,
@@ -276,10 +299,18 @@ pub struct Journal {
     pub files: Vec<PathBuf>,
     /// A directory of journal files.
     pub directory: Option<PathBuf>,
+    /// Only the entries of these units, as names or shell patterns; all when empty.
+    #[serde(default)]
+    pub units: Vec<String>,
+    /// Only the entries of this priority and the more urgent ones.
+    pub priority: Option<Priority>,
     pub topic: Option<String>,
     /// The partitioning key; `path` is the unit.
     #[serde(default)]
     pub key: Key,
+    /// Fixed headers, beside those of the agent.
+    #[serde(default)]
+    pub headers: headers::Table,
     /// Regular expressions; a record that matches one is not shipped.
     #[serde(default)]
     pub drop: Vec<String>,
@@ -290,12 +321,19 @@ pub struct Journal {
 
 impl Journal {
     /// The key of its saved cursor, which must stay the same across releases. A cursor says nothing about
-    /// other files or about what another topic has received, so both are part of the key.
+    /// other files, about what another topic has received, or about the entries that another selection has
+    /// left out, so all are part of the key.
     pub fn cursor_key(&self) -> String {
         let mut files = Vec::from_iter(self.files.iter().map(|file| file.to_string_lossy()));
         files.sort();
         let directory = self.directory.as_ref().map(|directory| directory.to_string_lossy());
-        serde_json::json!([files, directory, self.topic]).to_string()
+        if self.units.is_empty() && self.priority.is_none() {
+            return serde_json::json!([files, directory, self.topic]).to_string();
+        }
+
+        let units =
+            BTreeSet::from_iter(self.units.iter().map(String::as_str).map(journal_selection::full_name));
+        serde_json::json!([files, directory, self.topic, units, self.priority]).to_string()
     }
 }
 
@@ -309,6 +347,9 @@ pub struct Metrics {
     pub topic: Option<String>,
     #[serde(default = "by_host")]
     pub key: Key,
+    /// Fixed headers, beside those of the agent.
+    #[serde(default)]
+    pub headers: headers::Table,
 }
 
 const fn world_writable() -> u32 {
@@ -340,6 +381,14 @@ const fn ten_seconds() -> u64 {
     10_000
 }
 
+fn check_regex(pattern: &str) -> Result<(), ConfigError> {
+    // Such a pattern is valid, but was meant to have a word boundary, and would never match.
+    if pattern.contains('\u{8}') {
+        return Err(ConfigError::Backspace);
+    }
+    regex::bytes::Regex::new(pattern).map(drop).map_err(ConfigError::Regex)
+}
+
 /// Checks the `drop` and `mask` patterns of a section such as `files.0`. The error comes with its key.
 fn check_filter(section: &str, drop: &[String], mask: &[String]) -> Result<(), (String, ConfigError)> {
     for (name, patterns) in [("drop", drop), ("mask", mask)] {
@@ -349,7 +398,7 @@ fn check_filter(section: &str, drop: &[String], mask: &[String]) -> Result<(), (
             if pattern.is_empty() {
                 return Err((key(), ConfigError::EmptyRegex));
             }
-            regex::bytes::Regex::new(pattern).map_err(|error| (key(), ConfigError::Regex(error)))?;
+            check_regex(pattern).map_err(|error| (key(), error))?;
         }
     }
     Ok(())
@@ -404,8 +453,8 @@ impl Config {
             let key = |name: &str| format!("files.{index}.{name}");
             check_filter(&format!("files.{index}"), &input.drop, &input.mask)?;
             topics.push((key("topic"), input.topic.as_ref()));
-            if let Some(Err(error)) = input.multiline.as_deref().map(regex::bytes::Regex::new) {
-                return Err((key("multiline"), ConfigError::Regex(error)));
+            if let Some(Err(error)) = input.multiline.as_deref().map(check_regex) {
+                return Err((key("multiline"), error));
             }
             for (name, patterns) in [("paths", &input.paths), ("exclude", &input.exclude)] {
                 for pattern in patterns {
@@ -428,6 +477,13 @@ impl Config {
         for (index, input) in self.journal.iter().enumerate() {
             topics.push((format!("journal.{index}.topic"), input.topic.as_ref()));
             check_filter(&format!("journal.{index}"), &input.drop, &input.mask)?;
+            for unit in &input.units {
+                let key = format!("journal.{index}.units");
+                if unit.is_empty() {
+                    return Err((key, ConfigError::EmptyUnit));
+                }
+                glob::Pattern::new(unit).map_err(|error| (key, ConfigError::Pattern(unit.clone(), error)))?;
+            }
         }
 
         for (key, topic) in topics {
@@ -438,10 +494,32 @@ impl Config {
         Ok(())
     }
 
+    /// Checks the fixed headers of the agent and of each input. The error comes with its key.
+    fn check_headers(&self) -> Result<(), (String, ConfigError)> {
+        let sections: [(&str, Vec<&headers::Table>); 6] = [
+            ("files", self.files.iter().map(|input| &input.headers).collect()),
+            ("stdin", self.stdin.iter().map(|input| &input.headers).collect()),
+            ("lines", self.lines.iter().map(|input| &input.headers).collect()),
+            ("syslog", self.syslog.iter().map(|input| &input.headers).collect()),
+            ("journal", self.journal.iter().map(|input| &input.headers).collect()),
+            ("metrics", self.metrics.iter().map(|input| &input.headers).collect()),
+        ];
+
+        headers::check(&self.headers).map_err(|error| ("headers".to_owned(), ConfigError::Header(error)))?;
+        for (section, tables) in sections {
+            for (index, table) in tables.into_iter().enumerate() {
+                headers::check(table)
+                    .map_err(|error| (format!("{section}.{index}.headers"), ConfigError::Header(error)))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks every value. The error comes with its key.
     fn check_values(&self) -> Result<(), (String, ConfigError)> {
         self.compression().map_err(|error| ("compression".to_owned(), error))?;
         self.check_inputs()?;
+        self.check_headers()?;
 
         let ranges = [
             ("linger-ms", self.linger_ms, 0, 60_000),
@@ -521,16 +599,30 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_filter_is_rejected_with_its_key() {
+    fn a_bad_pattern_or_header_is_rejected_with_its_key() {
         for (text, key) in [
             ("[[files]]\npaths = ['a']\ndrop = ['a', '(']", "files.0.drop"),
             ("[stdin]\ndrop = ['']", "stdin.0.drop"),
             ("[[syslog]]\nlisten = 'unix:a'\nmask = ['[']", "syslog.0.mask"),
             ("[[journal]]\nmask = ['']", "journal.0.mask"),
+            ("[stdin]\nmask = [\"\\b[0-9]\"]", "stdin.0.mask"),
+            ("[[files]]\npaths = ['a']\nmultiline = \"^a\\b\"", "files.0.multiline"),
+            ("[[journal]]\nunits = ['']", "journal.0.units"),
+            ("[headers]\nhost = 'a'", "headers"),
+            ("[[journal]]\n[[journal]]\nheaders = { file-id = 'a' }", "journal.1.headers"),
+            ("[metrics]\nheaders = { '' = 'a' }", "metrics.0.headers"),
         ] {
             let config: Config = toml::from_str(text).expect("a configuration");
             assert_eq!(config.check_values().expect_err("invalid").0, key);
         }
+    }
+
+    #[test]
+    fn a_selection_joins_the_key_of_the_cursor_only_if_it_is_set() {
+        let key = |text: &str| toml::from_str::<Journal>(text).expect("a section").cursor_key();
+        assert_eq!(key("units = []\nheaders = { a = 'b' }"), "[[],null,null]");
+        assert_eq!(key("units = ['b', 'a']"), key("units = ['a.service', 'b']"));
+        assert_eq!(key("priority = 'err'"), "[[],null,null,[],3]");
     }
 
     #[test]

@@ -134,6 +134,14 @@ impl Directories {
         self.sweeps[usize::from(watched)] = at;
     }
 
+    /// Counts all entries of all directories as changed.
+    pub fn sweep_all(&mut self) {
+        for is_watched in [false, true] {
+            self.sweeps[usize::from(is_watched)] = None;
+            self.sweep(is_watched, usize::MAX);
+        }
+    }
+
     /// Lists a directory if its listing may be out of date. `verify` distrusts inotify.
     fn refresh(&mut self, path: &str, verify: bool) -> io::Result<()> {
         let metadata = fs::metadata(or_dot(path))?;

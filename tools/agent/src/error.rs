@@ -28,6 +28,8 @@ pub enum AgentError {
     Pattern(#[from] PatternError),
     #[error(transparent)]
     Regex(#[from] regex::Error),
+    #[error("units: {0}")]
+    Unit(#[from] glob::PatternError),
     #[error(transparent)]
     Listen(#[from] ListenError),
     #[error(transparent)]
@@ -50,6 +52,10 @@ pub enum AgentError {
     Signals(#[source] io::Error),
     #[error("can't start a thread: {0}")]
     Thread(#[source] io::Error),
+    #[error("can't read stdin: {0}")]
+    Stdin(#[source] io::Error),
+    #[error("stopped before the end; the next run ships the rest")]
+    Interrupted,
     /// `--once` ended with faults: the reason of each, by subject.
     #[error("the run ended with faults:{}", list(.0))]
     Faults(BTreeMap<String, String>),

@@ -26,8 +26,15 @@ pub struct FileSystem {
     open: BTreeMap<FileId, Open>,
     limit: usize,
     uses: u64,
-    /// The paths in and below a directory by inode number, kept for one poll.
-    inodes: BTreeMap<String, BTreeMap<u64, Arc<str>>>,
+    /// The directories that were searched, kept for one poll.
+    trees: BTreeMap<String, Tree>,
+}
+
+/// The files in a directory and in its subdirectories, by inode number.
+#[derive(Default)]
+struct Tree {
+    own: BTreeMap<u64, Arc<str>>,
+    below: BTreeMap<u64, Arc<str>>,
 }
 
 struct Open {
@@ -53,7 +60,7 @@ impl FileSystem {
             open: BTreeMap::new(),
             limit,
             uses: 0,
-            inodes: BTreeMap::new(),
+            trees: BTreeMap::new(),
         }
     }
 
@@ -73,7 +80,20 @@ impl FileSystem {
 
     /// Drops what was kept for one poll.
     pub fn next_poll(&mut self) {
-        self.inodes.clear();
+        self.trees.clear();
+    }
+
+    fn tree(&mut self, directory: &str) -> &Tree {
+        self.trees.entry(directory.to_owned()).or_insert_with(|| {
+            let mut tree = Tree::default();
+            let subdirectories = list_inodes(directory, &mut tree.own);
+            if subdirectories.len() <= SUBDIRECTORY_LIMIT {
+                for subdirectory in &subdirectories {
+                    list_inodes(subdirectory, &mut tree.below);
+                }
+            }
+            tree
+        })
     }
 
     fn open(&mut self, at: &FileStat) -> io::Result<&mut Open> {
@@ -169,23 +189,25 @@ impl Disk for FileSystem {
         self.directories.names(directory, prefixes)
     }
 
+    fn files_below(&mut self, directory: &str) -> Vec<Arc<str>> {
+        self.tree(directory).below.values().cloned().collect()
+    }
+
     fn find(&mut self, directory: &str, id: FileId) -> Option<FileStat> {
         if self.open.get(&id).is_some_and(|open| open.file.metadata().is_ok_and(|file| file.nlink() == 0)) {
             return None;
         }
 
-        let inodes = self.inodes.entry(directory.to_owned()).or_insert_with(|| {
-            let mut inodes = BTreeMap::new();
-            let below = list_inodes(directory, &mut inodes);
-            if below.len() <= SUBDIRECTORY_LIMIT {
-                for subdirectory in &below {
-                    list_inodes(subdirectory, &mut inodes);
-                }
-            }
-            inodes
-        });
-        let path = inodes.get(&id.ino).cloned()?;
-        self.stat(&path).ok().filter(|at| at.id.is(id))
+        let tree = self.tree(directory);
+        let listed = tree.below.get(&id.ino).or_else(|| tree.own.get(&id.ino)).cloned();
+        let found = listed.and_then(|path| self.stat(&path).ok()).filter(|at| at.id.is(id));
+        if found.is_some() {
+            return found;
+        }
+
+        // With a path, the file is still watched after it has been closed.
+        let path = loggos_platform::file::current_path(&self.open.get(&id)?.file)?;
+        self.stat(&path.to_str()?.into()).ok().filter(|at| at.id.is(id))
     }
 
     fn restat(&mut self, file: &FileStat) -> io::Result<FileStat> {

@@ -18,10 +18,12 @@ use crate::file_system::FileSystem;
 use crate::handover::{Giver, Taker};
 use crate::input::{self, Input, Patterns};
 use crate::item::Stamp;
+use crate::leftover::Leftover;
 use crate::outbox::{Outbox, PAUSE_AFTER, Stopped};
 use crate::status::{Status, add, set};
 use crate::tail::{Output, Save, Tail};
-use crate::text::{Record, Records};
+use crate::text::{AttributeMasker, Record, Records};
+use crate::unread::Reason;
 
 /// Paths a second that are checked although inotify hasn't reported them.
 const WATCHED_SWEEP_RATE: usize = 500;
@@ -31,6 +33,11 @@ const UNWATCHED_SWEEP_RATE: u64 = 10_000;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
 /// `--once` waits at most so long for files that keep moving or lines without an end.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A shutdown waits for a multi-line record whose `multiline-wait-ms` ends within this time. It ends no record
+/// early, so that a mask still spans a restart.
+const FINISH_RECORD_WAIT: Duration = Duration::from_secs(2);
+/// How often files are polled during a shutdown.
+const FINISH_POLL: Duration = Duration::from_millis(50);
 /// When the search for changed paths is this late, reading no longer waits for a slow topic. Otherwise many
 /// busy files would delay the search for so long that files could come and go unseen.
 const DISCOVERY_DELAY_LIMIT: Duration = Duration::from_secs(2);
@@ -42,13 +49,34 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Run {
     /// End when everything that is there has been read.
     pub once: bool,
-    /// End when this is set.
-    pub stop: Arc<AtomicBool>,
+    /// The last process has ended without a clean shutdown, perhaps by a power cut.
+    pub follows_crash: bool,
+    pub signals: Arc<Signals>,
     /// How many files may be open.
     pub descriptors: usize,
 }
 
+/// What the pipeline tells the thread, which it then unparks.
+#[derive(Debug, Default)]
+pub struct Signals {
+    /// Read what has been written so far, and end.
+    pub finish: AtomicBool,
+    /// End at once.
+    pub stop: AtomicBool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Follow,
+    Once,
+    /// A shutdown began at this time since the start.
+    Finish(Duration),
+}
+
 pub struct Follower {
+    mode: Mode,
+    /// When a run that is to end had first read everything, as a time since the start.
+    caught_up_at: Option<Duration>,
     tail: Tail<FileSystem>,
     discovery: Discovery,
     /// Changed paths that the tail has not seen yet.
@@ -107,6 +135,9 @@ impl Follower {
         let mut tail = Tail::new(FileSystem::new(run.descriptors), inputs, rotated_wait, restored.logs);
         tail.unseen_since =
             nanoseconds(Ok(last_written(&config.state_dir).unwrap_or_else(|_| SystemTime::now())));
+        tail.follows_crash = run.follows_crash;
+        // The agent sees a write up to one poll late.
+        tail.idle_after += Duration::from_millis(config.poll_ms);
 
         // A release that saved no patterns is taken to have had the present ones, which skips no file.
         let present: BTreeSet<_> = config.files.iter().map(Patterns::of).collect();
@@ -119,6 +150,8 @@ impl Follower {
         let unsaved_patterns = Some(earlier | &present).filter(|all| restored.patterns.as_ref() != Some(all));
 
         Ok(Self {
+            mode: if run.once { Mode::Once } else { Mode::Follow },
+            caught_up_at: None,
             tail,
             discovery,
             changed: VecDeque::new(),
@@ -139,14 +172,23 @@ impl Follower {
         })
     }
 
-    /// Follows until it is stopped, or with `--once` until everything has been read.
-    pub fn run(mut self, predecessor: Option<Taker>, successor: Giver) {
+    /// Follows until it is stopped, or with `--once` until everything has been read. Returns what it has not
+    /// handed to the sender.
+    pub fn run(mut self, predecessor: Option<Taker>, successor: Giver) -> Leftover {
         if let Some(predecessor) = predecessor {
             predecessor.take(&mut self.tail);
         }
 
         let (Ok(()) | Err(Stopped)) = self.follow();
         successor.give(&self.tail);
+
+        let unchecked_paths = self.changed.len() + self.tail.unlocated_count();
+        Leftover {
+            source_bytes: self.tail.unread_bytes() + self.outbox.unsent_bytes(),
+            unfinished_bytes: self.tail.held_bytes(self.caught_up_at.unwrap_or(Duration::MAX)),
+            spool_bytes: 0,
+            unread_inputs: Vec::from_iter((unchecked_paths > 0).then(|| format!("{unchecked_paths} paths"))),
+        }
     }
 
     fn follow(&mut self) -> Result<(), Stopped> {
@@ -158,8 +200,11 @@ impl Follower {
         }
 
         self.discover();
-        let mut caught_up_at = None;
         loop {
+            if self.must_begin_finish() {
+                self.begin_finish();
+            }
+
             let path = self.changed.pop_front();
             if let Some(path) = &path {
                 self.tail.notice(path);
@@ -170,25 +215,60 @@ impl Follower {
                 self.end_first_scan();
             }
 
-            if !is_busy && self.run.once && self.tail.is_idle() {
-                let since = *caught_up_at.get_or_insert(self.started.elapsed());
-                if !self.tail.is_waiting(since) || self.started.elapsed() > since + ONCE_TIMEOUT {
+            if !is_busy && self.tail.is_idle() && self.has_reached_end() {
+                if self.mode == Mode::Once {
                     self.tail.expire_deleted();
                     self.tail.flush_records();
                     self.collect_output()?;
-                    return self.send_rest();
                 }
+                return self.send_rest();
             }
 
             if !is_busy {
                 self.send()?;
-                // A stop unparks this thread, since its successor waits for it.
-                std::thread::park_timeout(self.polls.next.saturating_duration_since(Instant::now()));
+                // A signal unparks this thread, but a wait in `send` may have used that up.
+                if !self.must_begin_finish() {
+                    std::thread::park_timeout(self.polls.next.saturating_duration_since(Instant::now()));
+                }
             }
             if self.polls.tick() {
                 self.poll()?;
             }
         }
+    }
+
+    fn must_begin_finish(&self) -> bool {
+        !matches!(self.mode, Mode::Finish(_)) && self.run.signals.finish.load(Ordering::Acquire)
+    }
+
+    /// Queues every path one last time. Those with a known change come first, since the time may run out.
+    fn begin_finish(&mut self) {
+        self.mode = Mode::Finish(self.started.elapsed());
+        self.caught_up_at = None;
+        self.polls = Interval::new(FINISH_POLL);
+
+        self.tail.disk.next_poll();
+        self.tail.poll();
+        self.discover();
+        self.tail.disk.directories.sweep_all();
+        self.discover();
+    }
+
+    /// Whether the run is to end, and no line is worth a wait. Call it when all files are read.
+    fn has_reached_end(&mut self) -> bool {
+        if self.mode == Mode::Follow {
+            return false;
+        }
+
+        let now = self.started.elapsed();
+        let caught_up_at = *self.caught_up_at.get_or_insert(now);
+        if let Mode::Finish(began) = self.mode {
+            return !self.tail.awaits_files()
+                && !self.tail.awaits_record(caught_up_at, began + FINISH_RECORD_WAIT);
+        }
+
+        let is_waiting = self.tail.awaits_files() || self.tail.awaits_newline(caught_up_at);
+        !is_waiting || now > caught_up_at + ONCE_TIMEOUT
     }
 
     /// Saves the patterns, after the cursors of all files that the first scan found. If the agent is killed
@@ -206,7 +286,7 @@ impl Follower {
     fn send_rest(&mut self) -> Result<(), Stopped> {
         self.send()?;
         while self.outbox.topics().any(|(_, is_paused)| is_paused) {
-            std::thread::sleep(self.polls.period);
+            std::thread::park_timeout(self.polls.period.min(FINISH_POLL));
             self.send()?;
         }
         Ok(())
@@ -216,13 +296,13 @@ impl Follower {
         self.collect_output()?;
         self.send()?;
         self.tail.poll();
-        // `discover` replaces the queue, so it waits until the tail has seen every path in it.
+        // The search waits until the tail has seen every path in the queue, which is thereby bounded.
         if !self.changed.is_empty() {
             return Ok(());
         }
 
         self.tail.disk.next_poll();
-        if !self.run.once {
+        if self.mode == Mode::Follow {
             if self.cleanups.tick() {
                 self.tail.expire_deleted();
             }
@@ -241,7 +321,7 @@ impl Follower {
     fn discover(&mut self) {
         let changed = self.discovery.changed(&mut self.tail.disk.directories);
         let (known, new): (VecDeque<_>, _) = changed.into_iter().partition(|path| self.tail.follows(path));
-        self.changed = known;
+        self.changed.extend(known);
         self.changed.extend(new);
         self.discovered_at = Instant::now();
     }
@@ -281,8 +361,19 @@ impl Follower {
                         continue;
                     }
                     let file = id.map_or_else(|| "it".to_owned(), |id| format!("file-id {id}"));
-                    self.status.unread.report_loss(&path, &format!("{file} was read up to byte {position}"));
+                    let detail = format!("{file} was read up to byte {position}");
+                    self.status.unread.report_loss(&path, Reason::Lost, &detail);
                 }
+                Output::Skipped { path, id, file } => {
+                    if self.status.count_lost_file(Some(id)) {
+                        let detail = format!("{} has {} bytes", file.path, file.len);
+                        self.status.unread.report_loss(&path, Reason::Skipped, &detail);
+                    }
+                }
+                Output::Shortened(path) => tracing::info!(
+                    path = &*path,
+                    "the file lacks its end after an unclean stop; it is sent again under the same file-id"
+                ),
             }
         }
 
@@ -290,7 +381,7 @@ impl Follower {
             self.send()?;
         }
         self.tail.set_time(self.started.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default());
-        if self.run.stop.load(Ordering::Acquire) { Err(Stopped) } else { Ok(()) }
+        if self.run.signals.stop.load(Ordering::Acquire) { Err(Stopped) } else { Ok(()) }
     }
 
     fn add_records(&mut self, path: &str, input: &Input, records: Records, bytes: u64, waited: Duration) {
@@ -307,11 +398,12 @@ impl Follower {
             );
         }
 
-        let stamp = Stamp::new(input.topic.clone(), &self.host, path, input.key);
+        let stamp = Stamp::new(input.topic.clone(), &self.host, path, input.key, &input.headers);
         let mut stamper = stamp.at(options::now());
         // The records of a chunk mostly share their generation, and so its header.
         let mut last_generation = None;
         let mut id_header = None;
+        let mut masker = AttributeMasker::new(&input.rules.filter);
         let items = records.list.into_iter().map(|Record { text, offset, generation, flag, envelope }| {
             if generation != last_generation {
                 last_generation = generation;
@@ -322,7 +414,10 @@ impl Follower {
             let id = id_header.clone().into_iter();
             match envelope {
                 None => stamper.item(text, offset, id.chain(flag)),
-                Some(envelope) => stamper.item(text, offset, id.chain(envelope.headers()).chain(flag)),
+                Some(mut envelope) => {
+                    masker.mask(&mut envelope);
+                    stamper.item(text, offset, id.chain(envelope.headers()).chain(flag))
+                }
             }
         });
         self.outbox.add_records(&input.topic, items, bytes, waited);
@@ -340,8 +435,8 @@ impl Follower {
         set(&self.status.files_followed, self.tail.log_count() as u64);
         set(&self.status.open_files, self.tail.disk.open_count() as u64);
 
-        let is_discovery_late =
-            !self.run.once && self.discovered_at.elapsed() > self.polls.period + DISCOVERY_DELAY_LIMIT;
+        let is_discovery_late = self.mode == Mode::Follow
+            && self.discovered_at.elapsed() > self.polls.period + DISCOVERY_DELAY_LIMIT;
         self.outbox.send(if is_discovery_late { Duration::ZERO } else { PAUSE_AFTER })?;
         for (topic, is_paused) in self.outbox.topics() {
             self.tail.set_paused(topic, is_paused);

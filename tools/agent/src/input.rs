@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::{Config, Files, From as Begin, Key};
 use crate::error::AgentError;
 use crate::filter::Filter;
+use crate::headers;
 use crate::pattern::{Pattern, PatternError, normalize};
 use crate::text::{Encoding, Rules};
 
@@ -22,6 +23,7 @@ pub struct Input {
     pub rotated_to: Vec<String>,
     pub topic: TopicName,
     pub key: Key,
+    pub headers: headers::Fixed,
     /// Whether the files that exist when a pattern is first used are read from their end.
     pub from_end: bool,
     /// A new file that was last written longer ago is read from its end.
@@ -115,6 +117,7 @@ impl Input {
             rotated_to: files.rotated_to.iter().map(|path| normalize(&path.to_string_lossy())).collect(),
             topic: config.topic_of(files.topic.as_ref()),
             key: files.key,
+            headers: headers::merge(&config.headers, &files.headers),
             from_end: files.from == Begin::End,
             ignore_older: unless_zero(files.ignore_older_ms),
             encoding: files.encoding,

@@ -11,6 +11,7 @@ use loggos_protocol::ids::{Timestamp, TopicName};
 
 use crate::checkpoints::Checkpoint;
 use crate::config::Key;
+use crate::headers;
 use crate::routing::{HOST_HEADER, Routing};
 use crate::spool::Cursor;
 
@@ -36,6 +37,11 @@ impl Item {
     pub const fn position(origin: Origin) -> Self {
         let in_spool = matches!(origin, Origin::Spool(_) | Origin::None);
         Self { record: None, routing: Routing::Key, origin, in_spool }
+    }
+
+    /// The length of its record's value with a line end; 0 without a record.
+    pub fn line_bytes(&self) -> u64 {
+        self.record.as_ref().map_or(0, |(_, message)| message.value.as_ref().map_or(0, Bytes::len) as u64 + 1)
     }
 }
 
@@ -73,13 +79,14 @@ pub struct Stamp {
     host: Bytes,
     path: Bytes,
     key: Key,
+    fixed: headers::Fixed,
 }
 
 impl Stamp {
-    pub fn new(topic: TopicName, host: &str, path: &str, key: Key) -> Self {
+    pub fn new(topic: TopicName, host: &str, path: &str, key: Key, fixed: &headers::Fixed) -> Self {
         let host = Bytes::copy_from_slice(host.as_bytes());
         let path = Bytes::copy_from_slice(path.as_bytes());
-        Self { topic, host, path, key }
+        Self { topic, host, path, key, fixed: Arc::clone(fixed) }
     }
 
     /// Begins a batch of records that share their `time`.
@@ -97,7 +104,7 @@ pub struct Stamper<'a> {
 }
 
 impl Stamper<'_> {
-    /// A record with the standard headers, followed by `more`. It advances no position.
+    /// A record with the standard headers, followed by `more` and the fixed ones. It advances no position.
     pub fn item(
         &mut self,
         text: Bytes,
@@ -109,16 +116,19 @@ impl Stamper<'_> {
         }
         write!(self.offsets, "{offset}").expect("the buffer has room");
 
-        let Stamp { topic, host, path, key } = self.stamp;
+        let Stamp { topic, host, path, key, fixed } = self.stamp;
         let header =
             |(name, value): (&'static str, Bytes)| RecordHeader { key: name.into(), value: Some(value) };
         let more = more.into_iter();
-        let mut headers = Vec::with_capacity(4 + more.size_hint().0);
+        let mut headers = Vec::with_capacity(4 + more.size_hint().0 + fixed.len());
         headers.push(header((HOST_HEADER, host.clone())));
         headers.push(header(("path", path.clone())));
         headers.push(header(("offset", self.offsets.split().freeze())));
         headers.push(header(("time", self.time_text.clone())));
         headers.extend(more.map(header));
+        if !fixed.is_empty() {
+            headers.extend_from_slice(fixed);
+        }
 
         let (key, routing) = match key {
             Key::Unset => (Some(path.clone()), Routing::HostAndKey),

@@ -3,10 +3,16 @@
 //!
 //! Recent versions of `journalctl --follow` show only the current boot, and skip its first entry after a
 //! cursor of an earlier boot. So each round first reads to the end without `--follow`.
+//!
+//! journald deletes its oldest files, read or not, and `journalctl` skips what has gone without a word. So
+//! each run begins at the last entry that was read: if that is still there, so are the later ones.
+
+mod cursor;
 
 use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,13 +21,15 @@ use loggos_runtime::options;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{ChildStderr, ChildStdout, Command};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::config::{Journal, Key};
 use crate::filter::Filter;
-use crate::framing;
 use crate::item::{FileBatch, Item, Origin, Stamp};
+use crate::journal_selection::Selection;
+use crate::loss::log_loss;
 use crate::status::{Status, add};
+use crate::{framing, headers};
 
 /// The pause before `journalctl` is restarted.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -38,22 +46,59 @@ const STDERR_LIMIT: usize = 1_024;
 const STDERR_QUIET: Duration = Duration::from_millis(500);
 /// The end of the error with which some versions of `journalctl` refuse `--follow --merge`.
 const MERGE_REFUSED: &str = "with --merge is not supported";
+/// A part of the hint that `journalctl` gives to a user who may not read all files.
+const PARTIAL_ACCESS: &str = "not seeing messages from";
+const ACCESS_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// After a jump in the entries' numbers has proved harmless, further ones are trusted for this long. A part
+/// of a journal, such as one of its files, has many.
+const JUMPS_TRUSTED_FOR: Duration = Duration::from_secs(60);
 
 /// How one run of `journalctl` reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// To the end, as the agent's only run.
+    /// To the end, as the agent's last run.
     Once,
     /// To the end, before following.
     CatchUp,
     Follow,
 }
 
+/// How far the journal is read.
+struct Position {
+    /// The last entry that was handed to the sender.
+    cursor: Option<Arc<str>>,
+    /// When a jump in the entries' numbers was last checked, unless entries were missing.
+    jump_checked_at: Option<Instant>,
+}
+
+impl Position {
+    /// Whether numbers are missing between two entries in a row, and that must be checked.
+    fn distrusts_jump(&self, previous: &str, next: &str) -> bool {
+        cursor::entries_between(previous, next).is_some_and(|entries| entries > 0)
+            && self.jump_checked_at.is_none_or(|at| at.elapsed() >= JUMPS_TRUSTED_FOR)
+    }
+}
+
+/// Why a run of `journalctl` is given up.
+enum Abort {
+    /// The entries' numbers have jumped, and only a new run can tell whether entries were deleted.
+    Jump,
+    Failed(io::Error),
+}
+
+impl From<io::Error> for Abort {
+    fn from(error: io::Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
 /// One `[[journal]]`.
 #[derive(Debug)]
 pub struct Follower {
     pub options: Journal,
+    pub selection: Selection,
     pub filter: Filter,
+    pub headers: headers::Fixed,
     /// Its name in faults and in the log.
     pub input: Arc<str>,
     /// The key of its saved position.
@@ -65,17 +110,59 @@ pub struct Follower {
     pub status: Arc<Status>,
     /// The longest text of a record.
     pub limit: usize,
+    /// Set when the last run has reached the journal's end.
+    pub is_finished: Arc<AtomicBool>,
 }
 
 impl Follower {
-    /// Follows from after `cursor`; with `once`, to the end.
-    pub async fn run(self, mut cursor: Option<String>, once: bool) {
-        loop {
-            if let Err(error) = self.round(&mut cursor, once).await {
-                let next = if once { "" } else { "; it will be started again" };
-                self.status.faults.report(&self.input, format!("journalctl failed: {error}{next}"));
+    /// Follows from after `cursor` until `finishing` is set, and then reads to the end. With `once` it does
+    /// only the latter.
+    pub async fn run(self, cursor: Option<Arc<str>>, once: bool, mut finishing: watch::Receiver<bool>) {
+        let mut position = Position { cursor, jump_checked_at: None };
+        let reading = async {
+            if !once {
+                tokio::select! {
+                    () = self.follow(&mut position) => return,
+                    true = async { finishing.wait_for(|is_set| *is_set).await.is_ok() } => {}
+                }
             }
-            if once || self.batches.is_closed() {
+
+            match self.read(&mut position, Mode::Once).await {
+                Ok(()) => self.is_finished.store(true, Ordering::Relaxed),
+                Err(error) => self.status.faults.report(&self.input, format!("journalctl failed: {error}")),
+            }
+        };
+        tokio::join!(self.check_access(), reading);
+    }
+
+    /// Warns if this user may read only a part of the journal. With JSON output, `journalctl` doesn't say so.
+    /// It is no fault, since a user may want to ship only their own entries.
+    async fn check_access(&self) {
+        let mut command = self.journalctl();
+        command.arg("--lines=0");
+
+        // The runs that read the journal report their own failures.
+        let Ok(Ok(output)) = tokio::time::timeout(ACCESS_CHECK_TIMEOUT, command.output()).await else {
+            return;
+        };
+        if String::from_utf8_lossy(&output.stderr).contains(PARTIAL_ACCESS) {
+            log_loss!(
+                WARN,
+                input = %self.input,
+                "this user may read only a part of the journal, and the other entries will be missing; add the \
+                 user to the group systemd-journal"
+            );
+        }
+    }
+
+    /// Follows until the sender stops. If this is cancelled, `position` is after the last batch that was sent.
+    async fn follow(&self, position: &mut Position) {
+        loop {
+            if let Err(error) = self.round(position).await {
+                let reason = format!("journalctl failed: {error}; it will be started again");
+                self.status.faults.report(&self.input, reason);
+            }
+            if self.batches.is_closed() {
                 return;
             }
             tokio::time::sleep(PAUSE).await;
@@ -83,14 +170,11 @@ impl Follower {
     }
 
     /// Reads to the end, and then follows if that skips nothing. Otherwise the next round polls.
-    async fn round(&self, cursor: &mut Option<String>, once: bool) -> io::Result<()> {
-        if once {
-            return self.read(cursor, Mode::Once).await;
-        }
-        self.read(cursor, Mode::CatchUp).await?;
+    async fn round(&self, position: &mut Position) -> io::Result<()> {
+        self.read(position, Mode::CatchUp).await?;
 
-        if self.has_path() || cursor.as_deref().is_none_or(is_of_this_boot) {
-            self.read(cursor, Mode::Follow).await?;
+        if self.has_path() || position.cursor.as_deref().is_none_or(is_of_this_boot) {
+            self.read(position, Mode::Follow).await?;
         }
         Ok(())
     }
@@ -100,9 +184,23 @@ impl Follower {
         !self.options.files.is_empty() || self.options.directory.is_some()
     }
 
-    fn command(&self, cursor: Option<&str>, mode: Mode) -> Command {
+    /// The command with the arguments that name the journal.
+    fn journalctl(&self) -> Command {
         let mut command = Command::new("journalctl");
-        command.args(["--output=json", "--all", "--quiet", "--no-pager"]).env("SYSTEMD_COLORS", "0");
+        command.arg("--no-pager").env("SYSTEMD_COLORS", "0");
+        for file in &self.options.files {
+            command.arg(format!("--file={}", file.display()));
+        }
+        if let Some(directory) = &self.options.directory {
+            command.arg(format!("--directory={}", directory.display()));
+        }
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        command
+    }
+
+    fn command(&self, cursor: Option<&str>, mode: Mode) -> Command {
+        let mut command = self.journalctl();
+        command.args(["--output=json", "--all", "--quiet"]);
         if mode == Mode::Follow {
             command.args(["--follow", "--no-tail"]);
             // Another machine can boot while we follow. `--merge` shows all boots, but without a path it
@@ -111,32 +209,35 @@ impl Follower {
                 command.arg("--merge");
             }
         }
-        for file in &self.options.files {
-            command.arg(format!("--file={}", file.display()));
-        }
-        if let Some(directory) = &self.options.directory {
-            command.arg(format!("--directory={}", directory.display()));
-        }
         if let Some(cursor) = cursor {
-            command.arg(format!("--after-cursor={cursor}"));
+            command.arg(format!("--cursor={cursor}"));
         }
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         command
     }
 
-    /// Runs `journalctl` until it ends or the sender stops.
-    async fn read(&self, cursor: &mut Option<String>, mode: Mode) -> io::Result<()> {
-        let mut child = self.command(cursor.as_deref(), mode).spawn()?;
+    /// Reads until `journalctl` ends or the sender stops.
+    async fn read(&self, position: &mut Position, mode: Mode) -> io::Result<()> {
+        loop {
+            match self.run_journalctl(position, mode).await {
+                Ok(()) => return Ok(()),
+                Err(Abort::Failed(error)) => return Err(error),
+                Err(Abort::Jump) => position.jump_checked_at = Some(Instant::now()),
+            }
+        }
+    }
+
+    async fn run_journalctl(&self, position: &mut Position, mode: Mode) -> Result<(), Abort> {
+        let mut child = self.command(position.cursor.as_deref(), mode).spawn()?;
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
         let message = tokio::select! {
-            outcome = async { tokio::try_join!(self.entries(stdout, cursor), self.warnings(stderr)) } => outcome?.1,
+            outcome = async { tokio::try_join!(self.entries(stdout, position), self.warnings(stderr)) } => outcome?.1,
             () = self.batches.closed() => return Ok(()),
         };
 
         let exit = child.wait().await?;
         if exit.success() {
             self.report_warnings(&message);
-            self.report_if_empty(cursor.as_deref());
+            self.report_if_empty(position.cursor.as_deref());
             return Ok(());
         }
         if message.contains(MERGE_REFUSED) {
@@ -145,46 +246,99 @@ impl Follower {
         }
         if message.contains("seek to cursor: Invalid argument") && mode != Mode::Once {
             tracing::warn!(input = %self.input, "the saved cursor is invalid; the journal is read from its start");
-            *cursor = None;
+            position.cursor = None;
         }
-        Err(io::Error::other(format!("{message} ({exit})").trim_start().to_owned()))
+        Err(io::Error::other(format!("{message} ({exit})").trim_start().to_owned()).into())
     }
 
-    async fn entries(&self, stdout: ChildStdout, cursor: &mut Option<String>) -> io::Result<()> {
+    async fn entries(&self, stdout: ChildStdout, position: &mut Position) -> Result<(), Abort> {
         let mut stdout = BufReader::with_capacity(CHUNK, stdout);
-        if tokio::time::timeout(RECOVERED_AFTER, stdout.fill_buf()).await.is_err() {
-            self.report_if_empty(cursor.as_deref());
-        }
-
+        let mut has_recovered = false;
+        let mut previous: Option<Arc<str>> = None;
         let mut items = Vec::new();
         loop {
-            let mut line = Vec::new();
-            let length = (&mut stdout).take(ENTRY_LIMIT).read_until(b'\n', &mut line).await?;
-            if length == 0 {
-                return Ok(());
-            }
-            if length as u64 == ENTRY_LIMIT && line.starts_with(b"{") {
-                add(&self.status.records_refused, 1);
-                let reason = format!("an entry of more than {ENTRY_LIMIT} bytes was left out");
-                self.status.faults.report(&format!("{} entries", self.input), reason);
+            if !has_recovered && tokio::time::timeout(RECOVERED_AFTER, stdout.fill_buf()).await.is_err() {
+                self.report_if_empty(position.cursor.as_deref());
+                has_recovered = true;
             }
 
-            line.pop_if(|byte| *byte == b'\n');
-            self.take(line, cursor, &mut items);
-            // Without a whole line in the buffer the next read may block, or end the stream. `cursor` has
-            // passed these entries already, so they are sent first.
-            if !items.is_empty() && !stdout.buffer().contains(&b'\n') {
+            let Some(line) = self.next_line(&mut stdout).await? else { return Ok(()) };
+            let mut has_jumped = false;
+            if let Some((entry, cursor)) = parse(&line) {
+                let is_new = match &previous {
+                    None => self.check_first_entry(position, &cursor),
+                    Some(previous) => {
+                        has_jumped = position.distrusts_jump(previous, &cursor);
+                        true
+                    }
+                };
+                if is_new && !has_jumped {
+                    self.take(line, entry, Arc::clone(&cursor), &mut items);
+                }
+                if !has_jumped {
+                    previous = Some(cursor);
+                }
+            }
+
+            // Without a whole line in the buffer the next read may block, or end the stream.
+            if !items.is_empty() && (has_jumped || !stdout.buffer().contains(&b'\n')) {
                 self.status.faults.clear(&self.input);
+                has_recovered = true;
+
                 let batch = FileBatch { items: std::mem::take(&mut items), waiting_since: Instant::now() };
                 if self.batches.send(batch).await.is_err() {
                     return Ok(());
                 }
+                position.cursor.clone_from(&previous);
+            }
+            if has_jumped {
+                return Err(Abort::Jump);
             }
         }
     }
 
+    /// The next line without its end, or as much as an entry may have.
+    async fn next_line(&self, stdout: &mut BufReader<ChildStdout>) -> io::Result<Option<Vec<u8>>> {
+        let mut line = Vec::new();
+        let length = stdout.take(ENTRY_LIMIT).read_until(b'\n', &mut line).await?;
+        if length == 0 {
+            return Ok(None);
+        }
+        if length as u64 == ENTRY_LIMIT && line.starts_with(b"{") {
+            add(&self.status.records_refused, 1);
+            let reason = format!("an entry of more than {ENTRY_LIMIT} bytes was left out");
+            self.status.faults.report(&format!("{} entries", self.input), reason);
+        }
+
+        line.pop_if(|byte| *byte == b'\n');
+        Ok(Some(line))
+    }
+
+    /// Reports the entries that have gone before the first one of a run. Returns whether that one is new.
+    fn check_first_entry(&self, position: &mut Position, first: &str) -> bool {
+        let Some(last_read) = position.cursor.as_deref() else { return true };
+        if cursor::is_same_entry(last_read, first) {
+            return false;
+        }
+
+        // `None` stays out of the log. The number is unknown then, as after a boot with a journal in memory.
+        let entries = cursor::entries_between(last_read, first);
+        if entries != Some(0) {
+            add(&self.status.records_dropped, entries.unwrap_or(1));
+            log_loss!(
+                WARN,
+                input = %self.input,
+                entries,
+                "the journal no longer has the last entry that was read, so later ones may be lost; raise \
+                 SystemMaxUse or RuntimeMaxUse in journald.conf, and set Storage=persistent"
+            );
+        }
+        position.jump_checked_at = None;
+        true
+    }
+
     /// Reports what a running `journalctl` writes to stderr. Returns what it wrote just before it ended.
-    async fn warnings(&self, mut stderr: ChildStderr) -> io::Result<String> {
+    async fn warnings(&self, mut stderr: ChildStderr) -> Result<String, Abort> {
         let mut message = Vec::new();
         let mut chunk = [0; STDERR_LIMIT];
         let one_line = |message: &[u8]| {
@@ -226,15 +380,13 @@ impl Follower {
         }
     }
 
-    fn take(&self, mut line: Vec<u8>, cursor: &mut Option<String>, items: &mut Vec<Item>) {
-        // Other lines are notes such as "-- No entries --", or half an entry that the next run repeats.
-        let Ok(mut entry) = serde_json::from_str::<Value>(&String::from_utf8_lossy(&line)) else { return };
-        let Some(entry_cursor) = entry["__CURSOR"].as_str().map(Arc::<str>::from) else { return };
-        *cursor = Some(entry_cursor.to_string());
-        let sequence = sequence_number(&entry_cursor).unwrap_or(0);
-        let origin = Origin::Journal { input: Arc::clone(&self.cursor_key), cursor: entry_cursor };
+    fn take(&self, mut line: Vec<u8>, mut entry: Value, cursor: Arc<str>, items: &mut Vec<Item>) {
+        let sequence = cursor::sequence_number(&cursor).unwrap_or(0);
+        let origin = Origin::Journal { input: Arc::clone(&self.cursor_key), cursor };
 
-        if !self.options.drop.is_empty() && is_dropped(&entry["MESSAGE"], &self.filter) {
+        let is_left_out = !self.selection.selects(&entry)
+            || (!self.options.drop.is_empty() && is_dropped(&entry["MESSAGE"], &self.filter));
+        if is_left_out {
             self.status.count_filtered(line.len());
             items.push(Item::position(origin));
             return;
@@ -250,7 +402,7 @@ impl Follower {
         let micros: Option<i64> = text("__REALTIME_TIMESTAMP").and_then(|text| text.parse().ok());
         let time = micros.map_or_else(options::now, |micros| Timestamp::new(micros / 1_000));
         let path = if matches!(self.options.key, Key::Unset | Key::Path) { unit } else { "journal" };
-        let stamp = Stamp::new(self.topic.clone(), &self.host, path, self.options.key);
+        let stamp = Stamp::new(self.topic.clone(), &self.host, path, self.options.key, &self.headers);
         let mut entry_headers = vec![("unit", Bytes::copy_from_slice(unit.as_bytes()))];
         entry_headers.extend(
             text("PRIORITY").map(|severity| ("severity", Bytes::copy_from_slice(severity.as_bytes()))),
@@ -266,6 +418,14 @@ impl Follower {
             items.push(Item { origin, ..stamper.item(frame.text, sequence, headers) });
         }
     }
+}
+
+/// An entry with its cursor. Other lines are notes such as "-- No entries --", or half an entry that the next
+/// run repeats.
+fn parse(line: &[u8]) -> Option<(Value, Arc<str>)> {
+    let entry: Value = serde_json::from_str(&String::from_utf8_lossy(line)).ok()?;
+    let cursor = Arc::from(entry["__CURSOR"].as_str()?);
+    Some((entry, cursor))
 }
 
 /// The bytes of a field's value: `journalctl` prints text as a string, and anything else as a list of
@@ -313,17 +473,9 @@ fn mask_field(value: &mut Value, filter: &Filter) -> bool {
     true
 }
 
-/// The entry's number in a cursor such as `s=…;i=1f;b=…`. Only recent versions of `journalctl` also print it
-/// as `__SEQNUM`.
-fn sequence_number(cursor: &str) -> Option<u64> {
-    let hexadecimal = cursor.split(';').find_map(|part| part.strip_prefix("i="))?;
-    u64::from_str_radix(hexadecimal, 16).ok()
-}
-
-/// Whether a cursor, such as `s=…;i=…;b=BOOT;…`, names an entry of the running kernel.
+/// Whether a cursor names an entry of the running kernel.
 fn is_of_this_boot(cursor: &str) -> bool {
-    loggos_platform::machine::boot_id()
-        .is_some_and(|id| cursor.contains(&format!("b={}", id.replace('-', ""))))
+    loggos_platform::machine::boot_id().is_some_and(|id| cursor::is_of_boot(cursor, &id))
 }
 
 #[cfg(test)]
@@ -339,11 +491,5 @@ mod tests {
             entry,
             serde_json::json!({"__CURSOR": "s=1", "MESSAGE": "s=*** b", "RAW": b"\x1bs=*", "TWICE": ["s=*", "b"]})
         );
-    }
-
-    #[test]
-    fn an_entry_has_the_number_in_its_cursor() {
-        assert_eq!(sequence_number("s=739ad4;i=1f;b=a1a1;m=3e8;t=63f1;x=9c"), Some(31));
-        assert_eq!(sequence_number("s=739ad4;b=a1a1"), None);
     }
 }

@@ -12,6 +12,8 @@
 //! | `filter` (pure) | the patterns that drop records and mask text |
 //! | `framing`, `syslog` (pure) | messages on a stream, and what their headers say |
 //! | `files`, `file_system`, `sockets`, `journal`, `host_metrics` | the inputs |
+//! | `journal_selection` (pure) | the journal's entries by unit and priority |
+//! | `headers` (pure) | the fixed headers |
 //! | `outbox` | the files' batches for each topic, and which topics are paused |
 //! | `item` | a record, and the position that its delivery advances |
 //! | `routing` (pure) | a record's partition |
@@ -25,6 +27,7 @@
 //! | `timestamps` (pure) | what replaces a timestamp that brokers reject |
 //! | `spool`, `position`, `checkpoints` | what is kept on disk |
 //! | `status`, `unread` | the metrics; the files that aren't read |
+//! | `loss`, `kernel_drops`, `leftover` | logs losses; those of a socket's buffer; what a shutdown leaves unsent |
 //!
 //! It is an ordinary producer, so it works with any Kafka cluster.
 
@@ -41,13 +44,18 @@ mod files;
 mod filter;
 mod framing;
 mod handover;
+mod headers;
 mod host_metrics;
 mod in_flight;
 mod input;
 mod item;
 mod journal;
+mod journal_selection;
+mod kernel_drops;
+mod leftover;
 mod lines;
 mod listener;
+mod loss;
 mod outbox;
 mod pattern;
 mod pipeline;
@@ -84,6 +92,7 @@ use tokio::task::JoinSet;
 use self::config::{Config, Files, Stdin};
 use self::error::AgentError;
 use self::pipeline::{KeptOpen, Pipeline};
+use self::sender::Stop;
 use self::status::Status;
 
 /// How long the HTTP port may take to finish its last responses at shutdown.
@@ -248,6 +257,7 @@ async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), 
     let mut previous = None;
     let mut kept = KeptOpen::default();
     let mut tasks = JoinSet::new();
+    let mut is_stopping = false;
 
     let outcome = loop {
         tasks.shutdown().await;
@@ -290,22 +300,24 @@ async fn ship(options: &Options, mut current: (Config, Security)) -> Result<(), 
         };
         tracing::info!(http = %address, listeners = listeners.join(" "), "agent started");
 
-        let (stop, stopped) = watch::channel(false);
-        let mut running = std::pin::pin!(pipeline.run(stopped));
+        let (stop, stopped) = watch::channel(is_stopping.then_some(Stop::Shutdown));
+        let mut running = std::pin::pin!(pipeline.run(stopped, &mut kept.sockets));
         let mut next = None;
-        let mut is_stopping = false;
         let outcome = loop {
             tokio::select! {
                 outcome = &mut running => break outcome,
                 _ = shutdown.signal() => {
                     systemd::notify_stopping();
-                    next = None;
                     is_stopping = true;
                 }
                 _ = hangups.recv(), if !is_stopping => next = options.reload(config).or(next),
             }
-            if is_stopping || next.is_some() {
-                stop.send_replace(true);
+
+            // A reload that has begun reads nothing more. So the next pipeline does the shutdown.
+            if next.is_some() {
+                stop.send_replace(Some(Stop::Reload));
+            } else if is_stopping {
+                stop.send_replace(Some(Stop::Shutdown));
             }
         };
 

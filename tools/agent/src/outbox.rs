@@ -135,6 +135,11 @@ impl Outbox {
         self.added_items >= BATCH_ITEMS || self.added_bytes >= BATCH_BYTES
     }
 
+    /// The length of the lines that no topic has taken yet.
+    pub fn unsent_bytes(&self) -> u64 {
+        self.routes.values().flat_map(|route| &route.batch).map(Item::line_bytes).sum()
+    }
+
     /// Each topic, and whether it is paused.
     pub fn topics(&self) -> impl Iterator<Item = (&TopicName, bool)> {
         self.routes.iter().map(|(topic, route)| (topic, route.is_paused))

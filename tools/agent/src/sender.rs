@@ -13,13 +13,14 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::brokers::Brokers;
 use crate::checkpoints::Checkpoint;
 use crate::error::AgentError;
+use crate::leftover::Leftover;
 use crate::position::Positions;
 use crate::spool::topics::Budget;
 use crate::spooler::is_exhaustion;
 use crate::status::set;
 use crate::topic_sender::{Link, TopicSender};
 
-/// How long a shutdown waits for records in flight, unless their topic has been stalled for as long.
+/// How long a reload waits for records in flight. No stop waits for a topic that has been stalled for as long.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// With `--once`, a topic is given up when brokers neither acknowledge its records nor report an error for
 /// this long.
@@ -32,6 +33,15 @@ const TICK: Duration = Duration::from_secs(1);
 const STATE_DIR: &str = "state-dir";
 /// The subject of the fault when a spool is full.
 const SPOOL: &str = "spool";
+
+/// Why a pipeline is stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// Another pipeline follows at once, and reads on.
+    Reload,
+    /// The process ends, and perhaps its machine.
+    Shutdown,
+}
 
 #[derive(Debug)]
 pub struct Sender {
@@ -61,26 +71,23 @@ impl Sender {
         Self { link, brokers, topics, budget, positions, checkpoints, once, next_commit }
     }
 
-    /// Runs until the inputs have ended and everything is delivered, or until `stop` is set.
-    pub async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<(), AgentError> {
+    /// Runs until the inputs have ended and everything is delivered, or until `stop` is set. Returns its
+    /// value in that case.
+    pub async fn run(&mut self, mut stop: watch::Receiver<Option<Stop>>) -> Result<Option<Stop>, AgentError> {
         // From now on, the next start can tell a crash from a clean shutdown.
         let saved = self.positions.save(false);
         self.tolerate_full_disk(saved).map_err(AgentError::Positions)?;
 
         loop {
             let turn_start = Instant::now();
-            let has_more = self.give_turns().await.map_err(AgentError::Spool)?;
-            self.update_gauges();
-            if Instant::now() >= self.next_commit {
-                self.commit(false).map_err(AgentError::Positions)?;
-            }
+            let has_more = self.turn().await?;
 
             let is_given_up = self.check_progress();
             if self.once && self.is_done() {
                 self.commit(true).map_err(AgentError::Positions)?;
                 // A wrong address must show even if there was nothing to ship.
                 self.brokers.probe().await;
-                return self.link.status.faults.check();
+                return self.link.status.faults.check().map(|()| None);
             }
             if self.once && is_given_up {
                 self.commit(false).map_err(AgentError::Positions)?;
@@ -92,12 +99,22 @@ impl Sender {
             let is_stopped = tokio::select! {
                 () = poll_fn(|context| self.poll_events(context)) => false,
                 () = sleep_until(wake) => false,
-                _ = stop.wait_for(|stop| *stop) => true,
+                _ = stop.wait_for(Option::is_some) => true,
             };
             if is_stopped {
-                return self.stop().await;
+                return Ok(*stop.borrow());
             }
         }
+    }
+
+    /// Sends some records, and commits if that is due. Returns whether there may be more.
+    async fn turn(&mut self) -> Result<bool, AgentError> {
+        let has_more = self.give_turns().await.map_err(AgentError::Spool)?;
+        self.update_gauges();
+        if Instant::now() >= self.next_commit {
+            self.commit(false).map_err(AgentError::Positions)?;
+        }
+        Ok(has_more)
     }
 
     /// Lets each topic send or spool some records. Returns whether one may have more.
@@ -296,30 +313,97 @@ impl Sender {
         Ok(())
     }
 
-    async fn stop(mut self) -> Result<(), AgentError> {
+    /// Sends until files and journals have ended and their records are in flight, at most until `deadline`.
+    pub async fn drain_files(&mut self, deadline: Instant) -> Result<(), AgentError> {
+        self.drain(deadline, |topic| !topic.has_files() && (topic.has_sent_all() || is_stalled(topic))).await
+    }
+
+    /// Sends until the other inputs have ended and all records are delivered, at most until `deadline`.
+    pub async fn drain_live(&mut self, deadline: Instant) -> Result<(), AgentError> {
+        self.drain(deadline, |topic| !topic.has_live_inputs() && (topic.is_empty() || is_stalled(topic)))
+            .await
+    }
+
+    async fn drain(
+        &mut self,
+        deadline: Instant,
+        is_over: fn(&TopicSender) -> bool,
+    ) -> Result<(), AgentError> {
+        loop {
+            let turn_start = Instant::now();
+            let has_more = self.turn().await?;
+            if !has_more {
+                self.end_linger().await;
+            }
+            if self.topics.iter().all(is_over) || Instant::now() >= deadline {
+                return Ok(());
+            }
+
+            let wake = if has_more { Instant::now() } else { self.next_timer(turn_start).min(deadline) };
+            tokio::select! {
+                () = poll_fn(|context| self.poll_events(context)) => {}
+                () = sleep_until(wake) => {}
+            }
+        }
+    }
+
+    /// Makes the producer send its batches now, since `linger-ms` may be longer than a stop.
+    async fn end_linger(&self) {
+        // The first poll of a flush does that. `InFlight` waits for the outcomes.
+        tokio::select! {
+            biased;
+            _ = self.link.producer.flush() => {}
+            () = std::future::ready(()) => {}
+        }
+    }
+
+    /// Ends the pipeline for a reload.
+    pub async fn hand_over(&mut self) -> Result<(), AgentError> {
+        self.stop(Instant::now() + STOP_TIMEOUT).await?;
+        self.commit(false).map_err(AgentError::Positions)
+    }
+
+    /// Ends the pipeline for a shutdown, and waits for records in flight until `deadline`. Returns what it has
+    /// taken from the inputs and not delivered.
+    pub async fn shut_down(&mut self, deadline: Instant) -> Result<Leftover, AgentError> {
+        let mut leftover = Leftover::default();
+        for topic in self.topics.iter().filter(|topic| topic.has_live_inputs()) {
+            leftover.unread_inputs.push(format!("the sockets or stdin of topic {}", topic.topic));
+        }
+
+        self.stop(deadline).await?;
+        let clean = self.topics.iter().all(|topic| topic.in_flight.is_empty());
+        self.commit(clean).map_err(AgentError::Positions)?;
+
+        self.checkpoints.close();
+        for topic in &mut self.topics {
+            leftover.add(topic.take_leftover().await);
+        }
+        Ok(leftover)
+    }
+
+    /// Waits for the records in flight until `deadline`, and spools what can't be read again.
+    async fn stop(&mut self, deadline: Instant) -> Result<(), AgentError> {
         self.link.rate_limit = None;
 
         // The inputs go on during the wait, which may be long: sockets are read, and rotations are seen.
-        self.await_outcomes().await.map_err(AgentError::Spool)?;
+        self.await_outcomes(deadline).await.map_err(AgentError::Spool)?;
         let mut has_sent = false;
         for topic in &mut self.topics {
             has_sent |= topic.close_live(&mut self.link).await.map_err(AgentError::Spool)?;
         }
         if has_sent {
-            self.await_outcomes().await.map_err(AgentError::Spool)?;
+            self.await_outcomes(Instant::now() + STOP_TIMEOUT).await.map_err(AgentError::Spool)?;
         }
 
         for topic in &mut self.topics {
             topic.spool_rest(&self.positions).map_err(AgentError::Spool)?;
         }
-
-        let clean = self.topics.iter().all(|topic| topic.in_flight.is_empty());
-        self.commit(clean).map_err(AgentError::Positions)
+        Ok(())
     }
 
     /// Waits for the records in flight, so that the next run doesn't send them again.
-    async fn await_outcomes(&mut self) -> io::Result<()> {
-        let deadline = Instant::now() + STOP_TIMEOUT;
+    async fn await_outcomes(&mut self, deadline: Instant) -> io::Result<()> {
         loop {
             self.take_checkpoints();
             for topic in &mut self.topics {
@@ -327,6 +411,7 @@ impl Sender {
                 topic.spool_overdue(&self.link)?;
                 topic.finish_batch(&mut self.link).await?;
             }
+            self.end_linger().await;
 
             let waiting = self.topics.iter().filter(|topic| topic.in_flight.is_waiting());
             let Some(stalled_for) = waiting.map(|topic| topic.in_flight.stalled_for()).min() else {
@@ -341,4 +426,8 @@ impl Sender {
             let _ = timeout_at(wake, poll_fn(|context| self.poll_events(context))).await;
         }
     }
+}
+
+fn is_stalled(topic: &TopicSender) -> bool {
+    topic.in_flight.stalled_for() >= STOP_TIMEOUT
 }

@@ -86,6 +86,13 @@ impl SocketInputs {
         Ok(())
     }
 
+    /// Lets each socket's task read what the kernel has received, and end.
+    pub fn close(&mut self) {
+        for input in &mut self.0 {
+            input.outlet = None;
+        }
+    }
+
     pub fn addresses(&self) -> Vec<String> {
         self.0.iter().map(|input| input.address.clone()).collect()
     }

@@ -2,16 +2,21 @@
 //!
 //! Records go into a bounded channel. While their topic's spool is full, senders on streams wait; datagrams
 //! are read, dropped and counted, because an unread `/dev/log` would block every caller of `syslog(3)`.
+//!
+//! At a shutdown, each input is read until the kernel has nothing more for it, and is then closed.
 
-use std::io::{self, Read};
+use std::io::{self, PipeReader, Read};
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_runtime::options;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncReadExt, Interest};
 use tokio::net::UnixDatagram;
 use tokio::sync::mpsc::OwnedPermit;
@@ -19,6 +24,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::framing::{self, Frame, Framer};
 use crate::item::{Item, ItemBatch, Stamp, Stamper};
+use crate::kernel_drops::KernelDrops;
 use crate::lines::Lines;
 use crate::listener::{Format, Socket};
 use crate::status::{Status, add};
@@ -41,6 +47,9 @@ const DATAGRAM: usize = 64 * 1024;
 const DATAGRAMS_PER_BATCH: usize = 128;
 /// The pause after a failed accept, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long a socket is still read at a shutdown. The runtime learns only after a turn that a connection
+/// which was accepted just now has data.
+const CLOSE_DELAY: Duration = Duration::from_millis(50);
 
 /// Turns an input's bytes into records, and has the channel to its topic.
 #[derive(Debug)]
@@ -85,7 +94,7 @@ impl Outlet {
     }
 }
 
-/// A socket's outlet, which each reload replaces.
+/// A socket's outlet, which each reload replaces. A shutdown drops the sending half.
 ///
 /// Records are made only once their place in the channel is reserved, and sent without a wait in between. So
 /// none is made for a channel that a reload has closed.
@@ -95,6 +104,12 @@ pub struct CurrentOutlet(pub watch::Receiver<Arc<Outlet>>);
 impl CurrentOutlet {
     fn get(&self) -> Arc<Outlet> {
         Arc::clone(&self.0.borrow())
+    }
+
+    /// Waits until a shutdown closes the socket.
+    async fn closed(mut self) {
+        while self.0.changed().await.is_ok() {}
+        tokio::time::sleep(CLOSE_DELAY).await;
     }
 
     /// Waits for a place for one batch, across reloads. Returns `None` if the agent ends.
@@ -122,7 +137,7 @@ impl CurrentOutlet {
     }
 }
 
-/// Serves until the agent ends or the task is aborted.
+/// Serves until a shutdown, or until the task is aborted.
 pub async fn serve(socket: Socket, format: Format, outlet: CurrentOutlet) {
     let name = socket.address();
     match socket {
@@ -141,11 +156,12 @@ pub async fn serve(socket: Socket, format: Format, outlet: CurrentOutlet) {
         Socket::Udp(socket) => {
             let receive =
                 |buffer: &mut Vec<u8>| socket.try_recv_from(buffer).map(|(count, peer)| (count, Some(peer)));
-            datagrams(&name, outlet, || socket.readable(), receive).await;
+            datagrams(&name, socket.as_fd(), outlet, || socket.readable(), receive).await;
         }
         Socket::Unixgram(socket) => {
             datagrams(
                 &name,
+                socket.as_fd(),
                 outlet,
                 || socket.readable(),
                 |buffer| Ok((receive_whole(&socket, buffer)?, None)),
@@ -174,8 +190,14 @@ where
 
     // The connections end with the listener, so that their senders notice its removal.
     let mut connections = tokio::task::JoinSet::new();
+    let mut closed = pin!(outlet.clone().closed());
     loop {
-        let (stream, peer) = match next().await {
+        let accepted = tokio::select! {
+            biased;
+            accepted = next() => accepted,
+            () = &mut closed => break,
+        };
+        let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 outlet
@@ -205,6 +227,8 @@ where
             read_stream(stream, peer, format, outlet).await;
         });
     }
+
+    while connections.join_next().await.is_some() {}
 }
 
 async fn read_stream(
@@ -217,8 +241,14 @@ async fn read_stream(
     let mut messages = Framer::default();
     let mut chunk = vec![0; CHUNK];
     let mut offset = 0;
+    let mut closed = pin!(current.clone().closed());
     loop {
-        let count = stream.read(&mut chunk).await.unwrap_or_else(|error| {
+        let outcome = tokio::select! {
+            biased;
+            outcome = stream.read(&mut chunk) => outcome,
+            () = &mut closed => Ok(0),
+        };
+        let count = outcome.unwrap_or_else(|error| {
             tracing::debug!(%error, "a sender's connection broke; what it has sent is shipped");
             0
         });
@@ -253,14 +283,22 @@ async fn read_stream(
 
 async fn datagrams<F: Future<Output = io::Result<()>>>(
     name: &str,
+    socket: BorrowedFd<'_>,
     mut current: CurrentOutlet,
     wait: impl Fn() -> F,
     receive: impl Fn(&mut Vec<u8>) -> io::Result<(usize, Option<SocketAddr>)>,
 ) {
     let mut buffer = vec![0; DATAGRAM];
     let mut number = 0;
+    let mut drops = KernelDrops::new(name, socket);
+    let mut closed = pin!(current.clone().closed());
     loop {
-        if let Err(error) = wait().await {
+        let readiness = tokio::select! {
+            biased;
+            readiness = wait() => readiness,
+            () = &mut closed => return drops.check(&current.get().status),
+        };
+        if let Err(error) = readiness {
             current.get().status.faults.report(name, format!("the socket failed and is closed: {error}"));
             return;
         }
@@ -270,6 +308,7 @@ async fn datagrams<F: Future<Output = io::Result<()>>>(
         let mut stamper = outlet.stamp.at(options::now());
         let mut items = Vec::new();
         let mut bytes = 0;
+        let mut received = 0;
         for _ in 0..DATAGRAMS_PER_BATCH {
             let Ok((count, peer)) = receive(&mut buffer) else { break };
             let message = framing::unwrap_datagram(&buffer[..count]);
@@ -282,10 +321,16 @@ async fn datagrams<F: Future<Output = io::Result<()>>>(
                 }
             }
 
+            received += 1;
             bytes += count;
             if bytes >= DATAGRAM {
                 break;
             }
+        }
+
+        // A buffer that has overflowed holds a backlog, so a lone datagram is spared the system call.
+        if received > 1 {
+            drops.check(&outlet.status);
         }
 
         let Some(permit) = permit else {
@@ -300,13 +345,22 @@ async fn datagrams<F: Future<Output = io::Result<()>>>(
     }
 }
 
-/// Reads stdin to its end, on a thread of its own.
-pub fn read_stdin(outlet: &Outlet) -> io::Result<()> {
+/// Reads stdin on a thread of its own: to its end, or until it has nothing more and `closing` has no writer.
+pub fn read_stdin(outlet: &Outlet, closing: &PipeReader) -> io::Result<()> {
     let mut stdin = io::stdin().lock();
     let mut lines = Lines::default();
     let mut chunk = vec![0; CHUNK];
     loop {
-        let count = match stdin.read(&mut chunk) {
+        // A read of this size bypasses the buffer of `stdin`, so the descriptor shows all that is unread.
+        let mut waited_for = [PollFd::new(&stdin, PollFlags::IN), PollFd::new(closing, PollFlags::IN)];
+        match poll(&mut waited_for, None) {
+            Err(Errno::INTR) => continue,
+            other => other?,
+        };
+
+        let is_readable = !waited_for[0].revents().is_empty();
+        let outcome = if is_readable { stdin.read(&mut chunk) } else { Ok(0) };
+        let count = match outcome {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             other => other?,
         };

@@ -23,6 +23,7 @@ pub use self::frame::Frame;
 pub use self::segment::Cursor;
 use self::segment::{Segment, read_frame, truncate_to_intact};
 use crate::config::WhenFull;
+use crate::loss::log_loss;
 use crate::routing::Routing;
 
 /// Segments hold lines of logs that other users may not read.
@@ -158,6 +159,14 @@ impl Spool {
 
     pub fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.len).sum()
+    }
+
+    /// The bytes that were not delivered at the last `release`.
+    pub fn undelivered_bytes(&self) -> u64 {
+        let Cursor { file, at } = self.delivered;
+        let undelivered =
+            |segment: &Segment| segment.len.saturating_sub(if segment.number == file { at } else { 0 });
+        self.segments.iter().filter(|segment| segment.number >= file).map(undelivered).sum()
     }
 
     /// Sets the size that appends may not exceed.
@@ -302,7 +311,7 @@ impl Spool {
 
         // The log line precedes the deletion, so that a kill can't hide the loss.
         if records + in_memory > 0 {
-            tracing::warn!(reserved = tracing::field::Empty, %topic, records, in_memory, "the spool is full; its oldest records are dropped");
+            log_loss!(WARN, %topic, records, in_memory, "the spool is full; its oldest records are dropped");
             loggos_runtime::log_queue::wait_for_reserved();
             self.dropped += records;
             self.is_evicting = true;
@@ -331,8 +340,8 @@ impl Spool {
                     self.read = found.1;
                     return Ok(Some(found));
                 }
-                tracing::error!(
-                    reserved = tracing::field::Empty,
+                log_loss!(
+                    ERROR,
                     file = segment.number,
                     at = self.read.at,
                     "a spool file is corrupt; skipping the rest of it"

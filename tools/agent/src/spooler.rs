@@ -69,6 +69,11 @@ impl Spooler {
         self.spool.bytes()
     }
 
+    /// The bytes that were not delivered at the last `release`.
+    pub fn undelivered_bytes(&self) -> u64 {
+        self.spool.undelivered_bytes()
+    }
+
     /// Sets the size that the spool may not exceed.
     pub const fn set_limit(&mut self, max_bytes: u64) {
         self.spool.set_limit(max_bytes);

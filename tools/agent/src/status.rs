@@ -69,8 +69,8 @@ numbers! {
         "Records sent again because it wasn't known whether they had arrived";
     records_refused: Counter(Count) = "Records dropped because brokers reject them";
     records_spooled: Counter(Count) = "Records that went through the spool";
-    records_dropped: Counter(Count) = "Records lost to a full or corrupt spool";
-    records_filtered: Counter(Count) = "Records left out because they match a drop pattern";
+    records_dropped: Counter(Count) = "Records lost to a full or corrupt spool, a full socket buffer or a vacuumed journal";
+    records_filtered: Counter(Count) = "Records left out by a drop pattern, or by unit or priority";
     timestamps_replaced: Counter(Count) = "Times that a record was sent with another timestamp than its own";
     spool_full: Gauge(Number) = "1 while some topic's spool is full, so that records wait or are dropped";
     disk_full: Gauge(Number) = "1 while the state directory has no space";
@@ -82,7 +82,7 @@ numbers! {
     files_failing: Gauge(Count) = "Paths and patterns that should be read and can't be";
     files_skipped: Gauge(Count) = "Files that are left out on purpose";
     lines_too_long: Counter(Count) = "Lines of files that were longer than max-record-bytes";
-    files_lost: Counter(Count) = "Files that disappeared before they were read to the end";
+    files_lost: Counter(Count) = "Files that disappeared or were skipped, and may have had unread lines";
     files_truncated: Counter(Count) = "Files that were truncated while they were read";
     brokers_away: Gauge(Number) = "1 while brokers acknowledge nothing for some topic";
     unclean_start: Gauge(Number) = "1 when the run before this one was killed";
@@ -105,7 +105,7 @@ impl Status {
         true
     }
 
-    /// Counts a message of this length that was read and matches a `drop` pattern.
+    /// Counts a message of this length that was read and is left out on purpose.
     pub fn count_filtered(&self, bytes: usize) {
         add(&self.records_read, 1);
         add(&self.records_filtered, 1);

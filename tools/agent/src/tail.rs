@@ -8,13 +8,17 @@
 //! | `names`, `survey` | where rotated files may be |
 //! | `locating`, `rotation` | which file is which after a change |
 //! | `sightings` | the id of each generation |
+//! | `unlisted` | rotated files in other directories or under other names |
+//! | `shortened` | files whose end a power cut has removed |
 //! | `inherited` | the files that stay open over a reload |
 //! | `ownership` | which log reads a file that has several names |
 //! | `reading` | reads in order, and archives finished files |
+//! | `ending` | what the end of a run waits for, and what it leaves |
 //!
 //! The caller says which paths may have changed; other logs cost no time. The file system is reached through
 //! [`Disk`] and the time is passed in, so the tests run all of this on a simulation.
 
+mod ending;
 mod inherited;
 mod locating;
 mod log;
@@ -22,8 +26,10 @@ mod names;
 mod ownership;
 mod reading;
 mod rotation;
+mod shortened;
 mod sightings;
 mod survey;
+mod unlisted;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -35,13 +41,15 @@ use loggos_protocol::ids::TopicName;
 pub use self::log::{Archived, Cursor, Inherited, Saved, Sighting};
 use self::log::{FileState, Log};
 use self::reading::{Outcome, Turn};
-use crate::file_identity::{Disk, GenerationId, Span, has_compressed_name};
+use crate::file_identity::{Disk, FileStat, GenerationId, Span, has_compressed_name};
 use crate::input::{Input, Selection, Selector, select};
 use crate::text::Records;
 use crate::unread::Reason;
 
 /// Bytes read from one log before the next has its turn.
 const CHUNK: usize = 64 * 1024;
+/// The default of [`Tail::idle_after`].
+const IDLE_AFTER: Duration = Duration::from_secs(2);
 
 /// When a log's state may be saved.
 #[derive(Clone, Debug)]
@@ -79,6 +87,10 @@ pub enum Output {
     Truncated(Arc<str>),
     /// A file of this log has gone, and may have had lines after `position`.
     Lost { path: Arc<str>, id: Option<GenerationId>, position: u64 },
+    /// A file of this log was rotated unseen, and isn't read. `id` is the same whenever it is found.
+    Skipped { path: Arc<str>, id: GenerationId, file: FileStat },
+    /// A power cut has shortened a file of this log, which is read again.
+    Shortened(Arc<str>),
 }
 
 /// How much of a log's state has to be saved.
@@ -97,6 +109,10 @@ pub struct Tail<D> {
     pub first_scan: Option<Vec<Selector>>,
     /// The rotated files of a new log are read if they were written after this time, in nanoseconds.
     pub unseen_since: u64,
+    /// The saved state is of a run that ended without a clean shutdown.
+    pub follows_crash: bool,
+    /// A file that is truncated without a copy counts as lost, unless it wasn't written for this long before.
+    pub idle_after: Duration,
     inputs: Vec<Arc<Input>>,
     rotated_wait: Duration,
     logs: BTreeMap<Arc<str>, Box<Log>>,
@@ -133,6 +149,8 @@ impl<D: Disk> Tail<D> {
             disk,
             first_scan: None,
             unseen_since: u64::MAX,
+            follows_crash: false,
+            idle_after: IDLE_AFTER,
             inputs,
             rotated_wait,
             logs: BTreeMap::new(),
@@ -152,7 +170,8 @@ impl<D: Disk> Tail<D> {
 
         for (path, saved) in saved {
             let input = select(&tail.inputs, &path).input();
-            tail.logs.insert(Arc::clone(&path), Box::new(Log::new(Arc::clone(&path), input, saved)));
+            let log = Log { is_restored: true, ..Log::new(Arc::clone(&path), input, saved) };
+            tail.logs.insert(Arc::clone(&path), Box::new(log));
             tail.index(&path, true);
             tail.enqueue(&path);
         }
@@ -263,20 +282,6 @@ impl<D: Disk> Tail<D> {
         self.logs.len()
     }
 
-    /// Whether lines that exist now will only be sent after a wait. Lines that were begun after `deadline`
-    /// don't count.
-    pub fn is_waiting(&self, deadline: Duration) -> bool {
-        let mut logs =
-            self.polled.iter().filter_map(|path| self.logs.get(path)).filter(|log| !log.has_failed);
-        !self.held.is_empty()
-            || logs.any(|log| {
-                let files = &log.cursor.files;
-                log.is_searching()
-                    || files.iter().any(|file| !file.at_end)
-                    || (log.awaits_newline() && files.iter().all(|file| file.grown <= deadline))
-            })
-    }
-
     /// Sends the multi-line records that wait for another line.
     pub fn flush_records(&mut self) {
         for path in std::mem::take(&mut self.polled) {
@@ -332,10 +337,11 @@ impl<D: Disk> Tail<D> {
             (Ok(at), Some(file)) if file.state == FileState::Live && file.at.id == at.id => {
                 // A short file can be truncated and written again without a trace in its fingerprint.
                 let is_sure = file.at == at || (file.print.is_distinctive() && at.len >= file.at.len);
-                if is_sure {
-                    file.move_to(&at, FileState::Live, self.now);
-                } else {
+                if !is_sure {
                     file.grown = self.now;
+                } else if !log.is_restored {
+                    // The first search needs the saved time, to tell which files were rotated since.
+                    file.move_to(&at, FileState::Live, self.now);
                 }
                 is_sure
             }

@@ -18,7 +18,7 @@ use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 
 pub use self::assembler::Assembler;
-pub use self::container::Envelope;
+pub use self::container::{AttributeMasker, Envelope};
 pub use self::framer::{Encoding, Framer};
 use crate::file_identity::GenerationId;
 use crate::filter::Filter;

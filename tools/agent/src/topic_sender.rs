@@ -27,6 +27,8 @@ use crate::brokers::Lookup;
 use crate::config::Config;
 use crate::in_flight::{InFlight, is_invalid_record};
 use crate::item::{FileBatch, ITEM_OVERHEAD, Item, ItemBatch, weight};
+use crate::leftover::Leftover;
+use crate::loss::log_loss;
 use crate::position::Positions;
 use crate::routing::Partitioner;
 use crate::spool::{Share, Spool};
@@ -134,7 +136,12 @@ impl TopicSender {
 
     /// Whether all that was taken from the inputs is delivered.
     pub fn is_empty(&self) -> bool {
-        self.in_flight.is_empty() && self.waiting.is_empty() && self.spooler.is_empty()
+        self.in_flight.is_empty() && self.has_sent_all()
+    }
+
+    /// Whether all that was taken from the inputs is delivered or in flight.
+    pub fn has_sent_all(&self) -> bool {
+        self.waiting.is_empty() && self.spooler.is_empty()
     }
 
     /// Whether files or a journal may have more records.
@@ -406,14 +413,29 @@ impl TopicSender {
 
         let records = self.spooler.drop_evicted(positions.spool(&self.topic));
         if records > 0 {
-            tracing::error!(reserved = tracing::field::Empty, topic = %self.topic, records, "records are lost: the full spool dropped them in flight");
+            log_loss!(ERROR, topic = %self.topic, records, "records are lost: the full spool dropped them in flight");
         }
 
         let records = self.spooler.drop_unsaved();
         if records > 0 {
-            tracing::error!(reserved = tracing::field::Empty, topic = %self.topic, records, "records are lost: the disk was full at shutdown");
+            log_loss!(ERROR, topic = %self.topic, records, "records are lost: the disk was full at shutdown");
         }
         Ok(())
+    }
+
+    /// Closes the channel of files and journals, and measures what is undelivered. Call it after the last
+    /// commit.
+    pub async fn take_leftover(&mut self) -> Leftover {
+        let mut source_bytes: u64 = self.in_flight.unspooled().map(|item| item.line_bytes()).sum();
+        source_bytes += self.waiting.iter().map(Item::line_bytes).sum::<u64>();
+        if let Some(mut files) = self.files.take() {
+            files.close();
+            while let Some(batch) = files.recv().await {
+                source_bytes += batch.items.iter().map(Item::line_bytes).sum::<u64>();
+            }
+        }
+
+        Leftover { source_bytes, spool_bytes: self.spooler.undelivered_bytes(), ..Leftover::default() }
     }
 }
 

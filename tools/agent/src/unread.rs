@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::error::AgentError;
+use crate::loss::log_loss;
 
 /// Paths that are remembered for each reason.
 const ENTRY_LIMIT: usize = 100_000;
@@ -39,6 +40,9 @@ pub enum Reason {
     Duplicate,
     /// It went away before the agent had seen its end.
     Lost,
+    /// It was rotated unseen, to a directory or a name that the agent doesn't read.
+    #[serde(rename = "lost")]
+    Skipped,
 }
 
 impl Reason {
@@ -52,8 +56,20 @@ impl Reason {
             Self::TooOld => "the file is too old; only new lines will be read",
             Self::Compressed => "the file is not followed because it is compressed",
             Self::Duplicate => "the file is not read a second time",
-            Self::Lost => "a file of this log has gone; any lines after the last position are lost",
+            Self::Lost => {
+                "a file of this log has gone; any lines after the last position are lost; keep more rotated \
+                 files, and if they go to another directory, name it in rotated-to"
+            }
+            Self::Skipped => {
+                "a rotated file of this log was skipped, and its lines are missing; name its directory in \
+                 rotated-to, or if it is beside the log, match its name in paths"
+            }
         }
+    }
+
+    /// Whether it tells of an event in the past, and not of a path's present state.
+    const fn is_loss(self) -> bool {
+        matches!(self, Self::Lost | Self::Skipped)
     }
 
     /// Whether the file should have been read.
@@ -102,20 +118,15 @@ impl Unread {
         }
     }
 
-    /// Records that a file of the log at `path` has gone. Every loss is logged, since only the log outlasts
+    /// Records that a file of the log at `path` is lost. Every loss is logged, since only the log outlasts
     /// the process.
-    pub fn report_loss(&self, path: &Arc<str>, detail: &str) {
-        tracing::warn!(
-            reserved = tracing::field::Empty,
-            path = &**path,
-            detail,
-            "{}",
-            Reason::Lost.message()
-        );
+    pub fn report_loss(&self, path: &Arc<str>, reason: Reason, detail: &str) {
+        assert!(reason.is_loss());
+        log_loss!(WARN, path = &**path, detail, "{}", reason.message());
 
         // No loss is ever resolved, so the list makes room by itself.
         let mut groups = self.0.lock();
-        let listed = &mut groups.entry(Reason::Lost).or_default().details;
+        let listed = &mut groups.entry(reason).or_default().details;
         if !listed.contains_key(path) && listed.len() >= LIST_LIMIT {
             listed.pop_first();
         }
@@ -125,7 +136,7 @@ impl Unread {
     /// Removes what was reported about the present state of a path, except for one reason.
     pub fn resolve(&self, path: &str, except: Option<Reason>) {
         for (reason, group) in self.0.lock().iter_mut() {
-            if !matches!(reason, Reason::Lost | Reason::NoMatch) && Some(*reason) != except {
+            if !reason.is_loss() && *reason != Reason::NoMatch && Some(*reason) != except {
                 group.details.remove(path);
             }
         }
@@ -140,9 +151,8 @@ impl Unread {
     pub fn counts(&self) -> (u64, u64) {
         let groups = self.0.lock();
         let count = |is_failure| {
-            let chosen = groups
-                .iter()
-                .filter(|(reason, _)| **reason != Reason::Lost && reason.is_failure() == is_failure);
+            let chosen =
+                groups.iter().filter(|(reason, _)| !reason.is_loss() && reason.is_failure() == is_failure);
             chosen.map(|(_, group)| group.details.len() as u64).sum()
         };
         (count(true), count(false))

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::frame::{self, Frame};
+use crate::loss::log_loss;
 
 /// The largest valid frame length.
 const FRAME_LIMIT: usize = 128 * 1024 * 1024;
@@ -43,12 +44,7 @@ pub fn read_frame(
             return Ok(Some((frame, next)));
         }
 
-        tracing::error!(
-            reserved = tracing::field::Empty,
-            file = segment.number,
-            at,
-            "skipping a corrupt frame of a spool file"
-        );
+        log_loss!(ERROR, file = segment.number, at, "skipping a corrupt frame of a spool file");
         *corruptions += 1;
         at = next.at;
     }
@@ -87,12 +83,7 @@ pub fn truncate_to_intact(file: &File, number: u64) -> io::Result<u64> {
 
     let bytes = file.metadata()?.len().saturating_sub(intact_end);
     if bytes > 0 {
-        tracing::warn!(
-            reserved = tracing::field::Empty,
-            file = number,
-            bytes,
-            "truncating the torn or corrupt end of a spool file"
-        );
+        log_loss!(WARN, file = number, bytes, "truncating the torn or corrupt end of a spool file");
         file.set_len(intact_end)?;
     }
     Ok(intact_end)

@@ -13,7 +13,7 @@ use super::log::{Cursor, FileState, Log, Saved, Sighting};
 use super::names::Stamp;
 use super::ownership::Claim;
 use super::rotation::{Findings, Search};
-use super::{Change, Output, Save, Tail, inherited, sightings, survey};
+use super::{Change, Output, Save, Tail, inherited, shortened, sightings, survey, unlisted};
 use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
 use crate::input::Input;
 use crate::pattern::split;
@@ -120,16 +120,21 @@ impl<D: Disk> Tail<D> {
             if findings.truncated {
                 self.output.push(Output::Truncated(Arc::clone(path)));
             }
+            if findings.shortened {
+                self.output.push(Output::Shortened(Arc::clone(path)));
+            }
             for (path, error) in &findings.unreadable {
                 self.report_error(path, error);
             }
             for sighting in sightings {
                 self.output.push(Output::Sighting(Arc::clone(path), sighting));
             }
+            self.report_skipped(&log);
             for gone in std::mem::take(&mut log.sightings) {
                 self.output.push(Output::Lost { path: Arc::clone(path), id: Some(gone.id), position: 0 });
                 self.note(path, Change::Cursor);
             }
+            log.is_restored = false;
             self.replace(log);
         }
 
@@ -196,15 +201,28 @@ impl<D: Disk> Tail<D> {
         }
 
         let saved_order = if log.inherited.is_empty() { Vec::new() } else { inherited::saved_order(log) };
+        let restored = if log.is_restored { log.cursor.files.clone() } else { Vec::new() };
+        let follows_crash = self.follows_crash && log.is_restored;
         let disk = &mut self.disk;
-        let findings = Findings::default();
-        let findings =
-            Search { log, disk, now: self.now, locations: &locations, live, findings }.run(&siblings).ok()?;
+        let search = Search {
+            log,
+            disk,
+            now: self.now,
+            idle_after: self.idle_after,
+            follows_crash,
+            locations: &locations,
+            live,
+            findings: Findings::default(),
+        };
+        let mut findings = search.run(&siblings).ok()?;
         if target.is_some() || seen.is_some() {
             log.cursor.target = target.map(Arc::from);
         }
 
-        let sightings = sightings::identify(log, disk);
+        touched.extend(unlisted::resume_in_copies(log, &locations, &self.inputs, disk, self.now));
+        let mut sightings = shortened::keep_ids(log, &restored, follows_crash, disk);
+        findings.shortened = !sightings.is_empty();
+        sightings.extend(sightings::identify(log, disk));
         inherited::resume(log, &saved_order, disk, self.now);
 
         // The findings count only if no sibling was renamed, and the live file was neither replaced nor

@@ -26,6 +26,8 @@ pub struct Log {
     pub sightings: Vec<Sighting>,
     /// The files that were open before a reload, until the first search.
     pub inherited: Vec<Inherited>,
+    /// It comes from the saved state, and has had no search yet.
+    pub is_restored: bool,
     /// Its files must be located again before anything is read.
     pub is_stale: bool,
     /// It is in the queue of logs that have more to read, or waits for its paused topic.
@@ -97,6 +99,9 @@ pub struct Generation {
     /// This run has read it to the end that `at` shows.
     #[serde(skip)]
     pub at_end: bool,
+    /// It is missing because a power cut has shortened its file, which a newer generation reads again.
+    #[serde(skip)]
+    pub is_superseded: bool,
 }
 
 /// A file beside the log that needs no reading. A rotated file that isn't among these is new, whatever the
@@ -202,6 +207,7 @@ impl Cursor {
                 moved: now,
                 grown: now,
                 at_end: false,
+                is_superseded: false,
             },
         );
         &mut self.files[index]
@@ -253,6 +259,7 @@ impl Log {
             archive,
             sightings,
             inherited: Vec::new(),
+            is_restored: false,
             is_stale: true,
             is_queued: false,
             has_failed: false,

@@ -127,7 +127,7 @@ pub fn origins(name: &str) -> impl Iterator<Item = String> {
 }
 
 /// A name's stem, and its extension with the dot.
-fn split_extension(name: &str) -> (&str, &str) {
+pub fn split_extension(name: &str) -> (&str, &str) {
     let is_extension = |text: &str| text.len() <= EXTENSION_LIMIT && text.chars().all(char::is_alphabetic);
     name.split_at(name.rfind('.').filter(|at| *at > 0 && is_extension(&name[at + 1..])).unwrap_or(name.len()))
 }

@@ -217,6 +217,7 @@ impl Turn<'_> {
                     && is_quiet
                     && (!file.framer.is_pending() || self.input.rules.newline_wait.is_none())
             }
+            FileState::Missing if file.is_superseded => true,
             FileState::Missing => {
                 // A shorter, growing file with this head may be a copy that has yet to reach the position.
                 let is_rewritten = self.cursor.live().is_some_and(|live| {
@@ -235,7 +236,7 @@ impl Turn<'_> {
         }
 
         let was_compressed = self.cursor.files[index].has_compressed_copy(archive);
-        let Generation { at, print, state, at_end, .. } = self.cursor.files.remove(index);
+        let Generation { at, print, state, at_end, is_superseded, .. } = self.cursor.files.remove(index);
         if self.cursor.files.is_empty() && self.input.rules.newline_wait.is_none() {
             self.cursor.assembler.expire(&self.input.rules, Duration::MAX, &mut self.records);
         }
@@ -243,7 +244,7 @@ impl Turn<'_> {
         // Compression deletes a file, which frees its inode. Until a search has seen the copy, the entry must
         // not be absent: the copy of a short file would be taken for a new generation.
         let absent = state == FileState::Missing || (was_compressed && !at.is_compressed());
-        Some((Archived { at, print, role: Role::Read, absent }, !at_end))
+        Some((Archived { at, print, role: Role::Read, absent }, !at_end && !is_superseded))
     }
 }
 

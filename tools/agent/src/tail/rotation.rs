@@ -31,7 +31,7 @@ use std::time::Duration;
 use super::log::{Archived, FileState, Generation, Log, Role};
 use super::names::{RotatedName, Stamp};
 use super::survey::{Sibling, sort_oldest_first};
-use crate::file_identity::{Disk, FileStat, Fingerprint, Span};
+use crate::file_identity::{Disk, FileStat, Fingerprint, HEAD_LIMIT, Span};
 
 /// Archive entries that are kept although their files weren't found, in case they come back.
 const ABSENT_LIMIT: usize = 8;
@@ -52,6 +52,8 @@ pub struct Findings {
     is_same_file: bool,
     /// The serial numbers of the generations that were known before the search, oldest first.
     known: Vec<u32>,
+    /// A power cut has shortened one of its files.
+    pub shortened: bool,
     pub unreadable: Vec<(Arc<str>, io::Error)>,
 }
 
@@ -60,6 +62,10 @@ pub struct Search<'a> {
     pub log: &'a mut Log,
     pub disk: &'a mut dyn Disk,
     pub now: Duration,
+    /// A file that wasn't written for this long before its truncation counts as idle.
+    pub idle_after: Duration,
+    /// This is the log's first search after an unclean stop.
+    pub follows_crash: bool,
     pub locations: &'a BTreeSet<(String, String)>,
     /// The file at the log's path, with its fingerprint at its end.
     pub live: Option<&'a (FileStat, Fingerprint)>,
@@ -145,7 +151,12 @@ impl Search<'_> {
                     Some((live.clone(), FileState::Live))
                 }
                 // The inode is still at the path, but no longer holds this generation.
-                Some(_) => {
+                Some((live, _)) => {
+                    // A busy file may have got further lines between the last read and the truncation.
+                    let quiet_for = Duration::from_nanos(live.mtime.saturating_sub(file.at.mtime));
+                    if quiet_for < self.idle_after {
+                        file.at_end = false;
+                    }
                     file.truncate(self.now);
                     self.findings.truncated = true;
                     None
@@ -316,6 +327,11 @@ impl Search<'_> {
     /// Whether this is the file's copy, made before the last lines that were read from the file itself.
     fn is_short_copy(&mut self, file: &Generation, copy: &Candidate) -> bool {
         let print = file.print;
+        // It may as well be the copy of a shortened file, whose last lines were written after the boot.
+        if self.follows_crash && print.head.len() == HEAD_LIMIT && copy.whole.head == print.head {
+            return false;
+        }
+
         let length = copy.whole.position();
         let start = if length < print.head.end() { print.first } else { print.head };
         (file.is_truncated() || copy.copy_of == Some(file.serial))

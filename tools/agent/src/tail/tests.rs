@@ -1,6 +1,7 @@
 //! The tail on a simulated file system.
 
 mod agent;
+mod edges;
 mod histories;
 mod pauses;
 mod rotations;

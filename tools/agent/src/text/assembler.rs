@@ -50,6 +50,9 @@ struct Buffer {
     is_transcoded: bool,
     #[serde(skip)]
     grown: Duration,
+    /// When the first line of `record` was read.
+    #[serde(skip)]
+    begun: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,6 +180,28 @@ impl Assembler {
     pub fn holds_record(&self) -> bool {
         self.streams.iter().any(|buffer| buffer.record.is_some())
     }
+
+    /// Whether a record that had begun at `begun_by` will be passed on by `deadline`, unless it grows.
+    pub fn ends_record_by(&self, rules: &Rules, begun_by: Duration, deadline: Duration) -> bool {
+        self.streams.iter().any(|buffer| {
+            buffer.record.is_some()
+                && buffer.begun <= begun_by
+                && buffer.grown.saturating_add(rules.multiline_wait) <= deadline
+        })
+    }
+
+    /// The length of the unfinished lines, and of the unfinished records that had begun at `begun_by`.
+    pub fn held_bytes(&self, begun_by: Duration) -> usize {
+        let length = |draft: &Option<Draft>| draft.as_ref().map_or(0, |draft| draft.text.len());
+        let mut bytes = 0;
+        for buffer in &self.streams {
+            bytes += length(&buffer.line);
+            if buffer.begun <= begun_by {
+                bytes += length(&buffer.previous) + length(&buffer.record);
+            }
+        }
+        bytes
+    }
 }
 
 impl Buffer {
@@ -281,6 +306,7 @@ impl Buffer {
             self.is_dropped = None;
         }
         self.record = Some(line);
+        self.begun = self.grown;
         if rules.multiline.is_none() {
             self.flush_record(rules, out);
         }

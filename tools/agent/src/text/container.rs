@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::Format;
+use crate::filter::Filter;
 
 /// Which output of a container a line came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +30,46 @@ impl Envelope {
         let stream = if self.stream == Stream::Stdout { "stdout" } else { "stderr" };
         let attrs = self.attrs.map(|attrs| ("container-attrs", attrs.into()));
         [("stream", stream.into()), ("container-time", self.time.into())].into_iter().chain(attrs)
+    }
+}
+
+/// Masks Docker's attributes. All lines of a container have the same ones, so the last result is kept.
+pub struct AttributeMasker<'a> {
+    filter: &'a Filter,
+    last_unmasked: String,
+    last_masked: String,
+}
+
+impl<'a> AttributeMasker<'a> {
+    pub const fn new(filter: &'a Filter) -> Self {
+        Self { filter, last_unmasked: String::new(), last_masked: String::new() }
+    }
+
+    pub fn mask(&mut self, envelope: &mut Envelope) {
+        let Some(attrs) = &mut envelope.attrs else { return };
+        if !self.filter.has_masks() {
+            return;
+        }
+
+        if *attrs != self.last_unmasked {
+            let mut parsed: Value = serde_json::from_str(attrs).unwrap_or_default();
+            mask_attribute("", &mut parsed, self.filter);
+            self.last_masked = parsed.to_string();
+            self.last_unmasked.clone_from(attrs);
+        }
+        attrs.clone_from(&self.last_masked);
+    }
+}
+
+/// Masks each text by itself, so that the attributes stay JSON and patterns see no escapes.
+fn mask_attribute(name: &str, value: &mut Value, filter: &Filter) {
+    match value {
+        Value::String(text) => *text = filter.mask_attribute(name, text),
+        Value::Object(fields) => {
+            fields.iter_mut().for_each(|(name, field)| mask_attribute(name, field, filter));
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| mask_attribute(name, item, filter)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
 
@@ -84,7 +126,7 @@ fn docker(line: &[u8]) -> Option<Entry> {
         log: String,
         stream: Stream,
         time: String,
-        attrs: Option<serde_json::Value>,
+        attrs: Option<Value>,
     }
     let Line { mut log, stream, time, attrs } = serde_json::from_slice(line).ok()?;
     let is_final = log.ends_with('\n');
@@ -93,4 +135,33 @@ fn docker(line: &[u8]) -> Option<Entry> {
     }
     let envelope = Envelope { stream, time, attrs: attrs.map(|attrs| attrs.to_string()) };
     Some(Entry { envelope, text: log.into(), is_final })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_attribute_is_masked_by_its_value_or_by_its_name_and_stays_json() {
+        let masks = [r"password=(?<secret>\S+)", r"^\d{4}$", r#""KEY":"(?<secret>[^"]*)""#].map(String::from);
+        let filter = Filter::new(&[], &masks).unwrap();
+        let mut masker = AttributeMasker::new(&filter);
+
+        for (attrs, masked) in [
+            (
+                json!({"URL": "db?password=a\"b", "tag": "web"}),
+                json!({"URL": "db?password=***", "tag": "web"}),
+            ),
+            (json!({"password": "ab", "PIN": "1234"}), json!({"password": "**", "PIN": "****"})),
+            (json!({"KEY": "abc"}), json!({"KEY": "***"})),
+            (json!({"KEY": "abc"}), json!({"KEY": "***"})),
+        ] {
+            let line = json!({"log": "a\n", "stream": "stdout", "time": "t", "attrs": attrs}).to_string();
+            let mut envelope = docker(line.as_bytes()).unwrap().envelope;
+            masker.mask(&mut envelope);
+            assert_eq!(envelope.attrs, Some(masked.to_string()));
+        }
+    }
 }

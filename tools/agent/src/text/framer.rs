@@ -116,7 +116,12 @@ impl Framer {
     }
 
     pub fn is_pending(&self) -> bool {
-        self.complete_length(&self.pending) > 0
+        self.pending_bytes() > 0
+    }
+
+    /// The length of the unfinished line.
+    pub fn pending_bytes(&self) -> usize {
+        self.complete_length(&self.pending)
     }
 
     /// Takes the bytes at `position`.

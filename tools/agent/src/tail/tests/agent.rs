@@ -95,7 +95,7 @@ impl Agent {
                     self.tail.disk.trace.push(format!("  {sighting:?}"));
                     self.tail.disk.sightings.push((path, sighting));
                 }
-                Output::Lost { .. } => self.tail.disk.lost_files += 1,
+                Output::Lost { .. } | Output::Skipped { .. } => self.tail.disk.lost_files += 1,
                 Output::Archive(path, archive, _) => self.state.entry(path).or_default().archive = archive,
                 _ => {}
             }

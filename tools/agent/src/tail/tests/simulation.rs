@@ -35,6 +35,8 @@ pub enum Step {
     /// Copies so many halves of the first file into the second.
     Copy(String, String, usize),
     Truncate,
+    /// A power cut leaves so many bytes of the log.
+    Shorten(usize),
     Remove(String),
 }
 
@@ -153,6 +155,7 @@ impl Simulation {
                 self.node(self.names[&to]).bytes = bytes[..bytes.len() * halves / 2].to_vec();
             }
             Step::Truncate => self.node(self.names[LOG]).bytes.clear(),
+            Step::Shorten(length) => self.node(self.names[LOG]).bytes.truncate(length),
             Step::Remove(name) => _ = self.names.remove(&name),
         }
     }
@@ -236,9 +239,15 @@ impl Disk for Simulation {
         Some(1)
     }
 
-    fn names(&mut self, _: &str, prefixes: &[String]) -> Vec<String> {
+    fn files_below(&mut self, directory: &str) -> Vec<Arc<str>> {
+        let paths = self.names.keys().map(String::as_str);
+        paths.filter(|path| split(split(path).0).0 == directory).map(Arc::from).collect()
+    }
+
+    fn names(&mut self, directory: &str, prefixes: &[String]) -> Vec<String> {
         self.interleave();
-        let names = self.names.keys().map(|path| split(path).1.to_owned());
+        let paths = self.names.keys().filter(|path| split(path).0 == directory);
+        let names = paths.map(|path| split(path).1.to_owned());
         names.filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))).collect()
     }
 

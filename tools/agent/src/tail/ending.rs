@@ -1,0 +1,66 @@
+//! What the end of a run waits for, and what it leaves. Pure.
+
+use std::time::Duration;
+
+use super::Tail;
+use super::log::{FileState, Log};
+use crate::file_identity::Disk;
+
+impl<D: Disk> Tail<D> {
+    /// Whether lines that exist now will be read only once their file, or an older one, is identified.
+    pub fn awaits_files(&self) -> bool {
+        !self.held.is_empty()
+            || self
+                .polled_logs()
+                .any(|log| log.is_searching() || log.cursor.files.iter().any(|file| !file.at_end))
+    }
+
+    /// Whether a line that hasn't grown since `grown_by` will be sent without its end after a wait.
+    pub fn awaits_newline(&self, grown_by: Duration) -> bool {
+        self.polled_logs()
+            .any(|log| log.awaits_newline() && log.cursor.files.iter().all(|file| file.grown <= grown_by))
+    }
+
+    /// Whether a multi-line record that had begun at `begun_by` will be sent by `deadline`, unless it grows.
+    pub fn awaits_record(&self, begun_by: Duration, deadline: Duration) -> bool {
+        self.polled_logs().any(|log| {
+            let Some(input) = &log.input else { return false };
+            !log.awaits_newline() && log.cursor.assembler.ends_record_by(&input.rules, begun_by, deadline)
+        })
+    }
+
+    /// The bytes that files were seen to have after their positions. A compressed file counts with its size.
+    pub fn unread_bytes(&self) -> u64 {
+        let files = self.followed_logs().flat_map(|log| &log.cursor.files);
+        let unread = files.filter(|file| file.state != FileState::Missing && !file.at_end);
+        unread
+            .map(|file| {
+                let read = if file.at.is_compressed() { 0 } else { file.print.position() };
+                file.at.len.saturating_sub(read)
+            })
+            .sum()
+    }
+
+    /// The length of the unfinished lines, and of the unfinished records that had begun at `begun_by`.
+    pub fn held_bytes(&self, begun_by: Duration) -> u64 {
+        let held = self.followed_logs().map(|log| {
+            let lines: usize = log.cursor.files.iter().map(|file| file.framer.pending_bytes()).sum();
+            (lines + log.cursor.assembler.held_bytes(begun_by)) as u64
+        });
+        held.sum()
+    }
+
+    /// How many paths may have unread lines in files that aren't identified yet.
+    pub fn unlocated_count(&self) -> usize {
+        self.held.len() + self.followed_logs().filter(|log| log.is_searching()).count()
+    }
+
+    fn polled_logs(&self) -> impl Iterator<Item = &Log> {
+        let logs = self.polled.iter().filter_map(|path| self.logs.get(path));
+        logs.map(Box::as_ref).filter(|log| !log.has_failed)
+    }
+
+    fn followed_logs(&self) -> impl Iterator<Item = &Log> {
+        self.logs.values().map(Box::as_ref).filter(|log| log.input.is_some())
+    }
+}

@@ -1,0 +1,168 @@
+//! Where the tail can't know that it has read everything: rotation out of sight, and power cuts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::agent::{Agent, assert_delivers_all};
+use super::simulation::{LOG, Mode, Setup, Simulation, Step};
+
+/// The length of a line.
+const LINE: usize = 907;
+const MINUTE_NANOS: u64 = 60_000_000_000;
+
+type Rotate = fn(&mut Simulation, &str);
+
+/// An agent that has read so many lines.
+fn agent_after(lines: usize) -> Agent {
+    let setup = Setup {
+        mode: Mode::Rename,
+        pattern: LOG,
+        has_birth: true,
+        compresses: false,
+        banner: 0,
+        padding: 900,
+    };
+    let mut agent = Agent::start(Simulation::new(setup, 0), BTreeMap::new(), Vec::new());
+    agent.tail.disk.perform(Step::Write(lines));
+    agent.poll(0, 100);
+    agent
+}
+
+/// Starts the agent again after `meanwhile`, and lets it read everything.
+fn restart(mut agent: Agent, follows_crash: bool, meanwhile: impl FnOnce(&mut Simulation)) -> Agent {
+    let mut committed = agent.commit();
+    meanwhile(&mut agent.tail.disk);
+
+    let mut agent = agent.restart(&mut committed);
+    agent.tail.follows_crash = follows_crash;
+    settle(&mut agent);
+    agent
+}
+
+fn settle(agent: &mut Agent) {
+    (0..5).for_each(|_| agent.poll(4_000, 100));
+}
+
+fn rename(disk: &mut Simulation, to: &str) {
+    disk.perform(Step::Rename(LOG.into(), to.into()));
+    disk.perform(Step::Reopen);
+}
+
+fn copy_and_truncate(disk: &mut Simulation, to: &str) {
+    disk.perform(Step::Create(to.into()));
+    disk.perform(Step::Copy(LOG.into(), to.into(), 2));
+    disk.perform(Step::Truncate);
+}
+
+fn id_count(agent: &Agent) -> usize {
+    BTreeSet::from_iter(agent.tail.disk.identities.iter().map(|(_, id, _)| id)).len()
+}
+
+#[test]
+fn a_file_that_was_rotated_out_of_sight_is_counted_and_a_single_rotation_is_not() {
+    let schemes: [(Rotate, &str); 4] = [
+        (rename, "/log/old/app.log."),
+        (copy_and_truncate, "/log/old/app.log."),
+        (rename, "/log/app.log.web.2025060"),
+        (rename, "/log/@40000000a"),
+    ];
+    for (rotate, prefix) in schemes {
+        for rotations in 1..=3 {
+            let agent = restart(agent_after(6), false, |disk| {
+                for number in 1..=rotations {
+                    disk.perform(Step::Write(1));
+                    rotate(disk, &format!("{prefix}{number}"));
+                }
+                disk.perform(Step::Write(9));
+            });
+            assert_eq!((agent.tail.disk.lost_files, agent.delivered.len()), (rotations - 1, 16), "{prefix}");
+        }
+    }
+}
+
+#[test]
+fn a_file_that_was_empty_at_the_stop_and_has_been_copied_out_of_sight_is_counted() {
+    for lines in [0, 3] {
+        let agent = restart(agent_after(0), false, |disk| {
+            disk.perform(Step::Write(lines));
+            copy_and_truncate(disk, "/log/old/app.log.1");
+        });
+        assert_eq!(agent.tail.disk.lost_files, usize::from(lines > 0));
+    }
+}
+
+#[test]
+fn the_last_lines_before_a_truncation_are_read_from_a_copy_in_a_subdirectory() {
+    let mut agent = agent_after(2);
+    agent.tail.disk.perform(Step::Write(2));
+    copy_and_truncate(&mut agent.tail.disk, "/log/old/app.log.1");
+    agent.tail.disk.perform(Step::Write(1));
+    settle(&mut agent);
+
+    assert_eq!(agent.tail.disk.lost_files, 0);
+    assert_delivers_all(agent);
+}
+
+#[test]
+fn a_truncation_without_a_copy_is_counted_unless_the_file_was_idle() {
+    for (idle_nanos, lost_files) in [(0, 1), (MINUTE_NANOS, 0)] {
+        let mut agent = agent_after(6);
+        agent.tail.disk.clock += idle_nanos;
+        agent.tail.disk.perform(Step::Truncate);
+        settle(&mut agent);
+        assert_eq!(agent.tail.disk.lost_files, lost_files);
+    }
+}
+
+#[test]
+fn a_shortened_file_keeps_its_id_only_after_an_unclean_stop() {
+    for (follows_crash, later_lines) in [(true, 0), (true, 1), (true, 9), (false, 9)] {
+        let agent = restart(agent_after(10), follows_crash, |disk| {
+            disk.perform(Step::Shorten(7 * LINE));
+            disk.perform(Step::Write(later_lines));
+        });
+
+        let expected = if follows_crash { (1, 0) } else { (2, 1) };
+        assert_eq!((id_count(&agent), agent.tail.disk.lost_files), expected);
+        assert_eq!(agent.delivered.len(), 10 + 7 + later_lines);
+    }
+}
+
+#[test]
+fn a_shortened_file_keeps_its_id_if_it_is_rotated_before_the_agent_starts() {
+    for rotate in [rename, copy_and_truncate] {
+        let agent = restart(agent_after(10), true, |disk| {
+            disk.perform(Step::Shorten(7 * LINE));
+            disk.perform(Step::Write(1));
+            rotate(disk, "/log/app.log.1");
+        });
+        assert_eq!((agent.tail.disk.identities.len(), agent.tail.disk.lost_files), (11, 0));
+    }
+}
+
+#[test]
+fn a_short_file_that_may_have_been_cut_keeps_its_id_and_is_counted() {
+    let agent = restart(agent_after(3), true, |disk| disk.perform(Step::Shorten(2 * LINE)));
+    assert_eq!((agent.tail.disk.identities.len(), agent.tail.disk.lost_files), (3, 1));
+}
+
+#[test]
+fn a_shortened_file_keeps_its_id_over_a_clean_stop_that_saves_no_cursor() {
+    let mut agent = agent_after(10);
+    let mut committed = agent.commit();
+    agent.tail.disk.perform(Step::Shorten(7 * LINE));
+
+    for follows_crash in [true, false] {
+        agent = agent.restart(&mut committed);
+        agent.tail.follows_crash = follows_crash;
+        settle(&mut agent);
+    }
+    assert_eq!((id_count(&agent), agent.tail.disk.lost_files), (1, 0));
+}
+
+#[test]
+fn a_file_that_is_shortened_later_in_the_run_gets_a_new_id() {
+    let mut agent = restart(agent_after(10), true, |_| {});
+    agent.tail.disk.perform(Step::Shorten(7 * LINE));
+    settle(&mut agent);
+    assert_eq!(id_count(&agent), 2);
+}
