@@ -181,7 +181,7 @@ fn a_failed_journalctl_is_reported_and_started_again_after_its_cursor() {
     let dir = configured(&server.bootstrap(), "[[journal]]");
     let entries @ [first, second] = &[entry("a", 1), entry("b", 2)];
     let script = format!(
-        "case \"$*\" in\n*cursor=b) exit 0;;\n*cursor=a) cat more && exit 0;;\n*) echo '{first}'; printf '{{\"__CU';;\nesac\n\
+        "case \"$*\" in\n*cursor=b) exit 0;;\n*cursor=a) echo '{first}'; cat more && exit 0;;\n*) echo '{first}'; printf '{{\"__CU';;\nesac\n\
          echo 'Bad message' >&2; exit 1"
     );
     fake_journalctl(&dir, &script);
@@ -203,7 +203,7 @@ fn a_journalctl_that_cannot_follow_all_boots_is_polled() {
     let entries @ [first, second] = &[entry("a", 1), entry("b", 2)];
     let script = format!(
         "case \"$*\" in\n*--merge*) echo 'Using --boot or --list-boots with --merge is not supported.' >&2; exit 1;;\n\
-         *cursor=b) ;;\n*cursor=a) echo '{second}';;\n*) echo '{first}';;\nesac"
+         *cursor=b) ;;\n*cursor=a) echo '{first}'; echo '{second}';;\n*) echo '{first}';;\nesac"
     );
     fake_journalctl(&dir, &script);
 

@@ -1,5 +1,6 @@
 //! The agent, the mirror and the loader.
 
+mod agent_edges;
 #[cfg(feature = "librdkafka-tests")]
 mod agent_faults;
 mod agent_files;

@@ -93,11 +93,16 @@ impl Running {
         self.process.signal(signal);
     }
 
+    /// Waits for the end, and returns the exit code.
+    pub fn wait(&mut self) -> Option<i32> {
+        eventually("the command ends", || self.process.exit_status().is_some());
+        self.process.wait().expect("it has ended").code()
+    }
+
     /// Waits for the end, which must come with `code` and each of `words`.
     #[track_caller]
     pub fn ends(mut self, code: i32, words: &[&str]) {
-        eventually("the command ends", || self.process.exit_status().is_some());
-        assert_eq!(self.process.wait().expect("it has ended").code(), Some(code));
+        assert_eq!(self.wait(), Some(code));
         for word in words {
             assert!(self.log().contains(word), "it didn't say {word:?}");
         }

@@ -33,8 +33,8 @@ const UNWATCHED_SWEEP_RATE: u64 = 10_000;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
 /// `--once` waits at most so long for files that keep moving or lines without an end.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A shutdown waits for a multi-line record whose `multiline-wait-ms` ends within this time. It ends no record
-/// early, so that a mask still spans a restart.
+/// A shutdown waits for a multi-line record whose `multiline-wait-ms` ends within this time. It ends no
+/// record early, so that a mask still spans a restart.
 const FINISH_RECORD_WAIT: Duration = Duration::from_secs(2);
 /// How often files are polled during a shutdown.
 const FINISH_POLL: Duration = Duration::from_millis(50);

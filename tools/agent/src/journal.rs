@@ -155,7 +155,7 @@ impl Follower {
         }
     }
 
-    /// Follows until the sender stops. If this is cancelled, `position` is after the last batch that was sent.
+    /// Follows until the sender stops. If this is cancelled, `position` is after the last sent batch.
     async fn follow(&self, position: &mut Position) {
         loop {
             if let Err(error) = self.round(position).await {

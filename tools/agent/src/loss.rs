@@ -1,7 +1,7 @@
-//! The one way into the log for each line that admits a loss. Counters end with the process, so the log is the
-//! only lasting trace of one.
+//! The one way into the log for each line that admits a loss. Counters end with the process, so the log is
+//! the only lasting trace of one.
 
-/// Logs lines that are or may be lost. It takes `WARN` or `ERROR`, and then the arguments of `tracing::warn!`.
+/// Logs lines that are or may be lost. It takes `WARN` or `ERROR`, then the arguments of `tracing::warn!`.
 /// The field `reserved`, which is never printed, gives the line the reserved room in the log's queue.
 macro_rules! log_loss {
     ($level:ident, $($arguments:tt)+) => {

@@ -20,7 +20,7 @@ use crate::spooler::is_exhaustion;
 use crate::status::set;
 use crate::topic_sender::{Link, TopicSender};
 
-/// How long a reload waits for records in flight. No stop waits for a topic that has been stalled for as long.
+/// How long a reload waits for records in flight. No stop waits for a topic that is stalled for as long.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// With `--once`, a topic is given up when brokers neither acknowledge its records nor report an error for
 /// this long.
@@ -363,8 +363,8 @@ impl Sender {
         self.commit(false).map_err(AgentError::Positions)
     }
 
-    /// Ends the pipeline for a shutdown, and waits for records in flight until `deadline`. Returns what it has
-    /// taken from the inputs and not delivered.
+    /// Ends the pipeline for a shutdown, and waits for records in flight until `deadline`. Returns what it
+    /// has taken from the inputs and not delivered.
     pub async fn shut_down(&mut self, deadline: Instant) -> Result<Leftover, AgentError> {
         let mut leftover = Leftover::default();
         for topic in self.topics.iter().filter(|topic| topic.has_live_inputs()) {

@@ -10,7 +10,7 @@ use parquet::record::{Field, RowAccessor};
 use parquet::schema::types::Type;
 
 use super::Tick;
-use super::host::{Host, LOST_FILE, Spool};
+use super::host::{Host, LOST_FILE, SKIPPED_FILE, Spool};
 use super::logs::{Generation, Log, Rotation};
 use super::sites::PARTITIONS;
 use crate::support::load::visible;
@@ -80,7 +80,8 @@ fn without_duplicates(rows: &[Row]) -> Vec<&Row> {
     kept
 }
 
-pub fn check(hosts: &[Host], rows: &[Row]) {
+/// Returns the violations.
+pub fn check(hosts: &[Host], rows: &[Row]) -> Vec<String> {
     let mut by_log: BTreeMap<(&str, &str), Vec<&Row>> = BTreeMap::new();
     let distinct = without_duplicates(rows);
     for row in &distinct {
@@ -108,6 +109,7 @@ pub fn check(hosts: &[Host], rows: &[Row]) {
             let reported = reported_files(&agent_log, log);
             losses.retain(|(_, file)| !ids.get(&file.created).is_some_and(|id| reported.contains(id)));
             let mut other_ids = reported.iter().filter(|id| !ids.values().any(|known| known == *id)).count();
+            other_ids += reports(&agent_log, SKIPPED_FILE, log).count();
             losses.sort_by_key(|(lines, _)| Reverse(*lines));
             for (lines, file) in losses {
                 if other_ids > 0 && !ids.contains_key(&file.created) {
@@ -127,18 +129,23 @@ pub fn check(hosts: &[Host], rows: &[Row]) {
         if dropped > 0 && host.spool != Spool::Small("drop-oldest") {
             violations.push(format!("{} has dropped {dropped} records", host.name));
         }
-        if unreported_lines > dropped {
+        let left = host.final_stops.iter().map(|(_, lines)| *lines).fold(0, usize::saturating_add);
+        if unreported_lines > dropped.saturating_add(left) {
             violations.push(format!(
-                "{} reports {dropped} dropped records, and not the loss of so many lines: {unreported_files:?}",
+                "{} reports {dropped} dropped records and {left} lines left at stops, and not the loss of so \
+                 many lines: {unreported_files:?}",
                 host.name
             ));
         }
     }
-    assert!(violations.is_empty(), "{}", violations.join("\n"));
 
     let written: usize = hosts.iter().flat_map(|host| &host.logs).map(|log| log.lines.len()).sum();
     let duplicates = rows.len() - distinct.len();
-    eprintln!("{written} lines, {duplicates} duplicates, {} lost as allowed", written - distinct.len());
+    eprintln!(
+        "{written} lines, {duplicates} duplicates, {} cut or lost",
+        written.saturating_sub(distinct.len())
+    );
+    violations
 }
 
 /// The index of the line that a row has, if it was written.
@@ -209,7 +216,8 @@ fn losses<'a>(
 
     let mut losses = Vec::new();
     for generation in &log.generations {
-        let missing = copies[generation.lines.clone()].iter().filter(|copies| **copies == 0).count();
+        let is_missing = |index: &usize| copies[*index] == 0 && !log.cut_lines.contains(index);
+        let missing = generation.lines.clone().filter(is_missing).count();
         if missing == 0 {
             continue;
         }
@@ -221,7 +229,10 @@ fn losses<'a>(
             continue;
         }
 
+        let may_be_left =
+            host.final_stops.iter().any(|(tick, lines)| *lines > 0 && *tick >= generation.created);
         let may_be_lost = match host.spool {
+            _ if may_be_left || log.rotation.is_out_of_sight() => true,
             Spool::Ample => downtime.is_some(),
             Spool::Small("block") => generation.deleted.is_some(),
             Spool::Small(_) => true,
@@ -237,10 +248,19 @@ fn losses<'a>(
 
 /// The ids of a log's files that the agent has reported lost. After a kill it may repeat a report.
 fn reported_files<'a>(agent_log: &'a str, log: &Log) -> BTreeSet<&'a str> {
-    let reports =
-        agent_log.lines().filter(|line| line.contains(LOST_FILE) && line.contains(log.rotation.path()));
-    let ids = reports.filter_map(|line| line.split("file-id ").nth(1)?.split(' ').next());
+    let ids = reports(agent_log, LOST_FILE, log)
+        .filter_map(|line| line.split("file-id ").nth(1)?.split(' ').next());
     ids.collect()
+}
+
+/// The lines of the agent's log that have these words and are about `log`.
+fn reports<'a>(
+    agent_log: &'a str,
+    words: &'static str,
+    log: &Log,
+) -> impl Iterator<Item = &'a str> + use<'a> {
+    let path = log.rotation.path();
+    agent_log.lines().filter(move |line| line.contains(words) && line.contains(path))
 }
 
 fn reported_drops(agent_log: &str) -> usize {

@@ -27,6 +27,10 @@ pub enum Fault {
     /// The agent is killed a few ticks from now, and stays down for long.
     AgentDoomed(usize),
     AgentStopped(usize),
+    /// The machine is reset, and its logs come back shorter.
+    PowerCut(usize),
+    /// The programs end, the agent is stopped at once, and a machine with an empty disk takes the name.
+    MachineReplaced(usize),
     /// A reload gives the agent a rate limit below the rate of its logs, and another one lifts it.
     RateLimited(usize),
     /// Reloads change the codec and the order of the inputs, and change them back.
@@ -63,8 +67,11 @@ impl Faults {
                 draw(Fault::Reconfigured(host), 1..60);
                 draw(Fault::AgentStopped(host), 1..10);
                 draw(Fault::AgentKilled(host), 1..4);
+                draw(Fault::PowerCut(host), 1..5);
                 if host % 2 == dying_parity {
                     draw(Fault::AgentKilled(host), 30..60);
+                } else {
+                    draw(Fault::MachineReplaced(host), 1..5);
                 }
             }
         }

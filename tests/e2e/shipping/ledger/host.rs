@@ -21,6 +21,12 @@ const READ_TICKS: Tick = 30;
 const CHECKPOINT_TICKS: Tick = 10;
 /// The words of the agent's log for each file that is lost.
 pub const LOST_FILE: &str = "a file of this log has gone";
+/// Its words for each file that it finds only after the rotation, and doesn't read.
+pub const SKIPPED_FILE: &str = "a rotated file of this log was skipped";
+/// Its words before the number of bytes that a stop leaves behind.
+const LEFT_BEHIND: &str = "the stop has left ";
+/// The random bytes of an ordinary line. No codec makes the line shorter than that.
+const LINE_BYTES: usize = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spool {
@@ -35,17 +41,21 @@ pub struct Host {
     agent: Option<Process>,
     pub name: String,
     pub spool: Spool,
-    pub logs: [Log; 3],
+    pub logs: [Log; 5],
     /// The ticks at which the agent was down.
     pub downtimes: Vec<Range<Tick>>,
     /// Whether `files_lost` of its last run agreed with its log in the end.
     pub has_counted_reports: bool,
+    /// The stops after which its disk was gone: the tick, and the most lines that the agent's report covers.
+    pub final_stops: Vec<(Tick, usize)>,
     index: usize,
     dir: PathBuf,
     bootstrap: String,
     config: String,
     started: Tick,
     is_stopping: bool,
+    /// Whether its programs have ended for good, and those of the next machine have not begun.
+    is_replaced: bool,
     /// Whether the agent had had its time for all files when it went down.
     had_caught_up: bool,
     /// The length of its log at its last start.
@@ -69,12 +79,14 @@ impl Host {
             spool,
             downtimes: Vec::new(),
             has_counted_reports: false,
+            final_stops: Vec::new(),
             index,
             dir,
             bootstrap: bootstrap.to_owned(),
             config: String::new(),
             started: 0,
             is_stopping: false,
+            is_replaced: false,
             had_caught_up: false,
             earlier_log_bytes: 0,
         };
@@ -85,14 +97,29 @@ impl Host {
 
     /// Kills, stops, starts or reloads the agent, as the faults say.
     pub fn follow(&mut self, faults: &[Fault], tick: Tick) {
-        let is_killed = faults.contains(&Fault::AgentKilled(self.index));
-        let is_stopped = faults.contains(&Fault::AgentStopped(self.index));
+        let has_no_power = faults.contains(&Fault::PowerCut(self.index));
+        let is_to_be_replaced = faults.contains(&Fault::MachineReplaced(self.index));
+        let is_killed = has_no_power || faults.contains(&Fault::AgentKilled(self.index));
+        let is_stopped = is_to_be_replaced || faults.contains(&Fault::AgentStopped(self.index));
         let has_new_config = self.configure(faults);
+
+        if has_no_power && !self.is_stopping {
+            // An agent that responds has noted on disk that it runs.
+            self.status();
+            self.take_down(true, tick);
+            self.logs.iter_mut().for_each(Log::cut);
+        } else if is_to_be_replaced && !self.is_stopping {
+            self.logs.iter_mut().for_each(|log| log.write(1, LINE_BYTES));
+            self.is_replaced = true;
+        }
 
         if let Some(agent) = &mut self.agent {
             if let Some(status) = agent.exit_status() {
                 assert!(self.is_stopping && status.success(), "{} ended with {status}", self.name);
                 self.agent = None;
+                if self.is_replaced {
+                    self.replace_disk(tick);
+                }
             } else if is_killed || (is_stopped && !self.is_stopping) {
                 self.take_down(is_killed, tick);
             } else if has_new_config && !self.is_stopping {
@@ -105,6 +132,27 @@ impl Host {
             self.started = tick;
             self.downtimes.last_mut().expect("it has been down").end = tick;
         }
+    }
+
+    fn replace_disk(&mut self, tick: Tick) {
+        self.note_final_stop(tick);
+        fs::remove_dir_all(self.dir.join("state")).expect("deleted");
+        self.logs.iter_mut().for_each(|log| log.wipe(tick));
+    }
+
+    /// Notes what the agent, which has just ended, says that it has left behind.
+    fn note_final_stop(&mut self, tick: Tick) {
+        let log = self.agent_log().split_off(self.earlier_log_bytes);
+        let lines = match log.split_once(LEFT_BEHIND) {
+            None => 0,
+            Some((_, report)) if report.contains("unread_inputs") => usize::MAX,
+            Some((_, report)) => {
+                let bytes: usize =
+                    report.split(' ').next().and_then(|bytes| bytes.parse().ok()).expect("a size");
+                bytes.div_ceil(LINE_BYTES)
+            }
+        };
+        self.final_stops.push((tick, lines));
     }
 
     fn take_down(&mut self, is_killed: bool, tick: Tick) {
@@ -129,6 +177,10 @@ impl Host {
     /// A file is deleted only once the agent has had its time for it, so that the audit needs no exemption
     /// for a slow machine. While the agent is down, that is the time to know which files it will miss.
     pub fn write(&mut self, faults: &[Fault], tick: Tick) {
+        if self.is_replaced || faults.contains(&Fault::PowerCut(self.index)) {
+            return;
+        }
+
         let rotated_by = if self.is_stopping {
             self.had_caught_up.then_some(tick)
         } else {
@@ -144,7 +196,7 @@ impl Host {
             if let Some(rotated_by) = rotated_by {
                 log.delete_old(rotated_by, tick);
             }
-            log.write(3, if fills_spool { 4_500 } else { 300 });
+            log.write(3, if fills_spool { 2_700 } else { LINE_BYTES });
         }
     }
 
@@ -168,13 +220,17 @@ impl Host {
         self.logs.iter().filter_map(|log| log.lines.last().cloned()).collect()
     }
 
-    /// Stops the agent once no record is in flight.
-    pub fn finish(&mut self) {
+    /// Stops the agent for good once no record is in flight, right after a last line in each log.
+    pub fn finish(&mut self, tick: Tick) {
         eventually("no record is in flight", || self.status()["in_flight_records"] == 0);
 
-        let reported = self.agent_log()[self.earlier_log_bytes..].matches(LOST_FILE).count();
+        let log = self.agent_log().split_off(self.earlier_log_bytes);
+        let reported = log.matches(LOST_FILE).count() + log.matches(SKIPPED_FILE).count();
         self.has_counted_reports = self.status()["files_lost"] == reported;
+
+        self.logs.iter_mut().for_each(|log| log.write(1, LINE_BYTES));
         assert!(self.agent.take().expect("a running agent").stop().success());
+        self.note_final_stop(tick);
     }
 
     /// The log of all its runs.
@@ -230,6 +286,7 @@ impl Host {
             .stderr(log);
         self.agent = Some(Process::start(&mut command).watching(File::open(path).expect("readable")));
         self.is_stopping = false;
+        self.is_replaced = false;
         eventually("the agent is up", || addresses.exists());
     }
 

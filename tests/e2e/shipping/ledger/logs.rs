@@ -1,6 +1,7 @@
 //! Writes numbered lines into a log, rotates it as logrotate or the kubelet does, and keeps the ledger of its
 //! files.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
 use std::ops::Range;
@@ -19,6 +20,8 @@ use crate::support::random::seeded;
 /// The rotated files that a log keeps.
 const KEPT: usize = 2;
 const ROTATION_TICKS: Range<Tick> = 6..14;
+/// A power cut leaves at least this much of a file, by which the agent recognises it.
+const SYNCED_BYTES: u64 = 4_096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Rotation {
@@ -28,10 +31,20 @@ pub enum Rotation {
     CopyTruncate,
     /// CRI's lines behind a link. Rotated files get a time, and all but the newest are compressed.
     Kubelet,
+    /// logrotate with `create` and an `olddir` that the agent's config doesn't name.
+    CreateInOldDir,
+    /// logrotate with `copytruncate` and such an `olddir`.
+    CopyToOldDir,
 }
 
 impl Rotation {
-    pub const ALL: [Self; 3] = [Self::Create, Self::CopyTruncate, Self::Kubelet];
+    pub const ALL: [Self; 5] =
+        [Self::Create, Self::CopyTruncate, Self::Kubelet, Self::CreateInOldDir, Self::CopyToOldDir];
+
+    /// Whether the agent is not told where the rotated files are.
+    pub const fn is_out_of_sight(self) -> bool {
+        matches!(self, Self::CreateInOldDir | Self::CopyToOldDir)
+    }
 
     /// The path that the agent follows, relative to its host's directory.
     pub const fn path(self) -> &'static str {
@@ -39,6 +52,8 @@ impl Rotation {
             Self::Create => "log/app.log",
             Self::CopyTruncate => "log/legacy.log",
             Self::Kubelet => "containers/shop.log",
+            Self::CreateInOldDir => "log/moved.log",
+            Self::CopyToOldDir => "log/copied.log",
         }
     }
 }
@@ -60,9 +75,15 @@ pub struct Log {
     pub lines: Vec<String>,
     /// The oldest is first.
     pub generations: Vec<Generation>,
+    /// The indexes of the lines that power cuts have removed. The agent may have read them.
+    pub cut_lines: BTreeSet<usize>,
     host: String,
     /// The file that is written.
     live: PathBuf,
+    /// The index of each line in that file, with the file's length before it.
+    live_lines: Vec<(usize, u64)>,
+    /// The path to which rotation adds its suffixes.
+    rotated_base: PathBuf,
     next_rotation: Tick,
     random: SmallRng,
 }
@@ -75,7 +96,12 @@ impl Log {
     pub fn create(dir: &Path, host: &str, rotation: Rotation) -> Self {
         let followed = dir.join(rotation.path());
         let live = if rotation == Rotation::Kubelet { dir.join("pods/shop/0.log") } else { followed.clone() };
-        for path in [&followed, &live] {
+        let rotated_base = if rotation.is_out_of_sight() {
+            dir.join(rotation.path().replace('/', "/old/"))
+        } else {
+            live.clone()
+        };
+        for path in [&followed, &live, &rotated_base] {
             fs::create_dir_all(path.parent().expect("a directory")).expect("writable");
         }
         File::create(&live).expect("writable");
@@ -88,8 +114,11 @@ impl Log {
             rotation,
             lines: Vec::new(),
             generations: vec![first],
+            cut_lines: BTreeSet::new(),
             host: host.to_owned(),
             live,
+            live_lines: Vec::new(),
+            rotated_base,
             next_rotation: ROTATION_TICKS.end,
             random: seeded((host, rotation)),
         }
@@ -97,8 +126,11 @@ impl Log {
 
     /// Appends lines that have so many random bytes each, which no codec shrinks.
     pub fn write(&mut self, count: usize, random_bytes: usize) {
+        let mut file = File::options().append(true).open(&self.live).expect("writable");
+        let length = file.metadata().expect("open").len();
         let mut text = String::new();
         for _ in 0..count {
+            self.live_lines.push((self.lines.len(), length + text.len() as u64));
             let mut filler = vec![0_u8; random_bytes];
             self.random.fill(&mut filler[..]);
             let line = format!(
@@ -119,16 +151,33 @@ impl Log {
             self.lines.push(line);
         }
 
-        let mut file = File::options().append(true).open(&self.live).expect("writable");
         file.write_all(text.as_bytes()).expect("written");
         self.generations.last_mut().expect("the live file").lines.end = self.lines.len();
+    }
+
+    /// Removes the live file's last lines, as a power cut does with those that were not synced.
+    pub fn cut(&mut self) {
+        let Some(first_cut) = self.live_lines.iter().position(|(_, start)| *start >= SYNCED_BYTES) else {
+            return;
+        };
+        let file = File::options().write(true).open(&self.live).expect("writable");
+        file.set_len(self.live_lines[first_cut].1).expect("truncated");
+        self.cut_lines.extend(self.live_lines.drain(first_cut..).map(|(index, _)| index));
+    }
+
+    /// Deletes all files, and begins an empty one.
+    pub fn wipe(&mut self, tick: Tick) {
+        for generation in self.generations.iter_mut().filter(|generation| generation.deleted.is_none()) {
+            fs::remove_file(&generation.file).expect("deleted");
+            generation.deleted = Some(tick);
+        }
+        self.begin_generation(tick);
     }
 
     pub fn rotate_if_due(&mut self, tick: Tick) {
         if tick < self.next_rotation {
             return;
         }
-        self.next_rotation = tick + self.random.random_range(ROTATION_TICKS);
 
         let count = self.generations.len();
         let rotated = if self.rotation == Rotation::Kubelet {
@@ -139,19 +188,26 @@ impl Log {
             if self.rotation == Rotation::Create {
                 self.compress_last_rotated();
             }
-            suffixed(&self.live, ".1")
+            suffixed(&self.rotated_base, ".1")
         };
 
-        if self.rotation == Rotation::CopyTruncate {
+        if matches!(self.rotation, Rotation::CopyTruncate | Rotation::CopyToOldDir) {
             fs::copy(&self.live, &rotated).expect("copied");
         } else {
             fs::rename(&self.live, &rotated).expect("renamed");
         }
-        File::create(&self.live).expect("writable");
 
         let old = &mut self.generations[count - 1];
         old.rotated = Some(tick);
         old.file = rotated;
+        self.begin_generation(tick);
+    }
+
+    fn begin_generation(&mut self, tick: Tick) {
+        File::create(&self.live).expect("writable");
+        self.live_lines.clear();
+        self.next_rotation = tick + self.random.random_range(ROTATION_TICKS);
+
         let lines = self.lines.len()..self.lines.len();
         self.generations.push(Generation {
             lines,
@@ -180,7 +236,7 @@ impl Log {
             if generation.deleted.is_none() {
                 let is_compressed = generation.file.extension().is_some_and(|extension| extension == "gz");
                 let ending = if is_compressed { ".gz" } else { "" };
-                let renamed = suffixed(&self.live, &format!(".{}{ending}", count - index));
+                let renamed = suffixed(&self.rotated_base, &format!(".{}{ending}", count - index));
                 fs::rename(&generation.file, &renamed).expect("renamed");
                 generation.file = renamed;
             }
@@ -190,6 +246,10 @@ impl Log {
     /// logrotate keeps the file's time, and the kubelet writes under a temporary name.
     fn compress_last_rotated(&mut self) {
         let [.., generation, _] = &mut self.generations[..] else { return };
+        if generation.deleted.is_some() {
+            return;
+        }
+
         let compressed = suffixed(&generation.file, ".gz");
         let is_kubelet = self.rotation == Rotation::Kubelet;
         let written = if is_kubelet { suffixed(&generation.file, ".tmp") } else { compressed.clone() };

@@ -2,8 +2,9 @@
 //!
 //! Agents with different host names ship the same paths to three servers. A group consumes, a mirror copies
 //! to a second cluster, and `load` writes Parquet there. Meanwhile the logs rotate, and `PROPTEST_RNG_SEED`
-//! draws outages, quotas, reloads and kills. After the guide's rule for duplicates, each line must be in the
-//! files once, or its loss must have been counted and reported. At last a part is replayed by time.
+//! draws outages, quotas, reloads, kills, power cuts and machines that go. After the guide's rule for
+//! duplicates, each line must be in the files once, or its loss must have been counted and reported. At last
+//! a part is replayed by time.
 //!
 //! | file | job |
 //! |---|---|
@@ -11,6 +12,7 @@
 //! | `logs` | writes and rotates a log, and keeps its ledger |
 //! | `host` | a machine with its logs and its agent |
 //! | `sites` | the two clusters, the group, the mirror and the load |
+//! | `runs` | single runs that retention overtakes, or that are interrupted |
 //! | `audit` | compares the files with the ledger |
 //! | `replay` | reads a time range, and rewinds the group |
 //!
@@ -21,6 +23,7 @@ mod faults;
 mod host;
 mod logs;
 mod replay;
+mod runs;
 mod sites;
 
 use std::time::Duration;
@@ -75,11 +78,15 @@ fn run(host_count: usize, rounds: Tick) {
     hosts.iter_mut().for_each(|host| host.await_brokers(faults.end()));
     let last_lines = Vec::from_iter(hosts.iter_mut().flat_map(Host::write_last_lines));
     sites.await_consumed(&last_lines);
-    hosts.iter_mut().for_each(Host::finish);
+    hosts.iter_mut().for_each(|host| host.finish(faults.end()));
+    let mut violations = runs::check_gaps(&sites);
+    violations.extend(runs::check_interrupted_agent(&sites));
     sites.await_throttled_requests();
 
     let rows = audit::read(&sites.finish_load());
     sites.await_consumed_offsets(&rows);
-    audit::check(&hosts, &rows);
+    violations.extend(runs::check_interrupted_load(&sites, rows.len()));
+    violations.extend(audit::check(&hosts, &rows));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
     replay::check(&mut sites);
 }

@@ -124,6 +124,10 @@ impl Sites {
         bootstrap_of(&self.servers)
     }
 
+    pub fn target_bootstrap(&self) -> String {
+        self.target.bootstrap()
+    }
+
     /// Kills and starts the programs, and sets the quota, as the faults say.
     pub fn follow(&mut self, faults: &[Fault]) {
         let is_outage = faults.contains(&Fault::Outage);

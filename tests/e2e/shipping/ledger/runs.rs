@@ -1,0 +1,95 @@
+//! Single runs, after which a script goes on if they exit with 0. Each check returns its violations.
+
+use loggos_harness::eventually;
+use rand::RngExt;
+use rustix::process::Signal;
+
+use super::sites::Sites;
+use crate::support::random::seeded;
+use crate::support::scratch::Scratch;
+
+/// The partitions of the topic `quiet`, by what they hold at the first run.
+const TRIMMED: usize = 0;
+const EMPTY: usize = 1;
+const ADDED: usize = 2;
+
+/// Retention overtakes a mirror and a load in partitions that were empty or didn't exist at their first runs.
+pub fn check_gaps(sites: &Sites) -> Vec<String> {
+    let dir = Scratch::new();
+    let source = sites.bootstrap();
+    let quiet = format!("quiet --bootstrap {source}");
+    let commands = [
+        format!("mirror --from {source} --to {} --topics quiet --once", sites.target_bootstrap()),
+        format!("load {quiet} --to lake"),
+    ];
+
+    let mut random = seeded("gaps");
+    let mut write_and_delete = |partition: usize| {
+        let written = random.random_range(1..20);
+        let deleted = random.random_range(1..=written);
+        dir.produce(&format!("{quiet} --partition {partition}"), "line\n".repeat(written));
+        dir.ok(&format!("topic delete-records {quiet} -p {partition} --before {deleted} --execute"));
+    };
+
+    let mut violations = Vec::new();
+    let mut expect_gaps = |when: &str, expected: &[usize]| {
+        for command in &commands {
+            let mut run = dir.start(command);
+            let code = run.wait();
+            let log = run.log();
+            let has_gap = |partition: &usize| {
+                log.lines()
+                    .any(|line| line.contains("deleted") && line.contains(&format!("quiet-{partition}")))
+            };
+
+            let reported = Vec::from_iter([TRIMMED, EMPTY, ADDED].into_iter().filter(has_gap));
+            if reported != expected || code != Some(i32::from(!expected.is_empty())) {
+                violations
+                    .push(format!("{when}, `{command}` ends with {code:?} and gaps in {reported:?}: {log}"));
+            }
+        }
+    };
+
+    dir.ok(&format!("topic create {quiet} --partitions 2"));
+    write_and_delete(TRIMMED);
+    expect_gaps("at first", &[]);
+
+    dir.ok(&format!("topic alter {quiet} --partitions 3"));
+    write_and_delete(EMPTY);
+    write_and_delete(ADDED);
+    expect_gaps("after the deletions", &[EMPTY, ADDED]);
+    expect_gaps("after the report", &[]);
+    violations
+}
+
+/// SIGTERM reaches `agent --once` while its rate limit holds back most lines.
+pub fn check_interrupted_agent(sites: &Sites) -> Option<String> {
+    let dir = Scratch::new();
+    dir.write("old.log", "line\n".repeat(seeded("backlog").random_range(1_000..100_000)));
+    dir.write(
+        "agent.toml",
+        "topic = 'backlog'\nstate-dir = 'state'\nhttp-listen = '127.0.0.1:0'\nrate-limit = 1",
+    );
+
+    let mut agent =
+        dir.start(&format!("agent --once --config agent.toml --bootstrap {} old.log", sites.bootstrap()));
+    eventually("the agent is up", || dir.path("state/addresses.json").exists());
+    agent.signal(Signal::TERM);
+
+    let code = agent.wait();
+    (code != Some(1)).then(|| format!("an interrupted `agent --once` ends with {code:?}"))
+}
+
+/// SIGTERM reaches a load of `total` records, of which it has most likely loaded only a part.
+pub fn check_interrupted_load(sites: &Sites, total: usize) -> Option<String> {
+    let dir = Scratch::new();
+    let options = "--to lake --format raw --parallel 1 --max-records 100";
+    let mut load = dir.start(&format!("load logs {options} --bootstrap {}", sites.target_bootstrap()));
+    eventually("the load has begun", || dir.path("lake/logs").exists());
+    load.signal(Signal::TERM);
+
+    let code = load.wait();
+    let is_complete = load.log().contains(&format!(" {total} records in "));
+    (code != Some(1) && !is_complete)
+        .then(|| format!("an interrupted load ends with {code:?}: {}", load.log()))
+}
