@@ -13,10 +13,14 @@ use loggos_protocol::kafka::messages::leave_group_request::MemberIdentity;
 use loggos_protocol::kafka::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use loggos_protocol::kafka::messages::offset_delete_request::{
+    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use loggos_protocol::kafka::messages::{
     self, ConsumerGroupDescribeRequest, DeleteGroupsRequest, DescribeGroupsRequest, LeaveGroupRequest,
-    ListGroupsRequest, OffsetCommitRequest, OffsetFetchRequest, ShareGroupDescribeRequest,
+    ListGroupsRequest, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest,
+    ShareGroupDescribeRequest,
 };
 use loggos_protocol::kafka::{ApiKey, ErrorCode, StrBytes};
 
@@ -179,6 +183,36 @@ impl Admin {
         let request = commit_request(group, &without_metadata(offsets))
             .with_unknown_tagged_field(group_pause::TAG, Reset { pause }.to_bytes());
         self.on_coordinator(Key::Group(group.clone()), |broker| send_commit(broker, group, &request)).await
+    }
+
+    /// Deletes some of a group's committed offsets.
+    ///
+    /// # Errors
+    /// `Refused` with `GROUP_SUBSCRIBED_TO_TOPIC`, `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn delete_group_offsets(
+        &self,
+        group: &GroupId,
+        partitions: &[TopicPartition],
+    ) -> Result<(), ClientError> {
+        let entries = partitions
+            .iter()
+            .map(|id| (id, OffsetDeleteRequestPartition::default().with_partition_index(id.partition.raw())));
+        let topics = by_topic(entries, |name, partitions| {
+            OffsetDeleteRequestTopic::default().with_name(name).with_partitions(partitions)
+        });
+        let request = &OffsetDeleteRequest::default().with_group_id(wire_id(group)).with_topics(topics);
+
+        let what = &format!("deleting offsets of group '{group}'");
+        self.on_coordinator(Key::Group(group.clone()), |broker| async move {
+            let response = broker.call(request).await?;
+            check(response.error_code, what)?;
+
+            let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
+            results.try_for_each(|one| check(one.error_code, what))
+        })
+        .await
     }
 
     /// Deletes a group without members, and its offsets.

@@ -132,6 +132,15 @@ pub struct ExtraFacts {
     /// The requested groups that this broker coordinates, and whose pause is in force.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pauses: BTreeMap<GroupId, GroupPause>,
+    /// The requested groups for which a connected client that is no member has lately committed.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub standalone_groups: BTreeSet<GroupId>,
+    /// For each probe, the offset at which its client began to fetch the partition. Empty if the broker shows
+    /// no clients.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub first_fetches: Vec<Option<Offset>>,
     /// The offsets of this broker's groups, and its share of `loggos.group.offsets.max`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_offsets: Option<(usize, usize)>,

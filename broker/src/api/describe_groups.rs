@@ -84,8 +84,7 @@ async fn describe_pause(context: &RequestContext, id: &GroupId) -> DescribedGrou
 
     match status {
         Ok(mut status) => {
-            let may_describe = |id: &str| context.access.allows(Describe, Resource::transactional_id(id));
-            status.transactions.retain(|id| may_describe(id.as_str()));
+            status.restrict(|resource| context.access.allows(Describe, resource));
             DescribedGroup::default().with_unknown_tagged_field(group_pause::TAG, status.to_bytes())
         }
         Err(code) => DescribedGroup::default().with_error_code(code.raw()),

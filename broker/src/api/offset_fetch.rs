@@ -112,11 +112,12 @@ pub(super) async fn handle(context: &RequestContext, mut request: OffsetFetchReq
                 caller.map(|id| (MemberId::new(id.as_str()), Generation::new(requested.member_epoch)));
 
             let entry = OffsetFetchResponseGroup::default().with_group_id(requested.group_id);
-            let stable = must_be_stable(request.require_stable, topics.as_ref());
-            groups.push(match context.transactions.fetch_offsets(&group, caller, stable).await {
-                Ok(offsets) => entry.with_topics(batched_topics(&offsets, topics)),
-                Err(code) => entry.with_error_code(code.raw()),
-            });
+            groups.push(
+                match fetch(context, &group, caller, topics.as_ref(), request.require_stable).await {
+                    Ok(offsets) => entry.with_topics(batched_topics(&offsets, topics)),
+                    Err(code) => entry.with_error_code(code.raw()),
+                },
+            );
         }
         return OffsetFetchResponse::default().with_groups(groups);
     }
@@ -126,18 +127,38 @@ pub(super) async fn handle(context: &RequestContext, mut request: OffsetFetchReq
         let each = topics.into_iter();
         without_repeats(each.map(|topic| (names::topic(&topic.name), topic.partition_indexes)))
     });
-    let stable = must_be_stable(request.require_stable, topics.as_ref());
-    single_group(context.transactions.fetch_offsets(&group, None, stable).await, topics, version)
+    let found = fetch(context, &group, None, topics.as_ref(), request.require_stable).await;
+    single_group(found, topics, version)
+}
+
+async fn fetch(
+    context: &RequestContext,
+    group: &GroupId,
+    caller: Option<(MemberId, Generation)>,
+    requested: Option<&Requested>,
+    require_stable: bool,
+) -> Result<FetchedOffsets, ErrorCode> {
+    let member = caller.as_ref().map(|(member, _)| member.clone());
+    let stable = must_be_stable(require_stable, requested);
+    let offsets = context.transactions.fetch_offsets(group, caller, stable).await?;
+
+    // Consumers name their partitions, and most tools don't. It is noted after the read, so that no commit
+    // from before a reset gets into this response.
+    if let Some(requested) = requested {
+        let named: Vec<Place> = places(requested);
+        context.groups.note_fetch(group, member.as_ref(), &named).await;
+    }
+    Ok(offsets)
+}
+
+fn places<T: FromIterator<Place>>(requested: &Requested) -> T {
+    let each = requested.iter();
+    each.flat_map(|(topic, ids)| ids.iter().map(|id| (topic.clone(), PartitionId::new(*id)))).collect()
 }
 
 fn must_be_stable(require_stable: bool, requested: Option<&Requested>) -> impl Fn(&Place) -> bool + use<> {
     let requested = if require_stable { requested } else { None };
-    let named: Option<BTreeSet<Place>> = requested.map(|topics| {
-        topics
-            .iter()
-            .flat_map(|(topic, ids)| ids.iter().map(|id| (topic.clone(), PartitionId::new(*id))))
-            .collect()
-    });
+    let named: Option<BTreeSet<Place>> = requested.map(places);
     move |topic_partition| {
         require_stable && named.as_ref().is_none_or(|named| named.contains(topic_partition))
     }

@@ -23,9 +23,16 @@ pub(crate) struct Client(Mutex<Activity>);
 #[derive(Debug, Default)]
 struct Activity {
     facts: ClientFacts,
-    positions: BTreeMap<(TopicId, PartitionId), Offset>,
+    positions: BTreeMap<(TopicId, PartitionId), Positions>,
     fetched_at: Option<Instant>,
     read_committed: bool,
+}
+
+/// The offsets of a connection's first and last fetch of a partition.
+#[derive(Debug)]
+struct Positions {
+    first: Offset,
+    last: Offset,
 }
 
 fn bounded(name: &str) -> String {
@@ -61,16 +68,24 @@ impl Client {
         if state.positions.len() > POSITIONS_MAX {
             state.positions.clear();
         }
-        state.positions.extend(positions);
+        for (partition, offset) in positions {
+            state.positions.entry(partition).or_insert(Positions { first: offset, last: offset }).last =
+                offset;
+        }
         state.fetched_at = Some(at);
         state.read_committed = read_committed;
+    }
+
+    /// Where it began to fetch a partition, if it has.
+    pub(super) fn first_fetch(&self, topic: TopicId, partition: PartitionId) -> Option<Offset> {
+        Some(self.0.lock().positions.get(&(topic, partition))?.first)
     }
 
     /// Where it fetches a partition, if it does.
     pub(super) fn fetcher(&self, topic: TopicId, partition: PartitionId) -> Option<Fetcher> {
         let state = self.0.lock();
         Some(Fetcher {
-            position: *state.positions.get(&(topic, partition))?,
+            position: state.positions.get(&(topic, partition))?.last,
             idle_ms: state.fetched_at?.elapsed().as_millis() as i64,
             read_committed: state.read_committed,
         })

@@ -9,7 +9,7 @@ use loggos_protocol::acl::Resource;
 use loggos_protocol::facts::{
     BrokerFacts, ExtraFacts, Facts, GroupFacts, ITEMS_MAX, Points, Probe, ProbeResult, Query, Series,
 };
-use loggos_protocol::ids::{BrokerId, GroupId};
+use loggos_protocol::ids::{BrokerId, GroupId, Offset};
 use loggos_protocol::kafka::strays::StraySummary;
 use loggos_registry::clock;
 
@@ -60,6 +60,10 @@ impl Collector {
             extra.refused_clients = self.refused.recent(Instant::now());
         }
 
+        if !query.probes.is_empty() && self.shows_clients() {
+            extra.first_fetches = self.first_fetches(&query.probes, may);
+        }
+
         let mut quarantined = self.groups.quarantine.subjects(Instant::now());
         quarantined.retain(|subject| subject.is_visible(may));
         extra.quarantined = quarantined.iter().map(ToString::to_string).collect();
@@ -73,8 +77,11 @@ impl Collector {
                 && let Ok(mut pause) = self.groups.pause_status(id).await
                 && pause.until.is_some()
             {
-                pause.transactions.retain(|id| may(Resource::transactional_id(id.as_str())));
+                pause.restrict(may);
                 extra.pauses.insert(id.clone(), pause);
+            }
+            if self.groups.has_standalone_consumer(id).await {
+                extra.standalone_groups.insert(id.clone());
             }
             extra
                 .queues
@@ -146,6 +153,19 @@ impl Collector {
             Some(ProbeResult { next, fetchers })
         };
         probes.iter().take(ITEMS_MAX).map(|probe| result(probe).unwrap_or_default()).collect()
+    }
+
+    /// Where each probe's client began to fetch. Several consumers may share its name, and the highest offset
+    /// raises no false alert.
+    fn first_fetches(&self, probes: &[Probe], may: &MayDescribe) -> Vec<Option<Offset>> {
+        let clients = self.clients.by_name();
+        let first_fetch = |probe: &Probe| {
+            let partition = self.table.get(&probe.partition.topic, probe.partition.partition);
+            let partition = partition.filter(|found| may(Resource::topic(found.topic().as_str())))?;
+            let connections = clients.get(probe.client.as_ref()?)?;
+            connections.iter().filter_map(|one| one.first_fetch(partition.topic_id(), partition.id())).max()
+        };
+        probes.iter().take(ITEMS_MAX).map(first_fetch).collect()
     }
 
     fn read_history(&self, query: &Query, may: &MayDescribe) -> Vec<Points> {

@@ -5,8 +5,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::PrivateTag;
+use crate::acl::Resource;
 use crate::batch::Compression;
-use crate::ids::{Timestamp, TransactionalId};
+use crate::ids::{Timestamp, TopicName, TopicPartition, TransactionalId};
 use crate::tiering::Tagged;
 
 /// The group config that pauses a group until a time, in milliseconds since 1970.
@@ -34,11 +35,31 @@ pub struct GroupPause {
     pub transactions: Vec<TransactionalId>,
     /// Why the group can't be paused, as a clause.
     pub obstacle: Option<String>,
+    /// Whether a connected client that is no member has lately committed for the group.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_standalone_consumer: bool,
+    /// The topics that the members subscribe to.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub topics: Vec<TopicName>,
+    /// Their partitions that were reset under a pause, and whose new offset no owner has fetched.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unfetched: Vec<TopicPartition>,
 }
 
 impl GroupPause {
     /// The end of a pause that lasts until the group is resumed.
     pub const FOREVER: Timestamp = Timestamp::new(i64::MAX);
+
+    /// Leaves out the transactions and the topics that a client may not describe.
+    #[doc(hidden)]
+    pub fn restrict(&mut self, may_describe: impl Fn(Resource<'_>) -> bool) {
+        self.transactions.retain(|id| may_describe(Resource::transactional_id(id.as_str())));
+        self.topics.retain(|topic| may_describe(Resource::topic(topic.as_str())));
+        self.unfetched.retain(|id| may_describe(Resource::topic(id.topic.as_str())));
+    }
 }
 
 impl Tagged for GroupPause {
@@ -69,6 +90,11 @@ pub struct Reset {
 }
 
 impl Reset {
+    /// Marks offsets that are stored only where the group has none, or a lower one. A running group accepts
+    /// them too. No pause has this end, so a coordinator of 0.6.0 refuses them.
+    #[doc(hidden)]
+    pub const AT_LEAST: Self = Self { pause: Some(Timestamp::new(-1)) };
+
     /// The value of the tagged field: an int64, or nothing without a pause.
     pub fn to_bytes(self) -> Bytes {
         self.pause.map(|until| Bytes::copy_from_slice(&until.raw().to_be_bytes())).unwrap_or_default()

@@ -311,19 +311,11 @@ pub(super) fn check_upgrade(state: &ClassicState, migration: Migration) -> Resul
         Err(UpgradeError::Disabled)
     } else if state.protocol_type() != Some(CONSUMER) || !state.members().all(is_consumer) {
         Err(UpgradeError::NotConsumers)
-    } else if state.protocol() != Some(COOPERATIVE_STICKY) && state.members().any(has_user_data) {
+    } else if state.protocol() != Some(COOPERATIVE_STICKY) && state.members().any(Member::has_user_data) {
         Err(UpgradeError::CustomAssignor)
     } else {
         Ok(())
     }
-}
-
-/// Whether a member's assignment has more than the partitions, which are all that a consumer group keeps.
-fn has_user_data(member: &Member) -> bool {
-    // `write_assignment` writes no user data, so any further bytes are that.
-    consumer_protocol::assignment(&member.assignment).is_some_and(|partitions| {
-        consumer_protocol::write_assignment(&partitions).len() < member.assignment.len()
-    })
 }
 
 /// A classic member's assignment, in the version of its subscription.

@@ -11,7 +11,7 @@
 //! | `conversion` | online migration between classic and consumer groups |
 //! | `share_membership` | the membership of share groups (KIP-932) |
 //! | `roster` | the members of consumer, share and streams groups |
-//! | `pause` | how the machines follow a pause, and which commits it refuses |
+//! | `pause` | how the machines follow a pause, and which groups can't be paused |
 //! | `delays` | the members that a group waits for, and why |
 //! | `activity` | its recent rebalances and departures |
 //! | `record`, `config` | a group's records in the registry; the configs of the machines |

@@ -1,5 +1,5 @@
-//! How the machines follow a pause (decision 0085): its members are assigned nothing, and once they have
-//! given up their partitions, their commits are refused until they have a real assignment again. Pure.
+//! How the machines follow a pause (decision 0085): its members are assigned nothing, and so give up
+//! their partitions. Pure.
 //!
 //! Each step first compares the machine with the config. Members learn of a change only by their heartbeats,
 //! which are steps, so neither the beginning of a pause nor its end needs a timer.
@@ -7,18 +7,21 @@
 use std::time::Instant;
 
 use loggos_protocol::ids::{BrokerId, MemberId};
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
 
 use super::classic::member::Member;
 use super::classic::state::{ClassicState, Phase};
 use super::consumer::state::ConsumerState;
-use super::event::{Action, Caller, LEAVING_STATIC, MemberInfo};
+use super::event::{Action, LEAVING_STATIC, MemberInfo};
 use super::machine::Machine;
 use super::record::{CONSUMER, HeadRecord, Kind, PauseStage};
 
 /// The assignment strategy of Kafka Streams in the classic protocol.
 const STREAMS_STRATEGY: &str = "stream";
+/// Faust's assignment strategy.
+const FAUST_STRATEGY: &str = "faust";
+/// Part of the name of each sticky strategy. Its user data is only a hint for the next assignment.
+const STICKY: &str = "sticky";
 
 /// Why a group can't be paused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +32,8 @@ pub(super) enum Obstacle {
         "its members are no consumers, but of the protocol type '{0:.64}', whose assignments only they read"
     )]
     OtherProtocol(String),
+    #[error("its assignor '{0:.64}' puts data of its own into each assignment, which its members may need")]
+    AssignorData(String),
     #[error("its members divide the partitions among themselves, through the registry")]
     MemberRun,
     #[error(
@@ -43,18 +48,29 @@ pub(super) enum Obstacle {
 impl Obstacle {
     pub(super) fn of(head: &HeadRecord) -> Option<Self> {
         match head.kind {
-            Kind::Classic => Self::of_classic(Some(head.protocol_type.as_str()), head.protocol.as_deref()),
+            Kind::Classic => {
+                Self::of_classic(&head.protocol_type, head.protocol.as_deref(), head.has_user_data)
+            }
             Kind::Consumer | Kind::Share => None,
             Kind::Streams => Some(Self::Streams),
         }
     }
 
-    fn of_classic(protocol_type: Option<&str>, protocol: Option<&str>) -> Option<Self> {
-        match protocol_type {
-            None | Some("") => None,
-            Some(CONSUMER) => (protocol == Some(STREAMS_STRATEGY)).then_some(Self::Streams),
-            Some(other) => Some(Self::OtherProtocol(other.to_owned())),
+    fn of_classic(protocol_type: &str, protocol: Option<&str>, has_user_data: bool) -> Option<Self> {
+        if protocol_type.is_empty() {
+            return None;
         }
+        if protocol_type != CONSUMER {
+            return Some(Self::OtherProtocol(protocol_type.to_owned()));
+        }
+
+        let strategy = protocol?;
+        if strategy == STREAMS_STRATEGY {
+            return Some(Self::Streams);
+        }
+
+        let needs_data = has_user_data && !strategy.to_ascii_lowercase().contains(STICKY);
+        (needs_data || strategy == FAUST_STRATEGY).then(|| Self::AssignorData(strategy.to_owned()))
     }
 }
 
@@ -102,30 +118,39 @@ impl Machine {
         }
     }
 
-    /// Refuses the commit of a member that has a pause's empty assignment, even if the pause has just ended.
-    /// Its position is from before the pause, and would undo a reset.
-    ///
-    /// Clients survive these errors, and don't repeat the commit after them.
-    pub fn check_commit_in_pause(&self, caller: &Caller) -> Result<(), ErrorCode> {
+    /// Whether some members may have given up their partitions for a pause, and have no new assignment yet.
+    pub(super) fn may_withhold(&self) -> bool {
         match self {
-            Self::Classic(state) if state.pause == PauseStage::Released && state.phase != Phase::Empty => {
-                Err(ErrorCode::REBALANCE_IN_PROGRESS)
+            Self::Classic(state) => state.pause == PauseStage::Released && state.phase != Phase::Empty,
+            Self::Consumer(state) => state.pause != PauseStage::Running,
+            Self::Share(_) | Self::Streams(_) => false,
+        }
+    }
+
+    /// Whether a member has a pause's empty assignment, even if the pause has just ended. Any position that it
+    /// commits is from before the pause.
+    pub fn is_withheld(&self, member: &MemberId) -> bool {
+        if !self.may_withhold() {
+            return false;
+        }
+
+        match self {
+            Self::Consumer(state) => {
+                state.members.get(member).is_some_and(|member| member.holds().next().is_none())
             }
-            Self::Consumer(state) if state.pause != PauseStage::Running => {
-                match state.members.get(&caller.member).filter(|member| member.holds().next().is_none()) {
-                    Some(member) if member.classic.is_some() => Err(ErrorCode::REBALANCE_IN_PROGRESS),
-                    Some(_) => Err(ErrorCode::STALE_MEMBER_EPOCH),
-                    None => Ok(()),
-                }
-            }
-            _ => Ok(()),
+            _ => true,
         }
     }
 }
 
 impl ClassicState {
+    fn can_pause(&self) -> bool {
+        let protocol_type = self.protocol_type().unwrap_or_default();
+        Obstacle::of_classic(protocol_type, self.protocol(), self.has_user_data).is_none()
+    }
+
     fn follow_pause(&mut self, now: Instant, is_paused: bool, actions: &mut Vec<Action>) {
-        self.is_paused = is_paused && Obstacle::of_classic(self.protocol_type(), self.protocol()).is_none();
+        self.is_paused = is_paused && self.can_pause();
 
         if self.phase == Phase::Empty {
             self.pause = if self.is_paused { PauseStage::Released } else { PauseStage::Running };
@@ -147,6 +172,8 @@ impl ClassicState {
 
     /// Replaces the leader's assignments with empty ones, while the group is paused.
     pub(super) fn withhold_if_paused(&mut self) {
+        // An assignor's data may show only in these assignments.
+        self.is_paused = self.is_paused && self.can_pause();
         if !self.is_paused {
             self.pause = PauseStage::Running;
             return;

@@ -23,7 +23,7 @@ pub enum Kind {
     Streams,
 }
 
-/// How far a group has followed a pause. It is stored, so that the next coordinator refuses the same commits.
+/// How far a group has followed a pause. It is stored, so that the next coordinator guards its resets too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PauseStage {
@@ -71,6 +71,9 @@ pub struct HeadRecord {
     pub empty_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "PauseStage::is_running")]
     pub pause: PauseStage,
+    /// Whether a classic group's last assignments have data of the assignor beside the partitions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_user_data: bool,
 }
 
 impl HeadRecord {
@@ -86,6 +89,7 @@ impl HeadRecord {
             leader: None,
             empty_since: None,
             pause: PauseStage::Running,
+            has_user_data: false,
         }
     }
 }

@@ -54,6 +54,14 @@ impl Member {
             .map_or_else(Bytes::new, |offered| offered.metadata.clone())
     }
 
+    /// Whether its assignment has more than the partitions.
+    pub(crate) fn has_user_data(&self) -> bool {
+        // `write_assignment` writes no user data, so any further bytes are that.
+        consumer_protocol::assignment(&self.assignment).is_some_and(|partitions| {
+            consumer_protocol::write_assignment(&partitions).len() < self.assignment.len()
+        })
+    }
+
     /// The first of its protocols that all members share.
     pub fn vote(&self, shared: &[String]) -> Option<&str> {
         self.info

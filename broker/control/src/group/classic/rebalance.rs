@@ -340,6 +340,7 @@ impl ClassicState {
     fn become_empty(&mut self, actions: &mut Vec<Action>) {
         self.phase = Phase::Empty;
         self.protocol = None;
+        self.has_user_data = false;
         self.leader = None;
         actions.push(Action::Persist(self.change()));
     }
@@ -465,6 +466,7 @@ impl ClassicState {
                 member.assignment = assignment;
             }
         }
+        self.has_user_data = self.members.values().any(Member::has_user_data);
         self.withhold_if_paused();
 
         self.phase = Phase::Stable;

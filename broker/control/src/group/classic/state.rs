@@ -66,6 +66,8 @@ pub struct ClassicState {
     pub(crate) is_paused: bool,
     /// The stage of the last assignments.
     pub(crate) pause: PauseStage,
+    /// Whether the leader's last assignments have data of the assignor beside the partitions.
+    pub(crate) has_user_data: bool,
 }
 
 impl ClassicState {
@@ -86,6 +88,7 @@ impl ClassicState {
             dirty: BTreeSet::new(),
             is_paused: false,
             pause: PauseStage::Running,
+            has_user_data: false,
         }
     }
 
@@ -117,6 +120,8 @@ impl ClassicState {
             state.members.insert(member.id.clone(), member);
         }
 
+        // A coordinator of 0.6.0 has stored only the assignments.
+        state.has_user_data = head.has_user_data || state.members.values().any(Member::has_user_data);
         state.leader = state.leader.take().filter(|id| state.members.contains_key(id));
         state.phase = match (state.members.is_empty(), head.rebalancing || state.protocol.is_none()) {
             (true, _) => Phase::Empty,
@@ -232,6 +237,7 @@ impl ClassicState {
         head.protocol.clone_from(&self.protocol);
         head.leader.clone_from(&self.leader);
         head.pause = self.pause;
+        head.has_user_data = self.has_user_data;
         head
     }
 

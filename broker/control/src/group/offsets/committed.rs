@@ -13,11 +13,17 @@ use loggos_registry::GroupFence;
 use parking_lot::Mutex;
 
 use crate::group::TopicNamePartition;
+use crate::metadata::View;
 
 /// An unchanged offset is written again only if the stored one is older than this.
 pub(crate) const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 
 pub type Offsets = BTreeMap<TopicNamePartition, OffsetRecord>;
+
+/// Whether the offset's topic exists and was not recreated.
+pub(crate) fn is_current(view: &View, partition: &TopicNamePartition, record: &OffsetRecord) -> bool {
+    view.topics.get(&partition.0).is_some_and(|topic| record.is_of(topic.id))
+}
 
 #[derive(Debug)]
 pub struct Committed {

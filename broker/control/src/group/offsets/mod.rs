@@ -8,6 +8,7 @@
 //! | `committer` | the task that writes a round at a time |
 //! | `connection` | whether a client still waits for its response |
 //! | `outsiders` | the clients that commit without being members |
+//! | `resets` | the commits that would undo a reset under a pause |
 //! | `former` | logs the offsets that a reset or a deletion replaces |
 
 pub(super) mod committed;
@@ -16,4 +17,5 @@ pub(super) mod connection;
 pub(super) mod former;
 pub(super) mod guards;
 pub(super) mod outsiders;
+pub(super) mod resets;
 mod round;

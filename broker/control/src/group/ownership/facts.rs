@@ -9,8 +9,8 @@ use loggos_protocol::ids::{GroupId, TopicPartition};
 use loggos_registry::clock;
 
 use super::inventory::Summary;
-use super::offset_requests::is_current;
-use super::table::Groups;
+use super::table::{Group, Groups};
+use crate::group::offsets::committed::is_current;
 
 impl Groups {
     /// A group's offsets and recent activity; `None` if it isn't claimed here.
@@ -53,6 +53,14 @@ impl Groups {
         let slot = self.slots.lock().get(id).cloned()?;
         let paces = slot.lock().await.as_ref()?.committed.paces().into_iter();
         Some(paces.map(|((topic, partition), pace)| (TopicPartition::new(topic, partition), pace)).collect())
+    }
+
+    /// Whether a consumer that assigns partitions itself is seen to run for a group that is claimed here.
+    #[boxed]
+    pub async fn has_standalone_consumer(&self, id: &GroupId) -> bool {
+        let Some(slot) = self.slots.lock().get(id).cloned() else { return false };
+        let guard = slot.lock().await;
+        guard.as_ref().is_some_and(Group::has_standalone_consumer)
     }
 
     /// Keeps the reason that a member gave for leaving (KIP-800).

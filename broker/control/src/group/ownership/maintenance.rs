@@ -11,13 +11,14 @@ use loggos_protocol::ids::{GroupId, Timestamp, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 
-use super::offset_requests::{expired, is_current};
+use super::offset_requests::expired;
 use super::table::{Group, Groups, LockedGroup};
 use super::timer::{CONCURRENT_GROUPS, RETRY_BACKOFF};
 use crate::group::TopicNamePartition;
 use crate::group::assignor::Topics;
 use crate::group::event::Event;
 use crate::group::offsets::committed::Committed;
+use crate::group::offsets::committed::is_current;
 use crate::group::offsets::former::{self, Cause};
 use crate::group::record::Kind;
 use crate::metadata::View;

@@ -21,11 +21,10 @@ use crate::group::TopicNamePartition;
 use crate::group::classic::state::Phase;
 use crate::group::event::Caller;
 use crate::group::member_run;
-use crate::group::offsets::committed::{Committed, Offsets, REFRESH_AFTER_MS};
+use crate::group::offsets::committed::{Committed, Offsets, REFRESH_AFTER_MS, is_current};
 use crate::group::offsets::connection::ClientConnection;
 use crate::group::offsets::former::{self, Cause};
 use crate::group::record::{CONSUMER, Change, Kind};
-use crate::metadata::View;
 
 loggos_metrics::declare! {
     GROUP_COMMITS_REFUSED_TOTAL: Counter(Count) = "loggos_group_commits_refused_total",
@@ -97,16 +96,15 @@ impl Groups {
             entered => check_version(entered?, caller, has_member_epochs)?,
         };
 
-        let (mut group, mut changed) = check_commit(group, caller, offsets, &mut rejected)?;
-        self.check_commit_in_pause(id, &group, caller)?;
+        let (mut group, mut changed) = self.check_commit(id, group, caller, offsets, &mut rejected)?;
         if group.committed.would_rewind(&changed) {
             drop(group);
             if !connection.stays_open().await {
                 tracing::info!(group = %id, member = %caller.member, "dropped a stale offset commit of a disconnected client");
                 return Err(ErrorCode::REQUEST_TIMED_OUT);
             }
-            (group, changed) = check_commit(self.lock_group(id).await?, caller, changed, &mut rejected)?;
-            self.check_commit_in_pause(id, &group, caller)?;
+            let locked = self.lock_group(id).await?;
+            (group, changed) = self.check_commit(id, locked, caller, changed, &mut rejected)?;
         }
 
         // Only a connection's first commit is logged, or a standalone consumer would fill the log.
@@ -114,6 +112,46 @@ impl Groups {
             log_replaced(id, Cause::OutsideCommit, &group.committed, &changed);
         }
         self.queue_commit(id, group, changed, rejected).await
+    }
+
+    /// Validates the caller, and returns the group with the offsets that are to be written.
+    fn check_commit(
+        &self,
+        id: &GroupId,
+        mut group: LockedGroup,
+        caller: &Caller,
+        mut offsets: Offsets,
+        rejected: &mut Rejected,
+    ) -> Result<(LockedGroup, Offsets), ErrorCode> {
+        if is_member_of_missing(&group, caller) {
+            return Err(ErrorCode::ILLEGAL_GENERATION);
+        }
+
+        match group.machine.may_commit(Instant::now(), caller) {
+            ErrorCode::STALE_MEMBER_EPOCH => {
+                let reassigned =
+                    offsets.extract_if(.., |partition, _| !group.machine.has_held(caller, partition));
+                for (partition, record) in reassigned {
+                    if !self.is_repeat_in_pause(&group, &partition, record.offset) {
+                        rejected.insert(partition, ErrorCode::STALE_MEMBER_EPOCH);
+                    }
+                }
+            }
+            code => code.ok()?,
+        }
+
+        // A first commit may be the only one of a job with a random group id.
+        if group.machine.is_empty() && group.nodes.exist() {
+            group.mark_in_use();
+        }
+
+        if self.is_outsider_in_pause(id, &group, caller) {
+            return Err(ErrorCode::UNKNOWN_MEMBER_ID);
+        }
+        self.drop_outdated(&mut group, caller, &mut offsets);
+
+        let changed = without_unchanged(&group.committed, offsets);
+        Ok((group, changed))
     }
 
     /// As [`Groups::accept_commit`], for a commit that is marked as a reset.
@@ -135,7 +173,7 @@ impl Groups {
         }
 
         let mut group = match self.lock_group(id).await {
-            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if reset != Reset::AT_LEAST => {
                 Box::pin(self.reset_member_run(id, &connection, offsets)).await?;
                 return Ok(AcceptedCommit { rejected: Rejected::new(), written: None });
             }
@@ -144,14 +182,39 @@ impl Groups {
         if group.machine.kind() == Kind::Share {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
+        if reset == Reset::AT_LEAST {
+            return self.raise_offsets(id, group, offsets).await;
+        }
         self.check_reset(id, &group, reset)?;
 
         if group.machine.is_empty() && group.nodes.exist() {
             group.mark_in_use();
         }
         log_replaced(id, Cause::Reset, &group.committed, &offsets);
+        if reset.pause.is_some() {
+            for partition in offsets.keys() {
+                let former = self.stored_offset(&group, partition);
+                group.resets.note_reset(partition.clone(), former);
+            }
+        }
 
         // Unchanged offsets are written too, because only a write shows that the group is still ours.
+        self.queue_commit(id, group, offsets, Rejected::new()).await
+    }
+
+    /// Queues the offsets of those partitions that have none, or a lower one. So it never replaces a member's
+    /// later position, nor one that a transaction is about to commit.
+    async fn raise_offsets(
+        &self,
+        id: &GroupId,
+        group: LockedGroup,
+        mut offsets: Offsets,
+    ) -> Result<AcceptedCommit, ErrorCode> {
+        offsets.retain(|partition, record| {
+            let is_pending = group.committed.latest(partition).is_some_and(|one| !one.pending().is_empty());
+            !is_pending && self.stored_offset(&group, partition) < Some(record.offset)
+        });
+        log_replaced(id, Cause::Reset, &group.committed, &offsets);
         self.queue_commit(id, group, offsets, Rejected::new()).await
     }
 
@@ -461,35 +524,6 @@ pub(crate) fn expired(group: &LockedGroup, oldest: Timestamp) -> BTreeSet<TopicN
         .collect()
 }
 
-/// Validates the caller, and returns the group with the offsets that changed.
-fn check_commit(
-    mut group: LockedGroup,
-    caller: &Caller,
-    mut offsets: Offsets,
-    rejected: &mut Rejected,
-) -> Result<(LockedGroup, Offsets), ErrorCode> {
-    if is_member_of_missing(&group, caller) {
-        return Err(ErrorCode::ILLEGAL_GENERATION);
-    }
-
-    match group.machine.may_commit(Instant::now(), caller) {
-        ErrorCode::STALE_MEMBER_EPOCH => {
-            let reassigned =
-                offsets.extract_if(.., |partition, _| !group.machine.has_held(caller, partition));
-            rejected.extend(reassigned.map(|(partition, _)| (partition, ErrorCode::STALE_MEMBER_EPOCH)));
-        }
-        code => code.ok()?,
-    }
-
-    // A first commit may be the only one of a job with a random group id.
-    if group.machine.is_empty() && group.nodes.exist() {
-        group.mark_in_use();
-    }
-
-    let changed = without_unchanged(&group.committed, offsets);
-    Ok((group, changed))
-}
-
 /// Logs the former offsets of all partitions in `new`, if any of them moves.
 fn log_replaced(id: &GroupId, cause: Cause, committed: &Committed, new: &Offsets) {
     let before = committed.latest_of(new.keys());
@@ -535,9 +569,4 @@ fn without_unchanged(committed: &Committed, mut offsets: Offsets) -> Offsets {
         offsets.retain(|partition, record| is_changed(partition, record));
     }
     offsets
-}
-
-/// Whether the offset's topic exists and was not recreated.
-pub fn is_current(view: &View, partition: &TopicNamePartition, record: &OffsetRecord) -> bool {
-    view.topics.get(&partition.0).is_some_and(|topic| record.is_of(topic.id))
 }

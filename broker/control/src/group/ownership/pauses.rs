@@ -1,9 +1,7 @@
 //! Pauses at the coordinator (decision 0085): their status, and the commits and resets that they admit.
 
-use std::time::Instant;
-
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{GroupId, Timestamp};
+use loggos_protocol::ids::{GroupId, MemberId, Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::group_pause::{GroupPause, PauseHolder, Reset};
 use loggos_protocol::registry::group::{GroupMark, RunBy};
@@ -11,10 +9,13 @@ use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{RegistryError, clock};
 
-use super::table::{Group, Groups, IN_USE};
+use super::table::{Group, Groups};
 use crate::controller::FeatureError;
 use crate::features::Feature;
+use crate::group::TopicNamePartition;
 use crate::group::event::{Caller, Event};
+use crate::group::offsets::committed::{Offsets, is_current};
+use crate::group::offsets::resets::MemberCommit;
 use crate::group::pause::Obstacle;
 use crate::group::record::HeadRecord;
 
@@ -29,7 +30,7 @@ impl Groups {
     #[boxed]
     pub async fn pause_status(&self, id: &GroupId) -> Result<GroupPause, ErrorCode> {
         let group = match self.lock_group(id).await {
-            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => return Ok(not_paused(Some(Obstacle::MemberRun))),
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => return Ok(member_run_status()),
             locked => locked?,
         };
         if self.pause_in_force(id, &group).is_none() || group.machine.has_released() {
@@ -81,20 +82,77 @@ impl Groups {
             && group.committed.pending_transactions().is_empty()
     }
 
-    /// Refuses an ordinary commit, plain or transactional, that could undo a reset under a pause.
-    pub(super) fn check_commit_in_pause(
+    /// Whether a commit names no member, and could undo a reset under the pause that is in force.
+    pub(super) fn is_outsider_in_pause(&self, id: &GroupId, group: &Group, caller: &Caller) -> bool {
+        let names_no_member = caller.generation.raw() < 0;
+        names_no_member && self.pause_in_force(id, group).is_some() && group.machine.has_released()
+    }
+
+    /// Removes the offsets that would undo a reset from a member's plain commit. They are acknowledged all the
+    /// same; `offsets::resets` says why that is safe.
+    pub(super) fn drop_outdated(&self, group: &mut Group, caller: &Caller, offsets: &mut Offsets) {
+        if group.resets.is_empty() || caller.generation.raw() < 0 {
+            return;
+        }
+
+        let member = &caller.member;
+        let is_withheld = group.machine.is_withheld(member);
+        offsets.retain(|partition, record| {
+            // A partition's first commit is always stored.
+            let Some(stored) = self.stored_offset(group, partition) else { return true };
+
+            let commit = MemberCommit { member, is_withheld, offset: record.offset, stored };
+            let is_dropped = group.resets.drops(partition, commit);
+            if !group.machine.may_withhold() {
+                group.resets.forget_if_settled(partition);
+            }
+            !is_dropped
+        });
+    }
+
+    /// Whether a commit only repeats a position from before a pause. The pause and its end each change a
+    /// member's epoch, and a commit that races with that needs no error if it has no effect.
+    pub(super) fn is_repeat_in_pause(
+        &self,
+        group: &Group,
+        partition: &TopicNamePartition,
+        offset: Offset,
+    ) -> bool {
+        let repeats_stored =
+            group.machine.may_withhold() && self.stored_offset(group, partition) == Some(offset);
+        repeats_stored || group.resets.is_outdated(partition, offset)
+    }
+
+    /// Notes that an OffsetFetch has named these partitions. Only a fetch by a partition's owner counts, and
+    /// any may be one if it names no member.
+    #[boxed]
+    pub async fn note_fetch(
         &self,
         id: &GroupId,
-        group: &Group,
-        caller: &Caller,
-    ) -> Result<(), ErrorCode> {
-        group.machine.check_commit_in_pause(caller)?;
-
-        let names_no_member = caller.generation.raw() < 0;
-        if names_no_member && self.pause_in_force(id, group).is_some() && group.machine.has_released() {
-            return Err(ErrorCode::UNKNOWN_MEMBER_ID);
+        member: Option<&MemberId>,
+        partitions: &[TopicNamePartition],
+    ) {
+        let Some(slot) = self.slots.lock().get(id).cloned() else { return };
+        let mut guard = slot.lock().await;
+        let Some(group) = guard.as_mut() else { return };
+        if group.resets.unfetched().next().is_none() {
+            return;
         }
-        Ok(())
+
+        let owners = match member {
+            Some(member) => group.machine.owners_among([member].into_iter()),
+            None => group.machine.owners(),
+        };
+        for partition in partitions.iter().filter(|partition| owners.contains_key(*partition)) {
+            group.resets.note_fetch(partition);
+        }
+    }
+
+    /// A partition's committed offset once all accepted commits are written.
+    pub(super) fn stored_offset(&self, group: &Group, partition: &TopicNamePartition) -> Option<Offset> {
+        let record = group.committed.latest(partition)?;
+        let is_valid = record.is_committed() && is_current(&self.metadata.view(), partition, &record);
+        is_valid.then_some(record.offset)
     }
 
     /// Admits a reset only in the state for which it was planned. So one that was delayed can't move a group
@@ -120,15 +178,23 @@ impl Groups {
     }
 
     fn status_of(&self, id: &GroupId, group: &Group) -> GroupPause {
-        let Some(until) = self.pause_in_force(id, group) else {
-            let is_standalone =
-                group.machine.is_empty() && group.outsiders.are_running(Instant::now(), IN_USE);
-            let obstacle = Obstacle::of(&group.machine.head());
-            return not_paused(obstacle.or(is_standalone.then_some(Obstacle::Standalone)));
-        };
-
         let mut status = GroupPause::default();
         status.now = clock::now();
+
+        let topics = group.machine.subscribed_topics().unwrap_or_default();
+        let unfetched = group.resets.unfetched().filter(|(topic, _)| topics.contains(topic));
+        status.unfetched =
+            unfetched.map(|(topic, index)| TopicPartition::new(topic.clone(), *index)).collect();
+        status.topics = topics.into_iter().collect();
+
+        let Some(until) = self.pause_in_force(id, group) else {
+            status.has_standalone_consumer = group.has_standalone_consumer();
+            let standalone = status.has_standalone_consumer.then_some(Obstacle::Standalone);
+            let obstacle = Obstacle::of(&group.machine.head()).or(standalone);
+            status.obstacle = obstacle.map(|obstacle| obstacle.to_string());
+            return status;
+        };
+
         status.until = Some(until);
         status.is_complete = self.is_pause_complete(id, group);
         status.transactions = group.committed.pending_transactions().into_iter().take(HOLDERS_MAX).collect();
@@ -145,9 +211,9 @@ impl Groups {
     }
 }
 
-fn not_paused(obstacle: Option<Obstacle>) -> GroupPause {
+fn member_run_status() -> GroupPause {
     let mut status = GroupPause::default();
     status.now = clock::now();
-    status.obstacle = obstacle.map(|obstacle| obstacle.to_string());
+    status.obstacle = Some(Obstacle::MemberRun.to_string());
     status
 }

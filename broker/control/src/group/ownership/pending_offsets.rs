@@ -96,8 +96,11 @@ impl Groups {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
         check_member(&mut group, &caller, &offsets)?;
+        // Offsets that could undo a reset can't be dropped here, since the transaction's records would stay.
         // Producers abort their transaction after this code.
-        self.check_commit_in_pause(id, &group, &caller).map_err(|_| ErrorCode::ILLEGAL_GENERATION)?;
+        if group.machine.is_withheld(&caller.member) || self.is_outsider_in_pause(id, &group, &caller) {
+            return Err(ErrorCode::ILLEGAL_GENERATION);
+        }
         if group.machine.is_empty() {
             group.outsiders.note_commit(&connection, Instant::now());
         }

@@ -38,6 +38,7 @@ use crate::group::offsets::committer::Committer;
 use crate::group::offsets::former::{self, Cause};
 use crate::group::offsets::guards::CommitGuards;
 use crate::group::offsets::outsiders::Outsiders;
+use crate::group::offsets::resets::Resets;
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
 use crate::group::share_membership::nodes::ShareNodes;
 use crate::group::streams::{StreamsState, Topology};
@@ -68,6 +69,7 @@ pub struct Group {
     pub committed: Arc<Committed>,
     pub(crate) guards: CommitGuards,
     pub(super) outsiders: Outsiders,
+    pub(super) resets: Resets,
     /// The group's stored record, with the time when it became empty.
     pub(crate) head: HeadRecord,
     /// Whether `head.empty_since` is only the time of the claim, as after an import or a restore.
@@ -97,6 +99,11 @@ impl Group {
     /// Notes a commit of a consumer that isn't a member.
     pub(crate) fn mark_in_use(&mut self) {
         self.in_use_until = self.in_use_until.max(Instant::now() + IN_USE);
+    }
+
+    /// Whether it has no members, and a connected client has lately committed for it.
+    pub(super) fn has_standalone_consumer(&self) -> bool {
+        self.machine.is_empty() && self.outsiders.are_running(Instant::now(), IN_USE)
     }
 
     /// Whether it has no state at all.
@@ -366,8 +373,10 @@ impl Groups {
 
         tracing::debug!(group = %id, generation = %head.generation, "group claimed");
         let may_be_in_use = is_takeover && has_recent_standalone_commit(&head, &committed);
+        let resets = assumed_resets(&machine, &committed, config.is_paused);
         Ok(Group {
             machine,
+            resets,
             responders: HashMap::new(),
             nodes,
             committed,
@@ -510,6 +519,22 @@ impl Groups {
         tracing::warn!(group = %id, "deleted a quarantined group, with its members and offsets");
         Ok(true)
     }
+}
+
+/// The resets that the previous coordinator may have accepted under a pause: one for each stored offset.
+fn assumed_resets(machine: &Machine, committed: &Committed, is_paused: bool) -> Resets {
+    let mut resets = Resets::default();
+    let may_be_reset = machine.may_withhold() || (is_paused && machine.is_empty());
+    if !may_be_reset {
+        return resets;
+    }
+
+    committed.for_each(|partition, _| resets.note_reset(partition.clone(), None));
+    // An owner may have fetched its offset from the previous coordinator, and would not do so again.
+    for partition in machine.owners().keys() {
+        resets.note_fetch(partition);
+    }
+    resets
 }
 
 /// Whether the stored offsets suggest a standalone consumer that was running at the previous coordinator.

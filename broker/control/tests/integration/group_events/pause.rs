@@ -1,6 +1,6 @@
 //! A pause, and its end.
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use loggos_control::group::event::{Event, Join, LEAVING_STATIC};
 use loggos_protocol::kafka::messages::consumer_protocol_subscription::TopicPartition;
 use loggos_protocol::kafka::messages::{ConsumerProtocolSubscription, TopicName};
@@ -37,7 +37,7 @@ fn is_told_to_rejoin(group: &mut Group, generation: i32) -> bool {
 }
 
 fn may_commit(group: &Group, generation: i32) -> bool {
-    group.machine.check_commit_in_pause(&caller("a", generation)).is_ok()
+    !group.machine.is_withheld(&caller("a", generation).member)
 }
 
 #[test]
@@ -74,6 +74,34 @@ fn connect_workers_and_streams_applications_ignore_a_pause_that_is_older_than_th
         group.config.is_paused = true;
         assert!(rebalance(&mut group, first, 1));
         assert!(!is_told_to_rejoin(&mut group, 1) && may_commit(&group, 1));
+    }
+}
+
+#[test]
+fn an_assignor_with_data_of_its_own_ignores_a_pause_unless_it_is_sticky() {
+    // Version 0, no partitions, and three bytes of user data.
+    const WITH_DATA: &[u8] = b"\0\0\0\0\0\0\0\0\0\x03own";
+    const WITHOUT: &[u8] = b"\0\0\0\0\0\0\0\0\0\0";
+
+    for (strategy, assignment, is_paused) in [
+        ("faust", WITHOUT, false),
+        ("tenants", WITH_DATA, false),
+        ("tenants", WITHOUT, true),
+        ("sticky", WITH_DATA, true),
+        ("cooperative-sticky", WITH_DATA, true),
+    ] {
+        let mut first = join("a");
+        first.info.protocols[0].name = strategy.to_owned();
+        let mut assigning = sync("a", 1, &[("a", "")]);
+        assigning.assignments =
+            [(caller("a", 1).member, Bytes::from_static(assignment))].into_iter().collect();
+
+        let mut group = Group::new();
+        group.config.is_paused = true;
+        group.request(Event::Join, first);
+        group.request(Event::Sync, assigning);
+        assert_eq!(group.machine.has_released(), is_paused, "{strategy}");
+        assert!(!is_told_to_rejoin(&mut group, 1), "{strategy}");
     }
 }
 

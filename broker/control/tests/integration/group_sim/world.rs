@@ -375,7 +375,7 @@ impl World {
     /// A commit reaches the broker, which rewinds only for a client that still waits. No client here wants to
     /// replay, so offsets never go back.
     fn commit(&mut self, caller: &Caller, mut positions: BTreeMap<TopicIdPartition, i64>, waits: bool) {
-        if self.machine.check_commit_in_pause(caller).is_err() {
+        if self.machine.is_withheld(&caller.member) {
             return;
         }
         match self.machine.may_commit(self.now, caller) {
