@@ -1,6 +1,8 @@
 //! `/metrics/kafka`: the families of danielqsj/kafka_exporter, so that dashboards and alerts made for it
 //! work.
 
+use std::collections::BTreeSet;
+
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::health;
 use loggos_inspect::{EARLIEST, Inspector, LATEST, Scope};
@@ -90,7 +92,12 @@ async fn add_topics(out: &mut Exposition, inspector: &Inspector, selected: &Rege
 }
 
 fn add_group(out: &mut Exposition, mut group: Group, topics: &Regex) {
-    group.partitions.retain(|row| row.committed.is_some() && topics.is_match(row.id.topic.as_str()));
+    // As in kafka_exporter, a topic without any commit has no samples.
+    let committed = group.partitions.iter().filter(|row| row.committed.is_some());
+    let mut shown = BTreeSet::from_iter(committed.map(|row| row.id.topic.clone()));
+    shown.retain(|topic| topics.is_match(topic.as_str()));
+    group.partitions.retain(|row| row.is_counted() && shown.contains(&row.id.topic));
+
     let label = ("consumergroup", group.summary.group.as_str());
     out.add(&GROUP_MEMBERS, &[label], group.members.len());
 

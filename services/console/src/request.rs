@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use loggos_client::{Admin, ClientError, ConsumerConfig, Isolation, SimpleConsumer};
 use loggos_inspect::Inspector;
+use loggos_inspect::TopicRemovalError;
 use loggos_inspect::pause::PauseError;
 use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
@@ -81,6 +82,16 @@ impl From<PauseError> for Error {
         match error {
             PauseError::Client(error) => error.into(),
             other => Self::conflict(other),
+        }
+    }
+}
+
+impl From<TopicRemovalError> for Error {
+    fn from(error: TopicRemovalError) -> Self {
+        match error {
+            TopicRemovalError::Client(error) => error.into(),
+            TopicRemovalError::NoOffsets(..) => Self::not_found(error),
+            TopicRemovalError::Subscribed(..) => Self::conflict(error),
         }
     }
 }

@@ -35,7 +35,7 @@ fn deletions_have_a_dry_run_and_say_what_is_gone() {
     }
 
     let (described, _) = run(at, "topic describe orders", 0);
-    assert_has(&described, &["\nsize ", "\nlast write 20", "\nreaders audit (lag 1), billing (lag 1)\n"]);
+    assert_has(&described, &["\nsize ", "\nnewest record 20", "\nreaders audit (lag 1), billing (lag 1)\n"]);
 
     let (preview, _) = run(at, "group delete audit --dry-run", 0);
     assert_has(&preview, &["orders,0,2", "skips 1 record", "nothing was changed"]);

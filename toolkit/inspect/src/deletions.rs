@@ -1,16 +1,17 @@
 //! Finds out what the deletion of a topic or a group loses, and whether the brokers would refuse it.
+//! It also takes a topic out of a group.
 
 use std::collections::BTreeMap;
 
 use loggos_boxed::boxed;
 use loggos_client::ClientError;
-use loggos_client::admin::ConfigOwner;
+use loggos_client::admin::{Admin, ConfigOwner};
 use loggos_protocol::acl::Operation;
-use loggos_protocol::ids::{GroupId, TopicName};
+use loggos_protocol::ids::{BrokerId, GroupId, TopicName};
 use loggos_protocol::internal::OFFSETS_TOPIC_ID;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{DescribeGroupsRequest, MetadataRequest};
-use loggos_protocol::kafka::{ApiKey, OFFSETS_TOPIC};
+use loggos_protocol::kafka::{ApiKey, ErrorCode, OFFSETS_TOPIC};
 
 use crate::groups::Scope;
 use crate::inspector::{Inspector, wire_text};
@@ -27,9 +28,9 @@ const AUTHORIZED_OPERATIONS: i16 = 8;
 /// The first version of DescribeGroups that reports what the user may do with a group.
 const GROUP_AUTHORIZED_OPERATIONS: i16 = 3;
 
-/// Whether a response's authorized operations lack `delete`. They are negative if they are not reported.
-fn excludes_delete(operations: i32) -> bool {
-    operations >= 0 && operations & (1 << Operation::Delete.code()) == 0
+/// Whether a response's authorized operations lack one. They are negative if they are not reported.
+fn excludes(operations: i32, operation: Operation) -> bool {
+    operations >= 0 && operations & (1 << operation.code()) == 0
 }
 
 /// What goes with a topic.
@@ -42,6 +43,61 @@ pub struct TopicDeletion {
     pub records: String,
     /// Whether a snapshot will keep the topic for an undelete.
     pub is_tiered: bool,
+}
+
+/// Why a topic can't be taken out of a group.
+#[derive(Debug, thiserror::Error)]
+pub enum TopicRemovalError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("group '{0}' has no offsets in topic '{1}'")]
+    NoOffsets(GroupId, TopicName),
+    #[error("group '{0}' has members that may read topic '{1}'; stop them first")]
+    Subscribed(GroupId, TopicName),
+}
+
+/// Reduces a group to one topic, unless the brokers would refuse to delete its offsets there.
+#[boxed]
+pub async fn select_removable_topic(
+    admin: &Admin,
+    group: &mut Group,
+    topic: &TopicName,
+) -> Result<(), TopicRemovalError> {
+    let id = group.summary.group.clone();
+    group.partitions.retain(|row| row.id.topic == *topic);
+    if group.partitions.iter().all(|row| row.committed.is_none()) {
+        return Err(TopicRemovalError::NoOffsets(id, topic.clone()));
+    }
+    if group.members.is_empty() {
+        return Ok(());
+    }
+
+    // A share group must have no members at all. Those of a paused group subscribe without partitions.
+    let is_assigned = group.partitions.iter().any(|row| row.member.is_some());
+    if group.is_share() || is_assigned || admin.group_pause(&id).await?.topics.contains(topic) {
+        return Err(TopicRemovalError::Subscribed(id, topic.clone()));
+    }
+    Ok(())
+}
+
+/// Deletes a group's offsets in the topic that [`select_removable_topic`] has left.
+#[boxed]
+pub async fn remove_topic(admin: &Admin, group: &Group, topic: &TopicName) -> Result<(), TopicRemovalError> {
+    let id = &group.summary.group;
+    let result = if group.is_share() {
+        admin.delete_share_group_offsets(id, topic).await
+    } else {
+        let committed = group.partitions.iter().filter(|row| row.committed.is_some());
+        let partitions = Vec::from_iter(committed.map(|row| row.id.clone()));
+        admin.delete_group_offsets(id, &partitions).await
+    };
+
+    result.map_err(|error| match error.code() {
+        Some(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC | ErrorCode::NON_EMPTY_GROUP) => {
+            TopicRemovalError::Subscribed(id.clone(), topic.clone())
+        }
+        _ => error.into(),
+    })
 }
 
 impl Inspector {
@@ -102,6 +158,10 @@ impl Inspector {
     /// Whether the user is known to lack the permission `delete` on a topic.
     #[boxed]
     pub async fn lacks_delete_permission(&self, name: &TopicName) -> bool {
+        self.lacks_topic_permission(name, Operation::Delete).await
+    }
+
+    pub(super) async fn lacks_topic_permission(&self, name: &TopicName, operation: Operation) -> bool {
         let Ok(connection) = self.cluster.any().await else { return false };
         if connection.version_of(ApiKey::Metadata) < Some(AUTHORIZED_OPERATIONS) {
             return false;
@@ -114,31 +174,40 @@ impl Inspector {
             .with_include_topic_authorized_operations(true);
         let Some(response) = self.send(self.any_broker(), &request).await else { return false };
 
-        response.topics.iter().any(|topic| excludes_delete(topic.topic_authorized_operations))
+        response.topics.iter().any(|topic| excludes(topic.topic_authorized_operations, operation))
     }
 
     /// Whether the user is known to lack the permission `delete` on a group.
     #[boxed]
     pub async fn lacks_group_delete_permission(&self, group: &Group) -> bool {
+        self.lacks_group_permission(&group.summary.group, group.summary.broker, Operation::Delete).await
+    }
+
+    pub(super) async fn lacks_group_permission(
+        &self,
+        group: &GroupId,
+        coordinator: BrokerId,
+        operation: Operation,
+    ) -> bool {
         let Ok(connection) = self.cluster.any().await else { return false };
         if connection.version_of(ApiKey::DescribeGroups) < Some(GROUP_AUTHORIZED_OPERATIONS) {
             return false;
         }
 
         let request = DescribeGroupsRequest::default()
-            .with_groups(vec![wire_text(group.summary.group.as_str())])
+            .with_groups(vec![wire_text(group.as_str())])
             .with_include_authorized_operations(true);
-        let Some(response) = self.send(group.summary.broker, &request).await else { return false };
+        let Some(response) = self.send(coordinator, &request).await else { return false };
 
-        response.groups.iter().any(|described| excludes_delete(described.authorized_operations))
+        response.groups.iter().any(|described| excludes(described.authorized_operations, operation))
     }
 
     /// What the consumers of a group do once its offsets are deleted.
     #[boxed]
     pub async fn preview_group_deletion(&self, group: &Group) -> String {
-        let ranges = group.partitions.iter().filter(|row| row.committed.is_some()).map(|row| {
+        let ranges = group.partitions.iter().filter(|row| row.is_counted()).map(|row| {
             let (first, end) = row.first.zip(row.end)?;
-            let committed = row.committed?.min(end).max(first);
+            let committed = row.committed.unwrap_or(first).min(end).max(first);
             Some(((row.id.clone(), first..committed), (row.id.clone(), committed..end)))
         });
         let ranges: Option<(Vec<_>, Vec<_>)> = ranges.collect();

@@ -19,6 +19,10 @@ use crate::model::{health, stuck};
 /// Groups whose commits are remembered for the next inspection.
 const SEEN_GROUPS_MAX: usize = 20_000;
 
+/// The rows that one inspection adds for partitions that are neither assigned nor committed. Many groups with
+/// one commit each in a large topic would otherwise fill the memory.
+const UNCOMMITTED_ROWS_MAX: usize = 50_000;
+
 /// Which groups to collect.
 #[derive(Clone, Copy)]
 pub enum Scope<'a> {
@@ -177,15 +181,20 @@ impl Inspector {
     /// them.
     async fn measure(&self, groups: &mut [Group]) {
         let mut ids = BTreeSet::new();
+        let mut rows_left = UNCOMMITTED_ROWS_MAX;
         for group in groups.iter_mut() {
             group.partitions.retain(|row| self.metadata.topics.contains_key(&row.id.topic));
+            if rows_left > 0 {
+                let added = group.add_uncommitted(|topic| self.partitions(topic).unwrap_or_default());
+                rows_left = rows_left.saturating_sub(added);
+            }
             ids.extend(group.partitions.iter().map(|row| row.id.clone()));
         }
 
         let ids = Vec::from_iter(ids);
         let (firsts, ends) = tokio::join!(self.offsets(&ids, EARLIEST), self.offsets(&ids, LATEST));
 
-        for group in groups {
+        for group in groups.iter_mut() {
             let set_range =
                 if group.is_share() { PartitionLag::set_share_range } else { PartitionLag::set_range };
             for row in &mut group.partitions {
@@ -194,6 +203,8 @@ impl Inspector {
                 set_range(row, first, end);
             }
         }
+
+        self.probe_beginnings(groups).await;
     }
 
     /// Adds the lag in seconds, the sums and the findings.

@@ -15,6 +15,7 @@
 //! | `model` | the models, and the rules that find problems in them (pure) |
 //! | `reset` | the plan of an offset reset |
 //! | `pause` | pauses a group, and sets its offsets meanwhile |
+//! | `uncommitted` | the partitions in which a pause would cost consumers their positions |
 //! | `forecasts` | the rates and retention from which a full disk is predicted |
 //! | `balancer` | the status of the brokers' balancer, and requests to it |
 //! | `layout`, `reassignment` | the planner's input; the plans of `reassign` and `drain` |
@@ -39,10 +40,11 @@ pub mod reset;
 mod shares;
 mod tier;
 mod topics;
+mod uncommitted;
 
 pub use balancer::Balancer;
 pub use blind_spots::{HiddenReplicas, warn_of_hidden_topics};
-pub use deletions::TopicDeletion;
+pub use deletions::{TopicDeletion, TopicRemovalError, remove_topic, select_removable_topic};
 pub use groups::Scope;
 pub use inspector::{Inspector, SeenCommits, wire_text};
 pub use layout::Layout;
@@ -52,3 +54,4 @@ pub use model::blind_spot::BlindSpot;
 pub use model::finding::{Finding, Severity};
 pub use model::kind::Kind;
 pub use previews::{ConfigPreview, OffsetRange};
+pub use uncommitted::Uncommitted;

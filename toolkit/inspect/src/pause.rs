@@ -7,6 +7,7 @@ use loggos_client::ClientError;
 use loggos_client::admin::{Admin, GroupPause};
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::group_pause::Reset;
 use loggos_runtime::exit::Failure;
 use tokio::time::{Instant, sleep};
 
@@ -59,6 +60,16 @@ pub fn check_pausable(group: &GroupId, status: &GroupPause) -> Result<(), PauseE
     }
 }
 
+/// A warning if a consumer that assigns partitions itself would overwrite new offsets.
+pub fn standalone_warning(group: &GroupId, status: &GroupPause) -> Option<String> {
+    status.has_standalone_consumer.then(|| {
+        format!(
+            "A connected client has committed for group '{group}' within the last minute. If it is a consumer \
+             that assigns partitions itself, it reads on and its next commit undoes the reset; stop it first."
+        )
+    })
+}
+
 /// The end of a pause that begins at `now`. Without a duration, it lasts until the group is resumed.
 pub fn end_of(now: Timestamp, duration: Option<Duration>) -> Timestamp {
     let millis = duration.and_then(|duration| i64::try_from(duration.as_millis()).ok());
@@ -95,7 +106,7 @@ pub async fn set_offsets(
     }
 }
 
-/// One user's view of a group's pause. Call `wait`, then plan, `set_offsets`, and in any case `release`.
+/// One user's view of a group's pause. Call `commit_starts`, `wait`, then plan, `set_offsets`, and in any case `release`.
 pub struct Pause {
     admin: Admin,
     group: GroupId,
@@ -103,6 +114,8 @@ pub struct Pause {
     until: Option<Timestamp>,
     /// Set if the group is to be paused for as long as this value is used.
     lease: Option<Lease>,
+    /// The starts that a coordinator of 0.6.0 takes only once the pause is complete.
+    deferred: Offsets,
 }
 
 /// A short pause that is extended while it is needed, so that a killed process leaves no paused group.
@@ -117,12 +130,46 @@ struct Lease {
 impl Pause {
     /// The pause that is in force. It is never changed, so the user needs no right to alter configs.
     pub fn existing(admin: &Admin, group: &GroupId) -> Self {
-        Self { admin: admin.clone(), group: group.clone(), until: None, lease: None }
+        Self {
+            admin: admin.clone(),
+            group: group.clone(),
+            until: None,
+            lease: None,
+            deferred: Offsets::new(),
+        }
     }
 
     /// A pause from [`Self::wait`] to [`Self::release`]. An earlier pause keeps its end.
     pub fn temporary(admin: &Admin, group: &GroupId) -> Self {
         Self { lease: Some(Lease::default()), ..Self::existing(admin, group) }
+    }
+
+    /// Commits the starts of empty partitions before the group is paused, so that consumers return to them
+    /// even if the pause is held up or this process is killed. It skips no record, since none lies before.
+    #[boxed]
+    pub async fn commit_starts(&mut self, starts: &Offsets) -> Result<(), ClientError> {
+        if starts.is_empty() {
+            return Ok(());
+        }
+
+        match self.admin.reset_group_offsets(&self.group, starts, Reset::AT_LEAST.pause).await {
+            Err(error) if error.code() == Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
+                self.deferred = starts.clone();
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    async fn commit_deferred(&mut self) -> Result<(), PauseError> {
+        let mut starts = std::mem::take(&mut self.deferred);
+        if starts.is_empty() {
+            return Ok(());
+        }
+
+        let committed = offsets_of(&self.admin, &self.group, false).await?;
+        starts.retain(|id, start| committed.get(id).copied() < Some(*start));
+        self.set_offsets(false, &starts).await
     }
 
     /// Waits until the members have given up their partitions, so that the group's offsets stand still.
@@ -136,7 +183,7 @@ impl Pause {
                 return Err(PauseError::Ended(self.group.clone()));
             }
             if status.is_complete {
-                return Ok(());
+                return self.commit_deferred().await;
             }
             if began.elapsed() >= timeout {
                 return Err(PauseError::HeldUp { group: self.group.clone(), holders: holders(&status) });

@@ -9,12 +9,13 @@ use loggos_boxed::boxed;
 use loggos_client::admin::{BrokerAdmin, ConfigOwner};
 use loggos_client::simple::FetchFrom;
 use loggos_client::{ConsumerConfig, Isolation, SimpleConsumer};
-use loggos_protocol::facts::{ITEMS_MAX, NextRecord, Probe, ProbeResult, Query};
+use loggos_protocol::facts::{ClientName, ITEMS_MAX, NextRecord, Probe, ProbeResult, Query};
 use loggos_protocol::ids::{BrokerId, GroupId, ProducerId, Timestamp, TopicName, TopicPartition};
 
 use crate::inspector::{Inspector, REQUEST_TIMEOUT};
-use crate::model::group::{Group, OpenTransaction};
+use crate::model::group::{Beginning, Group, OpenTransaction, PartitionLag};
 use crate::model::{pause, progress};
+use crate::reset::Offsets;
 
 /// Probes of a broker without facts. Each fetches a whole batch.
 const FETCHED_PROBES_MAX: usize = 32;
@@ -31,6 +32,82 @@ impl Inspector {
         for row in groups.iter_mut().flat_map(|group| &mut group.partitions) {
             if let Some(result) = row.probe().and_then(|probe| results.get(&probe)) {
                 row.set_probed(result, self.now);
+            }
+        }
+    }
+
+    /// The record that a group gets next from each of these offsets. An aborted record counts, unless the
+    /// partition's member is seen to read only committed ones: it may be the record on which it hangs.
+    #[boxed]
+    pub async fn next_records(
+        &self,
+        group: &GroupId,
+        from: &Offsets,
+    ) -> BTreeMap<TopicPartition, NextRecord> {
+        let members = self.admin.describe_group(group).await.map(|group| group.members).unwrap_or_default();
+        let mut clients = BTreeMap::new();
+        for member in members {
+            let client = ClientName::new(&member.client_id, &member.host);
+            clients.extend(member.partitions.into_iter().map(|id| (id, client.clone())));
+        }
+
+        let mut probes = BTreeSet::new();
+        for (id, offset) in from {
+            probes.insert(Probe { partition: id.clone(), offset: *offset, client: clients.remove(id) });
+        }
+
+        let mut found = BTreeMap::new();
+        for (probe, ProbeResult { mut next, fetchers }) in self.probe_all(probes).await {
+            let is_at_offset = matches!(next, NextRecord::Found { offset, .. } if offset == probe.offset);
+            let reads_committed = !fetchers.is_empty() && fetchers.iter().all(|one| one.read_committed);
+            if !is_at_offset && !reads_committed {
+                let id = &probe.partition;
+                let leader = self.metadata.leader(&id.topic, id.partition).unwrap_or(BrokerId::NONE);
+                next = self.fetch_next(leader, &probe, Isolation::ReadUncommitted).await.unwrap_or_default();
+            }
+            found.insert(probe.partition, next);
+        }
+        found
+    }
+
+    /// Finds out where running consumers have begun in the partitions that have records and no commit.
+    pub(super) async fn probe_beginnings(&self, groups: &mut [Group]) {
+        let mut queries: BTreeMap<BrokerId, Query> = BTreeMap::new();
+        for group in groups.iter().filter(|group| !group.is_share()) {
+            let mut rows = group.partitions.iter().filter(|row| row.has_uncommitted_records()).peekable();
+            if group.members.is_empty() && rows.peek().is_some() {
+                queries.entry(group.summary.broker).or_default().groups.push(group.summary.group.clone());
+            }
+
+            for probe in rows.filter(|row| row.client.is_some()).filter_map(PartitionLag::probe) {
+                if let Some(leader) = self.metadata.leader(&probe.partition.topic, probe.partition.partition)
+                {
+                    queries.entry(leader).or_default().probes.push(probe);
+                }
+            }
+        }
+
+        let extra = join_all(queries.iter().map(|(broker, query)| self.extra_facts(*broker, query))).await;
+        let mut first_fetches = BTreeMap::new();
+        let mut standalone = BTreeSet::new();
+        for (query, extra) in queries.into_values().zip(extra) {
+            let Some(extra) = extra else { continue };
+            first_fetches.extend(query.probes.into_iter().zip(extra.first_fetches));
+            standalone.extend(extra.standalone_groups);
+        }
+
+        for group in groups.iter_mut().filter(|group| !group.is_share()) {
+            let is_standalone = standalone.contains(&group.summary.group);
+            for row in group.partitions.iter_mut().filter(|row| row.has_uncommitted_records()) {
+                if row.client.is_none() && !is_standalone {
+                    continue;
+                }
+
+                row.set_beginning(match row.probe().and_then(|probe| first_fetches.get(&probe)) {
+                    Some(Some(offset)) => Beginning::Fetched(*offset),
+                    Some(None) => Beginning::LogStart,
+                    None => Beginning::Unknown,
+                });
             }
         }
     }
@@ -165,7 +242,11 @@ impl Inspector {
         let lacks_facts = matches!(self.responsive.get(&leader), Some(None));
         if lacks_facts {
             for probe in probes.into_iter().take(FETCHED_PROBES_MAX) {
-                let fetched = tokio::time::timeout(REQUEST_TIMEOUT, self.fetch_next(leader, &probe)).await;
+                let fetched = tokio::time::timeout(
+                    REQUEST_TIMEOUT,
+                    self.fetch_next(leader, &probe, Isolation::ReadCommitted),
+                )
+                .await;
                 let Ok(next) = fetched else { break };
                 results.push((probe, ProbeResult { next: next.unwrap_or_default(), fetchers: Vec::new() }));
             }
@@ -180,8 +261,12 @@ impl Inspector {
         results
     }
 
-    async fn fetch_next(&self, leader: BrokerId, probe: &Probe) -> Option<NextRecord> {
-        let mut isolation = Isolation::ReadCommitted;
+    async fn fetch_next(
+        &self,
+        leader: BrokerId,
+        probe: &Probe,
+        mut isolation: Isolation,
+    ) -> Option<NextRecord> {
         let mut from = [FetchFrom { partition: probe.partition.clone(), offset: probe.offset, max_bytes: 1 }];
         for _ in 0..FETCHES_MAX {
             let config = ConsumerConfig { isolation, ..ConsumerConfig::default() };

@@ -1,6 +1,7 @@
 //! The plan of an offset reset, for the command and the console.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use loggos_client::OffsetSpec;
 use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
@@ -25,6 +26,8 @@ pub struct ResetPlan {
     pub offsets: Offsets,
     /// The partitions that end before the target, with their ends.
     pub short: Offsets,
+    /// The start and the end of each partition in `offsets`.
+    pub logs: BTreeMap<TopicPartition, Range<Offset>>,
 }
 
 impl ResetPlan {
@@ -62,7 +65,8 @@ impl ResetPlan {
             if end < wanted {
                 plan.short.insert(id.clone(), end);
             }
-            plan.offsets.insert(id, wanted.max(start).min(end));
+            plan.logs.insert(id.clone(), start..end);
+            plan.offsets.insert(id, wanted.min(end).max(start));
         }
         Ok(plan)
     }

@@ -203,6 +203,15 @@ impl TypedTime {
     }
 }
 
+/// Warns of a time in the future for a command that only reads, and would find nothing from there on.
+pub fn warn_if_future(what: &str, at: Timestamp) {
+    let now = now();
+    if at > now {
+        let time = TypedTime { at, lacks_zone: false, counted_from: None };
+        complain(&format!("{}; a time without a zone is in UTC", time.reading(what, now)));
+    }
+}
+
 /// The offset of the machine's zone when its clocks show what UTC's show at `date`.
 fn local_offset(date: Timestamp) -> i32 {
     let seconds = date.raw() / 1000;

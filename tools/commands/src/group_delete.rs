@@ -2,11 +2,12 @@
 
 use clap::Args;
 use loggos_client::admin::Admin;
-use loggos_inspect::Inspector;
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::humanize::count;
-use loggos_protocol::ids::GroupId;
+use loggos_inspect::{Inspector, remove_topic, select_removable_topic};
+use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_runtime::options::topic_name;
 use loggos_runtime::telemetry::{complain, complain_with_list};
 
 use crate::{Failure, preview};
@@ -15,12 +16,19 @@ use crate::{Failure, preview};
 #[derive(Args)]
 #[group(skip)]
 pub struct Options {
+    /// Delete only the offsets in this topic. The group may run, if no member subscribes to the topic
+    #[arg(long, short = 't', value_name = "TOPIC", value_parser = topic_name)]
+    topic: Option<TopicName>,
+
     /// Only say which offsets would be deleted
     #[arg(long)]
     dry_run: bool,
 }
 
 pub async fn run(admin: &Admin, id: &GroupId, options: Options) -> Result<(), Failure> {
+    if let Some(topic) = &options.topic {
+        return delete_topic_offsets(admin, id, topic, options.dry_run).await;
+    }
     if options.dry_run {
         return dry_run(admin, id).await;
     }
@@ -35,7 +43,7 @@ pub async fn run(admin: &Admin, id: &GroupId, options: Options) -> Result<(), Fa
     match before {
         Some(Ok(group)) => {
             let offsets = offsets(&group);
-            complain_with_list(&headline("Deleted", id, &offsets), &offsets);
+            complain_with_list(&headline(&format!("Deleted group {id}"), &offsets), &offsets);
         }
         _ => complain(&format!("Deleted group {id}, with an unknown number of offsets.")),
     }
@@ -50,15 +58,41 @@ async fn dry_run(admin: &Admin, id: &GroupId) -> Result<(), Failure> {
 
     let inspector = preview::inspector(admin).await?;
     let group = inspector.group(id).await?;
-    if inspector.lacks_group_delete_permission(&group).await {
+    show_deletion(&inspector, &group, &format!("Deletes group {id}")).await
+}
+
+async fn delete_topic_offsets(
+    admin: &Admin,
+    id: &GroupId,
+    topic: &TopicName,
+    is_dry_run: bool,
+) -> Result<(), Failure> {
+    // This waits for a group that is moving to another coordinator.
+    admin.describe_group(id).await?;
+    let inspector = preview::inspector(admin).await?;
+    let mut group = inspector.group(id).await?;
+    select_removable_topic(admin, &mut group, topic).await.map_err(Failure::failed)?;
+    if is_dry_run {
+        return show_deletion(&inspector, &group, &format!("Takes topic {topic} out of group {id}")).await;
+    }
+
+    remove_topic(admin, &group, topic).await.map_err(Failure::failed)?;
+    let offsets = offsets(&group);
+    complain_with_list(&headline(&format!("Took topic {topic} out of group {id}"), &offsets), &offsets);
+    Ok(())
+}
+
+async fn show_deletion(inspector: &Inspector, group: &Group, action: &str) -> Result<(), Failure> {
+    if inspector.lacks_group_delete_permission(group).await {
+        let id = &group.summary.group;
         return Err(Failure::Failed(format!("You lack the permission `delete` on group {id}.")));
     }
 
-    let offsets = offsets(&group);
-    let mut lines = vec![headline("Deletes", id, &offsets)];
+    let offsets = offsets(group);
+    let mut lines = vec![headline(action, &offsets)];
     lines.extend(offsets.iter().map(|offset| format!("  {offset}")));
     if !offsets.is_empty() {
-        lines.push(inspector.preview_group_deletion(&group).await);
+        lines.push(inspector.preview_group_deletion(group).await);
     }
     preview::report(&lines, Some("leave out --dry-run"))
 }
@@ -67,9 +101,9 @@ fn has_members(id: &GroupId) -> Failure {
     Failure::Failed(format!("group '{id}' has members; stop them first"))
 }
 
-fn headline(verb: &str, id: &GroupId, offsets: &[String]) -> String {
+fn headline(action: &str, offsets: &[String]) -> String {
     let end = if offsets.is_empty() { "." } else { " (topic,partition,offset):" };
-    format!("{verb} group {id}, with {}{end}", count(offsets.len(), "committed offset"))
+    format!("{action}, with {}{end}", count(offsets.len(), "committed offset"))
 }
 
 /// A line for each committed offset, in the form that `reset-offsets --from-file` reads.

@@ -1,7 +1,8 @@
 //! Parses the file of `loggos group reset-offsets --from-file`. Pure.
 //!
 //! A line has a topic, a partition and an offset, as in Kafka's CSV or in rpk's files, or several such
-//! entries. It can also be a line in which a broker has logged the group's former offsets.
+//! entries. Kafka's export of several groups has the group before them. A line can also be one in which a
+//! broker has logged the group's former offsets.
 
 use loggos_inspect::reset::Offsets;
 use loggos_protocol::ids::{GroupId, Offset, TopicPartition};
@@ -17,6 +18,8 @@ pub enum FileError {
     Encoding,
     #[error("it has no offsets")]
     Empty,
+    #[error("it has only the offsets of other groups")]
+    OnlyOtherGroups,
     #[error("line {0} must have the form TOPIC,PARTITION,OFFSET")]
     Form(usize),
     #[error("line {line}: '{text}' is no {what}")]
@@ -41,6 +44,7 @@ pub fn parse(bytes: &[u8], group: &GroupId) -> Result<Offsets, FileError> {
 
     let mut offsets = Offsets::new();
     let mut event = None;
+    let mut has_other_groups = false;
     for (number, line) in (1..).zip(text.split(['\n', '\r']).map(str::trim)) {
         if line.starts_with('#') {
             continue;
@@ -53,6 +57,12 @@ pub fn parse(bytes: &[u8], group: &GroupId) -> Result<Offsets, FileError> {
                 return Err(FileError::OtherEvent(number));
             }
             entries = logged.entries;
+        } else if let Some((name, entry)) = split_group(line, group) {
+            if name != group.as_str() {
+                has_other_groups = true;
+                continue;
+            }
+            entries = entry;
         }
 
         for (id, offset) in parse_entries(number, entries)? {
@@ -62,7 +72,34 @@ pub fn parse(bytes: &[u8], group: &GroupId) -> Result<Offsets, FileError> {
         }
     }
 
-    if offsets.is_empty() { Err(FileError::Empty) } else { Ok(offsets) }
+    if offsets.is_empty() {
+        return Err(if has_other_groups { FileError::OnlyOtherGroups } else { FileError::Empty });
+    }
+    Ok(offsets)
+}
+
+/// Splits a line of `GROUP,TOPIC,PARTITION,OFFSET` into the group's name and the rest.
+fn split_group<'a>(line: &'a str, group: &GroupId) -> Option<(String, &'a str)> {
+    let is_separator = |character: char| ",;\t".contains(character);
+    let (first, rest) = line.split_at(line.rmatch_indices(is_separator).nth(2)?.0);
+    let rest = &rest[1..];
+
+    let name = match first.strip_prefix('"').and_then(|quoted| quoted.strip_suffix('"')) {
+        // A quote that is not doubled ends a field, so there are more than four.
+        Some(quoted) if quoted.replace("\"\"", "").contains('"') => return None,
+        Some(quoted) => quoted.replace("\"\"", "\""),
+        None if first.contains(is_separator) => return None,
+        None => first.to_owned(),
+    };
+
+    let fields = Vec::from_iter(rest.split(is_separator).map(|field| field.trim_matches(['"', ' '])));
+    if name.is_empty() || fields.contains(&"") {
+        return None;
+    }
+
+    // A number in the second field is a partition, in a line whose offset has a thousands separator.
+    let has_topic = fields[0].parse::<i64>().is_err() || name == group.as_str();
+    has_topic.then_some((name, rest))
 }
 
 fn parse_entries(line: usize, text: &str) -> Result<Vec<(TopicPartition, Offset)>, FileError> {
@@ -144,6 +181,11 @@ mod tests {
             "\u{feff}Topic;Partition;Offset\r\n\"orders\";0;5\r\n;;\r\norders;1;7".as_bytes(),
             "# rpk\rorders 0 5\rorders\t1\t7\r".as_bytes(),
             "orders,0,5 orders,1,7 orders,0,5".as_bytes(),
+            "orders,0,5,\n\"orders\",\"1\",\"7\",\"orders\",\"0\",\"5\"".as_bytes(),
+            "audit,orders,0,1\nbilling,orders,0,5\n\"a, \"\"b\"\"\",t,0,1\n\"billing\",orders,1,7\n"
+                .as_bytes(),
+            "Group;Topic;Partition;Offset\nbilling;orders;0;5\nbilling 2;orders;0;6\nbilling;orders;1;7"
+                .as_bytes(),
         ] {
             assert_eq!(parsed(file).as_deref(), Ok("orders-0=5 orders-1=7 "), "{file:?}");
         }
@@ -152,6 +194,8 @@ mod tests {
     #[test]
     fn what_could_be_misread_is_refused() {
         assert_eq!(parsed("\n# none\n"), Err(FileError::Empty));
+        assert_eq!(parsed("audit,orders,0,5"), Err(FileError::OnlyOtherGroups));
+        assert!(matches!(parsed("billing,orders,0,x"), Err(FileError::Field { what: "offset", .. })));
         assert_eq!(parsed(b"orders,0,\xff"), Err(FileError::Encoding));
         assert_eq!(parsed("orders,0,5\norders,1,7,000"), Err(FileError::Form(2)));
         assert!(matches!(parsed("orders,0,-1"), Err(FileError::Field { what: "offset", .. })));

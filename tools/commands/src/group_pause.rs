@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::Args;
 use loggos_client::admin::Admin;
-use loggos_inspect::Inspector;
 use loggos_inspect::model::pause::until_text;
 use loggos_inspect::pause::{self, Pause, PauseError};
+use loggos_inspect::{Inspector, Uncommitted};
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::printable::shell_word;
 use loggos_runtime::instant::duration;
-use loggos_runtime::telemetry::complain;
+use loggos_runtime::telemetry::{complain, complain_with_list};
 use loggos_runtime::terminal;
 
 use crate::{Failure, preview};
@@ -33,19 +33,34 @@ pub struct Options {
     duration: Option<Duration>,
 
     #[command(flatten)]
-    waiting: Waiting,
+    pausing: Pausing,
 }
 
-/// How long a command waits for a pause.
+/// The options of the commands that pause a group.
 #[derive(Args)]
 #[group(skip)]
-pub struct Waiting {
+pub struct Pausing {
     /// How long to wait for the members of a paused group to give up their partitions
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "60s")]
-    timeout: Duration,
+    pub timeout: Duration,
+
+    /// Pause even if a partition has records and no commit, where consumers may skip what arrives meanwhile
+    #[arg(long)]
+    allow_data_loss: bool,
 }
 
-impl Waiting {
+impl Pausing {
+    /// Fails if a pause could lose records, unless the user accepts that.
+    pub fn check(&self, uncommitted: &Uncommitted) -> Result<(), Failure> {
+        match uncommitted.risk() {
+            Some(risk) if !self.allow_data_loss => {
+                let message = format!("{risk}, or pause anyway with --allow-data-loss");
+                Err(Failure::Listed(message, uncommitted.remedies()))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Waits until the pause is complete.
     pub async fn wait(&self, pause: &mut Pause) -> Result<(), PauseError> {
         let quiet = self.timeout.min(NOTICE_AFTER);
@@ -69,6 +84,18 @@ pub async fn pause(admin: &Admin, group: &GroupId, options: Options) -> Result<(
     let status = admin.group_pause(group).await?;
     pause::check_pausable(group, &status)?;
 
+    // In a group that is paused already, the consumers have no positions left to lose.
+    let uncommitted = preview::inspector(admin).await?.uncommitted(group, &status).await?;
+    if status.until.is_none() {
+        options.pausing.check(&uncommitted)?;
+    }
+    warn(&uncommitted);
+
+    let mut pause = Pause::existing(admin, group);
+    pause.commit_starts(&uncommitted.empty).await?;
+
+    // The lookups may have waited for a broker, which must not shorten the pause.
+    let status = admin.group_pause(group).await?;
     let until = pause::end_of(status.now, options.duration);
     admin.pause_group(group, until).await?;
     if let Some(earlier) = status.until.filter(|earlier| *earlier != until) {
@@ -82,7 +109,7 @@ pub async fn pause(admin: &Admin, group: &GroupId, options: Options) -> Result<(
     };
     preview::report(&preview::effects(admin, describe).await.unwrap_or_default(), None)?;
 
-    match options.waiting.wait(&mut Pause::existing(admin, group)).await {
+    match options.pausing.wait(&mut pause).await {
         Ok(()) => {}
         Err(error @ PauseError::HeldUp { .. }) => {
             let resume = format!("loggos group resume {}", shell_word(group.as_str()));
@@ -93,11 +120,27 @@ pub async fn pause(admin: &Admin, group: &GroupId, options: Options) -> Result<(
     Ok(writeln!(terminal::stdout(), "group {group} is paused {}", until_text(until, status.now))?)
 }
 
+/// Says what a pause that is about to begin may lose.
+pub fn warn(uncommitted: &Uncommitted) {
+    for warning in uncommitted.warnings() {
+        complain(&format!("warning: {warning}"));
+    }
+}
+
 pub async fn resume(admin: &Admin, group: &GroupId) -> Result<(), Failure> {
-    if admin.group_pause(group).await?.until.is_none() {
+    let status = admin.group_pause(group).await?;
+    if status.until.is_none() {
         // This fails for a misspelt name.
         admin.describe_group(group).await?;
         return Ok(writeln!(terminal::stdout(), "group {group} is not paused")?);
+    }
+
+    // Partitions may have been added during the pause. The group is resumed even if they can't be looked up.
+    let look_up = async |inspector: &Inspector| inspector.uncommitted(group, &status).await;
+    if let Some(Ok(uncommitted)) = preview::briefly(admin, look_up).await
+        && let Some(risk) = uncommitted.risk()
+    {
+        complain_with_list(&format!("warning: {risk}:"), &uncommitted.remedies());
     }
 
     admin.resume_group(group).await?;

@@ -1,10 +1,11 @@
 //! `loggos group reset-offsets`.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use loggos_inspect::model::humanize::{count, some_of};
 use loggos_inspect::model::pause::until_text;
 use loggos_inspect::pause::{self, Pause};
 use loggos_inspect::reset::{Offsets, ResetPlan, ResetTarget};
+use loggos_protocol::facts::NextRecord;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::instant::duration;
@@ -25,7 +27,7 @@ use loggos_runtime::signals::Shutdown;
 use loggos_runtime::telemetry::complain;
 use loggos_runtime::typed_time::{TypedPosition, TypedTime};
 
-use crate::group_pause::Waiting;
+use crate::group_pause::{self, Pausing};
 use crate::{Failure, ends, group_offsets_file, preview, table};
 
 pub const EXAMPLES: &str = "Examples:
@@ -37,6 +39,10 @@ pub const EXAMPLES: &str = "Examples:
     loggos group reset-offsets billing -t orders:2 --shift-by 1 --pause --execute
   Let a new group begin where another one stands:
     loggos group reset-offsets billing-v2 --to-group billing --execute";
+
+/// How long the command waits for resumed consumers to fetch their new offsets: a few heartbeats.
+const UPTAKE_TIMEOUT: Duration = Duration::from_secs(15);
+const UPTAKE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Which offsets are reset, and to where.
 #[derive(Args)]
@@ -68,7 +74,7 @@ pub struct Options {
     pause: bool,
 
     #[command(flatten)]
-    waiting: Waiting,
+    pausing: Pausing,
 
     #[command(flatten)]
     execution: preview::Execution,
@@ -102,11 +108,12 @@ struct Target {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     by_duration: Option<Duration>,
 
-    /// This many offsets on from the committed one, or back if it is negative
+    /// This many offsets on from the committed one, or back if it is negative. A shift forward passes at least
+    /// the next record
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     shift_by: Option<i64>,
 
-    /// To the offsets in a file, or in stdin with -: lines of TOPIC,PARTITION,OFFSET, or those in which a
+    /// To the offsets in a file, or in stdin with -: lines of [GROUP,]TOPIC,PARTITION,OFFSET, or those in which a
     /// broker has logged the group's former offsets
     #[arg(long, value_name = "FILE")]
     from_file: Option<PathBuf>,
@@ -195,7 +202,11 @@ struct Plan {
     before: Offsets,
     /// The new offsets, but for the partitions whose lookups have failed.
     after: Offsets,
-    /// The errors of those lookups.
+    /// The start and the end of each partition in `after`.
+    logs: BTreeMap<TopicPartition, Range<Offset>>,
+    /// For a skip, the offset of the next record where that is known, or the end if there is none.
+    next: Offsets,
+    /// The errors of the lookups.
     missing: Vec<String>,
     notes: Vec<String>,
 }
@@ -211,7 +222,7 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     let reset = Reset { admin, group, options: &options, destination, is_share };
 
     // A reset under a pause is planned again. This first plan keeps bad input from pausing a group.
-    let mut plan = reset.plan().await?;
+    let mut plan = reset.plan(None).await?;
     let is_new = described.is_none() && plan.before.is_empty();
     let status = admin.group_pause(group).await?;
     let pauses = options.pause && !is_new;
@@ -219,19 +230,31 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         pause::check_pausable(group, &status)?;
     }
 
+    // Without members, nobody has a position to lose in the moment of a temporary pause.
+    let has_members = described.is_some_and(|described| !described.members.is_empty());
+    let is_running = has_members && status.until.is_none();
+    let mut starts = Offsets::new();
+    if pauses && is_running {
+        let mut uncommitted = preview::inspector(admin).await?.uncommitted(group, &status).await?;
+        uncommitted.exclude(&plan.after);
+        options.pausing.check(&uncommitted)?;
+        group_pause::warn(&uncommitted);
+        starts = uncommitted.empty;
+    }
+
     let mut released = Ok(());
     if !options.execution.execute {
-        let has_members = described.is_some_and(|described| !described.members.is_empty());
         if pauses && status.until.is_none() {
             plan.notes
                 .push(format!("Group '{group}' reads on until it is paused, so these numbers may change."));
-        } else if has_members && status.until.is_none() {
+        } else if is_running {
             let remedy = remedy_for_members(&status);
             plan.notes.push(format!("Group '{group}' has members, so --execute is refused; {remedy}."));
         }
     } else if pauses || status.until.is_some() {
         let mut pause = if pauses { Pause::temporary(admin, group) } else { Pause::existing(admin, group) };
-        let result = reset.execute_paused(&mut pause, &plan.before).await;
+        pause.commit_starts(&starts).await?;
+        let result = reset.execute_paused(&mut pause, plan).await;
         released = pause.release().await.map_err(|error| {
             format!("group '{group}' resumes by itself within {} s: {error}", pause::LEASE.as_secs())
         });
@@ -249,7 +272,12 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     if let Some(until) = status.until {
         plan.notes.push(format!("Group '{group}' stays paused {}.", until_text(until, status.now)));
     }
+    plan.notes.extend(pause::standalone_warning(group, &status));
     reset.print(&plan)?;
+
+    if options.execution.execute && pauses && is_running && released.is_ok() {
+        reset.warn_unless_fetched(&plan).await;
+    }
 
     plan.missing.extend(released.err());
     if plan.missing.is_empty() { Ok(()) } else { Err(Failure::Failed(plan.missing.join("; "))) }
@@ -264,15 +292,35 @@ fn remedy_for_members(status: &GroupPause) -> String {
 }
 
 impl Reset<'_> {
-    async fn plan(&self) -> Result<Plan, Failure> {
+    /// Whether the reset is meant only for the records at which the group stands.
+    fn is_skip(&self) -> bool {
+        matches!(self.destination, Destination::Shift(1..))
+    }
+
+    /// Plans the reset. Under a pause, it keeps to the partitions and the ends of the `first` plan, so that it
+    /// skips no record that has arrived since the command began.
+    async fn plan(&self, first: Option<&Plan>) -> Result<Plan, Failure> {
         let before = pause::offsets_of(self.admin, self.group, self.is_share).await?;
-        let partitions = self.partitions(&before).await?;
+        let partitions = match first {
+            Some(first) => first.partitions.clone(),
+            None => self.partitions(&before).await?,
+        };
+        let mut limits = Offsets::new();
+        for (id, log) in first.iter().flat_map(|first| &first.logs) {
+            limits.insert(id.clone(), before.get(id).map_or(log.end, |committed| log.end.max(*committed)));
+        }
 
         let consumer = &ends::consumer(self.admin);
         let missing = &RefCell::new(Vec::new());
-        let look_up = |ids: Vec<TopicPartition>, spec| async move {
-            let found = ends::offsets(consumer, ids, spec).await;
+        let limits = &limits;
+        let look_up = |ids: Vec<TopicPartition>, spec: OffsetSpec| async move {
+            let mut found = ends::offsets(consumer, ids, spec).await;
             missing.borrow_mut().extend(found.missing());
+            if spec == OffsetSpec::Latest {
+                for (id, end) in &mut found.known {
+                    *end = limits.get(id).map_or(*end, |limit| (*limit).min(*end));
+                }
+            }
             found.known
         };
         let target = match &self.destination {
@@ -281,22 +329,63 @@ impl Reset<'_> {
             Destination::Offsets(offsets, _) => ResetTarget::Offsets(offsets),
         };
         let plan = ResetPlan::new(partitions.iter().cloned().collect(), target, now(), look_up).await;
-        let ResetPlan { offsets: after, short } =
+        let ResetPlan { offsets: mut after, short, logs } =
             plan.map_err(|error| Failure::Usage(format!("{error} (--to-time, --to-latest)")))?;
         let missing = missing.take();
         if after.is_empty() && !missing.is_empty() {
             return Err(Failure::Failed(missing.join("; ")));
         }
 
+        let inspector = preview::inspector(self.admin).await?;
+        let mut next = Offsets::new();
+        if self.is_skip() {
+            next = self.next_offsets(&inspector, &before, &logs).await;
+        }
+
+        // Markers and compaction's gaps take offsets, and are no records to skip or to report.
+        let mut moved_from = before.clone();
+        for (id, target) in &mut after {
+            let Some(&record) = next.get(id) else { continue };
+            if *target <= record && record < logs[id].end {
+                *target = record.next();
+            }
+            moved_from.insert(id.clone(), record.min(*target));
+        }
+
         let mut notes = self.notes_on_absent_offsets(&after, &short);
-        let describe = async |inspector: &Inspector| inspector.preview_offsets(&before, &after).await;
-        notes.extend(preview::effects(self.admin, describe).await?);
+        notes.extend(inspector.preview_offsets(&moved_from, &after).await);
         if self.is_share && !before.is_empty() {
             notes.push(
                 "Records after the new start that were already finished are delivered again.".to_owned(),
             );
         }
-        Ok(Plan { partitions, before, after, missing, notes })
+        Ok(Plan { partitions, before, after, logs, next, missing, notes })
+    }
+
+    /// The offset of the record that the group gets next, or the end, in each partition where that is known.
+    async fn next_offsets(
+        &self,
+        inspector: &Inspector,
+        committed: &Offsets,
+        logs: &BTreeMap<TopicPartition, Range<Offset>>,
+    ) -> Offsets {
+        let mut from = Offsets::new();
+        for (id, log) in logs {
+            if let Some(offset) = committed.get(id).filter(|offset| **offset < log.end) {
+                from.insert(id.clone(), log.start.max(*offset));
+            }
+        }
+
+        let mut next = Offsets::new();
+        for (id, record) in inspector.next_records(self.group, &from).await {
+            let offset = match record {
+                NextRecord::Found { offset, .. } => offset,
+                NextRecord::None => logs[&id].end,
+                NextRecord::Unknown => continue,
+            };
+            next.insert(id, offset);
+        }
+        next
     }
 
     /// Sentences about the offsets that the user has named, and that the partitions don't have.
@@ -381,24 +470,35 @@ impl Reset<'_> {
         })
     }
 
-    /// Resets the group once its pause is complete. `seen` has its offsets from before that.
-    async fn execute_paused(&self, pause: &mut Pause, seen: &Offsets) -> Result<Plan, Failure> {
+    /// Resets the group once its pause is complete. `first` was planned before that.
+    async fn execute_paused(&self, pause: &mut Pause, first: Plan) -> Result<Plan, Failure> {
         // From here on a signal doesn't end the process, so that the caller resumes the group.
         let mut shutdown = Shutdown::handle()?;
         let prepare = async {
-            self.options.waiting.wait(pause).await?;
+            self.options.pausing.wait(pause).await?;
             // Members commit as they give up their partitions.
-            self.plan().await
+            if self.is_skip() { self.confirm_skip(first).await } else { self.plan(Some(&first)).await }
         };
         let plan = tokio::select! {
             plan = prepare => plan?,
             signal = shutdown.signal() => return Err(Failure::Failed(format!("{signal}: no offset was set"))),
         };
 
-        // A skip is meant for the records at which the group stood, and not for those after them.
-        let is_skip = matches!(self.destination, Destination::Shift(1..));
-        let moved = Vec::from_iter(plan.partitions.iter().filter(|id| seen.get(*id) != plan.before.get(*id)));
-        if is_skip && !moved.is_empty() {
+        pause.set_offsets(self.is_share, &plan.after).await?;
+        Ok(plan)
+    }
+
+    /// Fails unless the paused group still stands before the records that a skip was planned for.
+    async fn confirm_skip(&self, plan: Plan) -> Result<Plan, Failure> {
+        let now = pause::offsets_of(self.admin, self.group, self.is_share).await?;
+        let has_moved = |id: &&TopicPartition| {
+            // A member may commit a position behind a marker, which passes no record.
+            let seen = plan.before.get(*id);
+            !(seen..=seen.max(plan.next.get(*id))).contains(&now.get(*id))
+        };
+
+        let moved = Vec::from_iter(plan.partitions.iter().filter(has_moved));
+        if !moved.is_empty() {
             return Err(Failure::Failed(format!(
                 "group '{}' has moved on in {} while it was being paused, so nothing was skipped; see where it \
                  stands with `loggos group describe`",
@@ -406,9 +506,39 @@ impl Reset<'_> {
                 some_of(&moved)
             )));
         }
+        Ok(Plan { before: now, ..plan })
+    }
 
-        pause.set_offsets(self.is_share, &plan.after).await?;
-        Ok(plan)
+    /// Waits for the resumed consumers to fetch their new offsets. It only warns if they don't, because a
+    /// script would repeat a failed command, and a repeated shift skips twice.
+    async fn warn_unless_fetched(&self, plan: &Plan) {
+        let mut unfetched = Vec::new();
+        let watch = async {
+            // The offsets are set, so an error here only ends the watch.
+            while let Ok(status) = self.admin.group_pause(self.group).await {
+                unfetched = status.unfetched;
+                unfetched.retain(|id| plan.after.contains_key(id));
+                if unfetched.is_empty() || status.until.is_some() {
+                    return;
+                }
+                tokio::time::sleep(UPTAKE_POLL_INTERVAL).await;
+            }
+        };
+
+        let Ok(mut shutdown) = Shutdown::handle() else { return };
+        tokio::select! {
+            () = watch => {}
+            () = tokio::time::sleep(UPTAKE_TIMEOUT.min(self.options.pausing.timeout)) => {}
+            _ = shutdown.signal() => {}
+        }
+
+        if !unfetched.is_empty() {
+            complain(&format!(
+                "warning: the offsets are set, but no consumer has fetched those of {} yet. An application that \
+                 keeps its own positions overrides the reset; see `loggos group describe` before you repeat it",
+                some_of(&unfetched)
+            ));
+        }
     }
 
     fn print(&self, plan: &Plan) -> Result<(), Failure> {

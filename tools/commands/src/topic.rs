@@ -455,7 +455,7 @@ fn print_topic(topic: &Topic) -> Result<(), Failure> {
     Ok(out.flush()?)
 }
 
-/// The size of one replica of each partition, the last write, and the groups with their lag.
+/// The size of one replica of each partition, the time of the newest record, and the groups with their lag.
 fn print_usage(out: &mut impl Write, topic: &Topic) -> std::io::Result<()> {
     let size = topic.bytes.map_or("?".to_owned(), |bytes| humanize::bytes(bytes as f64));
     writeln!(out, "size {size}")?;
@@ -465,7 +465,7 @@ fn print_usage(out: &mut impl Write, topic: &Topic) -> std::io::Result<()> {
         None if topic.records == Some(0) => "-".to_owned(),
         None => "?".to_owned(),
     };
-    writeln!(out, "last write {last_write}")?;
+    writeln!(out, "newest record {last_write}")?;
 
     let readers = Vec::from_iter(topic.groups.iter().map(|group| match group.lag {
         Some(lag) => format!("{} (lag {lag})", group.group),

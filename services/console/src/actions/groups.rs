@@ -9,7 +9,7 @@ use loggos_inspect::model::humanize::{self, count, some_of};
 use loggos_inspect::model::pause::until_text;
 use loggos_inspect::pause::{self, Pause, check_pausable};
 use loggos_inspect::reset::{Offsets, ResetPlan, ResetTarget};
-use loggos_inspect::{EARLIEST, Inspector, LATEST};
+use loggos_inspect::{EARLIEST, Inspector, LATEST, Uncommitted, remove_topic, select_removable_topic};
 use loggos_protocol::facts::ClientName;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicPartition, TransactionalId};
 use loggos_runtime::instant;
@@ -19,14 +19,27 @@ use crate::link::Link;
 use crate::record_query;
 use crate::request::{Error, Request, Result};
 
-/// How long an action waits for members to give up their partitions. The whole action has a minute.
-const PAUSE_TIMEOUT: Duration = Duration::from_secs(40);
+/// How long an action waits for members to give up their partitions. That outlasts the default session of a
+/// member that has crashed, and the whole action has a minute.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Running members would overwrite new offsets, so brokers reject them.
 fn active_members_obstacle(group: &Group) -> Option<String> {
     let members = count(group.members.len(), "member");
     (!group.members.is_empty())
         .then(|| format!("The group still has {members}. Stop its consumers, and then confirm."))
+}
+
+/// Why a pause is refused that could lose records, unless the user accepts that.
+fn data_loss_obstacle(request: &Request, uncommitted: &Uncommitted) -> Result<Option<String>> {
+    if request.flag("allow_data_loss")? {
+        return Ok(None);
+    }
+
+    let remedies = uncommitted.remedies().join("; ");
+    Ok(uncommitted
+        .risk()
+        .map(|risk| format!("The {risk} ({remedies}). Or pass \"allow_data_loss\" to pause it anyway.")))
 }
 
 fn committed(group: &Group) -> Offsets {
@@ -48,7 +61,7 @@ struct Move {
 /// The plan covers the old offsets too. So its confirmation fails if the group has moved since the preview,
 /// and would skip or replay other records than the user saw. Only a reset of a running group can't wait for
 /// offsets that stand still.
-async fn commit(request: &Request, group: &Group, change: Move) -> Result<Plan> {
+async fn commit(request: &Request, inspector: &Inspector, group: &Group, change: Move) -> Result<Plan> {
     let Move { title, offsets, mut warning, may_pause, is_skip } = change;
     let before = committed(group);
     let step = |(id, after)| {
@@ -61,11 +74,13 @@ async fn commit(request: &Request, group: &Group, change: Move) -> Result<Plan> 
     let mut covered = steps.concat();
     let mut obstacle = None;
     let mut pause = None;
+    let mut starts = Offsets::new();
+    let status = admin.group_pause(&id).await?;
     if group.pause.is_some() {
         warning += " The group stays paused.";
         pause = Some(Pause::existing(&admin, &id));
     } else if let Some(running) = active_members_obstacle(group) {
-        match admin.group_pause(&id).await?.obstacle {
+        match &status.obstacle {
             Some(reason) => obstacle = Some(format!("{running} It can't be paused: {reason}.")),
             None if !may_pause => {
                 obstacle = Some(format!("{running} Or pass \"pause\" to pause it meanwhile."))
@@ -73,12 +88,23 @@ async fn commit(request: &Request, group: &Group, change: Move) -> Result<Plan> 
             None => {
                 warning += " The group is running, so it is paused for the change, and then resumed.";
                 pause = Some(Pause::temporary(&admin, &id));
+
+                let mut uncommitted = inspector.uncommitted(&id, &status).await?;
+                uncommitted.exclude(&offsets);
+                obstacle = data_loss_obstacle(request, &uncommitted)?;
+                for sentence in uncommitted.warnings() {
+                    warning += &format!(" {sentence}");
+                }
+                starts = uncommitted.empty;
+
                 if !is_skip {
                     warning += " Until then it reads on, so the numbers may change.";
                     covered = offsets.keys().map(ToString::to_string).collect();
                 }
             }
         }
+    } else if let Some(sentence) = pause::standalone_warning(&id, &status) {
+        warning += &format!(" {sentence}");
     }
 
     let is_share = group.is_share();
@@ -88,6 +114,7 @@ async fn commit(request: &Request, group: &Group, change: Move) -> Result<Plan> 
         };
 
         let change = async {
+            pause.commit_starts(&starts).await?;
             pause.wait(PAUSE_TIMEOUT).await?;
             if is_skip {
                 // Members commit as they give up their partitions.
@@ -160,7 +187,7 @@ pub async fn set_offsets(request: &Request, id: GroupId) -> Result<Plan> {
     let title = format!("Set the offsets of group {id} to {}", request.text("to"));
     let may_pause = request.flag("pause")?;
     let change = Move { title, offsets, warning: sentences.join(" "), may_pause, is_skip: false };
-    Ok(commit(request, &group, change).await?.carrying(pins))
+    Ok(commit(request, &inspector, &group, change).await?.carrying(pins))
 }
 
 /// The offset that the parameter `to` means in each partition or the nearest that exists, and a sentence if
@@ -182,7 +209,7 @@ async fn targets(
     };
 
     let plan = ResetPlan::new(ids.to_vec(), ResetTarget::Position(position), inspector.now, look_up);
-    let ResetPlan { offsets, short } = plan.await.map_err(invalid)?;
+    let ResetPlan { offsets, short, .. } = plan.await.map_err(invalid)?;
     if let Some(id) = ids.iter().find(|id| !offsets.contains_key(id)) {
         return Err(Error::unavailable(format_args!("no leader responds for {id}")));
     }
@@ -225,7 +252,8 @@ pub async fn skip(request: &Request, id: GroupId) -> Result<Plan> {
     let skipped = inspector.span(&[(partition.clone(), offset..offset.next())]).await.text(inspector.now);
     let warning = format!("Skips {skipped}. The group won't process it, and it stays in the topic.");
     let offsets = [(partition, offset.next())].into();
-    commit(request, &group, Move { title, offsets, warning, may_pause: true, is_skip: true }).await
+    commit(request, &inspector, &group, Move { title, offsets, warning, may_pause: true, is_skip: true })
+        .await
 }
 
 pub async fn pause(request: &Request, id: GroupId) -> Result<Plan> {
@@ -239,13 +267,19 @@ pub async fn pause(request: &Request, id: GroupId) -> Result<Plan> {
     let inspector = request.inspect().await?;
     let mut group = inspector.group(&id).await?;
     let status = admin.group_pause(&id).await?;
-    let obstacle = check_pausable(&id, &status).err().map(|error| error.to_string());
+    let uncommitted = inspector.uncommitted(&id, &status).await?;
+    let mut obstacle = check_pausable(&id, &status).err().map(|error| error.to_string());
+    // In a group that is paused already, the consumers have no positions left to lose.
+    if obstacle.is_none() && status.until.is_none() {
+        obstacle = data_loss_obstacle(request, &uncommitted)?;
+    }
     let until = pause::end_of(status.now, duration);
 
     let mut sentences = vec!["Its members stay in the group, and get no records.".to_owned()];
     if let Some(earlier) = status.until {
         sentences.push(format!("This replaces the pause {}.", until_text(earlier, status.now)));
     }
+    sentences.extend(uncommitted.warnings());
     sentences.extend(inspector.preview_pause(&mut group, until).await);
 
     let title = match request.given("for") {
@@ -254,21 +288,33 @@ pub async fn pause(request: &Request, id: GroupId) -> Result<Plan> {
     };
     let back = Link::group(&id);
     let run = async move {
+        let mut pause = Pause::existing(&admin, &id);
+        pause.commit_starts(&uncommitted.empty).await?;
         admin.pause_group(&id, until).await?;
-        Pause::existing(&admin, &id).wait(PAUSE_TIMEOUT).await.map_err(Error::from)
+        pause.wait(PAUSE_TIMEOUT).await.map_err(Error::from)
     };
     Ok(Plan::new(title, back, run).warning(sentences.join(" ")).obstacle(obstacle))
 }
 
 pub async fn resume(request: &Request, id: GroupId) -> Result<Plan> {
     let admin = request.admin()?;
-    if admin.group_pause(&id).await?.until.is_none() {
+    let status = admin.group_pause(&id).await?;
+    if status.until.is_none() {
         return Err(Error::conflict(format_args!("group {id} is not paused")));
+    }
+
+    // Partitions may have been added during the pause. The group is resumed even if they can't be looked up.
+    let mut sentences =
+        vec!["Its members get their partitions back, and go on from the committed offsets.".to_owned()];
+    if let Ok(inspector) = request.inspect().await
+        && let Ok(uncommitted) = inspector.uncommitted(&id, &status).await
+    {
+        sentences.extend(uncommitted.warnings());
     }
 
     let title = format!("Resume group {id}");
     let plan = Plan::new(title, Link::group(&id), async move { Ok(admin.resume_group(&id).await?) });
-    Ok(plan.warning("Its members get their partitions back, and go on from the committed offsets."))
+    Ok(plan.warning(sentences.join(" ")))
 }
 
 pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
@@ -299,19 +345,25 @@ pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
 pub async fn delete(request: &Request, id: GroupId) -> Result<Plan> {
     let admin = request.admin()?;
     let inspector = request.inspect().await?;
-    let group = inspector.group(&id).await?;
+    let mut group = inspector.group(&id).await?;
+
+    // An empty `topic` is an error, since it must not stand for the whole group.
+    let plan = if request.link.params.contains_key("topic") {
+        let topic = request.topic("topic")?;
+        select_removable_topic(&admin, &mut group, &topic).await?;
+
+        let title = format!("Take topic {topic} out of group {id}, with its committed offsets");
+        let selected = group.clone();
+        Plan::new(title, Link::group(&id), async move { Ok(remove_topic(&admin, &selected, &topic).await?) })
+    } else {
+        let title = format!("Delete group {id} with its committed offsets");
+        Plan::new(title, Link::to("groups"), async move { Ok(admin.delete_group(&id).await?) })
+            .obstacle(active_members_obstacle(&group))
+    };
 
     let steps: Vec<String> = committed(&group).iter().map(|(id, offset)| format!("{id}: {offset}")).collect();
-    let consequence = inspector.preview_group_deletion(&group).await;
-
-    let title = format!("Delete group {id} with its committed offsets");
-    let plan = Plan::new(title, Link::to("groups"), async move { Ok(admin.delete_group(&id).await?) });
-    let plan = plan.warning(consequence);
-    Ok(plan
-        .covering(steps.concat())
-        .steps(steps)
-        .obstacle(active_members_obstacle(&group))
-        .confirmed_by(group.summary.group.as_str()))
+    let plan = plan.warning(inspector.preview_group_deletion(&group).await);
+    Ok(plan.covering(steps.concat()).steps(steps).confirmed_by(group.summary.group.as_str()))
 }
 
 pub async fn abort_transaction(request: &Request) -> Result<Plan> {

@@ -81,16 +81,17 @@ fn find<'a>(request: &'a Request, path: &[&str]) -> Result<Action<'a>> {
         ["topics", name, "elect-unclean"] => (&[], brokers::elect_unclean(request, name.into()).boxed()),
         ["topics", name, "records"] => (records::SEND_PARAMS, records::send(request, name.into()).boxed()),
         ["topics", name, "resend"] => (&["to"], records::resend(request, name.into()).boxed()),
-        ["groups", id, "offsets"] => {
-            (&["to", "topic", "partition", "pause"], groups::set_offsets(request, id.into()).boxed())
-        }
+        ["groups", id, "offsets"] => (
+            &["to", "topic", "partition", "pause", "allow_data_loss"],
+            groups::set_offsets(request, id.into()).boxed(),
+        ),
         ["groups", id, "skip"] => {
-            (&["topic", "partition", "offset"], groups::skip(request, id.into()).boxed())
+            (&["topic", "partition", "offset", "allow_data_loss"], groups::skip(request, id.into()).boxed())
         }
-        ["groups", id, "pause"] => (&["for"], groups::pause(request, id.into()).boxed()),
+        ["groups", id, "pause"] => (&["for", "allow_data_loss"], groups::pause(request, id.into()).boxed()),
         ["groups", id, "resume"] => (&[], groups::resume(request, id.into()).boxed()),
         ["groups", id, "remove-member"] => (&["member"], groups::remove_member(request, id.into()).boxed()),
-        ["groups", id, "delete"] => (&[], groups::delete(request, id.into()).boxed()),
+        ["groups", id, "delete"] => (&["topic"], groups::delete(request, id.into()).boxed()),
         ["transactions", "abort"] => (&["id"], groups::abort_transaction(request).boxed()),
         ["brokers", id, "configs"] => {
             (CONFIG, topics::set_config(request, ConfigOwner::Broker(broker(id)?)).boxed())

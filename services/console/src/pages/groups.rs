@@ -184,16 +184,22 @@ fn figures(Group { summary, assignor, rebalances, .. }: &Group) -> Markup {
 }
 
 fn actions(request: &Request, id: &GroupId) -> Markup {
+    let anyway = html! {
+        label.check { input type="checkbox" name="allow_data_loss"; "Pause even if records may be skipped" }
+    };
     let offsets = html! {
         (field("To: earliest, latest, an offset or a time", "to", "", "2024-01-31 12:00, or 15m"))
         (field("Topic", "topic", "", "all"))
         (field("Partitions", "partition", "", "all"))
+        (anyway)
     };
-    let pause = field("For", "for", "", "2h, or until it is resumed");
+    let pause = html! { (field("For", "for", "", "2h, or until it is resumed")) (anyway) };
+    let topic = field("Topic", "topic", "", "one that the group no longer reads");
     html! {
         .actions {
             (widgets::folded_form(request, &Link::group(id).join("offsets").with("pause", true), "Set offsets", offsets))
             (widgets::folded_form(request, &Link::group(id).join("pause"), "Pause", pause))
+            (widgets::folded_form(request, &Link::group(id).join("delete"), "Take a topic out", topic))
             (widgets::button(request, &Link::group(id).join("delete"), "Delete the group"))
         }
     }

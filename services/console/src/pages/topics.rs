@@ -159,7 +159,7 @@ pub async fn show(request: &Request, name: TopicName) -> Result<Response> {
             (stat("Records/s", widgets::number(topic.rates.map(|rates| rates.records_in.ceil() as i64))))
             (stat("Retention", known(topic.retention.as_ref())))
             (stat("Oldest record", widgets::ago(topic.oldest_record, inspector.now)))
-            (stat("Last write", widgets::ago(topic.last_write, inspector.now)))
+            (stat("Newest record", widgets::ago(topic.last_write, inspector.now)))
         }
         @if inspector.has_facts() {
             (chart::section(request, "Traffic", chart::traffic(&bytes_in, &bytes_out)))

@@ -22,9 +22,9 @@ pub struct GroupSummary {
     /// The group's coordinator.
     pub broker: BrokerId,
     pub member_count: usize,
-    /// The sum over the partitions with a committed offset.
+    /// The sum over the partitions whose lag is counted.
     pub lag: Option<i64>,
-    /// The maximum over the partitions with a committed offset.
+    /// The maximum over those of them in whose topics the group commits.
     pub lag_seconds: Option<i64>,
     /// The end of a pause that is in force; `i64::MAX` if it lasts until the group is resumed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -41,7 +41,7 @@ pub struct Group {
     pub summary: GroupSummary,
     pub assignor: String,
     pub members: Vec<Member>,
-    /// The partitions that are assigned or have a committed offset.
+    /// The assigned partitions, and all those of each topic in which the group has committed.
     pub partitions: Vec<PartitionLag>,
     pub rebalances: Option<u64>,
     pub departures: Vec<Departure>,
@@ -79,7 +79,7 @@ pub struct PartitionLag {
     pub committed_at: Option<Timestamp>,
     pub first: Option<Offset>,
     pub end: Option<Offset>,
-    /// From the committed offset to the end; without one, the whole partition.
+    /// From the committed offset to the end; without one, from where its consumer has begun.
     pub lag: Option<i64>,
     /// The age of the first record that isn't committed.
     pub lag_seconds: Option<i64>,
@@ -91,6 +91,8 @@ pub struct PartitionLag {
     /// The open records of a share group, whose start offset is in `committed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<ShareFacts>,
+    #[serde(skip)]
+    pub beginning: Beginning,
     /// A share group's records that were lately deleted unfinished.
     #[serde(skip)]
     pub expired: u64,
@@ -119,6 +121,17 @@ pub struct PartitionLag {
     pub outage: Option<Outage>,
     #[serde(skip)]
     pub transaction: Option<OpenTransaction>,
+}
+
+/// From where lag is counted in a partition without a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Beginning {
+    /// No consumer reads the partition, so all its records wait.
+    LogStart,
+    /// The partition's member began to fetch here.
+    Fetched(Offset),
+    /// A consumer may have begun anywhere, so the partition is left out of the sums.
+    Unknown,
 }
 
 /// Why a partition has no leader.
@@ -153,19 +166,31 @@ pub struct Lag {
 }
 
 impl Lag {
-    /// The lag of the rows with a committed offset; `None` if there is none, or if any lag is unknown,
-    /// because a partial sum would hide lag.
+    /// The lag of the rows that are counted; `None` if there is none, or if any lag is unknown, because a
+    /// partial sum would hide lag.
     fn of(rows: &[PartitionLag]) -> Option<Self> {
-        let mut committed = rows.iter().filter(|row| row.committed.is_some()).peekable();
-        committed.peek()?;
-        committed.try_fold(Self { records: 0, records_max: 0, seconds: Some(0) }, |sum, row| {
-            Some(Self {
-                records: sum.records.saturating_add(row.lag?),
-                records_max: sum.records_max.max(row.lag?),
-                seconds: sum.seconds.zip(row.lag_seconds).map(|(a, b)| a.max(b)),
-            })
-        })
+        if !rows.iter().any(PartitionLag::is_counted) {
+            return None;
+        }
+
+        let mut sum = Self { records: 0, records_max: 0, seconds: Some(0) };
+        for topic in rows.chunk_by(|a, b| a.id.topic == b.id.topic) {
+            // A group that keeps a topic's positions elsewhere would be further behind each day, and alert.
+            let is_timed = has_commit(topic);
+            for row in topic.iter().filter(|row| row.is_counted()) {
+                sum.records = sum.records.saturating_add(row.lag?);
+                sum.records_max = sum.records_max.max(row.lag?);
+                if is_timed {
+                    sum.seconds = sum.seconds.zip(row.lag_seconds).map(|(a, b)| a.max(b));
+                }
+            }
+        }
+        Some(sum)
     }
+}
+
+fn has_commit(rows: &[PartitionLag]) -> bool {
+    rows.iter().any(|row| row.committed.is_some())
 }
 
 impl Group {
@@ -259,6 +284,27 @@ impl Group {
         self.pause = Some(pause);
     }
 
+    /// Adds rows for the other partitions of each topic in which the group has committed, and returns their
+    /// number.
+    pub fn add_uncommitted(&mut self, partitions_of: impl Fn(&TopicName) -> Vec<TopicPartition>) -> usize {
+        // A share group's partition starts by a config, at its first fetch.
+        if self.is_share() {
+            return 0;
+        }
+
+        let mut added = Vec::new();
+        for (topic, rows) in self.by_topic().filter(|(_, rows)| has_commit(rows)) {
+            let is_missing = |id: &TopicPartition| rows.binary_search_by(|row| row.id.cmp(id)).is_err();
+            let missing = partitions_of(topic).into_iter().filter(is_missing);
+            added.extend(missing.map(|id| PartitionLag::new(id, None)));
+        }
+
+        let count = added.len();
+        self.partitions.append(&mut added);
+        self.partitions.sort_by(|a, b| a.id.cmp(&b.id));
+        count
+    }
+
     /// Sets the summary's lag from the partitions'.
     pub fn sum_up(&mut self) {
         let lag = Lag::of(&self.partitions);
@@ -291,6 +337,7 @@ impl PartitionLag {
             position: None,
             reason: None,
             share: None,
+            beginning: Beginning::LogStart,
             expired: 0,
             is_shared: false,
             retention_ms: None,
@@ -309,15 +356,40 @@ impl PartitionLag {
     pub fn set_range(&mut self, first: Option<Offset>, end: Option<Offset>) {
         self.first = first;
         self.end = end;
-        self.lag =
-            self.committed.or(first).zip(end).map(|(from, end)| end.raw().saturating_sub(from.raw()).max(0));
+        let from = self.committed.or(self.unread_from());
+        self.lag = from.zip(end).map(|(from, end)| end.raw().saturating_sub(from.raw()).max(0));
         self.lag_seconds = self.lag.filter(|lag| *lag == 0);
+    }
+
+    /// Sets where a partition without a commit was begun, and with that the lag in records.
+    pub fn set_beginning(&mut self, beginning: Beginning) {
+        self.beginning = beginning;
+        self.set_range(self.first, self.end);
+    }
+
+    /// Whether the partition has records, and the group no commit in it.
+    pub fn has_uncommitted_records(&self) -> bool {
+        self.committed.is_none() && self.lag > Some(0)
+    }
+
+    /// Whether its lag is part of the group's.
+    pub fn is_counted(&self) -> bool {
+        self.committed.is_some() || self.beginning != Beginning::Unknown
+    }
+
+    /// The first offset in the log that the group has yet to commit.
+    fn unread_from(&self) -> Option<Offset> {
+        match self.beginning {
+            Beginning::Fetched(offset) => self.committed.or(Some(offset)).max(self.first),
+            Beginning::LogStart | Beginning::Unknown => self.committed.max(self.first),
+        }
     }
 
     /// Sets the offsets of a share group's partition. The lag that the coordinator has reported is preferred,
     /// since it leaves out the finished records after the start.
     pub fn set_share_range(&mut self, first: Option<Offset>, end: Option<Offset>) {
         let reported = self.lag;
+        self.beginning = Beginning::Unknown;
         self.set_range(first, end);
         self.lag = if self.committed.is_some() { reported.or(self.lag) } else { None };
         self.lag_seconds = self.lag.filter(|lag| *lag == 0);
@@ -329,7 +401,7 @@ impl PartitionLag {
             return None;
         }
 
-        let offset = self.committed.max(self.first)?;
+        let offset = self.unread_from()?;
         Some(Probe { partition: self.id.clone(), offset, client: self.client.clone() })
     }
 
@@ -351,7 +423,7 @@ impl PartitionLag {
     pub fn next_offset(&self) -> Option<Offset> {
         match self.next {
             NextRecord::Found { offset, .. } => Some(offset),
-            _ => self.committed.max(self.first),
+            _ => self.unread_from(),
         }
     }
 }

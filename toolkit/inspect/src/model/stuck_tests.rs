@@ -7,7 +7,7 @@ use loggos_protocol::facts::{
 };
 use loggos_protocol::ids::{BrokerId, Offset, PartitionId, Timestamp, TopicPartition};
 
-use super::group::{Group, Member, OpenTransaction, Outage, PartitionLag};
+use super::group::{Beginning, Group, Member, OpenTransaction, Outage, PartitionLag};
 use super::stuck::{diagnose, reasons};
 
 const TEN: Offset = Offset::new(10);
@@ -86,6 +86,38 @@ fn check(group: Group, stuck: &[&str], words: &str) {
     assert_eq!(Vec::from_iter(reasons(&group)), stuck);
     let findings = group.summary.findings;
     assert!(findings.iter().any(|finding| finding.message.contains(words)), "{findings:#?}");
+}
+
+#[test]
+fn a_partition_without_a_commit_lags_from_where_its_consumer_began() {
+    let with_uncommitted = |beginning, has_member: bool| {
+        group(|group, row, _| {
+            let mut other = PartitionLag { committed: None, commit: None, ..sibling(row, 1) };
+            other.set_beginning(beginning);
+            if other.lag == Some(0) {
+                other.next = NextRecord::None;
+            }
+
+            row.set_range(Some(Offset::ZERO), Some(TEN));
+            row.next = NextRecord::None;
+            if !has_member {
+                group.members.clear();
+                (row.member, other.member) = (None, None);
+            }
+            group.partitions.push(other);
+        })
+    };
+
+    let stopped = with_uncommitted(Beginning::LogStart, false);
+    assert_eq!(stopped.summary.lag, Some(310));
+    check(stopped, &["no_members"], "310 records waiting");
+    assert_eq!(with_uncommitted(Beginning::Fetched(Offset::new(300)), true).summary.lag, Some(10));
+
+    let at_the_end = with_uncommitted(Beginning::Fetched(Offset::new(310)), true);
+    let standalone = with_uncommitted(Beginning::Unknown, false);
+    for Group { summary, .. } in [at_the_end, standalone] {
+        assert_eq!((summary.lag, summary.lag_seconds, summary.findings.len()), (Some(0), Some(0), 0));
+    }
 }
 
 #[test]

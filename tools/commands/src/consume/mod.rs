@@ -24,7 +24,7 @@ use clap::Args;
 use loggos_client::{ConsumerConfig, Isolation, OffsetReset, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{GroupId, PartitionId, Timestamp};
 use loggos_runtime::options::{Bootstrap, now, partition, position};
-use loggos_runtime::telemetry;
+use loggos_runtime::{telemetry, typed_time};
 use loggos_schema_registry::DecodeOptions;
 use loggos_search::decoding::Decoder;
 
@@ -215,6 +215,10 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         let stop_at_end = options.stop_at_end || until.is_some();
         let selection = group::Selection { topics, reset, stop_at_end, isolation };
         return group::run(options.member, group, selection, options.bootstrap, output).await;
+    }
+
+    if let Some(Start::At(OffsetSpec::At(time))) = start {
+        typed_time::warn_if_future("the start", time);
     }
 
     let follows = options.follow || !(options.stop_at_end || until.is_some() || options.last.is_some());

@@ -1,0 +1,208 @@
+//! The partitions in which a pause would cost a group's consumers their positions (decision 0085).
+//!
+//! A consumer forgets its position with its partition. Without a valid commit it starts again by its
+//! `auto.offset.reset`, which no broker knows, and which by default skips all that has arrived meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use loggos_boxed::boxed;
+use loggos_client::ClientError;
+use loggos_client::admin::GroupPause;
+use loggos_protocol::acl::Operation;
+use loggos_protocol::facts::Query;
+use loggos_protocol::ids::{GroupId, Offset, Timestamp, TopicName, TopicPartition};
+use loggos_protocol::printable::shell_word;
+
+use crate::inspector::Inspector;
+use crate::model::humanize::some_of;
+use crate::pause::offsets_of;
+use crate::reset::Offsets;
+
+const AT_RISK: &str = "a consumer whose auto.offset.reset is latest skips the records that arrive there";
+
+/// A group's partitions without a commit that lies in their log.
+#[derive(Debug)]
+pub struct Uncommitted {
+    group: GroupId,
+    /// Those without records, with their starts. Every policy would start there, so it is committed.
+    pub empty: Offsets,
+    /// Those in which the consumer's own policy decides.
+    undecided: BTreeSet<TopicPartition>,
+    /// Those that the user may not see, and the empty ones in which the user may not commit.
+    forbidden: BTreeSet<TopicPartition>,
+    /// When the members last got their partitions, and so applied their policy.
+    assigned_at: Timestamp,
+}
+
+/// Where a consumer starts that gets a partition back.
+#[derive(Debug, PartialEq, Eq)]
+enum Restart {
+    AtCommit,
+    InEmptyLog(Offset),
+    ByPolicy,
+}
+
+impl Restart {
+    /// `log` is unknown while the partition has no leader.
+    fn of(committed: Option<Offset>, log: Option<&Range<Offset>>) -> Self {
+        match (committed, log) {
+            (Some(_), None) => Self::AtCommit,
+            (Some(offset), Some(log)) if log.start <= offset && offset <= log.end => Self::AtCommit,
+            (_, Some(log)) if log.is_empty() && committed < Some(log.start) => Self::InEmptyLog(log.start),
+            _ => Self::ByPolicy,
+        }
+    }
+}
+
+impl Uncommitted {
+    /// Leaves out the partitions for which a reset has offsets.
+    pub fn exclude(&mut self, named: &Offsets) {
+        self.undecided.retain(|id| !named.contains_key(id));
+    }
+
+    /// Which partitions depend on the consumers' policy, if any do. [`Self::remedies`] continue the sentence.
+    pub fn risk(&self) -> Option<String> {
+        if self.undecided.is_empty() {
+            return None;
+        }
+
+        Some(format!(
+            "group '{}' has no valid commit in {}, and {AT_RISK} during a pause. Set those offsets as the \
+             consumers' auto.offset.reset would",
+            self.group,
+            some_of(&Vec::from_iter(&self.undecided))
+        ))
+    }
+
+    /// One command for each policy.
+    pub fn remedies(&self) -> Vec<String> {
+        let mut by_topic: BTreeMap<&TopicName, Vec<String>> = BTreeMap::new();
+        for id in &self.undecided {
+            by_topic.entry(&id.topic).or_default().push(id.partition.to_string());
+        }
+
+        let mut command = format!("loggos group reset-offsets {}", shell_word(self.group.as_str()));
+        for (topic, partitions) in by_topic {
+            command += &format!(" --topic {topic}:{}", partitions.join(","));
+        }
+
+        // The present end would skip what a consumer has received since it began, and has not processed yet.
+        vec![
+            format!("for latest: {command} --to-time @{} --pause --execute", self.assigned_at),
+            format!("for earliest: {command} --to-earliest --pause --execute"),
+        ]
+    }
+
+    /// What a pause may lose, if it is made all the same.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if !self.undecided.is_empty() {
+            let partitions = some_of(&Vec::from_iter(&self.undecided));
+            warnings.push(format!("There is no valid commit in {partitions}: {AT_RISK} during the pause."));
+        }
+        if !self.forbidden.is_empty() {
+            let partitions = some_of(&Vec::from_iter(&self.forbidden));
+            warnings.push(format!(
+                "You may not commit offsets in {partitions}. Without a commit, {AT_RISK} during the pause."
+            ));
+        }
+        warnings
+    }
+}
+
+impl Inspector {
+    /// Looks at the topics that a group's members read; without members, at those in which it has committed.
+    #[boxed]
+    pub async fn uncommitted(
+        &self,
+        group: &GroupId,
+        status: &GroupPause,
+    ) -> Result<Uncommitted, ClientError> {
+        let described = self.admin.describe_group(group).await?;
+        let mut found = Uncommitted {
+            group: group.clone(),
+            empty: Offsets::new(),
+            undecided: BTreeSet::new(),
+            forbidden: BTreeSet::new(),
+            assigned_at: self.now,
+        };
+        // The brokers keep a share group's positions.
+        if described.kind == "share" {
+            return Ok(found);
+        }
+
+        let committed = offsets_of(&self.admin, group, false).await?;
+        let assigned = Vec::from_iter(described.members.iter().flat_map(|member| &member.partitions));
+        let mut topics = BTreeSet::from_iter(status.topics.iter().chain(assigned.iter().map(|id| &id.topic)));
+        if topics.is_empty() {
+            topics.extend(committed.keys().map(|id| &id.topic));
+        }
+
+        let hidden = assigned.iter().filter(|id| !self.metadata.topics.contains_key(&id.topic));
+        found.forbidden.extend(hidden.map(|id| (*id).clone()));
+
+        // The logs are looked at after the commits, so that a fast group isn't ahead of their ends.
+        let ids =
+            Vec::from_iter(topics.into_iter().flat_map(|topic| self.partitions(topic).unwrap_or_default()));
+        let logs = BTreeMap::from_iter(self.ranges(&ids).await);
+        for id in ids {
+            match Restart::of(committed.get(&id).copied(), logs.get(&id)) {
+                Restart::AtCommit => {}
+                Restart::InEmptyLog(start) => {
+                    found.empty.insert(id, start);
+                }
+                Restart::ByPolicy => {
+                    found.undecided.insert(id);
+                }
+            }
+        }
+
+        let to_commit = BTreeSet::from_iter(found.empty.keys().map(|id| id.topic.clone()));
+        for topic in to_commit {
+            let is_forbidden = self.lacks_group_permission(group, described.broker, Operation::Read).await
+                || self.lacks_topic_permission(&topic, Operation::Read).await;
+            if is_forbidden {
+                found
+                    .forbidden
+                    .extend(found.empty.extract_if(.., |id, _| id.topic == topic).map(|(id, _)| id));
+            }
+        }
+
+        if !found.undecided.is_empty() {
+            let query = Query { groups: vec![group.clone()], ..Query::default() };
+            let facts = self.facts(described.broker, &query).await.unwrap_or_default();
+            let rebalanced_at = facts.groups.get(group).and_then(|facts| facts.rebalanced_at);
+            found.assigned_at = rebalanced_at.unwrap_or(self.now);
+        }
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_empty_log_has_a_start_that_suits_every_policy() {
+        let empty = Restart::InEmptyLog(Offset::new(5));
+        for (committed, log, expected) in [
+            (Some(5), Some(5..9), &Restart::AtCommit),
+            (Some(9), Some(5..9), &Restart::AtCommit),
+            (Some(9), None, &Restart::AtCommit),
+            (None, Some(5..5), &empty),
+            (Some(4), Some(5..5), &empty),
+            (None, Some(5..9), &Restart::ByPolicy),
+            (None, None, &Restart::ByPolicy),
+            (Some(4), Some(5..9), &Restart::ByPolicy),
+            (Some(6), Some(5..5), &Restart::ByPolicy),
+        ] {
+            let log = log.map(|log: Range<i64>| Offset::new(log.start)..Offset::new(log.end));
+            assert_eq!(
+                &Restart::of(committed.map(Offset::new), log.as_ref()),
+                expected,
+                "{committed:?} {log:?}"
+            );
+        }
+    }
+}
