@@ -4,7 +4,7 @@
 mod access;
 #[cfg(feature = "librdkafka-tests")]
 mod cluster;
-mod fixture;
+pub mod fixture;
 mod forgery;
 #[cfg(feature = "librdkafka-tests")]
 mod healthy_groups;

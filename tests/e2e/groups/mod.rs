@@ -9,6 +9,8 @@ mod many;
 #[cfg(feature = "librdkafka-tests")]
 mod member_run;
 mod pause;
+#[cfg(feature = "librdkafka-tests")]
+mod pause_judge;
 mod paused_broker;
 mod pipelined_commits;
 #[cfg(feature = "librdkafka-tests")]
@@ -20,4 +22,6 @@ mod streams_groups;
 mod takeover;
 #[cfg(feature = "librdkafka-tests")]
 mod third_party_clients_with_peers;
+#[cfg(feature = "librdkafka-tests")]
+mod uncommitted;
 mod upgrade;

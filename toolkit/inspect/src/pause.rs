@@ -106,7 +106,8 @@ pub async fn set_offsets(
     }
 }
 
-/// One user's view of a group's pause. Call `commit_starts`, `wait`, then plan, `set_offsets`, and in any case `release`.
+/// One user's view of a group's pause. Call `commit_starts` and `wait`, then plan, `set_offsets`, and in any
+/// case `release`.
 pub struct Pause {
     admin: Admin,
     group: GroupId,

@@ -108,13 +108,13 @@ struct Target {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     by_duration: Option<Duration>,
 
-    /// This many offsets on from the committed one, or back if it is negative. A shift forward passes at least
-    /// the next record
+    /// This many offsets on from the committed one, or back if it is negative. A shift forward passes at
+    /// least the next record
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     shift_by: Option<i64>,
 
-    /// To the offsets in a file, or in stdin with -: lines of [GROUP,]TOPIC,PARTITION,OFFSET, or those in which a
-    /// broker has logged the group's former offsets
+    /// To the offsets in a file, or in stdin with -: lines of [GROUP,]TOPIC,PARTITION,OFFSET, or those in
+    /// which a broker has logged the group's former offsets
     #[arg(long, value_name = "FILE")]
     from_file: Option<PathBuf>,
 
@@ -297,8 +297,8 @@ impl Reset<'_> {
         matches!(self.destination, Destination::Shift(1..))
     }
 
-    /// Plans the reset. Under a pause, it keeps to the partitions and the ends of the `first` plan, so that it
-    /// skips no record that has arrived since the command began.
+    /// Plans the reset. Under a pause, it keeps to the partitions and the ends of the `first` plan, so that
+    /// it skips no record that has arrived since the command began.
     async fn plan(&self, first: Option<&Plan>) -> Result<Plan, Failure> {
         let before = pause::offsets_of(self.admin, self.group, self.is_share).await?;
         let partitions = match first {

@@ -127,8 +127,8 @@ impl Machine {
         }
     }
 
-    /// Whether a member has a pause's empty assignment, even if the pause has just ended. Any position that it
-    /// commits is from before the pause.
+    /// Whether a member has a pause's empty assignment, even if the pause has just ended. Any position that
+    /// it commits is from before the pause.
     pub fn is_withheld(&self, member: &MemberId) -> bool {
         if !self.may_withhold() {
             return false;

@@ -88,8 +88,8 @@ impl Groups {
         names_no_member && self.pause_in_force(id, group).is_some() && group.machine.has_released()
     }
 
-    /// Removes the offsets that would undo a reset from a member's plain commit. They are acknowledged all the
-    /// same; `offsets::resets` says why that is safe.
+    /// Removes the offsets that would undo a reset from a member's plain commit. They are acknowledged all
+    /// the same; `offsets::resets` says why that is safe.
     pub(super) fn drop_outdated(&self, group: &mut Group, caller: &Caller, offsets: &mut Offsets) {
         if group.resets.is_empty() || caller.generation.raw() < 0 {
             return;
