@@ -14,7 +14,7 @@ use crate::group::event::{
     Action, ConsumerHeartbeat, HeartbeatReply, JOINING, LEAVING, LEAVING_STATIC, MemberInfo, Rejection,
     Reply, RequestId, fenced, next_epoch, unknown,
 };
-use crate::group::record::CONSUMER;
+use crate::group::record::{CONSUMER, PauseStage};
 
 impl ConsumerState {
     /// Handles a heartbeat. A new member's response waits for other new members.
@@ -131,7 +131,10 @@ impl ConsumerState {
 
         let member = self.members.get_mut(id).expect("the recipient is a member");
         member.touch(now);
-        let sends_assignment = is_full || member.assigned != before;
+        // librdkafka repeats a heartbeat that has timed out as it was, and not as a full one. If it has
+        // missed its revocation, it would hold a pause up until its rebalance timeout.
+        let holds_up_pause = self.pause == PauseStage::Withholding && member.progress == Progress::Revoking;
+        let sends_assignment = is_full || holds_up_pause || member.assigned != before;
 
         // An owner would otherwise learn of a delayed revocation a whole heartbeat interval later.
         let mut interval = self.limits.interval;

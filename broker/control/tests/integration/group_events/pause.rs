@@ -126,6 +126,18 @@ fn a_kip_848_member_commits_only_while_it_holds_a_partition() {
 }
 
 #[test]
+fn a_pause_repeats_a_revocation_whose_response_may_be_lost() {
+    let mut group = Group::consumer(heartbeat("a", 0, &[]));
+    group.config.is_paused = true;
+    for _ in 0..2 {
+        let mut beat = heartbeat("a", 2, &[]);
+        beat.owned = None;
+        let response = group.request(Event::ConsumerHeartbeat, beat).pop().expect("a response");
+        assert!(response.ends_with("a epoch 2 []"), "{response}");
+    }
+}
+
+#[test]
 fn a_static_member_that_is_away_does_not_hold_up_a_pause() {
     for leaves_first in [true, false] {
         let mut group = Group::consumer(static_heartbeat("a", 0, &[]));
