@@ -102,6 +102,7 @@ fn a_partition_without_a_commit_lags_from_where_its_consumer_began() {
             row.next = NextRecord::None;
             if !has_member {
                 group.members.clear();
+                group.summary.state = "Empty".to_owned();
                 (row.member, other.member) = (None, None);
             }
             group.partitions.push(other);
