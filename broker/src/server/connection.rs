@@ -19,6 +19,7 @@ use super::gate::{Client, Gate};
 use super::limits::Slot;
 use super::open_connections::OpenConnections;
 use super::pipeline::{self, End};
+use super::sockets::Accepted;
 use crate::api::{Connection, Context, LocalEndpoint};
 use crate::authentication::{Authenticator, Grant};
 use crate::rejection_log::{self, Kind, Reason};
@@ -41,13 +42,14 @@ pub(super) struct Port {
 }
 
 impl Port {
-    pub async fn serve(self: Arc<Self>, tcp: TcpStream, address: SocketAddr, slot: Slot) {
+    pub async fn serve(self: Arc<Self>, accepted: Accepted, slot: Slot) {
+        let Accepted { tcp, peer: address, local } = accepted;
         let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
         // Neither option is worth rejecting a connection for.
         let _ = tcp.set_nodelay(true);
         let _ = socket2::SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
 
-        let local = LocalEndpoint { address: tcp.local_addr().ok(), listener: self.index };
+        let local = LocalEndpoint { address: local, listener: self.index };
         let round_trip = loggos_platform::socket::round_trip(tcp.as_fd());
         let Some((stream, certificate)) = Box::pin(self.open(tcp, address, &slot)).await else { return };
         let registered = self.open.register(stream);

@@ -1,15 +1,13 @@
 //! Accepts connections until the broker stops, and then waits for the open ones to end.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
 use loggos_trust::Mode;
 use parking_lot::Mutex;
-use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -17,6 +15,7 @@ use super::connection::Port;
 use super::descriptors::Descriptors;
 use super::limits::{Allowance, Limits, Rate, resolve_overrides};
 use super::open_connections::OpenConnections;
+use super::sockets::{Accepted, Bound, Listening};
 use crate::api::Context;
 use crate::authentication::Authentication;
 use crate::config::BrokerConfig;
@@ -28,8 +27,6 @@ loggos_metrics::declare! {
     CONNECTIONS: Gauge(Count) = "loggos_connections", "Connected Kafka clients";
 }
 
-/// The accept backlog, capped by `net.core.somaxconn`. A client beyond it waits a second to retry.
-const BACKLOG: i32 = 16 << 10;
 /// Pause after an accept that failed, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -38,14 +35,23 @@ const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Sockets that are bound but not listening yet. A client that connected before the broker can respond would
 /// wait, while one that can't connect tries another broker or retries.
-pub(crate) struct Listeners(Vec<Socket>);
+pub(crate) struct Listeners(Vec<Bound>);
 
 impl Listeners {
     /// Binds, and replaces each port 0 by the free one that it took.
     pub fn bind(specs: &mut [ListenerSpec]) -> Result<Self, BrokerError> {
-        let sockets =
-            specs.iter_mut().map(|spec| bind(&mut spec.listen).map_err(|source| failed(spec, source)));
-        sockets.collect::<Result<_, _>>().map(Self)
+        let mut listeners = Vec::new();
+        for spec in specs {
+            let bound = Bound::new(spec.listen).map_err(|source| failed(spec, source))?;
+            spec.listen = bound.address();
+            listeners.push(bound);
+        }
+
+        let addresses = Vec::from_iter(listeners.iter().map(Bound::address));
+        for listener in &mut listeners {
+            listener.complete_localhost(&addresses);
+        }
+        Ok(Self(listeners))
     }
 
     /// Starts listening. The future serves clients until `stop` is set.
@@ -62,10 +68,10 @@ impl Listeners {
         let limits = Limits::new();
         let broker_rate = Arc::default();
         let mut accepting = Vec::new();
-        for (index, socket) in self.0.into_iter().enumerate() {
+        for (index, bound) in self.0.into_iter().enumerate() {
             let spec = &context.listeners[index];
 
-            let socket = socket.listen(BACKLOG).and_then(|()| TcpListener::from_std(socket.into()));
+            let sockets = bound.listen().map_err(|source| failed(spec, source))?;
             let authenticator = Arc::clone(&authentication.listeners()[index]);
             let acceptor = Acceptor {
                 port: Arc::new(Port {
@@ -84,7 +90,7 @@ impl Listeners {
                 overrides: Default::default(),
                 connections: JoinSet::new(),
             };
-            accepting.push(acceptor.run(socket.map_err(|source| failed(spec, source))?));
+            accepting.push(acceptor.run(sockets));
         }
 
         Ok(Box::pin(async {
@@ -94,18 +100,6 @@ impl Listeners {
             }
         }))
     }
-}
-
-fn bind(address: &mut SocketAddr) -> std::io::Result<Socket> {
-    loggos_platform::socket::check_not_listening(*address)?;
-    let socket = Socket::new(Domain::for_address(*address), Type::STREAM, Some(Protocol::TCP))?;
-    // Allows a restart while the last process's connections are in TIME_WAIT.
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-
-    socket.bind(&(*address).into())?;
-    *address = socket.local_addr()?.as_socket().ok_or(std::io::ErrorKind::AddrNotAvailable)?;
-    Ok(socket)
 }
 
 fn failed(spec: &ListenerSpec, source: std::io::Error) -> BrokerError {
@@ -141,15 +135,15 @@ struct Acceptor {
 }
 
 impl Acceptor {
-    async fn run(mut self, socket: TcpListener) {
+    async fn run(mut self, sockets: Listening) {
         let port = Arc::clone(&self.port);
         let open = CONNECTIONS.handle();
         let mut last_logged: Option<Instant> = None;
         loop {
             tokio::select! {
-                accepted = socket.accept() => match accepted {
-                    Ok((tcp, peer)) => {
-                        let is_admitted = self.admit(tcp, peer).await;
+                accepted = sockets.accept() => match accepted {
+                    Ok(accepted) => {
+                        let is_admitted = self.admit(accepted).await;
                         open.increment(u8::from(is_admitted));
                     }
                     Err(error) => {
@@ -168,7 +162,7 @@ impl Acceptor {
             self.port.context.table.dirs().limit_open_files(self.descriptors.segments(self.limits.open()));
         }
 
-        drop(socket);
+        drop(sockets);
         open.decrement(self.connections.len() as f64);
         // Dropping the set aborts the remaining connections.
         let _ = tokio::time::timeout(CLOSE_DEADLINE, async {
@@ -178,7 +172,8 @@ impl Acceptor {
     }
 
     /// Starts to serve a connection, unless a limit closes it.
-    async fn admit(&mut self, tcp: TcpStream, peer: SocketAddr) -> bool {
+    async fn admit(&mut self, accepted: Accepted) -> bool {
+        let peer = accepted.peer;
         let configs = self.port.context.table.configs();
         let host = peer.ip().to_canonical();
         self.wait_for_rate(&configs).await;
@@ -193,7 +188,7 @@ impl Acceptor {
 
         match self.limits.admit(self.port.index, host, &allowed, Instant::now()) {
             Ok(slot) => {
-                self.connections.spawn(Arc::clone(&self.port).serve(tcp, peer, slot));
+                self.connections.spawn(Arc::clone(&self.port).serve(accepted, slot));
                 true
             }
             Err(reason) => {

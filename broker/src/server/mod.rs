@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `listener`, `limits` | accepting; how many connections, and how fast |
+//! | `sockets` | a listener's sockets, in both families for `localhost` |
 //! | `descriptors` | how many file descriptors are for connections, and how many for segments |
 //! | `connection` | TLS, deadlines and closing of one connection |
 //! | `gate`, `login` | which requests pass before and after a login; the SASL state machine (pure) |
@@ -26,6 +27,7 @@ mod output;
 mod pipeline;
 mod request_metrics;
 mod send;
+mod sockets;
 mod window;
 
 pub(crate) use descriptors::Descriptors;
