@@ -79,6 +79,9 @@ features! {
     SHARE_VERSION = ("share.version", 2)
         gates GroupTypes("share groups, streams groups and group configs")
         gates SchemaValidation("schema validation");
+    /// Static members in streams groups.
+    STREAMS_STATIC = ("loggos.streams.static", 1)
+        gates StaticStreamsMembers("static members in streams groups");
     /// Streams groups (KIP-1071).
     STREAMS_VERSION = ("streams.version", 1);
     /// Tiered topics, whose logs start later than their partitions.

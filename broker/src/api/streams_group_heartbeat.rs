@@ -72,8 +72,11 @@ async fn heartbeat(
     }
 
     let member = request.member_id.clone();
+    // A static member would die if its group moved to an older broker. Its feature implies the other one.
+    let feature =
+        if request.instance_id.is_some() { Feature::StaticStreamsMembers } else { Feature::GroupTypes };
     let beat = Box::new(StreamsHeartbeat::new(request, context.client_id_and_host(), clock::now())?);
-    let required = context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable);
+    let required = context.admin.require(feature).await.map_err(FeatureError::unavailable);
     required.map_err(|error| (error.code, error.message))?;
 
     match context.groups.request(group, |waiting| Event::StreamsHeartbeat(beat, waiting)).await {

@@ -21,6 +21,7 @@ use super::event::{
     Action, Caller, Join, Joined, LEAVING_STATIC, MemberIdentity, MemberInfo, Reply, Sync, UpgradeError,
 };
 use super::record::{CONSUMER, PauseStage};
+use super::static_members::check_instance;
 
 /// A standard assignor, whose user data is only a member's previous assignment.
 const COOPERATIVE_STICKY: &str = "cooperative-sticky";
@@ -166,7 +167,9 @@ impl ConsumerState {
     }
 
     fn check_classic(&self, caller: &Caller) -> ErrorCode {
-        if let Err((code, _)) = self.check_instance(&caller.member, caller.instance.as_deref()) {
+        if let Err((code, _)) =
+            check_instance(&self.static_members, &caller.member, caller.instance.as_deref())
+        {
             return code;
         }
         match self.members.get(&caller.member) {

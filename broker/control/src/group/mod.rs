@@ -12,6 +12,7 @@
 //! | `share_membership` | the membership of share groups (KIP-932) |
 //! | `roster` | the members of consumer, share and streams groups |
 //! | `pause` | how the machines follow a pause, and which groups can't be paused |
+//! | `static_members` | who has an instance id in a consumer or streams group, and who may take it over |
 //! | `delays` | the members that a group waits for, and why |
 //! | `activity` | its recent rebalances and departures |
 //! | `record`, `config` | a group's records in the registry; the configs of the machines |
@@ -40,6 +41,7 @@ pub mod record;
 mod rejection;
 pub mod roster;
 pub mod share_membership;
+mod static_members;
 pub mod streams;
 
 pub use loggos_registry::Place as TopicNamePartition;

@@ -15,6 +15,7 @@ use crate::group::event::{
     Reply, RequestId, fenced, next_epoch, unknown,
 };
 use crate::group::record::{CONSUMER, PauseStage};
+use crate::group::static_members::{check_instance, predecessor};
 
 impl ConsumerState {
     /// Handles a heartbeat. A new member's response waits for other new members.
@@ -153,17 +154,13 @@ impl ConsumerState {
     /// Validates the sender of a heartbeat, and adds it if it joins.
     fn identify(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<(), Rejection> {
         let joins = beat.epoch == JOINING;
+        let instance = beat.instance.as_deref();
+        let is_present = |old: &MemberId| {
+            self.members.get(old).is_some_and(|old| old.epoch != LEAVING_STATIC && old.classic.is_none())
+        };
         if !joins {
-            self.check_instance(&beat.member, beat.instance.as_deref())?;
-        } else if let Some(instance) = &beat.instance
-            && let Some(old) = self.static_members.get(instance).filter(|old| **old != beat.member).cloned()
-        {
-            if self.members.get(&old).is_some_and(|old| old.epoch != LEAVING_STATIC && old.classic.is_none())
-            {
-                let message = format!("Member {old} is still there under that instance id.");
-                return Err((ErrorCode::UNRELEASED_INSTANCE_ID, message));
-            }
-
+            check_instance(&self.static_members, &beat.member, instance)?;
+        } else if let Some(old) = predecessor(&self.static_members, &beat.member, instance, is_present)? {
             // The sender may be a member already. By joining, it has released that member's partitions.
             if self.remove_member(&beat.member) {
                 self.bump_epoch();
@@ -211,15 +208,6 @@ impl ConsumerState {
             return Ok(());
         }
         Err(fenced(CONSUMER, beat.epoch, member.epoch))
-    }
-
-    /// Checks that a static member still has its instance id.
-    pub(crate) fn check_instance(&self, id: &MemberId, instance: Option<&str>) -> Result<(), Rejection> {
-        let Some(instance) = instance else { return Ok(()) };
-        if self.static_members.get(instance).ok_or_else(|| unknown(id))? == id {
-            return Ok(());
-        }
-        Err((ErrorCode::FENCED_INSTANCE_ID, format!("Instance id {instance} is another member's now.")))
     }
 
     fn profile(&self, beat: &ConsumerHeartbeat) -> Profile {
@@ -305,7 +293,7 @@ impl ConsumerState {
 
     fn leave(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<HeartbeatReply, Rejection> {
         let id = beat.member.clone();
-        self.check_instance(&id, beat.instance.as_deref())?;
+        check_instance(&self.static_members, &id, beat.instance.as_deref())?;
         let Some(member) = self.members.get_mut(&id) else { return Err(unknown(&beat.member)) };
 
         if beat.epoch == LEAVING_STATIC && beat.instance.is_some() {

@@ -19,6 +19,7 @@ use crate::group::config::ConsumerLimits;
 use crate::group::event::{Caller, INITIAL_EPOCH, next_epoch};
 use crate::group::record::PauseStage;
 use crate::group::roster::Roster;
+use crate::group::static_members::{check_instance, release_instance};
 
 /// Memory that a pattern may take, in bytes.
 const REGEX_BYTES: usize = 1 << 20;
@@ -116,11 +117,7 @@ impl ConsumerState {
     /// Removes a member and releases its partitions.
     pub(crate) fn remove_member(&mut self, id: &MemberId) -> bool {
         let Some(member) = self.members.remove(id) else { return false };
-        if let Some(instance) = &member.profile.info.instance
-            && self.static_members.get(instance) == Some(id)
-        {
-            self.static_members.remove(instance);
-        }
+        release_instance(&mut self.static_members, id, member.profile.info.instance.as_deref());
 
         for topic_partition in member.holds() {
             if self.owners.get(topic_partition) == Some(id) {
@@ -283,8 +280,7 @@ impl ConsumerState {
         }
 
         let Some(member) = self.members.get_mut(&caller.member) else { return ErrorCode::UNKNOWN_MEMBER_ID };
-        let is_current = |instance: &String| self.static_members.get(instance) == Some(&caller.member);
-        if caller.instance.as_ref().is_some_and(|instance| !is_current(instance)) {
+        if check_instance(&self.static_members, &caller.member, caller.instance.as_deref()).is_err() {
             return ErrorCode::FENCED_INSTANCE_ID;
         }
 

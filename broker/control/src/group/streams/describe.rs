@@ -52,6 +52,7 @@ impl StreamsState {
         Member::default()
             .with_member_id(text(id.as_str()))
             .with_member_epoch(stored.epoch)
+            .with_instance_id(info.instance.as_deref().map(text))
             .with_rack_id(stored.rack.as_deref().map(text))
             .with_client_id(text(&info.client_id))
             .with_client_host(text(&info.client_host))

@@ -17,7 +17,8 @@ use super::record::StreamsPart;
 use super::state::StreamsState;
 use super::topology::Topology;
 use crate::group::config::GroupConfig;
-use crate::group::event::{JOINING, LEAVING, MemberInfo, Rejection, fenced, unknown};
+use crate::group::event::{JOINING, LEAVING, LEAVING_STATIC, MemberInfo, Rejection, fenced, unknown};
+use crate::group::static_members::{check_instance, predecessor};
 
 const STALE_TOPOLOGY: i8 = 0;
 const MISSING_SOURCE_TOPICS: i8 = 1;
@@ -54,17 +55,22 @@ fn violation(request: &StreamsGroupHeartbeatRequest) -> Option<&'static str> {
     let [active, standby, warmup] = lists.map(|tasks| tasks.as_ref().map(Vec::len));
     let tags = request.client_tags.iter().flatten().flat_map(|tag| [&tag.key, &tag.value]);
     let texts = tags.chain(&request.rack_id).chain(&request.process_id).chain([&request.member_id]);
-    let texts = texts.chain(request.user_endpoint.iter().map(|endpoint| &endpoint.host));
+    let texts =
+        texts.chain(&request.instance_id).chain(request.user_endpoint.iter().map(|endpoint| &endpoint.host));
 
     let rules = [
         (request.member_id.trim().is_empty(), "MemberId can't be empty."),
         (request.group_id.trim().is_empty(), "GroupId can't be empty."),
         (request.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()), "RackId can't be empty."),
-        (request.instance_id.is_some(), "Static membership is not yet supported."),
+        (request.instance_id.as_ref().is_some_and(|id| id.trim().is_empty()), "InstanceId can't be empty."),
+        (
+            request.member_epoch == LEAVING_STATIC && request.instance_id.is_none(),
+            "InstanceId can't be null.",
+        ),
         (request.task_offsets.is_some(), "TaskOffsets are not supported yet."),
         (request.task_end_offsets.is_some(), "TaskEndOffsets are not supported yet."),
         (warmup > Some(0), "WarmupTasks are not supported yet."),
-        (request.member_epoch < LEAVING, "MemberEpoch is invalid."),
+        (request.member_epoch < LEAVING_STATIC, "MemberEpoch is invalid."),
         (joins && request.rebalance_timeout_ms < 0, "RebalanceTimeoutMs must be provided in first request."),
         (joins && (active, standby) != (Some(0), Some(0)), "Tasks must be empty when (re-)joining."),
         (joins != request.topology.is_some(), "Topology must be provided exactly when (re-)joining."),
@@ -74,7 +80,8 @@ fn violation(request: &StreamsGroupHeartbeatRequest) -> Option<&'static str> {
         ),
         (
             texts.map(|text| text.len() + 1).sum::<usize>() > PROFILE_BYTES_MAX,
-            "MemberId, ProcessId, RackId, UserEndpoint and ClientTags may have at most 16 KiB together.",
+            "MemberId, InstanceId, ProcessId, RackId, UserEndpoint and ClientTags may have at most 16 KiB \
+             together.",
         ),
     ];
     rules.into_iter().find_map(|(is_broken, message)| is_broken.then_some(message))
@@ -92,12 +99,14 @@ impl StreamsState {
         let mut response = Box::new(StreamsGroupHeartbeatResponse::default());
         response.member_id = request.member_id.clone();
 
-        if request.member_epoch == LEAVING {
-            if !self.remove_member(id) {
-                return Err(unknown(id));
-            }
+        if request.member_epoch != JOINING {
+            check_instance(&self.static_members, id, request.instance_id.as_deref())?;
+        }
+
+        if request.member_epoch == LEAVING || request.member_epoch == LEAVING_STATIC {
+            self.leave(now, id, request.member_epoch)?;
             self.note_shutdown(&beat);
-            response.member_epoch = LEAVING;
+            response.member_epoch = request.member_epoch;
             return Ok(StreamsReply { response, missing_topics: Vec::new() });
         }
 
@@ -161,8 +170,20 @@ impl StreamsState {
         Ok(StreamsReply { response, missing_topics })
     }
 
+    fn leave(&mut self, now: Instant, id: &MemberId, epoch: i32) -> Result<(), Rejection> {
+        let member = self.members.get_mut(id).ok_or_else(|| unknown(id))?;
+        if epoch == LEAVING_STATIC {
+            let released = member.go_away(now);
+            self.release(id, released);
+            self.members.dirty.insert(id.clone());
+        } else {
+            self.remove_member(id);
+        }
+        Ok(())
+    }
+
     fn note_shutdown(&mut self, beat: &StreamsHeartbeat) {
-        if beat.request.shutdown_application && !self.members.is_empty() {
+        if beat.request.shutdown_application {
             self.shutdown_by.get_or_insert_with(|| beat.member.clone());
         }
     }
@@ -189,7 +210,8 @@ impl StreamsState {
         Ok(Some(owned))
     }
 
-    /// Adds the sender, unless it rejoins from the same process: then it keeps its tasks.
+    /// Adds the sender. It keeps its tasks if it rejoins from the same process, and gets those of the static
+    /// member that it replaces.
     fn join(
         &mut self,
         now: Instant,
@@ -201,8 +223,8 @@ impl StreamsState {
         // A member with an older topology may join. The group keeps its own, and reports `STALE_TOPOLOGY` to
         // that member.
         if *topology != self.topology {
-            if self.members.is_empty() {
-                *self = Self::new(config, self.epoch, Arc::clone(topology));
+            if self.have_all_left() {
+                self.replace_topology(config, Arc::clone(topology));
             } else if topology.epoch >= self.topology.epoch {
                 let message = "The topology differs from the group's. Stop all instances before you start the \
                                new version.";
@@ -210,13 +232,21 @@ impl StreamsState {
             }
         }
 
+        let instance = beat.request.instance_id.as_deref();
+        let is_present = |old: &MemberId| !self.members[old].is_away();
+        let replaced = predecessor(&self.static_members, id, instance, is_present)?;
+
         let process = beat.request.process_id.as_deref().unwrap_or(id.as_str()).to_owned();
         match self.members.get(id) {
-            Some(member) if member.stored.process == process => return Ok(()),
+            Some(member)
+                if member.stored.process == process && member.info.instance.as_deref() == instance =>
+            {
+                return Ok(());
+            }
             Some(_) => {
                 self.remove_member(id);
             }
-            None if self.members.len() >= config.streams.members => {
+            None if replaced.is_none() && self.members.len() >= config.streams.members => {
                 let message = format!("The group has {} members already.", self.members.len());
                 return Err((ErrorCode::GROUP_MAX_SIZE_REACHED, message));
             }
@@ -226,10 +256,20 @@ impl StreamsState {
         if self.members.is_empty() && !config.streams.initial_delay.is_zero() {
             self.delayed_until = Some(now + config.streams.initial_delay);
         }
-        let info = MemberInfo::new(&beat.client.0, &beat.client.1, beat.at);
-        let stored = StreamsPart { process, ..StreamsPart::default() };
-        self.members.insert(id.clone(), StreamsMember::new(info, stored, now));
-        self.bump_epoch();
+
+        let info = MemberInfo {
+            instance: instance.map(str::to_owned),
+            ..MemberInfo::new(&beat.client.0, &beat.client.1, beat.at)
+        };
+        let member = StreamsMember::new(info, StreamsPart { process, ..StreamsPart::default() }, now);
+        self.members.dirty.insert(id.clone());
+        match replaced {
+            Some(old) => self.replace_member(&old, id.clone(), member),
+            None => {
+                self.insert_member(id.clone(), member);
+                self.bump_epoch();
+            }
+        }
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::assignor::{Role, TaskId, Tasks};
 use super::record::StreamsPart;
-use crate::group::event::MemberInfo;
+use crate::group::event::{LEAVING_STATIC, MemberInfo};
 use crate::group::roster::Expiring;
 
 #[derive(Clone, Debug)]
@@ -37,6 +37,26 @@ impl StreamsMember {
     pub(super) fn assigned(&self) -> Tasks {
         let kept = self.stored.held.iter().filter(|(_, held)| !held.revoking);
         kept.map(|(task, held)| (*task, held.role)).collect()
+    }
+
+    /// Whether it is a static member that has left, and whose tasks wait for its return.
+    pub(super) const fn is_away(&self) -> bool {
+        self.stored.epoch == LEAVING_STATIC
+    }
+
+    /// Keeps its assignment for one more session. Returns the tasks under revocation, which its process has
+    /// closed with all others.
+    pub(super) fn go_away(&mut self, now: Instant) -> Vec<TaskId> {
+        // Both epochs, so that no delayed heartbeat brings it back.
+        self.stored.epoch = LEAVING_STATIC;
+        self.stored.previous_epoch = LEAVING_STATIC;
+        self.deadline = now + self.info.session_timeout;
+        self.revoke_deadline = None;
+
+        let revoked = self.stored.held.iter().filter(|(_, held)| held.revoking);
+        let released = revoked.map(|(task, _)| *task).collect();
+        self.stored.held.retain(|_, held| !held.revoking);
+        released
     }
 
     fn is_revoking(&self) -> bool {

@@ -21,6 +21,7 @@ pub(super) struct Held {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StreamsPart {
+    /// `LEAVING_STATIC` while a static member is away.
     pub(super) epoch: i32,
     /// The previous epoch, which is accepted if a response was lost.
     pub(super) previous_epoch: i32,

@@ -22,6 +22,7 @@ use crate::group::config::GroupConfig;
 use crate::group::event::{Action, Caller, Event, MemberInfo, Reply, next_epoch};
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
 use crate::group::roster::Roster;
+use crate::group::static_members::{StaticMembers, check_instance, release_instance};
 
 #[derive(Clone, Debug)]
 pub struct StreamsState {
@@ -32,11 +33,14 @@ pub struct StreamsState {
     topics: Arc<Topics>,
     standbys: usize,
     pub(crate) members: Roster<StreamsMember>,
+    pub(super) static_members: StaticMembers,
+    /// Whether a member was removed since the last assignment.
+    has_lost_member: bool,
     /// The members that hold each task, in any role.
     holders: BTreeMap<TaskId, BTreeSet<MemberId>>,
     /// When the first assignment is due, while the group waits for more members.
     pub(super) delayed_until: Option<Instant>,
-    /// The member that has requested the application's shutdown, until the group is empty.
+    /// The member that has requested the application's shutdown, until all members have left.
     pub(super) shutdown_by: Option<MemberId>,
     /// A cache of [`StreamsState::endpoints`].
     pub(super) endpoints: Option<(i32, Vec<EndpointToPartitions>)>,
@@ -53,6 +57,8 @@ impl StreamsState {
             topics: Arc::clone(&config.topics),
             standbys: config.streams.standbys,
             members: Roster::default(),
+            static_members: StaticMembers::new(),
+            has_lost_member: false,
             holders: BTreeMap::new(),
             delayed_until: None,
             shutdown_by: None,
@@ -77,13 +83,10 @@ impl StreamsState {
             let id = record.id.clone();
             let mut stored = record.streams.take().unwrap_or_default();
             stored.held.retain(|task, _| task.subtopology < state.topology.subtopologies.len());
-            for task in stored.held.keys() {
-                state.holders.entry(*task).or_default().insert(id.clone());
-            }
 
             // A change that is too large for one write stores the group's own record last.
             state.epoch = state.epoch.max(stored.epoch);
-            state.members.insert(id, StreamsMember::new(MemberInfo::from_record(record), stored, now));
+            state.insert_member(id, StreamsMember::new(MemberInfo::from_record(record), stored, now));
         }
 
         state.assign();
@@ -122,8 +125,14 @@ impl StreamsState {
             // This lets an operator remove a dead member before its session expires.
             Event::Leave(identities, request) => {
                 let results = identities.into_iter().map(|identity| {
-                    let was_member = self.remove_member(&MemberId::new(identity.member.as_str()));
-                    (identity, if was_member { ErrorCode::NONE } else { ErrorCode::UNKNOWN_MEMBER_ID })
+                    let code = match identity.resolve(&self.static_members) {
+                        Ok(id) => {
+                            let was_member = self.remove_member(&id);
+                            if was_member { ErrorCode::NONE } else { ErrorCode::UNKNOWN_MEMBER_ID }
+                        }
+                        Err(code) => code,
+                    };
+                    (identity, code)
                 });
                 Some(Action::Reply(request, Reply::Left(results.collect())))
             }
@@ -136,7 +145,11 @@ impl StreamsState {
             event => event.rejected(STREAMS),
         };
 
-        if self.members.has_departures() {
+        // Otherwise static members that restart would be told to shut down again, for ever.
+        if self.have_all_left() {
+            self.shutdown_by = None;
+        }
+        if self.has_lost_member {
             self.bump_epoch();
         }
         if self.members.has_changes() {
@@ -171,6 +184,7 @@ impl StreamsState {
     pub(super) fn bump_epoch(&mut self) {
         self.epoch = next_epoch(self.epoch);
         self.members.is_head_dirty = true;
+        self.has_lost_member = false;
         self.assign();
     }
 
@@ -196,11 +210,38 @@ impl StreamsState {
         }
     }
 
+    /// Whether the group is empty, apart from static members that are away.
+    pub(super) fn have_all_left(&self) -> bool {
+        self.members.values().all(StreamsMember::is_away)
+    }
+
+    /// Inserts a member with its instance id and the tasks that it holds.
+    pub(super) fn insert_member(&mut self, id: MemberId, member: StreamsMember) {
+        if let Some(instance) = &member.info.instance {
+            self.static_members.insert(instance.clone(), id.clone());
+        }
+        for task in member.stored.held.keys() {
+            self.holders.entry(*task).or_default().insert(id.clone());
+        }
+        self.members.insert(id, member);
+    }
+
+    /// The reverse of [`Self::insert_member`]. It causes no new assignment.
+    fn take_member(&mut self, id: &MemberId) -> Option<StreamsMember> {
+        let member = self.members.remove(id)?;
+        release_instance(&mut self.static_members, id, member.info.instance.as_deref());
+        self.release(id, member.stored.held.keys().copied());
+        self.endpoints = None;
+        Some(member)
+    }
+
     /// Removes a member and releases its tasks. The step then bumps the epoch, once for all that it removed.
     pub(super) fn remove_member(&mut self, id: &MemberId) -> bool {
-        let Some(member) = self.members.remove(id) else { return false };
-        self.release(id, member.stored.held.into_keys());
-        self.endpoints = None;
+        if self.take_member(id).is_none() {
+            return false;
+        }
+
+        self.has_lost_member = true;
         if self.members.is_empty() {
             self.shutdown_by = None;
             self.delayed_until = None;
@@ -208,7 +249,43 @@ impl StreamsState {
         true
     }
 
-    fn release(&mut self, id: &MemberId, tasks: impl IntoIterator<Item = TaskId>) {
+    /// Gives the tasks of a static member that is away to its successor. That is safe, because the old member
+    /// has closed them before it left, and its id is unknown from now on.
+    pub(super) fn replace_member(&mut self, old: &MemberId, id: MemberId, mut successor: StreamsMember) {
+        let old = self.take_member(old).expect("an instance id belongs to a member");
+        assert!(old.is_away(), "a running member's tasks were taken over");
+        let has_moved = old.stored.process != successor.stored.process;
+
+        // Another thread of a new process may hold one of the tasks, and they share a state directory.
+        let mut held = old.stored.held;
+        held.retain(|task, held| !self.is_blocked(&id, *task, held.role, &successor.stored.process));
+        successor.stored.held = held;
+        successor.target = old.target;
+        self.insert_member(id, successor);
+
+        // Standbys are placed by process.
+        if has_moved {
+            self.bump_epoch();
+        }
+    }
+
+    /// Removes all members, which must have left, and starts over with another topology.
+    pub(super) fn replace_topology(&mut self, config: &GroupConfig, topology: Arc<Topology>) {
+        assert!(self.have_all_left(), "the topology changes under a running member");
+        let mut empty = Self::new(config, self.epoch, topology);
+
+        // The next write deletes their records.
+        empty.members.dirty.extend(self.members.keys().chain(&self.members.dirty).cloned());
+        *self = empty;
+    }
+
+    /// Whether another member keeps this one, which runs in `process`, from getting a task in `role`.
+    fn is_blocked(&self, id: &MemberId, task: TaskId, role: Role, process: &str) -> bool {
+        let mut others = self.holders.get(&task).into_iter().flatten().filter(|holder| *holder != id);
+        others.any(|other| self.members[other].blocks(task, role, process))
+    }
+
+    pub(super) fn release(&mut self, id: &MemberId, tasks: impl IntoIterator<Item = TaskId>) {
         for task in tasks {
             self.holders.entry(task).or_default().remove(id);
         }
@@ -227,9 +304,8 @@ impl StreamsState {
         }
 
         let is_granted = |&(task, role): &(TaskId, Role)| {
-            let mut others = self.holders.get(&task).into_iter().flatten().filter(|holder| *holder != id);
             member.stored.held.get(&task).is_none_or(|held| held.role != role)
-                && !others.any(|other| self.members[other].blocks(task, role, &member.stored.process))
+                && !self.is_blocked(id, task, role, &member.stored.process)
         };
         let granted: Vec<_> =
             member.target.iter().map(|(task, role)| (*task, *role)).filter(is_granted).collect();
@@ -273,6 +349,12 @@ impl StreamsState {
     pub(crate) fn may_commit(&self, caller: &Caller) -> ErrorCode {
         if caller.generation.raw() < 0 && self.members.is_empty() {
             return ErrorCode::NONE;
+        }
+
+        let is_fenced =
+            check_instance(&self.static_members, &caller.member, caller.instance.as_deref()).is_err();
+        if is_fenced && self.members.contains_key(&caller.member) {
+            return ErrorCode::FENCED_INSTANCE_ID;
         }
         self.may_fetch(&caller.member, caller.generation.raw())
     }

@@ -197,6 +197,7 @@ impl Clients {
             topology.epoch = self.dice.pick(&[0, 0, 0, 0, i32::MIN, i32::MAX]);
         }
         request.process_id = instance.as_deref().map(text);
+        request.instance_id = self.dice.maybe(&INSTANCES).map(text);
         request.rebalance_timeout_ms = self.dice.pick(&[0, 5000, i32::MAX]);
         request.user_endpoint = self.dice.maybe(&[1, 2]).map(|port| Endpoint::default().with_port(port));
         request.shutdown_application = self.dice.one_in(20);

@@ -3,3 +3,4 @@
 pub mod group;
 mod sim;
 mod situations;
+mod static_members;

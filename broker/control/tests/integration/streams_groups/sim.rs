@@ -1,7 +1,7 @@
-//! Members that join, leave, die, pause and revoke slowly; responses and writes that are lost; coordinators
-//! that fail; topics that grow. After each step an active task has one owner, no process has a task twice,
-//! and a commit with an older epoch is accepted exactly if its sender has run the task since. Once the faults
-//! end, all tasks run.
+//! Members, also static ones, that join, leave, die, pause and revoke slowly; responses and writes that are
+//! lost; coordinators that fail; topics that grow. After each step an active task has one owner, no process
+//! has a task twice, and a commit with an older epoch is accepted exactly if its sender has run the task
+//! since. Once the faults end, all tasks run.
 //!
 //! A member starts its new tasks before it next reports. The protocol can't tell a task that a member is
 //! about to start from one that it has revoked.
@@ -33,6 +33,7 @@ enum Bug {
 #[derive(Default)]
 struct Client {
     id: String,
+    instance: Option<String>,
     process: usize,
     /// 0 outside the group.
     epoch: i32,
@@ -41,6 +42,12 @@ struct Client {
     /// An assignment whose revocations aren't done yet.
     pending: Option<(Tasks, Tasks)>,
     must_report: bool,
+}
+
+impl Client {
+    fn new(id: String, instance: Option<String>, process: usize) -> Self {
+        Self { id, instance, process, ..Self::default() }
+    }
 }
 
 /// A commit that a member may send much later.
@@ -75,7 +82,7 @@ impl World {
             (epoch, true) => report(&client.id, epoch, &client.active, &client.standby),
             (epoch, false) => beat(&client.id, epoch),
         };
-        let result = self.group.heartbeat(request);
+        let result = self.group.heartbeat(request.with_instance_id(client.instance.as_deref().map(text)));
         client.must_report = is_lost;
         match result {
             _ if is_lost => {}
@@ -94,8 +101,10 @@ impl World {
             }
             Err(code) => {
                 let expected = [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::FENCED_MEMBER_EPOCH];
-                assert!(expected.contains(&code) || code == ErrorCode::GROUP_MAX_SIZE_REACHED, "{code}");
-                *client = Client { id: client.id.clone(), process: client.process, ..Client::default() };
+                let is_refused = code == ErrorCode::GROUP_MAX_SIZE_REACHED
+                    || (code == ErrorCode::UNRELEASED_INSTANCE_ID && client.instance.is_some());
+                assert!(expected.contains(&code) || is_refused, "{code}");
+                *client = Client::new(client.id.clone(), client.instance.take(), client.process);
             }
         }
     }
@@ -130,11 +139,13 @@ impl World {
             76..86 => self.group.advance(Duration::from_secs(self.rng.random_range(0..15))),
             86..90 => {
                 // It is restarted under a new id, and may or may not have left first.
+                let instance = self.clients[at].instance.take();
                 if self.rng.random_bool(0.7) {
-                    let _ = self.group.heartbeat(beat(&self.clients[at].id, -1));
+                    let leave = beat(&self.clients[at].id, if instance.is_some() { -2 } else { -1 });
+                    let _ = self.group.heartbeat(leave.with_instance_id(instance.as_deref().map(text)));
                 }
                 let process = self.rng.random_range(0..3);
-                self.clients[at] = Client { id: format!("restart{step}"), process, ..Client::default() };
+                self.clients[at] = Client::new(format!("restart{step}"), instance, process);
             }
             90..95 => self.fail_over(),
             95..97 => {
@@ -219,7 +230,11 @@ fn run(seed: u64, bug: Option<Bug>) {
     group.config.streams.standbys = rng.random_range(0..3);
     group.config.streams.initial_delay = Duration::from_secs(rng.random_range(0..2) * 3);
     let clients = (0..rng.random_range(1..7))
-        .map(|n| Client { id: format!("member{n}"), process: rng.random_range(0..3), ..Client::default() })
+        .map(|n| {
+            // With an odd seed, all members but the second are static.
+            let instance = (seed % 2 == 1 && n != 1).then(|| format!("instance{n}"));
+            Client::new(format!("member{n}"), instance, rng.random_range(0..3))
+        })
         .collect();
     let mut world =
         World { rng, group, clients, partitions: 2, tenures: BTreeMap::new(), commits: Vec::new(), bug };

@@ -106,7 +106,7 @@ fn invalid_topologies_and_requests_are_rejected_and_store_nothing() {
     for request in [
         join("a", &[plain.with_source_topic_regex(vec![text(".*")])]),
         valid.clone().with_member_id(text(" ")),
-        valid.clone().with_instance_id(Some(text("static"))),
+        valid.clone().with_instance_id(Some(text(" "))),
         valid.clone().with_task_offsets(Some(Vec::new())),
         valid.clone().with_warmup_tasks(None),
         valid.clone().with_rebalance_timeout_ms(-1),
