@@ -1,4 +1,4 @@
-//! Records as JSON, CSV and form fields. Bytes are text where they read as text, and base64 otherwise, so
+//! Records as JSON and form fields. Bytes are text where they read as text, and base64 otherwise, so
 //! that nothing is lost: null differs from empty, and headers keep their order and their duplicates. Pure.
 
 use base64::Engine as _;
@@ -9,8 +9,6 @@ use loggos_protocol::batch::{Record, RecordHeader};
 use loggos_protocol::ids::{PartitionId, TopicName};
 use serde_json::{Value, json};
 
-/// The columns that every CSV export has.
-const CSV_COLUMNS: &str = "partition,offset,timestamp,key,key_encoding,value,value_encoding,headers";
 /// Bytes on a line of a hex dump.
 const DUMP_WIDTH: usize = 16;
 
@@ -47,8 +45,12 @@ impl Encoded {
             Some(text) if !text.contains(unsafe_chars) => {
                 Self { encoding: "text", text: Some(text.to_owned()) }
             }
-            _ => Self { encoding: "base64", text: Some(BASE64.encode(bytes)) },
+            _ => Self::base64(bytes),
         }
+    }
+
+    pub(crate) fn base64(bytes: &[u8]) -> Self {
+        Self { encoding: "base64", text: Some(BASE64.encode(bytes)) }
     }
 }
 
@@ -98,7 +100,7 @@ pub fn parse_header_lines(text: &str) -> Result<Vec<RecordHeader>, DecodeError> 
     text.lines().filter(|line| !line.trim().is_empty()).map(header).collect()
 }
 
-fn headers_json(record: &Record) -> Value {
+pub(crate) fn headers_json(record: &Record) -> Value {
     let header = |header: &RecordHeader| {
         let value = Encoded::new(header.value.as_deref(), &[]);
         json!({ "key": header.key_text(), "value": value.text, "encoding": value.encoding })
@@ -129,29 +131,6 @@ pub fn to_json(
         object["transaction"] = uncommitted.name().into();
     }
     object
-}
-
-fn quoted(text: &str) -> String {
-    format!("\"{}\"", text.replace('"', "\"\""))
-}
-
-fn csv_line(start: &str, more: &[String]) -> String {
-    more.iter().fold(start.to_owned(), |line, cell| line + "," + &quoted(cell)) + "\r\n"
-}
-
-/// The first line of a CSV export that has `more` columns.
-pub fn csv_header(more: &[String]) -> String {
-    csv_line(CSV_COLUMNS, more)
-}
-
-/// A record as a line of CSV (RFC 4180), with `more` cells.
-pub fn to_csv(partition: PartitionId, record: &Record, more: &[String]) -> String {
-    let [key, value] = [&record.key, &record.value].map(|bytes| {
-        let Encoded { text, encoding } = Encoded::new(bytes.as_deref(), &[]);
-        format!("{},{encoding}", text.as_deref().map(quoted).unwrap_or_default())
-    });
-    let headers = quoted(&headers_json(record).to_string());
-    csv_line(&format!("{partition},{},{},{key},{value},{headers}", record.offset, record.timestamp), more)
 }
 
 /// `00 ff 10`.

@@ -10,9 +10,11 @@
 //! | `decoding` | keys and values that name a schema, as JSON |
 //! | `escapes` | decodes JSON's escapes (pure) |
 //! | `json_text` | JSON as text, so that no number changes (pure) |
-//! | `encoding` | records as text, JSON and CSV (pure) |
+//! | `encoding` | records as text and JSON (pure) |
+//! | `csv` | records as CSV, in which no cell is a formula (pure) |
 
 pub mod condition;
+pub mod csv;
 mod cursor;
 mod decimal;
 pub mod decoding;

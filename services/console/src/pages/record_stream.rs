@@ -15,8 +15,8 @@ use loggos_inspect::model::humanize::count;
 use loggos_runtime::http::Slot;
 use loggos_runtime::record_json::Line;
 use loggos_search::decoding::{Decoded, Decoder};
-use loggos_search::encoding;
 use loggos_search::search::{Found, Query, Search, Step};
+use loggos_search::{csv, encoding};
 use maud::html;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -142,7 +142,7 @@ impl Output {
                 let mark = self.has_uncommitted.then(|| uncommitted.map_or("", Uncommitted::name).to_owned());
                 let more: Vec<_> =
                     list.fields(found, decoded).map(Option::unwrap_or_default).chain(mark).collect();
-                encoding::to_csv(*partition, record, &more)
+                csv::line(*partition, record, &more)
             }
             Format::RowEvents => format!("data: {}\n\n", json!(list.row(found, decoded).0)),
             Format::JsonEvents => format!("data: {}\n\n", model(list, found, decoded)),
@@ -159,7 +159,7 @@ impl Output {
             Format::Json => "{\"records\":[".to_owned(),
             Format::Csv => {
                 let more = self.list.names().chain(self.has_uncommitted.then_some("transaction"));
-                encoding::csv_header(&more.map(str::to_owned).collect::<Vec<_>>())
+                csv::header(&more.map(str::to_owned).collect::<Vec<_>>())
             }
             _ => String::new(),
         }

@@ -1,0 +1,102 @@
+//! Records as CSV (RFC 4180), in which a spreadsheet takes no cell for a formula. Pure.
+//!
+//! Quotes don't prevent that, but a leading apostrophe does. It would change a key or a value, so those
+//! become base64 instead, which their `_encoding` column says.
+
+use loggos_protocol::batch::Record;
+use loggos_protocol::ids::PartitionId;
+
+use crate::encoding::{Encoded, headers_json, readable};
+
+/// The columns that every export has.
+const COLUMNS: &str = "partition,offset,timestamp,key,key_encoding,value,value_encoding,headers";
+/// The characters that begin a formula, also in their full-width forms.
+const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+
+/// The first line of an export that has `more` columns.
+pub fn header(more: &[String]) -> String {
+    with_cells(COLUMNS, more)
+}
+
+/// A record's line, with `more` cells.
+pub fn line(partition: PartitionId, record: &Record, more: &[String]) -> String {
+    let key = exact_cells(record.key.as_deref());
+    let value = exact_cells(record.value.as_deref());
+    let headers = cell(&headers_json(record).to_string());
+    with_cells(&format!("{partition},{},{},{key},{value},{headers}", record.offset, record.timestamp), more)
+}
+
+fn with_cells(start: &str, more: &[String]) -> String {
+    more.iter().fold(start.to_owned(), |line, text| line + "," + &cell(text)) + "\r\n"
+}
+
+/// The cell of a key or a value, and that of its encoding.
+fn exact_cells(bytes: Option<&[u8]>) -> String {
+    let Encoded { text, encoding } = match bytes {
+        Some(bytes) if readable(bytes).is_some_and(is_formula) => Encoded::base64(bytes),
+        _ => Encoded::new(bytes, &[]),
+    };
+
+    // Base64 can itself begin with a plus. The apostrophe that it then gets is no part of its alphabet.
+    format!("{},{encoding}", text.as_deref().map(cell).unwrap_or_default())
+}
+
+fn cell(text: &str) -> String {
+    let guard = if is_formula(text) { "'" } else { "" };
+    format!("\"{guard}{}\"", text.replace('"', "\"\""))
+}
+
+/// Whether a spreadsheet might evaluate a text. Some drop leading blanks, or begin a cell at a tab or CR.
+fn is_formula(text: &str) -> bool {
+    let visible = text.trim_matches(|character: char| character.is_whitespace() || character.is_control());
+    text.starts_with(['\t', '\r']) || (visible.starts_with(FORMULA_STARTS) && !is_number(visible))
+}
+
+/// Unlike Rust, a spreadsheet takes `-inf` for a formula with a name.
+fn is_number(text: &str) -> bool {
+    text.ends_with(|last: char| last.is_ascii_digit() || last == '.') && text.parse::<f64>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::encoding::decode;
+
+    #[test]
+    fn formulas_are_guarded_and_numbers_and_other_text_are_not() {
+        for text in ["=1+1", "+1+1", "-A1", "@SUM(1)", "\t=1", "\r=1", "\n =1", "\0=1", "＝1", "-inf", "-e1"]
+        {
+            assert_eq!(cell(text), format!("\"'{text}\""));
+        }
+        for text in ["", "-5", "+49301234", "-0.5", "-1.5e-7", "a=b", "a@example.org", "'=1", "[-1]"] {
+            assert_eq!(cell(text), format!("\"{text}\""));
+        }
+    }
+
+    #[test]
+    fn a_column_name_is_guarded_too() {
+        assert_eq!(header(&["@type".to_owned()]), format!("{COLUMNS},\"'@type\"\r\n"));
+    }
+
+    #[test]
+    fn base64_that_begins_with_a_plus_is_guarded() {
+        assert_eq!(exact_cells(Some(b"\xf8\0\0")), "\"'+AAA\",base64");
+    }
+
+    proptest! {
+        #[test]
+        fn a_key_or_value_is_no_formula_and_keeps_its_bytes(
+            bytes in prop_oneof!["[-=+@'\"1a, \t\r\n]{0,5}".prop_map(String::into_bytes), any::<Vec<u8>>()],
+        ) {
+            let cells = exact_cells(Some(&bytes));
+            let (quoted, encoding) = cells.rsplit_once(',').unwrap();
+            let text = quoted[1..quoted.len() - 1].replace("\"\"", "\"");
+            prop_assert!(!is_formula(&text));
+
+            let text = if encoding == "base64" { text.trim_start_matches('\'') } else { &text };
+            prop_assert_eq!(decode(text, encoding), Ok(Some(bytes.into())));
+        }
+    }
+}
