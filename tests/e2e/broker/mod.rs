@@ -26,6 +26,7 @@ mod flush_visibility;
 mod heartbeats;
 mod hung_log;
 mod journal_dir;
+mod localhost;
 mod named_hosts_as_root;
 mod newer_formats;
 mod older_versions;
