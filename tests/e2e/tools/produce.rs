@@ -36,6 +36,7 @@ fn the_lines_of_gzip_and_zstd_files_are_read_and_other_compression_is_named() {
     dir.write("app.log.2", &gzip);
     dir.write("app.log.1", zstd::bulk::compress(b"three\n", 1).expect("it compresses"));
     dir.write("app.log.xz", b"\xfd7zXZ\0\0\x04\n");
+    dir.write("logs.tar.xz", b"\xfd7zXZ\0\0\x04\n");
     dir.write("cut.gz", &gzip[..12]);
 
     dir.ok(&format!("produce t app.log.2 app.log.1 --bootstrap {bootstrap}"));
@@ -44,12 +45,29 @@ fn the_lines_of_gzip_and_zstd_files_are_read_and_other_compression_is_named() {
         1,
         &["app.log.xz: it is compressed with xz"],
     );
+    dir.run(&format!("produce t logs.tar.xz --bootstrap {bootstrap}"), 1, &["`tar -xOf logs.tar.xz |"]);
     dir.run(&format!("produce t cut.gz --bootstrap {bootstrap}"), 1, &["cut.gz: decompressing gzip failed"]);
     assert_eq!(values(&records(&bootstrap, "t", 3)), ["one", "two", "three"]);
 
     dir.ok(&format!("produce archives --whole-file app.log.2 --bootstrap {bootstrap}"));
     let hex = records(&bootstrap, "archives", 1)[0]["value"]["hex"].clone();
     assert_eq!(hex.as_str().map(str::len), Some(2 * gzip.len()));
+}
+
+#[test]
+fn a_parquet_file_is_refused_before_the_files_ahead_of_it_are_sent() {
+    let server = Server::start(&STEADY);
+    let dir = Scratch::new();
+    let bootstrap = server.bootstrap();
+    dir.write("app.log", "one\n");
+    dir.write("it's.parquet", b"PAR1\x15\x04\n\x15");
+
+    let advice = ["it's.parquet: it is a Parquet file", r"< 'it'\''s.parquet' | loggos produce"];
+    dir.run(&format!("produce t app.log it's.parquet --bootstrap {bootstrap}"), 1, &advice);
+    dir.ok(&format!("produce t --raw it's.parquet --bootstrap {bootstrap}"));
+    dir.ok(&format!("produce t --whole-file it's.parquet --bootstrap {bootstrap}"));
+
+    assert!(!records(&bootstrap, "t", 3).iter().any(|record| record["value"] == "one"));
 }
 
 #[tokio::test]

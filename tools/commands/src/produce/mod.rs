@@ -3,16 +3,16 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `compressed` | recognises and decompresses gzip and zstd |
+//! | `formats` | decompresses gzip and zstd, and refuses other input that isn't lines |
 //! | `lines` | splits the input into lines (pure) |
 //! | `decode` | turns a line into a record (pure) |
 //! | `encode` | encodes JSON by a schema |
 //! | `placement` | keeps the partitions of records that return (pure) |
 //! | `source` | checks that lines come from a topic of this cluster |
 
-mod compressed;
 mod decode;
 mod encode;
+mod formats;
 mod lines;
 mod placement;
 mod source;
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -40,9 +40,9 @@ use loggos_runtime::telemetry::complain;
 use rustix::fs::FileType;
 use tokio::sync::mpsc;
 
-use self::compressed::decompressed;
 use self::decode::{Addressed, Decoder};
 use self::encode::Encoder;
+use self::formats::NotLines;
 use self::lines::{Line, Splitter};
 use self::placement::Placement;
 use crate::Failure;
@@ -74,7 +74,7 @@ pub struct Options {
     first: Option<PathBuf>,
 
     /// Files to read; stdin when there's none. gzip and zstd are decompressed, CR LF and byte-order marks
-    /// are removed, and UTF-16 after one becomes UTF-8
+    /// are removed, and UTF-16 after one becomes UTF-8. Archives and Parquet files are refused
     files: Vec<PathBuf>,
 
     /// The topic, in which case all other arguments are files
@@ -203,6 +203,9 @@ pub async fn run(mut options: Options) -> Result<(), Failure> {
     }
     let decoder = Decoder::new(options.input, topic.is_some()).map_err(Failure::usage)?;
     let bar = progress(&files)?;
+    if !options.raw && !whole {
+        check_formats(&files).map_err(Failure::failed)?;
+    }
 
     let cluster = options.bootstrap.cluster().await?;
     let encoder = options.schemas.encoder(&cluster, topic.as_ref()).await?;
@@ -464,6 +467,27 @@ struct ReadError {
     error: io::Error,
 }
 
+/// Refuses a file that isn't lines before any record is sent, so that the corrected command repeats none.
+///
+/// A pipe can be read only once, so it is checked at its turn. So are files that can't be read.
+fn check_formats(files: &[PathBuf]) -> Result<(), ReadError> {
+    for (index, path) in files.iter().enumerate().filter(|(_, path)| path.is_file()) {
+        let failed = |error| ReadError { input: name(files, index), error };
+        let Ok(mut file) = File::open(path) else { continue };
+        let Ok(start) = file.stream_position() else { continue };
+
+        if let Err(error) = formats::text(&file, Some(path))
+            && error.get_ref().is_some_and(|cause| cause.is::<NotLines>())
+        {
+            return Err(failed(error));
+        }
+
+        // On macOS, all who open `/dev/stdin` share its position.
+        file.seek(SeekFrom::Start(start)).map_err(failed)?;
+    }
+    Ok(())
+}
+
 /// Reads the files or stdin on a blocking thread, and stops early if the receiver is dropped.
 fn read_all(
     files: &[PathBuf],
@@ -480,7 +504,8 @@ fn read_all(
             } else if framing.raw {
                 read_pieces(input, index, &mut splitter, chunks)
             } else {
-                read_pieces(decompressed(input)?, index, &mut splitter, chunks)
+                let file = files.get(index).map(PathBuf::as_path);
+                read_pieces(formats::text(input, file)?, index, &mut splitter, chunks)
             }
         };
         let outcome = match files.get(index) {
