@@ -36,6 +36,8 @@ use crate::{panics, variables};
 const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a start and the queued requests may go on after stdin has closed.
 const CLOSED_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the command's children may finish after it has exited.
+const CHILDREN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves until `command` has exited or, if that is empty, until a signal or the end of stdin.
 pub fn serve(options: ServeOptions, command: &[OsString]) -> ExitCode {
@@ -85,12 +87,14 @@ async fn serve_in_new_directory(mut options: ServeOptions, command: &[OsString])
         let _ = tokio::time::timeout(EXIT_TIMEOUT, server.stop()).await;
         outcome
     };
-    let outcome = serving.await;
+    let mut outcome = serving.await;
 
     if let Err(error) = dir.remove() {
         telemetry::complain(&format!("can't delete {}: {error}", dir.path().display()));
-        return outcome.and(Err(Failure::Reported(1)));
+        outcome = outcome.and(Err(Failure::Reported(1)));
     }
+
+    shutdown.die_if_interrupted(&outcome);
     outcome
 }
 
@@ -171,7 +175,7 @@ async fn serve_command(
 
     let (_, no_deadlines) = watch::channel(None);
     tokio::select! {
-        outcome = job::run(command, &variables, no_deadlines, shutdown) => outcome,
+        outcome = job::run(command, &variables, CHILDREN_TIMEOUT, no_deadlines, shutdown) => outcome,
         failure = server.failure() => Err(failure),
     }
 }

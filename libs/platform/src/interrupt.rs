@@ -1,11 +1,13 @@
-//! What a process must know about SIGINT to pass it on to a child.
+//! What a process needs to pass SIGINT on to a child, and the child's death of it on to its own parent.
 
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use rustix::process::Signal;
 
 use crate::process::is_terminal_signal;
 
@@ -43,6 +45,41 @@ impl Interrupts {
     /// Whether the last SIGINT is known to be a Ctrl-C, which the whole process group has received.
     pub fn is_last_from_terminal(&self) -> bool {
         self.is_last_from_terminal.load(Ordering::Acquire)
+    }
+}
+
+/// Counts a signal in its handler. So the count has risen before this process can see another effect of the
+/// same signal, such as a child's exit.
+#[derive(Debug)]
+pub struct Counter(Arc<AtomicUsize>);
+
+impl Counter {
+    /// Installs a handler for good.
+    #[expect(unsafe_code, reason = "a runtime reports a signal only some time after its handler")]
+    pub fn of(signal: Signal) -> io::Result<Self> {
+        let count = Arc::<AtomicUsize>::default();
+        let shared = Arc::clone(&count);
+        let increment = move || {
+            shared.fetch_add(1, Ordering::AcqRel);
+        };
+        // SAFETY: the handler increments an atomic. It neither allocates, locks nor panics.
+        unsafe { signal_hook_registry::register(signal.as_raw(), increment) }?;
+
+        Ok(Self(count))
+    }
+
+    pub fn get(&self) -> usize {
+        self.0.load(Ordering::Acquire)
+    }
+}
+
+/// Ends this process by SIGINT. It returns in a container's first process, which the signal can't end.
+#[expect(unsafe_code, reason = "rustix has no sigaction")]
+pub fn die() {
+    // SAFETY: both calls take only integers, and the default action runs no code of this program.
+    unsafe {
+        libc::signal(libc::SIGINT, libc::SIG_DFL);
+        libc::raise(libc::SIGINT);
     }
 }
 

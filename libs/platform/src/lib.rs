@@ -7,7 +7,7 @@
 //! | [`file`](mod@file) | flushes, direct I/O, the page cache and file systems |
 //! | [`socket`] | sending without copies, and socket options |
 //! | [`process`] | limits, usage and priorities of processes |
-//! | [`interrupt`] | whether SIGINT is ignored, and who has sent it |
+//! | [`interrupt`] | whether SIGINT is ignored, who has sent it, and dying of it |
 //! | [`machine`] | the boot, its clock, addresses and statistics |
 //! | [`watch`] | notifications of changes in directories |
 //! | `types` | the values that both halves return |

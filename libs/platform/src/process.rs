@@ -63,6 +63,9 @@ in_both_halves! { process:
     /// [`adopt_orphans`].
     pub fn descendants() -> Vec<u32>;
 
+    /// The first 15 bytes of a process's name, where the system shows it.
+    pub fn name_of(id: u32) -> Option<String>;
+
     /// Has the child of `command` killed when the thread that spawns it ends, where the system can do that.
     pub fn kill_with_parent(command: &mut Command);
 

@@ -1,7 +1,7 @@
 //! `loggos lock`: one command at a time, and none of its processes beside the next holder.
 
 use std::fs;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -162,7 +162,7 @@ fn contenders_take_turns_with_growing_generations() {
         "touch pids; {SUCCESSOR}; sleep 600 & echo $! > pids
          echo $LOGGOS_GENERATION >> turns; sleep 0.2; echo $LOGGOS_GENERATION >> turns"
     );
-    for mut contender in [(); 4].map(|()| contenders.start("", &script)) {
+    for mut contender in [(); 4].map(|()| contenders.start("--children-timeout 0s", &script)) {
         assert_eq!(exit_code(&mut contender), Some(0));
     }
 
@@ -176,28 +176,35 @@ fn contenders_take_turns_with_growing_generations() {
 fn a_waiter_leaves_at_its_timeout_or_a_signal_and_a_holder_passes_signals_on() {
     let coordinator = Coordinator::start();
     let contenders = Contenders::at(coordinator.address());
-    let script =
-        format!("trap 'touch interrupted' INT; trap 'touch hung-up' HUP; trap 'exit 3' TERM; {PATIENT}");
+    let script = format!(
+        "(trap 'touch worker-hung-up' HUP; touch worker; while :; do sleep 0.1; done) &
+         until [ -e worker ]; do sleep 0.1; done
+         trap 'touch interrupted' INT; trap 'touch hung-up' HUP; trap 'touch user' USR1; trap 'exit 3' TERM
+         {PATIENT}"
+    );
     let mut holder = contenders.hold(&coordinator.address(), &script);
 
     for timeout in ["--timeout 0s", "--timeout 300ms"] {
         assert_eq!(contenders.run(timeout, &["touch", "ran"]).status.code(), Some(124));
     }
-    for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+    for (signal, end) in [(Signal::INT, (None, Some(2))), (Signal::TERM, (Some(143), None))] {
         contenders.wait_for_queue(1);
         let mut waiter = contenders.start("", "touch ran");
         contenders.wait_for_queue(2);
         waiter.signal(signal);
-        assert_eq!(exit_code(&mut waiter), Some(code));
+        let status = until("it exits", || waiter.exit_status());
+        assert_eq!((status.code(), status.signal()), end);
     }
 
     holder.signal(Signal::INT);
     eventually("the command gets SIGINT", || contenders.has("interrupted"));
     holder.signal(Signal::HUP);
     eventually("the command gets SIGHUP", || contenders.has("hung-up"));
+    holder.signal(Signal::USR1);
+    eventually("the command gets SIGUSR1", || contenders.has("user"));
     holder.signal(Signal::TERM);
     assert_eq!(exit_code(&mut holder), Some(3));
-    assert!(!contenders.has("ran"));
+    assert!(!contenders.has("ran") && !contenders.has("worker-hung-up"));
 }
 
 #[test]
@@ -370,6 +377,86 @@ mod on_linux {
         Pid::from_raw(text.trim().parse().expect("a number")).expect("a process id")
     }
 
+    /// A child that outlasts the command. It writes `pids` once the command has exited.
+    const LEFT_BEHIND: &str = "sh -c 'while kill -0 $0 2>/dev/null; do sleep 0.1; done
+        echo $$ > new; mv new pids; exec sleep 600' $$ &";
+
+    fn delete_holders_node(contenders: &Contenders) {
+        let node = format!("{PATH}/{}", contenders.wait_for_queue(1)[0]);
+        crate::support::tree_client::runtime().block_on(async {
+            let session = Session::connect(&contenders.coordinator, Duration::from_secs(30)).await.unwrap();
+            session.delete(&node).await.unwrap();
+        });
+    }
+
+    /// The output of a bash script in a terminal. Ctrl-C is pressed once it has printed "started".
+    fn after_ctrl_c(scratch: &Scratch, script: &str) -> String {
+        scratch.write("steps.sh", script);
+        let mut command = Command::new("script");
+        command.args(["--quiet", "--command", "exec bash steps.sh", "/dev/null"]);
+        command.env("SHELL", "/bin/sh").env("BINARY", binary());
+        command.current_dir(scratch.path("")).stdin(Stdio::piped()).stdout(Stdio::piped());
+        interrupt::set_ignored(&mut command, false);
+
+        let mut terminal = Process::start_watched(&mut command);
+        let mut lines = BufReader::new(terminal.stdout.take().unwrap()).lines().map_while(Result::ok);
+        assert!(lines.any(|line| line.contains("started")), "{script}");
+        terminal.stdin.as_mut().unwrap().write_all(b"\x03").unwrap();
+        lines.collect()
+    }
+
+    #[test]
+    fn scripts_leave_the_same_files_as_under_flock_and_ctrl_c_has_the_same_effect() {
+        const SCRIPTS: &str = "seq 20000 | tee >(sleep 0.2; sort -r > sorted) > /dev/null
+            (sleep 0.2; echo uploaded > upload) &
+            exec > >(while read -r line; do sleep 0.1; echo \"log: $line\"; done > log)
+            echo one; echo two";
+
+        let coordinator = Coordinator::start();
+        let lock = format!(r#""$BINARY" lock {PATH} --coordinator {} --"#, coordinator.address());
+        let effects = |front: &str, afterwards: &str| {
+            let scratch = Scratch::new();
+            scratch.write("job.sh", SCRIPTS);
+            let script = format!(
+                "{front} bash job.sh && {afterwards} && cat sorted upload log > files
+                 {front} sh -c 'echo started; exec sleep 600'
+                 echo next step"
+            );
+
+            let goes_on = after_ctrl_c(&scratch, &script).contains("next step");
+            (fs::read_to_string(scratch.path("files")).expect("the job has succeeded"), goes_on)
+        };
+
+        // flock exits with the script, but the script's children keep the lock.
+        let expected = effects("flock lock-file", "flock lock-file true");
+        assert!(expected.0.ends_with("\n1\nuploaded\nlog: one\nlog: two\n") && !expected.1);
+        assert!(effects(&lock, "true") == expected, "under the lock");
+        assert!(effects(r#""$BINARY" serve --temporary --"#, "true") == expected, "with a temporary server");
+    }
+
+    #[test]
+    fn the_wait_for_children_holds_the_lock_and_ends_at_its_timeout_a_signal_or_a_lost_lock() {
+        let coordinator = Coordinator::start();
+        let contenders = Contenders::at(coordinator.address());
+        let output = contenders.run("--children-timeout 200ms", &["sh", "-c", "sleep 600 & echo $!"]);
+        let named = format!("(pid {})", String::from_utf8_lossy(&output.stdout).trim());
+        assert!(
+            output.status.success() && String::from_utf8_lossy(&output.stderr).contains(&named),
+            "{output:?}"
+        );
+
+        let mut holder = contenders.hold(&coordinator.address(), LEFT_BEHIND);
+        assert_eq!(contenders.run("--timeout 0s", &["true"]).status.code(), Some(124));
+        holder.signal(Signal::TERM);
+        assert_eq!(exit_code(&mut holder), Some(143));
+
+        fs::remove_file(contenders.scratch.path("pids")).unwrap();
+        let mut holder = contenders.hold(&coordinator.address(), LEFT_BEHIND);
+        delete_holders_node(&contenders);
+        assert_eq!(exit_code(&mut holder), Some(125));
+        assert_eq!(exit_code(&mut contenders.start("", SUCCESSOR)), Some(0));
+    }
+
     /// Does to the holder and its watchdog what `killall -9 loggos` or `pkill -9 loggos` would.
     #[test]
     fn a_kill_of_the_processes_named_loggos_leaves_none_of_the_command() {
@@ -429,11 +516,7 @@ mod on_linux {
         let contenders = Contenders::at(coordinator.address());
         let mut holder = contenders.hold(&coordinator.address(), DAEMON);
 
-        let node = format!("{PATH}/{}", contenders.wait_for_queue(1)[0]);
-        crate::support::tree_client::runtime().block_on(async {
-            let session = Session::connect(&coordinator.address(), Duration::from_secs(30)).await.unwrap();
-            session.delete(&node).await.unwrap();
-        });
+        delete_holders_node(&contenders);
         assert_eq!(exit_code(&mut holder), Some(125));
         assert_eq!(exit_code(&mut contenders.start("", SUCCESSOR)), Some(0));
     }

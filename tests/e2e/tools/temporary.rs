@@ -245,6 +245,7 @@ fn a_command_reaches_only_this_secured_server_and_gives_its_exit_code() {
     // The output ends only when `sleep` is gone.
     let output = command.output().unwrap();
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(7), &b"book\n"[..]), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("its children were ended"), "{output:?}");
     assert!(is_empty(&parent));
 }
 

@@ -197,6 +197,11 @@ pub fn descendants() -> Vec<u32> {
     found
 }
 
+pub fn name_of(id: u32) -> Option<String> {
+    let name = fs::read(directory_of(id).join("comm")).ok()?;
+    Some(String::from_utf8_lossy(&name).trim_end().to_owned())
+}
+
 #[expect(unsafe_code, reason = "only the child itself can set its parent-death signal")]
 pub fn kill_with_parent(command: &mut Command) {
     let set_signal = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);

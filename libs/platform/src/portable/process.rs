@@ -67,6 +67,10 @@ pub const fn descendants() -> Vec<u32> {
     Vec::new()
 }
 
+pub const fn name_of(_id: u32) -> Option<String> {
+    None
+}
+
 pub const fn kill_with_parent(_command: &mut Command) {}
 
 pub const fn set_name(_name: &str) {}

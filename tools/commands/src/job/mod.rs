@@ -4,6 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | `watchdog` | the process between this one and the command, which ends the command |
+//! | `schedule` | when the command's processes get SIGTERM and SIGKILL (pure) |
 //! | `processes` | starts, signals and reaps the command and its descendants |
 //! | `signals` | the signals that this process gets |
 //!
@@ -11,6 +12,7 @@
 //! gets deadlines through a pipe, and acts by itself when one passes or the pipe closes.
 
 mod processes;
+mod schedule;
 mod signals;
 pub mod watchdog;
 
@@ -18,20 +20,21 @@ use std::ffi::OsString;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::ExitStatusExt;
+use std::time::Duration;
 
 use loggos_platform::interrupt::{self, Interrupts};
 use loggos_platform::process;
 use loggos_registry::clock;
 use loggos_registry::lease::Moment;
-use loggos_runtime::signals::hangups;
-use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
+use self::schedule::Stop;
 pub use self::signals::Signals;
+use self::signals::{CommandSignals, Counts, failure_of, signal_of};
 use crate::Failure;
 
 /// A variable of the command's environment. Without a value it is removed.
@@ -63,21 +66,34 @@ pub(crate) fn now() -> i64 {
 /// A line of JSON in the watchdog's pipe.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 enum Message {
-    /// Replaces the deadlines. The first one starts the command.
+    /// Starts the command. It is the first message.
+    Start { deadlines: Option<Deadlines>, children_timeout_ms: i64 },
+    /// Replaces the deadlines.
     Deadlines(Option<Deadlines>),
-    /// Passes SIGTERM on.
-    Terminate,
-    /// Passes SIGINT on.
-    Interrupt,
-    /// Passes SIGHUP on.
-    Hangup,
+    /// Shortens the wait for the command's children.
+    Stop(Stop),
+    /// Passes the signal of this number on to the command and its descendants.
+    SignalAll(i32),
+    /// Passes it on to the command alone.
+    SignalCommand(i32),
 }
 
-/// Runs `command` until it and all its descendants have exited, and passes `signals` and SIGHUP on to them.
-/// An exit code other than 0 is a [`Failure::Reported`]. Dropping the future has them killed.
+/// The watchdog, as its parent sees it.
+struct Watchdog {
+    process: Child,
+    messages: pipe::Sender,
+    /// Gets a byte when the command has exited and has left children.
+    wait_begins: pipe::Receiver,
+}
+
+/// Runs `command` until it and all its descendants have exited, and passes signals on to them. Children that
+/// outlast the command by `children_timeout` are ended, and named on stderr.
+///
+/// An exit code other than 0 is a [`Failure::Reported`]. Dropping the future has all processes killed.
 pub async fn run(
     command: &[OsString],
     variables: &[Variable<'_>],
+    children_timeout: Duration,
     mut deadlines: watch::Receiver<Option<Deadlines>>,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
@@ -86,65 +102,93 @@ pub async fn run(
     let has_orphans = process::adopt_orphans();
     let unrelated = process::descendants();
 
-    let (mut watchdog, mut pipe) = start_watchdog(command, variables, &signals.interrupts)
+    let mut watchdog = start_watchdog(command, variables, &signals.interrupts)
         .map_err(|error| Failure::Failed(format!("can't start the command's watchdog: {error}")))?;
 
     // Only now, because a handler would keep the command from inheriting what nohup ignores.
-    let mut hangups = hangups()?;
+    let mut command_signals = CommandSignals::handle()?;
 
-    let mut message = Some(Message::Deadlines(*deadlines.borrow_and_update()));
+    let children_timeout_ms = children_timeout.as_millis().try_into().unwrap_or(i64::MAX);
+    let mut messages =
+        vec![Message::Start { deadlines: *deadlines.borrow_and_update(), children_timeout_ms }];
+    let mut signals_before_wait = None;
     let status = loop {
-        if let Some(message) = message {
+        for message in messages {
             // This fails only if the watchdog has exited, which the next step reports.
-            let _ = send(&mut pipe, message).await;
+            let _ = send(&mut watchdog.messages, message).await;
         }
 
-        message = tokio::select! {
-            status = watchdog.wait() => break status?,
-            Ok(()) = deadlines.changed() => Some(Message::Deadlines(*deadlines.borrow_and_update())),
+        messages = tokio::select! {
+            biased;
+            Ok(_) = watchdog.wait_begins.read_u8(), if signals_before_wait.is_none() => {
+                signals_before_wait = Some(signals.counts());
+                Vec::new()
+            }
+            status = watchdog.process.wait() => break status?,
+            Ok(()) = deadlines.changed() => vec![Message::Deadlines(*deadlines.borrow_and_update())],
             // Only where orphans can be adopted does the command stay in this process group.
-            signal = signals.next() => forwarded(signal, &signals.interrupts, has_orphans),
-            _ = hangups.recv() => Some(Message::Hangup),
+            stop = signals.next() => forwarded(stop, &signals.interrupts, has_orphans),
+            signal = command_signals.next() => vec![Message::SignalCommand(signal.as_raw())],
         };
     };
 
-    match status.code() {
-        Some(0) => Ok(()),
-        Some(code) => Err(Failure::Reported(code as u8)),
-        None => {
-            if has_orphans {
-                processes::kill_descendants_except(&unrelated).await;
-            }
-            let signal = status.signal().unwrap_or_default();
-            Err(Failure::Failed(format!("signal {signal} has ended the command's watchdog")))
+    let Some(code) = status.code() else {
+        if has_orphans {
+            processes::kill_descendants_except(&unrelated).await;
         }
+
+        let signal = status.signal().unwrap_or_default();
+        // A stop of the process group has come before the watchdog's handlers, and so before the command.
+        if let Some(stop) = signals.stop_since(Counts::default())
+            && signal_of(stop).as_raw() == signal
+        {
+            return Err(failure_of(stop));
+        }
+        return Err(Failure::Failed(format!("signal {signal} has ended the command's watchdog")));
+    };
+
+    // A signal during the wait has cut the children's work short, which the command's exit code can't show.
+    // The watchdog can't tell either: a Ctrl-C may end the children before it hears of that.
+    if let Some(stop) = signals_before_wait.and_then(|before| signals.stop_since(before)) {
+        return Err(failure_of(stop));
     }
+    if code == 0 { Ok(()) } else { Err(Failure::Reported(code as u8)) }
 }
 
-/// The message that passes a signal on, unless the command has got it too. Many programs skip their cleanup
-/// at a second Ctrl-C.
-fn forwarded(signal: Signal, interrupts: &Interrupts, shares_process_group: bool) -> Option<Message> {
-    if signal == Signal::TERM {
-        Some(Message::Terminate)
-    } else if shares_process_group && interrupts.is_last_from_terminal() {
-        None
-    } else {
-        Some(Message::Interrupt)
+/// The messages for a SIGTERM or SIGINT that this process has got.
+fn forwarded(stop: Stop, interrupts: &Interrupts, shares_process_group: bool) -> Vec<Message> {
+    let is_interrupt = stop == Stop::Interrupt;
+    let mut messages = Vec::new();
+
+    let is_ignored = is_interrupt && interrupts.was_ignored();
+    if !is_ignored {
+        messages.push(Message::Stop(stop));
     }
+
+    // Many programs skip their cleanup at a second Ctrl-C.
+    let has_reached_command = is_interrupt && shares_process_group && interrupts.is_last_from_terminal();
+    if !has_reached_command {
+        messages.push(Message::SignalAll(signal_of(stop).as_raw()));
+    }
+    messages
 }
 
 fn start_watchdog(
     command: &[OsString],
     variables: &[Variable<'_>],
     interrupts: &Interrupts,
-) -> io::Result<(Child, pipe::Sender)> {
-    let (reader, writer) = io::pipe()?;
-    let writer = pipe::Sender::from_owned_fd(writer.into())?;
-    // The standard streams are the command's. Unlike the pipe's own descriptors, a duplicate is inherited.
-    let inherited = rustix::io::dup(&reader)?;
+) -> io::Result<Watchdog> {
+    let (message_reader, message_writer) = io::pipe()?;
+    let (wait_reader, wait_writer) = io::pipe()?;
+    let messages = pipe::Sender::from_owned_fd(message_writer.into())?;
+    let wait_begins = pipe::Receiver::from_owned_fd(wait_reader.into())?;
+    // The standard streams are the command's. Unlike a pipe's own descriptors, a duplicate is inherited.
+    let inherited = [rustix::io::dup(&message_reader)?, rustix::io::dup(&wait_writer)?];
 
     let mut watchdog = Command::new(process::own_program()?);
-    watchdog.arg0(watchdog::NAME).arg(format!("/dev/fd/{}", inherited.as_raw_fd())).args(command);
+    watchdog.arg0(watchdog::NAME);
+    watchdog.args(inherited.iter().map(|pipe| format!("/dev/fd/{}", pipe.as_raw_fd())));
+    watchdog.args(command);
     // The command inherits this through the watchdog, as if this process had no handler.
     interrupt::set_ignored(watchdog.as_std_mut(), interrupts.was_ignored());
     for (name, value) in variables {
@@ -153,7 +197,7 @@ fn start_watchdog(
             None => watchdog.env_remove(name),
         };
     }
-    Ok((watchdog.spawn()?, writer))
+    Ok(Watchdog { process: watchdog.spawn()?, messages, wait_begins })
 }
 
 async fn send(pipe: &mut pipe::Sender, message: Message) -> io::Result<()> {

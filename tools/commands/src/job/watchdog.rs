@@ -2,10 +2,11 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use loggos_platform::interrupt::Interrupts;
 use loggos_platform::process;
 use loggos_runtime::{exit, telemetry};
 use rustix::process::{Signal, setpgid};
@@ -15,35 +16,25 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::processes::{EXIT_POLL, Processes};
+use super::schedule::{Due, Schedule};
+use super::signals::CommandSignals;
 use super::{Deadlines, Message, now};
 use crate::Failure;
 
-/// The program name under which the binary is a watchdog. The pipe's path and the command follow it.
+/// The program name under which the binary is a watchdog. The paths of two pipes and the command follow it.
 pub const NAME: &str = "loggos-watchdog";
 /// The name that `killall` and `pkill` compare. Without "loggos" in it, the watchdog outlasts a SIGKILL of
 /// all processes of that name, and ends the command's children.
 const PROCESS_NAME: &str = "job-watchdog";
 
-/// The exit code if a deadline has ended the command.
+/// The exit code if a deadline has ended the command or its children.
 const LOCK_LOST: u8 = 125;
 /// The exit codes of shells for a command that can't be started.
 const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
 
-/// The time between SIGTERM and SIGKILL for the processes that a command leaves behind.
-const LEFTOVER_GRACE_MS: i64 = 5_000;
 /// Timers stand still while the machine is suspended, so the clock is read at least this often.
 const CLOCK_POLL_MS: i64 = 250;
-
-/// A service manager signals all processes at once, and this one must outlast the command.
-const SURVIVED: [SignalKind; 6] = [
-    SignalKind::terminate(),
-    SignalKind::interrupt(),
-    SignalKind::hangup(),
-    SignalKind::quit(),
-    SignalKind::user_defined1(),
-    SignalKind::user_defined2(),
-];
 
 type Messages = Lines<BufReader<pipe::Receiver>>;
 
@@ -56,21 +47,30 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 }
 
 async fn run_command(arguments: &[OsString]) -> Result<u8, Failure> {
-    let [pipe, program, arguments @ ..] = arguments else {
+    let [message_pipe, wait_pipe, program, arguments @ ..] = arguments else {
         return Err(Failure::Usage(format!("{NAME} is started only by loggos itself")));
     };
-    let mut messages = BufReader::new(pipe::Receiver::from_file(File::open(pipe)?)?).lines();
+    let mut messages = BufReader::new(pipe::Receiver::from_file(File::open(message_pipe)?)?).lines();
+    let wait_pipe = File::options().write(true).open(wait_pipe)?;
 
     let mut exits = signal(SignalKind::child())?;
 
-    let Some(Message::Deadlines(deadlines)) = next(&mut messages).await else { return Ok(LOCK_LOST) };
-    let mut state = State { deadlines, ..State::default() };
-    if state.is_overdue(now()) {
+    let Some(Message::Start { deadlines, children_timeout_ms }) = next(&mut messages).await else {
+        return Ok(LOCK_LOST);
+    };
+    let mut schedule = Schedule::new(deadlines, children_timeout_ms);
+    schedule.check_deadline(now());
+    if schedule.is_lost() {
         telemetry::complain("the lock was lost before the command could start");
         return Ok(LOCK_LOST);
     }
 
-    let mut processes = match Processes::start(program, arguments) {
+    // A terminal or a service manager signals all processes at once, and this one must outlast the command,
+    // which may run for a while before this process does again. A handler stays for good.
+    let interrupts = Interrupts::observe()?;
+    let _ = signal(SignalKind::terminate());
+
+    let processes = match Processes::start(program, arguments, interrupts.was_ignored()) {
         Ok(processes) => processes,
         Err(error) => {
             telemetry::complain(&format!("can't run {}: {error}", program.display()));
@@ -80,37 +80,31 @@ async fn run_command(arguments: &[OsString]) -> Result<u8, Failure> {
     // What stops or kills the caller's process group must not reach this process. The command has inherited
     // that group already.
     let _ = setpgid(None, None);
-    // A handler stays for good. Set earlier, it would keep the command from inheriting what nohup ignores.
-    for survived in SURVIVED {
-        let _ = signal(survived);
-    }
+    // Set earlier, these handlers would keep the command from inheriting what nohup ignores.
+    let _ = CommandSignals::handle();
 
+    let mut job = Job { processes, schedule, wait_pipe: Some(wait_pipe), ended_children: None };
     let mut has_parent = true;
-    while state.enforce(&mut processes) {
+    while job.enforce() {
         tokio::select! {
             biased;
             message = next(&mut messages), if has_parent => match message {
-                Some(Message::Deadlines(deadlines)) => state.deadlines = deadlines,
-                Some(Message::Terminate) => processes.signal(Signal::TERM),
-                Some(Message::Interrupt) => processes.signal(Signal::INT),
-                Some(Message::Hangup) => processes.signal(Signal::HUP),
+                Some(message) => job.follow(message),
                 None => {
                     has_parent = false;
-                    state.deadlines = Some(Deadlines::immediate());
+                    job.schedule.deadlines = Some(Deadlines::immediate());
                 }
             },
             _ = exits.recv() => {}
-            () = tokio::time::sleep(state.pause(now())) => {}
+            () = tokio::time::sleep(job.pause(now())) => {}
         }
     }
 
-    if !state.is_lost {
-        return Ok(processes.exit_code.expect("the command is reaped before no process is left"));
-    }
+    // Only now, because a write to stderr may block, and must not delay a signal.
     if has_parent {
-        telemetry::complain("the lock was lost, or its lease was not renewed in time; the command was ended");
+        job.report();
     }
-    Ok(LOCK_LOST)
+    Ok(job.exit_code())
 }
 
 /// `None` once the parent has exited.
@@ -119,53 +113,101 @@ async fn next(messages: &mut Messages) -> Option<Message> {
     serde_json::from_str(&line).ok()
 }
 
-#[derive(Default)]
-struct State {
-    deadlines: Option<Deadlines>,
-    /// Set with SIGTERM: the latest time for SIGKILL. A renewed lease doesn't postpone it.
-    kill_at: Option<i64>,
-    /// Whether a deadline has passed before the command itself had exited.
-    is_lost: bool,
+/// A command that has started.
+struct Job {
+    processes: Processes,
+    schedule: Schedule,
+    /// Tells the parent when the wait for the children begins. `None` from then on.
+    wait_pipe: Option<File>,
+    /// The names of the processes that got SIGTERM after the command had exited.
+    ended_children: Option<String>,
 }
 
-impl State {
-    fn is_overdue(&self, now: i64) -> bool {
-        self.deadlines.is_some_and(|deadlines| deadlines.terminate_at <= now)
+impl Job {
+    fn follow(&mut self, message: Message) {
+        match message {
+            Message::Start { deadlines, .. } | Message::Deadlines(deadlines) => {
+                self.schedule.deadlines = deadlines;
+            }
+            Message::Stop(stop) => self.schedule.note_stop(now(), stop),
+            Message::SignalAll(number) => {
+                if let Some(signal) = Signal::from_named_raw(number) {
+                    self.processes.signal(signal);
+                }
+            }
+            Message::SignalCommand(number) => {
+                if let Some(signal) = Signal::from_named_raw(number) {
+                    self.processes.signal_command(signal);
+                }
+            }
+        }
     }
 
     /// Sends the signals that are due, and returns whether any process is left.
-    fn enforce(&mut self, processes: &mut Processes) -> bool {
+    fn enforce(&mut self) -> bool {
         let now = now();
-        // Before the reaping: after a pause of the machine, the command may have finished without the lock.
-        self.is_lost |= processes.exit_code.is_none() && self.is_overdue(now);
-        if !processes.reap() {
+        // Before the reaping: after a pause of the machine, a process may have finished without the lock.
+        self.schedule.check_deadline(now);
+        if !self.processes.reap() {
             return false;
         }
 
-        if self.kill_at.is_none() && (self.is_lost || processes.exit_code.is_some()) {
-            processes.signal(Signal::TERM);
-            self.kill_at = Some(now + LEFTOVER_GRACE_MS);
+        if let Some(exit) = self.processes.exit
+            && let Some(mut wait_pipe) = self.wait_pipe.take()
+        {
+            self.schedule.note_exit(now, exit.was_killed);
+            // This fails only if the parent has exited, which the other pipe reports.
+            let _ = wait_pipe.write_all(b"\n");
         }
 
-        if let Some(kill_at) = &mut self.kill_at {
-            if let Some(deadlines) = self.deadlines {
-                *kill_at = deadlines.kill_at.min(*kill_at);
-            }
-            if *kill_at <= now {
-                processes.signal(Signal::KILL);
+        loop {
+            match self.schedule.take_due(now) {
+                Due::Nothing => return true,
+                Due::Terminate => {
+                    if self.processes.exit.is_some() {
+                        self.ended_children = Some(self.processes.names());
+                    }
+                    self.processes.signal(Signal::TERM);
+                }
+                Due::Kill => {
+                    self.processes.signal(Signal::KILL);
+                    return true;
+                }
             }
         }
-        true
     }
 
     /// How long nothing is due, unless a message arrives or a child exits.
     fn pause(&self, now: i64) -> Duration {
-        match (self.kill_at, self.deadlines) {
-            (Some(_), _) => EXIT_POLL,
-            (None, Some(deadlines)) => {
-                Duration::from_millis((deadlines.terminate_at - now).clamp(0, CLOCK_POLL_MS).unsigned_abs())
-            }
-            (None, None) => Duration::MAX,
+        if self.schedule.is_ending() {
+            return EXIT_POLL;
         }
+
+        let Some(deadlines) = self.schedule.deadlines else { return Duration::MAX };
+        Duration::from_millis((deadlines.terminate_at - now).clamp(0, CLOCK_POLL_MS).unsigned_abs())
+    }
+
+    /// Says which processes were ended, and why.
+    fn report(&self) {
+        const LOST: &str = "the lock was lost, or its lease was not renewed in time";
+
+        let message = match (&self.ended_children, self.schedule.is_lost()) {
+            (None, false) => return,
+            (None, true) => format!("{LOST}; the command was ended"),
+            (Some(names), true) => format!("{LOST}; the command's children were ended: {names}"),
+            (Some(names), false) => {
+                format!(
+                    "the command has exited, and its children were ended before they had finished: {names}"
+                )
+            }
+        };
+        telemetry::complain(&message);
+    }
+
+    fn exit_code(&self) -> u8 {
+        if self.schedule.is_lost() {
+            return LOCK_LOST;
+        }
+        self.processes.exit.expect("the command is reaped before no process is left").code
     }
 }

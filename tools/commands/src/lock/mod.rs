@@ -59,6 +59,11 @@ pub struct Options {
     #[arg(long, value_name = "DURATION", value_parser = instant::duration)]
     once_per: Option<Duration>,
 
+    /// Keep the lock for up to this long after the command has exited, so that its children can finish. Then
+    /// they are ended
+    #[arg(long, value_name = "DURATION", value_parser = instant::duration, default_value = "60s")]
+    children_timeout: Duration,
+
     #[command(flatten)]
     connection: Connection,
 
@@ -73,6 +78,12 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     }
 
     let mut signals = Signals::handle()?;
+    let outcome = run_in_session(&options, &mut signals).await;
+    signals.die_if_interrupted(&outcome);
+    outcome
+}
+
+async fn run_in_session(options: &Options, signals: &mut Signals) -> Result<(), Failure> {
     let timeout = options.timeout.unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX);
     let deadline = Instant::now() + timeout;
 
@@ -87,7 +98,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
 
     // A slow DNS lookup may have outlasted `--timeout`, and the one attempt still gets its response.
     let deadline = deadline.max(Instant::now());
-    let outcome = run_with_lock(&options, &service, deadline, &mut signals).await;
+    let outcome = run_with_lock(options, &service, deadline, signals).await;
 
     // No process of the command is left, so the session may end. That also removes a waiter from the queue.
     let session = service.session().clone();
@@ -151,7 +162,7 @@ async fn run_as_holder(
 
     let (renewals, deadlines) = watch::channel(Some(first_deadlines));
     tokio::select! {
-        outcome = job::run(&options.command, &variables, deadlines, signals) => outcome,
+        outcome = job::run(&options.command, &variables, options.children_timeout, deadlines, signals) => outcome,
         never = holder.publish_deadlines(&renewals) => match never {},
     }
 }
