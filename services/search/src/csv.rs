@@ -2,6 +2,9 @@
 //!
 //! Quotes don't prevent that, but a leading apostrophe does. It would change a key or a value, so those
 //! become base64 instead, which their `_encoding` column says.
+//!
+//! In many countries a spreadsheet splits lines at semicolons. It then ignores quotes that follow a comma,
+//! so a text can also begin a cell in its middle.
 
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::PartitionId;
@@ -12,6 +15,8 @@ use crate::encoding::{Encoded, headers_json, readable};
 const COLUMNS: &str = "partition,offset,timestamp,key,key_encoding,value,value_encoding,headers";
 /// The characters that begin a formula, also in their full-width forms.
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+/// The characters after which a spreadsheet that splits at semicolons begins a cell.
+const CELL_BREAKS: [char; 3] = [';', '\r', '\n'];
 
 /// The first line of an export that has `more` columns.
 pub fn header(more: &[String]) -> String {
@@ -22,7 +27,7 @@ pub fn header(more: &[String]) -> String {
 pub fn line(partition: PartitionId, record: &Record, more: &[String]) -> String {
     let key = exact_cells(record.key.as_deref());
     let value = exact_cells(record.value.as_deref());
-    let headers = cell(&headers_json(record).to_string());
+    let headers = json_cell(&headers_json(record).to_string());
     with_cells(&format!("{partition},{},{},{key},{value},{headers}", record.offset, record.timestamp), more)
 }
 
@@ -33,7 +38,7 @@ fn with_cells(start: &str, more: &[String]) -> String {
 /// The cell of a key or a value, and that of its encoding.
 fn exact_cells(bytes: Option<&[u8]>) -> String {
     let Encoded { text, encoding } = match bytes {
-        Some(bytes) if readable(bytes).is_some_and(is_formula) => Encoded::base64(bytes),
+        Some(bytes) if readable(bytes).is_some_and(|text| guarded(text) != text) => Encoded::base64(bytes),
         _ => Encoded::new(bytes, &[]),
     };
 
@@ -41,15 +46,48 @@ fn exact_cells(bytes: Option<&[u8]>) -> String {
     format!("{},{encoding}", text.as_deref().map(cell).unwrap_or_default())
 }
 
+/// The cell of a JSON array on one line. Its semicolons are all in strings, where an escape keeps the value.
+fn json_cell(json: &str) -> String {
+    if guarded(json) == json { cell(json) } else { cell(&json.replace(';', "\\u003b")) }
+}
+
 fn cell(text: &str) -> String {
-    let guard = if is_formula(text) { "'" } else { "" };
-    format!("\"{guard}{}\"", text.replace('"', "\"\""))
+    format!("\"{}\"", guarded(text).replace('"', "\"\""))
+}
+
+/// The text with an apostrophe wherever a formula might begin.
+fn guarded(text: &str) -> String {
+    let mut guarded = String::with_capacity(text.len());
+    for (index, part) in text.split_inclusive(CELL_BREAKS).enumerate() {
+        let needs_guard = if index == 0 { is_formula(text) } else { is_inner_formula(part) };
+        if needs_guard {
+            guarded.push('\'');
+        }
+        guarded.push_str(part);
+    }
+    guarded
 }
 
 /// Whether a spreadsheet might evaluate a text. Some drop leading blanks, or begin a cell at a tab or CR.
 fn is_formula(text: &str) -> bool {
-    let visible = text.trim_matches(|character: char| character.is_whitespace() || character.is_control());
+    let visible = text.trim_matches(is_blank);
     text.starts_with(['\t', '\r']) || (visible.starts_with(FORMULA_STARTS) && !is_number(visible))
+}
+
+/// The same for what follows one of [`CELL_BREAKS`], up to the next.
+fn is_inner_formula(part: &str) -> bool {
+    let visible = part.trim_matches(|character| is_blank(character) || character == '"' || character == ';');
+
+    // Lists in YAML and Markdown stay readable. Without a call or a link, an item can do nothing, unless it
+    // ends in an operator that the line's next column continues.
+    let is_complete =
+        part.ends_with(CELL_BREAKS) || visible.ends_with(|last: char| last.is_alphanumeric() || last == '.');
+    let is_list_item = visible.starts_with('-') && !visible.contains(['(', '|', '!']) && is_complete;
+    is_formula(visible) && !is_list_item
+}
+
+fn is_blank(character: char) -> bool {
+    character.is_whitespace() || character.is_control()
 }
 
 /// Unlike Rust, a spreadsheet takes `-inf` for a formula with a name.
@@ -66,12 +104,23 @@ mod tests {
 
     #[test]
     fn formulas_are_guarded_and_numbers_and_other_text_are_not() {
-        for text in ["=1+1", "+1+1", "-A1", "@SUM(1)", "\t=1", "\r=1", "\n =1", "\0=1", "＝1", "-inf", "-e1"]
-        {
+        for text in ["=1+1", "+1+1", "-A1", "@SUM(1)", "\t=1", "\r1", " =1", "\0=1", "＝1", "-inf", "-e1"] {
             assert_eq!(cell(text), format!("\"'{text}\""));
         }
         for text in ["", "-5", "+49301234", "-0.5", "-1.5e-7", "a=b", "a@example.org", "'=1", "[-1]"] {
             assert_eq!(cell(text), format!("\"{text}\""));
+        }
+    }
+
+    #[test]
+    fn no_formula_follows_a_semicolon_or_a_line_break() {
+        assert_eq!(guarded("a;=1+1;b\r\n @A1\n-f(1);\"+A1"), "a;'=1+1;b\r\n' @A1\n'-f(1);'\"+A1");
+        assert_eq!(guarded("a;-"), "a;'-");
+        assert_eq!(exact_cells(Some(b"a;=1")), "\"YTs9MQ==\",base64");
+        assert_eq!(json_cell(r#"["a;=1"]"#), r#""[""a\u003b=1""]""#);
+
+        for text in ["a;b", "a;-5;+5;", "items:\n  - tea\n", "Error\n\tat Main.run(Main.java:1)"] {
+            assert_eq!(guarded(text), text);
         }
     }
 
@@ -88,7 +137,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_key_or_value_is_no_formula_and_keeps_its_bytes(
-            bytes in prop_oneof!["[-=+@'\"1a, \t\r\n]{0,5}".prop_map(String::into_bytes), any::<Vec<u8>>()],
+            bytes in prop_oneof!["[-=+@'\"1a,; \t\r\n]{0,5}".prop_map(String::into_bytes), any::<Vec<u8>>()],
         ) {
             let cells = exact_cells(Some(&bytes));
             let (quoted, encoding) = cells.rsplit_once(',').unwrap();
