@@ -94,7 +94,10 @@ async fn serve_in_new_directory(mut options: ServeOptions, command: &[OsString])
         outcome = outcome.and(Err(Failure::Reported(1)));
     }
 
-    shutdown.die_if_interrupted(&outcome);
+    // Without a command, Ctrl-C is the usual way to stop the server.
+    if !command.is_empty() {
+        shutdown.die_if_interrupted(&outcome);
+    }
     outcome
 }
 

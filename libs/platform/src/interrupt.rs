@@ -15,26 +15,15 @@ use crate::process::is_terminal_signal;
 #[derive(Debug)]
 pub struct Interrupts {
     was_ignored: bool,
-    is_last_from_terminal: Arc<AtomicBool>,
+    origin: Origin,
 }
 
 impl Interrupts {
     /// Installs a handler for good. Call it before any other is installed: handlers run in that order, and
     /// the first one hides that the signal was ignored.
-    #[expect(unsafe_code, reason = "only a signal handler learns a signal's sender")]
     pub fn observe() -> io::Result<Self> {
         let was_ignored = is_ignored()?;
-
-        let is_last_from_terminal = Arc::<AtomicBool>::default();
-        let shared = Arc::clone(&is_last_from_terminal);
-        let note_sender = move |signal: &libc::siginfo_t| {
-            shared.store(is_terminal_signal(signal.si_code), Ordering::Release)
-        };
-        // SAFETY: the handler compares an integer and stores an atomic. It neither allocates, locks nor
-        // panics.
-        unsafe { signal_hook_registry::register_sigaction(libc::SIGINT, note_sender) }?;
-
-        Ok(Self { was_ignored, is_last_from_terminal })
+        Ok(Self { was_ignored, origin: Origin::of(Signal::INT)? })
     }
 
     /// Whether this process was started with SIGINT ignored, as a script's background commands are.
@@ -44,7 +33,40 @@ impl Interrupts {
 
     /// Whether the last SIGINT is known to be a Ctrl-C, which the whole process group has received.
     pub fn is_last_from_terminal(&self) -> bool {
-        self.is_last_from_terminal.load(Ordering::Acquire)
+        self.origin.is_terminal()
+    }
+
+    /// From now on, SIGINT does what it did at the start of this process.
+    #[expect(unsafe_code, reason = "rustix has no sigaction")]
+    pub fn restore(&self) {
+        let action = if self.was_ignored { libc::SIG_IGN } else { libc::SIG_DFL };
+        // SAFETY: neither action runs code of this program.
+        unsafe { libc::signal(libc::SIGINT, action) };
+    }
+}
+
+/// Who has last sent a signal.
+#[derive(Debug)]
+pub struct Origin(Arc<AtomicBool>);
+
+impl Origin {
+    /// Installs a handler for good. Call it before the one that wakes the reader: handlers run in that order.
+    #[expect(unsafe_code, reason = "only a signal handler learns a signal's sender")]
+    pub fn of(signal: Signal) -> io::Result<Self> {
+        let is_terminal = Arc::<AtomicBool>::default();
+        let shared = Arc::clone(&is_terminal);
+        let note_sender =
+            move |info: &libc::siginfo_t| shared.store(is_terminal_signal(info.si_code), Ordering::Release);
+        // SAFETY: the handler compares an integer and stores an atomic. It neither allocates, locks nor
+        // panics.
+        unsafe { signal_hook_registry::register_sigaction(signal.as_raw(), note_sender) }?;
+
+        Ok(Self(is_terminal))
+    }
+
+    /// Whether that is known to be a terminal, whose keys signal the whole process group.
+    pub fn is_terminal(&self) -> bool {
+        self.0.load(Ordering::Acquire)
     }
 }
 

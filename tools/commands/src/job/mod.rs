@@ -128,9 +128,13 @@ pub async fn run(
             Ok(()) = deadlines.changed() => vec![Message::Deadlines(*deadlines.borrow_and_update())],
             // Only where orphans can be adopted does the command stay in this process group.
             stop = signals.next() => forwarded(stop, &signals.interrupts, has_orphans),
-            signal = command_signals.next() => vec![Message::SignalCommand(signal.as_raw())],
+            signal = command_signals.next() => {
+                let has_reached_command = has_orphans && command_signals.is_from_terminal(signal);
+                if has_reached_command { Vec::new() } else { vec![Message::SignalCommand(signal.as_raw())] }
+            }
         };
     };
+    signals.passed_on = signals.counts();
 
     let Some(code) = status.code() else {
         if has_orphans {

@@ -3,7 +3,7 @@
 use std::io;
 use std::task::Poll;
 
-use loggos_platform::interrupt::{self, Counter, Interrupts};
+use loggos_platform::interrupt::{self, Counter, Interrupts, Origin};
 use loggos_runtime::signals::Shutdown;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
@@ -22,6 +22,8 @@ pub struct Signals {
     pub(super) interrupts: Interrupts,
     sigints: Counter,
     sigterms: Counter,
+    /// Those that have arrived until the command's end. It has decided on their effect.
+    pub(super) passed_on: Counts,
 }
 
 /// How many of both had arrived at some moment.
@@ -37,7 +39,13 @@ impl Signals {
         let interrupts = Interrupts::observe()?;
         let sigints = Counter::of(Signal::INT)?;
         let sigterms = Counter::of(Signal::TERM)?;
-        Ok(Self { shutdown: Shutdown::handle()?, interrupts, sigints, sigterms })
+        Ok(Self {
+            shutdown: Shutdown::handle()?,
+            interrupts,
+            sigints,
+            sigterms,
+            passed_on: Counts::default(),
+        })
     }
 
     /// Waits for a signal before the command has started, and returns the outcome of that.
@@ -45,13 +53,22 @@ impl Signals {
         failure_of(self.next().await)
     }
 
-    /// Ends this process by SIGINT if that signal has caused the outcome. Call it after all cleanup.
+    /// Ends this process by SIGINT if that signal has caused the outcome, or has come too late for the
+    /// command. Call it after all cleanup.
     ///
     /// A shell stops its script only if the child has died of SIGINT. It takes any exit code, even 130, to
     /// mean that the child has handled the Ctrl-C.
     pub fn die_if_interrupted(&self, outcome: &Result<(), Failure>) {
-        let has_sigint = self.stop_since(Counts::default()) == Some(Stop::Interrupt);
-        if has_sigint && matches!(outcome, Err(Failure::Reported(INTERRUPTED))) {
+        // A later Ctrl-C then ends this process by itself.
+        self.interrupts.restore();
+
+        let since = match outcome {
+            Err(Failure::Reported(INTERRUPTED)) => Counts::default(),
+            Ok(()) | Err(Failure::Reported(_)) => self.passed_on,
+            // Its message is still to be printed.
+            Err(_) => return,
+        };
+        if self.stop_since(since) == Some(Stop::Interrupt) {
             interrupt::die();
         }
     }
@@ -78,20 +95,30 @@ impl Signals {
 }
 
 /// Receives the signals of [`FOR_THE_COMMAND`], which from now on never end this process.
-pub(super) struct CommandSignals(Vec<(Signal, unix::Signal)>);
+pub(super) struct CommandSignals {
+    streams: Vec<(Signal, unix::Signal)>,
+    last_quit: Origin,
+}
 
 impl CommandSignals {
     pub fn handle() -> io::Result<Self> {
+        let last_quit = Origin::of(Signal::QUIT)?;
+
         let mut streams = Vec::new();
         for signal in FOR_THE_COMMAND {
             streams.push((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         }
-        Ok(Self(streams))
+        Ok(Self { streams, last_quit })
+    }
+
+    /// Whether a signal that has just arrived is a Ctrl-\, which the whole process group has received.
+    pub fn is_from_terminal(&self, signal: Signal) -> bool {
+        signal == Signal::QUIT && self.last_quit.is_terminal()
     }
 
     pub async fn next(&mut self) -> Signal {
         std::future::poll_fn(|context| {
-            for (signal, stream) in &mut self.0 {
+            for (signal, stream) in &mut self.streams {
                 if stream.poll_recv(context).is_ready() {
                     return Poll::Ready(*signal);
                 }
