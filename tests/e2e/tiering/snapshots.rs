@@ -162,16 +162,6 @@ fn tails_are_packed_once_and_an_idle_cluster_writes_nothing() {
 #[test]
 fn a_deleted_topics_objects_go_with_the_last_snapshot_that_has_them() {
     let tiered = Tiered::lone(&FREQUENT);
-    let keep_hours = |hours: u32| {
-        let configs = format!(r#"{{"version":1,"config":{{"loggos.tier.snapshots.hours":"{hours}"}}}}"#);
-        with_registry(&coordinator(&tiered), async |registry| {
-            registry
-                .session()
-                .create_if_absent("/config/brokers/<default>", configs.as_bytes())
-                .await
-                .unwrap();
-        });
-    };
     tiered.create("gone", "");
     let end = tiered.produce("gone", 300);
     tiered.wait_until_evicted("gone");
@@ -182,7 +172,7 @@ fn a_deleted_topics_objects_go_with_the_last_snapshot_that_has_them() {
         partition(snapshot, "gone").is_none()
     });
     wait_until_without_orphans(&tiered.url, &[]);
-    keep_hours(0);
+    tiered.cli("config set loggos.tier.snapshots.hours=0");
     eventually("its parts and packs are gone", || {
         tiered.objects("parts").is_empty() && tiered.objects("packs").is_empty()
     });
