@@ -57,9 +57,13 @@ fn is_retention(key: &Key) -> bool {
     key.is_agreed || [retention_bytes.name, retention_ms.name].contains(&key.name)
 }
 
-/// A value as a number, by which no limit is the greatest.
+/// A value as a number. No limit is the greatest, and so is a deletion that is switched off.
 fn size(value: &str) -> Option<i64> {
-    if value == "-1" { Some(i64::MAX) } else { value.parse().ok() }
+    match value {
+        "-1" | "false" => Some(i64::MAX),
+        "true" => Some(0),
+        number => number.parse().ok(),
+    }
 }
 
 /// Whether the value `to` can delete or forget what `from` keeps. A change between `compact` and `delete`

@@ -21,8 +21,8 @@ pub struct Key {
     pub update_mode: UpdateMode,
     /// Whether the mirror copies this topic config to the topics that it creates.
     pub is_mirrored: bool,
-    /// Whether a lower value of this broker config deletes or forgets more. The brokers then
-    /// [agree](crate::agreement) on it as on a retention.
+    /// Whether this broker config deletes or forgets more with a lower value, or with `true`. The brokers
+    /// then [agree](crate::agreement) on it as on a retention.
     pub is_agreed: bool,
     /// What all brokers must support before this topic or group config may differ from its default.
     pub(crate) feature: Option<Feature>,

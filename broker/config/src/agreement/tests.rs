@@ -8,6 +8,7 @@ use crate::keys::group::share_delivery_count_limit;
 use crate::{BrokerConfig, GroupConfig, TopicConfig, broker_key};
 
 const OFFSETS: &str = "offsets.retention.minutes";
+const CLEANER: &str = "log.cleaner.enable";
 const SETTINGS: &[(&str, &str)] = &[
     ("log.retention.hours", "-1"),
     ("log.retention.minutes", "10080"),
@@ -129,6 +130,7 @@ fn only_an_operators_change_of_that_default_makes_it_delete_more() {
         ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms", "70", "5"),
         ("unclean.leader.election.enable", "unclean.leader.election.enable", "false", "true"),
         (OFFSETS, OFFSETS, "70", "5"),
+        (CLEANER, CLEANER, "false", "true"),
     ] {
         let last = published(&configs(&[(setting, held)]));
         let agreeing = started_with(&[(setting, proposed)]);
@@ -147,7 +149,7 @@ fn only_an_operators_change_of_that_default_makes_it_delete_more() {
 
 #[test]
 fn a_newcomer_applies_and_reports_the_founders_broker_configs() {
-    let declared = || keys().filter(|key| key.is_agreed);
+    let declared = || keys().filter(|key| key.is_agreed && key.name != CLEANER);
     let founder: Configs = declared().map(|key| (key.name.to_owned(), "20".to_owned())).collect();
     let brokers = [Proposal::new(published(&founder), Configs::new(), Configs::new()), started_with(&[])];
     let agreed = next(&published(&founder), &brokers);
@@ -168,6 +170,16 @@ fn a_newcomer_applies_and_reports_the_founders_broker_configs() {
     assert_eq!(sources.group_synonyms(&Configs::new(), share_delivery_count_limit)[0].value, "20");
     for key in declared() {
         assert_eq!(sources.broker_synonyms(broker_key(key.name).expect("known"))[0].value, "20");
+    }
+}
+
+#[test]
+fn a_newcomer_compacts_nothing_in_a_cluster_whose_cleaner_is_off() {
+    let founder = started_with(&[(CLEANER, "false")]);
+    for last in [founder.published().clone(), Configs::new()] {
+        let agreed = next(&last, &[founder.clone(), started_with(&[])]);
+        let newcomer = BrokerConfig::new(ConfigSources { agreed, ..ConfigSources::default() });
+        assert!(!newcomer.log_cleaner_enable);
     }
 }
 
@@ -201,6 +213,7 @@ fn without_a_majority_a_broker_keeps_what_its_own_configs_keep_and_nothing_is_re
         ("cleanup.policy", "log.cleanup.policy", "compact", "delete", "compact"),
         ("segment.ms", "log.roll.ms", "5", "70", "5"),
         (OFFSETS, OFFSETS, "5", "70", "70"),
+        (CLEANER, CLEANER, "true", "false", "false"),
     ] {
         let last = published(&configs(&[(setting, held)]));
         let running = started_with(&[(setting, own)]);

@@ -1,7 +1,7 @@
 //! The broker configs. Those that only serve a topic or group config are declared in `topic` and `group`.
 //!
 //! A config by which a broker deletes or forgets something unasked is declared `agreed`. Exceptions are the
-//! percentages of a broker's own disks, and the switches and intervals that only say when it does its work.
+//! percentages of a broker's own disks, and the intervals that only say when it does its work.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,8 +81,8 @@ configs! {
         log_cleaner_backoff: Duration = ("log.cleaner.backoff.ms", Long(at_least(0)), "15000");
         /// The most bytes of the cleaner's offset map; more keys take more passes.
         log_cleaner_dedupe_buffer_size: usize = ("log.cleaner.dedupe.buffer.size", Long(ANY), "33554432");
-        /// Whether this broker compacts its logs.
-        log_cleaner_enable: bool = ("log.cleaner.enable", Boolean, "true");
+        /// Whether the brokers compact their logs.
+        log_cleaner_enable: bool = ("log.cleaner.enable", Boolean, "true").agreed();
         /// Bytes per second that the cleaner reads.
         log_cleaner_io_max_bytes_per_second: f64 =
             ("log.cleaner.io.max.bytes.per.second", Double, "1.7976931348623157E308");
