@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 /// The room for ordinary lines: some 20,000.
 const ORDINARY_BYTES: usize = 4 << 20;
-/// The room for reserved lines. The former offsets of 200,000 partitions fit, even if none is read meanwhile.
+/// The room for reserved lines: 200,000 former offsets of 160 bytes, even if none is read meanwhile.
 const RESERVED_BYTES: usize = 32 << 20;
 /// The memory that a line takes beside its text.
 const LINE_OVERHEAD: usize = 64;
@@ -107,6 +107,11 @@ impl Backlog {
             return None;
         }
 
+        // The report is a reserved line. If it were dropped too, the log would never show this count.
+        if self.reserved_bytes > RESERVED_BYTES / 2 {
+            return None;
+        }
+
         let count = self.dropped - self.reported;
         self.reported = self.dropped;
         Some(count)
@@ -180,6 +185,20 @@ mod tests {
         }
         backlog.push(line(Room::Ordinary, 100));
         assert_eq!((backlog.accepted, backlog.dropped), (3, 1));
+    }
+
+    #[test]
+    fn a_report_waits_until_the_reserved_room_can_take_it() {
+        let mut backlog = Backlog::new();
+        for _ in 0..2 {
+            backlog.push(line(Room::Ordinary, ORDINARY_BYTES - LINE_OVERHEAD));
+        }
+        backlog.push(line(Room::Reserved, RESERVED_BYTES - LINE_OVERHEAD));
+
+        backlog.pop();
+        assert_eq!(backlog.take_report(), None);
+        backlog.finish(true);
+        assert_eq!(write_all(&mut backlog).1, [1]);
     }
 
     #[test]
