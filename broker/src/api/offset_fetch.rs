@@ -146,7 +146,7 @@ async fn fetch(
     // from before a reset gets into this response.
     if let Some(requested) = requested {
         let named: Vec<Place> = places(requested);
-        context.groups.note_fetch(group, member.as_ref(), &named).await;
+        context.groups.note_fetch(group, member.as_ref(), context.access.client_id(), &named).await;
     }
     Ok(offsets)
 }

@@ -160,6 +160,57 @@ async fn groups_that_would_read_on_are_refused(server: &Server, brokers: &Broker
     assert_eq!(by_config, ErrorCode::INVALID_CONFIG);
 }
 
+#[cfg(feature = "librdkafka-tests")]
+#[test]
+fn a_lag_monitor_s_fetch_lets_no_old_position_undo_a_rewind() {
+    use loggos_harness::wire::name;
+    use loggos_protocol::kafka::consumer_protocol::write_assignment;
+    use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
+    use loggos_protocol::kafka::messages::sync_group_request::SyncGroupRequestAssignment;
+    use loggos_protocol::kafka::messages::{OffsetFetchRequest, SyncGroupRequest};
+    use rdkafka::consumer::Consumer;
+
+    use super::error_codes::{committed, group};
+
+    let server = Server::start(&[&STEADY[..], &QUICK_GROUPS].concat());
+    Brokers::new(&server.bootstrap()).create(TOPIC, 1, -1, &[]);
+    Runtime::new().expect("a runtime").block_on(async {
+        let id = GroupId::new("g");
+        let admin = admin_of(&server.bootstrap());
+        admin.pause_group(&id, GroupPause::FOREVER).await.expect("a pause");
+        let status = await_complete(&admin, &id).await;
+        admin.reset_group_offsets(&id, &at(TOPIC, 0), status.until).await.expect("a reset");
+        admin.resume_group(&id).await.expect("resumed");
+    });
+
+    let mut owner = Client::connect(&server);
+    let joined = owner.call(3, &join("g", "", "range").with_session_timeout_ms(120_000));
+    let given = SyncGroupRequestAssignment::default()
+        .with_member_id(joined.member_id.clone())
+        .with_assignment(write_assignment(&[(TOPIC.into(), vec![PartitionId::new(0)])].into()));
+    let sync = SyncGroupRequest::default()
+        .with_group_id(group("g"))
+        .with_member_id(joined.member_id.clone())
+        .with_generation_id(joined.generation_id)
+        .with_assignments(vec![given]);
+    assert_eq!(owner.call(3, &sync).error_code, 0);
+
+    let mut watched = rdkafka::TopicPartitionList::new();
+    watched.add_partition(TOPIC, 0);
+    let monitor = crate::support::librdkafka::consumer(&server.bootstrap(), "g", "client.id=monitor");
+    monitor.committed_offsets(watched, DEADLINE).expect("the offsets");
+
+    let commit = commit_of("g", (joined.member_id.as_str(), joined.generation_id), (10, ""), TOPIC);
+    assert_eq!(code(&owner.call(9, &commit)), 0);
+    assert_eq!(committed(&mut owner, "g"), 0);
+
+    let topic = OffsetFetchRequestTopic::default().with_name(name(TOPIC)).with_partition_indexes(vec![0]);
+    let fetch = OffsetFetchRequest::default().with_group_id(group("g")).with_topics(Some(vec![topic]));
+    assert_eq!(owner.call(7, &fetch).error_code, 0);
+    assert_eq!(code(&owner.call(9, &commit)), 0);
+    assert_eq!(committed(&mut owner, "g"), 10);
+}
+
 #[test]
 fn a_share_group_is_rewound_while_its_member_keeps_its_session() {
     let queue = Queue::new("paused-queue", &[]);

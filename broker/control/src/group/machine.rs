@@ -226,6 +226,21 @@ impl Machine {
         }
     }
 
+    /// Like [`Machine::owners`], for the members with this `client.id` only.
+    pub(super) fn owners_with_client_id(&self, client_id: &str) -> BTreeMap<TopicNamePartition, MemberId> {
+        match self {
+            Self::Classic(state) => {
+                let members = state.members().filter(|member| member.info.client_id == client_id);
+                self.owners_among(members.map(|member| &member.id))
+            }
+            Self::Consumer(state) => {
+                let members = state.members().filter(|member| member.profile.info.client_id == client_id);
+                self.owners_among(members.map(|member| &member.id))
+            }
+            Self::Share(_) | Self::Streams(_) => BTreeMap::new(),
+        }
+    }
+
     /// The subscribed topics; `None` if some member's subscription is unknown.
     pub fn subscribed_topics(&self) -> Option<BTreeSet<TopicName>> {
         match self {

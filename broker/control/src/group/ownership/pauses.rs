@@ -123,13 +123,14 @@ impl Groups {
         repeats_stored || group.resets.is_outdated(partition, offset)
     }
 
-    /// Notes that an OffsetFetch has named these partitions. Only a fetch by a partition's owner counts, and
-    /// any may be one if it names no member.
+    /// Notes that an OffsetFetch has named these partitions. Only a fetch by a partition's owner counts. The
+    /// classic protocol names no member, so there the `client.id` tells an owner from a lag monitor.
     #[boxed]
     pub async fn note_fetch(
         &self,
         id: &GroupId,
         member: Option<&MemberId>,
+        client_id: &str,
         partitions: &[TopicNamePartition],
     ) {
         let Some(slot) = self.slots.lock().get(id).cloned() else { return };
@@ -141,7 +142,7 @@ impl Groups {
 
         let owners = match member {
             Some(member) => group.machine.owners_among([member].into_iter()),
-            None => group.machine.owners(),
+            None => group.machine.owners_with_client_id(client_id),
         };
         for partition in partitions.iter().filter(|partition| owners.contains_key(*partition)) {
             group.resets.note_fetch(partition);
