@@ -10,11 +10,12 @@ use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::GroupPause;
 use loggos_protocol::acl::Operation;
-use loggos_protocol::facts::Query;
+use loggos_protocol::facts::NextRecord;
 use loggos_protocol::ids::{GroupId, Offset, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::printable::shell_word;
 
 use crate::inspector::Inspector;
+use crate::model::group::{Beginning, Group};
 use crate::model::humanize::some_of;
 use crate::pause::offsets_of;
 use crate::reset::Offsets;
@@ -31,8 +32,8 @@ pub struct Uncommitted {
     undecided: BTreeSet<TopicPartition>,
     /// Those that the user may not see, and the empty ones in which the user may not commit.
     forbidden: BTreeSet<TopicPartition>,
-    /// When the members last got their partitions, and so applied their policy.
-    assigned_at: Timestamp,
+    /// The time from which a consumer that began at the end may have records to process, if that is known.
+    unread_since: Option<Timestamp>,
 }
 
 /// Where a consumer starts that gets a partition back.
@@ -53,6 +54,28 @@ impl Restart {
             _ => Self::ByPolicy,
         }
     }
+}
+
+/// The time from which a consumer that began at the end may have records to process. In doubt it is an
+/// earlier time, which replays records instead of skipping them.
+fn unread_since(group: &Group) -> Option<Timestamp> {
+    // Members apply their policy when they get their partitions. A new coordinator doesn't know when that
+    // was. But a member has processed what it got until about its last commit, or its oldest waiting record.
+    let rebalanced_at = group.facts.as_ref().and_then(|facts| facts.rebalanced_at);
+    let last_commit = group.partitions.iter().filter_map(|row| row.committed_at).max();
+    let mut since = rebalanced_at.or(last_commit)?;
+
+    for row in &group.partitions {
+        let NextRecord::Found { timestamp, .. } = row.next else { continue };
+
+        // A member may have kept its partition over the rebalance, and a record may bear an older time.
+        let is_received = matches!(row.beginning, Beginning::Fetched(_));
+        let shows_backlog = rebalanced_at.is_none() && row.committed.is_some() && row.member.is_some();
+        if is_received || shows_backlog {
+            since = since.min(timestamp.max(Timestamp::new(0)));
+        }
+    }
+    Some(since)
 }
 
 impl Uncommitted {
@@ -88,8 +111,12 @@ impl Uncommitted {
         }
 
         // The present end would skip what a consumer has received since it began, and has not processed yet.
+        let since = match self.unread_since {
+            Some(time) => format!("@{time}"),
+            None => "WHEN_THE_CONSUMERS_STARTED".to_owned(),
+        };
         vec![
-            format!("for latest: {command} --to-time @{} --pause --execute", self.assigned_at),
+            format!("for latest: {command} --to-time {since} --pause --execute"),
             format!("for earliest: {command} --to-earliest --pause --execute"),
         ]
     }
@@ -125,7 +152,7 @@ impl Inspector {
             empty: Offsets::new(),
             undecided: BTreeSet::new(),
             forbidden: BTreeSet::new(),
-            assigned_at: self.now,
+            unread_since: None,
         };
         // The brokers keep a share group's positions.
         if described.kind == "share" {
@@ -170,10 +197,7 @@ impl Inspector {
         }
 
         if !found.undecided.is_empty() {
-            let query = Query { groups: vec![group.clone()], ..Query::default() };
-            let facts = self.facts(described.broker, &query).await.unwrap_or_default();
-            let rebalanced_at = facts.groups.get(group).and_then(|facts| facts.rebalanced_at);
-            found.assigned_at = rebalanced_at.unwrap_or(self.now);
+            found.unread_since = self.group(group).await.ok().as_ref().and_then(unread_since);
         }
         Ok(found)
     }
@@ -181,7 +205,58 @@ impl Inspector {
 
 #[cfg(test)]
 mod tests {
+    use loggos_client::group_admin::{GroupDescription, GroupMember};
+    use loggos_protocol::facts::GroupFacts;
+    use loggos_protocol::ids::{BrokerId, PartitionId};
+
     use super::*;
+
+    /// A member of two partitions, with a commit in the first. `waiting` has the times of their next records.
+    fn running(rebalanced_at: Option<i64>, committed_at: Option<i64>, waiting: [Option<i64>; 2]) -> Group {
+        let ids = [0, 1].map(|number| TopicPartition::new("t", PartitionId::new(number)));
+        let member = GroupMember {
+            id: "m".to_owned(),
+            instance: None,
+            client_id: "c".to_owned(),
+            host: "/10.0.0.7".to_owned(),
+            partitions: ids.to_vec(),
+        };
+        let described = GroupDescription {
+            id: "g".into(),
+            kind: "classic".to_owned(),
+            state: "Stable".to_owned(),
+            assignor: String::new(),
+            broker: BrokerId::new(1),
+            members: vec![member],
+        };
+
+        let mut group = Group::new(described, [(ids[0].clone(), Offset::ZERO)].into());
+        group.facts =
+            Some(GroupFacts { rebalanced_at: rebalanced_at.map(Timestamp::new), ..GroupFacts::default() });
+        group.partitions[0].committed_at = committed_at.map(Timestamp::new);
+        group.partitions[1].beginning = Beginning::Fetched(Offset::ZERO);
+        for (row, time) in group.partitions.iter_mut().zip(waiting) {
+            if let Some(time) = time {
+                row.next = NextRecord::Found { offset: Offset::ZERO, timestamp: Timestamp::new(time) };
+            }
+        }
+        group
+    }
+
+    #[test]
+    fn the_time_for_the_policy_latest_passes_no_record_that_may_wait() {
+        for (rebalanced_at, committed_at, waiting, expected) in [
+            (Some(50), Some(70), [Some(10), Some(60)], Some(50)),
+            (Some(50), Some(70), [None, Some(20)], Some(20)),
+            (Some(50), Some(70), [None, Some(-1)], Some(0)),
+            (None, Some(70), [None, None], Some(70)),
+            (None, Some(70), [Some(10), None], Some(10)),
+            (None, None, [None, None], None),
+        ] {
+            let since = unread_since(&running(rebalanced_at, committed_at, waiting));
+            assert_eq!(since, expected.map(Timestamp::new), "{rebalanced_at:?} {waiting:?}");
+        }
+    }
 
     #[test]
     fn only_an_empty_log_has_a_start_that_suits_every_policy() {

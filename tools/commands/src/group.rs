@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use clap::{Args, Subcommand};
-use loggos_inspect::model::group::{Group, Member};
+use loggos_inspect::model::group::{Group, Member, PartitionLag};
 use loggos_inspect::model::{humanize, share};
 use loggos_inspect::{Inspector, Scope};
 use loggos_protocol::ids::{GroupId, Offset};
@@ -119,8 +119,7 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
 
 fn long_row(group: &Group) -> [String; 7] {
     let summary = &group.summary;
-    let absent =
-        || if group.partitions.iter().any(|row| row.committed.is_some()) { "?" } else { "-" }.to_owned();
+    let absent = || if group.partitions.iter().any(PartitionLag::is_counted) { "?" } else { "-" }.to_owned();
     [
         summary.group.to_string(),
         summary.protocol.clone(),
