@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::error::AgentError;
+use crate::loss::log_loss;
 
 /// A fault that comes and goes is logged at most once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -30,14 +31,30 @@ struct Fault {
 impl Faults {
     /// Records a fault, or updates its reason.
     pub fn report(&self, subject: &str, reason: impl Display) {
+        if self.record(subject, &reason) {
+            tracing::warn!("{subject}: {reason}");
+        }
+    }
+
+    /// As `report`, for a fault that loses records.
+    pub fn report_loss(&self, subject: &str, reason: impl Display) {
+        if self.record(subject, &reason) {
+            log_loss!(WARN, "{subject}: {reason}");
+        }
+    }
+
+    /// Returns whether the fault is to be logged now.
+    fn record(&self, subject: &str, reason: &dyn Display) -> bool {
         let mut faults = self.0.lock();
         let fault = faults.entry(subject.to_owned()).or_default();
         fault.reason = Some(reason.to_string());
-        if !fault.is_logged && fault.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            tracing::warn!("{subject}: {reason}");
+
+        let is_due = !fault.is_logged && fault.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
+        if is_due {
             fault.is_logged = true;
             fault.logged_at = Some(Instant::now());
         }
+        is_due
     }
 
     pub fn clear(&self, subject: &str) {

@@ -19,10 +19,11 @@ use crate::handover::{Giver, Taker};
 use crate::input::{self, Input, Patterns};
 use crate::item::Stamp;
 use crate::leftover::Leftover;
+use crate::loss::log_loss;
 use crate::outbox::{Outbox, PAUSE_AFTER, Stopped};
 use crate::status::{Status, add, set};
 use crate::tail::{Output, Save, Tail};
-use crate::text::{AttributeMasker, Record, Records};
+use crate::text::{AttributeMasker, LongLines, Record, Records};
 use crate::unread::Reason;
 
 /// Paths a second that are checked although inotify hasn't reported them.
@@ -41,6 +42,8 @@ const FINISH_POLL: Duration = Duration::from_millis(50);
 /// When the search for changed paths is this late, reading no longer waits for a slow topic. Otherwise many
 /// busy files would delay the search for so long that files could come and go unseen.
 const DISCOVERY_DELAY_LIMIT: Duration = Duration::from_secs(2);
+/// When that search is this late, a file that seems idle may have been written and truncated unseen.
+const STALL_AFTER: Duration = Duration::from_secs(1);
 /// Truncations and long lines are each logged at most once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -319,6 +322,10 @@ impl Follower {
 
     /// Collects the changed paths. Those of known logs come first, since new paths may hold their files.
     fn discover(&mut self) {
+        if self.discovered_at.elapsed() > Duration::from_millis(self.poll_ms) + STALL_AFTER {
+            self.tail.stalled_until = Some(self.started.elapsed());
+        }
+
         let changed = self.discovery.changed(&mut self.tail.disk.directories);
         let (known, new): (VecDeque<_>, _) = changed.into_iter().partition(|path| self.tail.follows(path));
         self.changed.extend(known);
@@ -391,11 +398,12 @@ impl Follower {
         add(&self.status.lines_too_long, records.too_long);
         if records.too_long > 0 && self.long_line_log.tick() {
             let action = input.rules.long_lines;
-            tracing::warn!(
-                path,
-                ?action,
-                "a line is longer than max-record-bytes; lines_too_long counts such lines"
-            );
+            let message = "a line is longer than max-record-bytes; lines_too_long counts such lines";
+            if action == LongLines::Split {
+                tracing::warn!(path, ?action, "{message}");
+            } else {
+                log_loss!(WARN, path, ?action, "{message}");
+            }
         }
 
         let stamp = Stamp::new(input.topic.clone(), &self.host, path, input.key, &input.headers);

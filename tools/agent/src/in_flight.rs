@@ -115,7 +115,7 @@ impl InFlight {
         self.reset_stall();
         add(&self.status.records_refused, 1);
         let reason = format!("some were rejected permanently and dropped (see records_refused): {error}");
-        self.status.faults.report(&format!("records for {topic}"), reason);
+        self.status.faults.report_loss(&format!("records for {topic}"), reason);
     }
 
     /// Adds a record that was handed to the producer.

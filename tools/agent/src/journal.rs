@@ -307,7 +307,7 @@ impl Follower {
         if length as u64 == ENTRY_LIMIT && line.starts_with(b"{") {
             add(&self.status.records_refused, 1);
             let reason = format!("an entry of more than {ENTRY_LIMIT} bytes was left out");
-            self.status.faults.report(&format!("{} entries", self.input), reason);
+            self.status.faults.report_loss(&format!("{} entries", self.input), reason);
         }
 
         line.pop_if(|byte| *byte == b'\n');

@@ -291,7 +291,7 @@ impl Sender {
         if faults.is_empty() {
             status.faults.clear(SPOOL);
         } else {
-            status.faults.report(SPOOL, faults.join("; "));
+            status.faults.report_loss(SPOOL, faults.join("; "));
         }
     }
 

@@ -113,6 +113,8 @@ pub struct Tail<D> {
     pub follows_crash: bool,
     /// A file that is truncated without a copy counts as lost, unless it wasn't written for this long before.
     pub idle_after: Duration,
+    /// When the caller last came late to look for changes. It has seen no file be idle before that.
+    pub stalled_until: Option<Duration>,
     inputs: Vec<Arc<Input>>,
     rotated_wait: Duration,
     logs: BTreeMap<Arc<str>, Box<Log>>,
@@ -151,6 +153,7 @@ impl<D: Disk> Tail<D> {
             unseen_since: u64::MAX,
             follows_crash: false,
             idle_after: IDLE_AFTER,
+            stalled_until: None,
             inputs,
             rotated_wait,
             logs: BTreeMap::new(),

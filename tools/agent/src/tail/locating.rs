@@ -130,6 +130,7 @@ impl<D: Disk> Tail<D> {
                 self.output.push(Output::Sighting(Arc::clone(path), sighting));
             }
             self.report_skipped(&log);
+            self.report_vanished_blank(&log);
             for gone in std::mem::take(&mut log.sightings) {
                 self.output.push(Output::Lost { path: Arc::clone(path), id: Some(gone.id), position: 0 });
                 self.note(path, Change::Cursor);
@@ -203,12 +204,13 @@ impl<D: Disk> Tail<D> {
         let saved_order = if log.inherited.is_empty() { Vec::new() } else { inherited::saved_order(log) };
         let restored = if log.is_restored { log.cursor.files.clone() } else { Vec::new() };
         let follows_crash = self.follows_crash && log.is_restored;
+        let was_stalled = self.stalled_until.is_some_and(|end| self.now < end + self.idle_after);
         let disk = &mut self.disk;
         let search = Search {
             log,
             disk,
             now: self.now,
-            idle_after: self.idle_after,
+            idle_after: if was_stalled { Duration::MAX } else { self.idle_after },
             follows_crash,
             locations: &locations,
             live,

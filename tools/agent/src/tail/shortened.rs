@@ -9,8 +9,8 @@
 //! and text, though, so a log that was written anew must get a new id. That is why this is done only in the
 //! first search after an unclean stop.
 
-use super::log::{FileState, Generation, Log, Sighting};
-use crate::file_identity::{Disk, FileId, HEAD_LIMIT};
+use super::log::{FileState, Generation, Log, Role, Sighting};
+use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, GenerationId, HEAD_LIMIT};
 
 /// What shows that a file is the rest of a generation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,53 +22,80 @@ enum Evidence {
     FirstLine,
 }
 
-/// Gives the ids of the `restored` generations that the search has missed to their shortened files. Returns
-/// the sightings to be saved. They make the next run do the same, if this one saves no cursor.
+/// Gives the ids of the `restored` and the finished generations that the search has missed to their shortened
+/// files. Returns the sightings to be saved. They make the next run do the same, if this one saves no cursor.
 pub fn keep_ids(
     log: &mut Log,
     restored: &[Generation],
     follows_crash: bool,
     disk: &mut dyn Disk,
 ) -> Vec<Sighting> {
+    let Log { cursor, archive, sightings: saved, .. } = log;
+    let files = &mut cursor.files;
+    let may_be_shortened =
+        |id: &GenerationId| follows_crash || saved.iter().any(|sighting| sighting.id == *id);
+
     let mut sightings = Vec::new();
     for old in restored {
-        let Some(id) = old.print.generation else { continue };
-        let was_found_shortened = log.sightings.iter().any(|sighting| sighting.id == id);
-        if !follows_crash && !was_found_shortened {
-            continue;
-        }
+        let Some(id) = old.print.generation.filter(may_be_shortened) else { continue };
 
-        let files = &mut log.cursor.files;
         let is_missed = |file: &Generation| file.serial == old.serial && file.state == FileState::Missing;
         let Some(missed) = files.iter().position(is_missed) else { continue };
-        let found = files.iter_mut().find_map(|file| Some((evidence(old, file, disk)?, file)));
+        let found =
+            files.iter_mut().find_map(|file| Some((evidence(&old.at, &old.print, file, disk)?, file)));
         let Some((evidence, rest)) = found else { continue };
 
-        rest.print.generation = Some(id);
-        sightings.push(Sighting { id, file: rest.at.id, first: rest.print.first, head: rest.print.head });
+        sightings.push(give_id(rest, id));
         files[missed].is_superseded = evidence == Evidence::Head;
+    }
+
+    // The kernel may hold the end of a rotated file for longer than the agent watches that file. An absent
+    // entry may also be of a file that was deleted long ago, so no copy counts here.
+    for old in archive.iter().filter(|old| old.absent && old.role == Role::Read) {
+        let Some(id) = old.print.generation.filter(may_be_shortened) else { continue };
+
+        let rest = files.iter_mut().find(|file| {
+            file.state == FileState::Rotated
+                && file.at.len <= old.at.len
+                && is_same_after_boot(old.at.id, file.at.id)
+                && evidence(&old.at, &old.print, file, disk).is_some()
+        });
+        if let Some(rest) = rest {
+            sightings.push(give_id(rest, id));
+        }
     }
     sightings
 }
 
-fn evidence(old: &Generation, file: &Generation, disk: &mut dyn Disk) -> Option<Evidence> {
+const fn give_id(file: &mut Generation, id: GenerationId) -> Sighting {
+    file.print.generation = Some(id);
+    Sighting { id, file: file.at.id, first: file.print.first, head: file.print.head }
+}
+
+/// What shows that `file` is the rest of the generation that was in `old_file`, with `old_print`.
+fn evidence(
+    old_file: &FileStat,
+    old_print: &Fingerprint,
+    file: &Generation,
+    disk: &mut dyn Disk,
+) -> Option<Evidence> {
     if file.print.generation.is_some() || file.print.is_blank() || file.print.position() > 0 {
         return None;
     }
 
     // Rotation may have copied or compressed the file since the boot.
-    let has_whole_head = old.print.head.len() == HEAD_LIMIT;
-    let is_same_file = is_same_after_boot(old.at.id, file.at.id);
+    let has_whole_head = old_print.head.len() == HEAD_LIMIT;
+    let is_same_file = is_same_after_boot(old_file.id, file.at.id);
     let may_be_copy = has_whole_head && file.state == FileState::Rotated;
-    if (is_same_file || may_be_copy) && old.print.head.is_in(&file.at, disk).unwrap_or(false) {
+    if (is_same_file || may_be_copy) && old_print.head.is_in(&file.at, disk).unwrap_or(false) {
         return Some(Evidence::Head);
     }
 
     let is_short = !has_whole_head || file.print.head.len() < HEAD_LIMIT;
-    (is_same_file && is_short && file.print.first == old.print.first).then_some(Evidence::FirstLine)
+    (is_same_file && is_short && file.print.first == old_print.first).then_some(Evidence::FirstLine)
 }
 
 /// Whether both name one file. A boot may give its device another number.
-fn is_same_after_boot(before: FileId, after: FileId) -> bool {
+pub fn is_same_after_boot(before: FileId, after: FileId) -> bool {
     before.is(after) || (before.birth != 0 && before.birth == after.birth && before.ino == after.ino)
 }

@@ -12,10 +12,14 @@ use std::time::Duration;
 
 use super::log::{FileState, Log};
 use super::names::{RotatedName, Stamp, split_extension};
+use super::shortened::is_same_after_boot;
 use super::{Output, Tail, survey};
 use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, GenerationId, uncompressed_name};
 use crate::input::{Input, select};
 use crate::pattern::{join, split};
+
+/// Some compressors round a file's time down to the second.
+const MTIME_ROUNDING_NANOS: u64 = 1_000_000_000;
 
 /// The directories that a survey lists, each with the name that the log has there.
 type Locations = BTreeSet<(String, String)>;
@@ -80,6 +84,30 @@ impl<D: Disk> Tail<D> {
                 self.output.push(Output::Skipped { path: Arc::clone(&log.path), id, file: file.clone() });
             }
             self.disk.close(file.id);
+        }
+    }
+
+    /// Reports a file that was empty at the last stop, and has gone without a trace. It has no fingerprint to
+    /// search for, but may have got lines before it went. `log` is as for `report_skipped`.
+    pub(super) fn report_vanished_blank(&mut self, log: &Log) {
+        // A sighting shows that the file has got lines, and its loss is reported by itself.
+        let before =
+            self.logs.get(&log.path).filter(|before| before.is_restored && before.sightings.is_empty());
+        let live = before.and_then(|before| before.cursor.live());
+        let Some(blank) = live.filter(|file| file.print.is_blank()) else { return };
+        if log.cursor.files.iter().any(|file| is_same_after_boot(blank.at.id, file.at.id)) {
+            return;
+        }
+
+        // A newer rotated file shows where it has gone. That one is read, or is reported as skipped.
+        let locations = survey::locations(log, None);
+        let siblings =
+            survey::siblings(&log.path, log.cursor.scheme, &locations, &self.inputs, &mut self.disk);
+        let paths_below = in_subdirectories(&locations, &mut self.disk);
+        let mut rotated = unfollowed_files(paths_below, &self.inputs, &mut self.disk);
+        rotated.extend(siblings.into_iter().map(|sibling| sibling.at));
+        if rotated.iter().all(|file| file.mtime.saturating_add(MTIME_ROUNDING_NANOS) <= blank.at.mtime) {
+            self.output.push(Output::Lost { path: Arc::clone(&log.path), id: None, position: 0 });
         }
     }
 }

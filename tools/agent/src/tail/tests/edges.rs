@@ -114,6 +114,48 @@ fn a_truncation_without_a_copy_is_counted_unless_the_file_was_idle() {
 }
 
 #[test]
+fn a_truncation_is_counted_if_the_agent_was_stalled_while_the_file_seemed_idle() {
+    let mut agent = agent_after(6);
+    agent.tail.disk.clock += MINUTE_NANOS;
+    agent.tail.disk.perform(Step::Write(2));
+    agent.tail.disk.perform(Step::Truncate);
+
+    agent.tail.stalled_until = Some(agent.tail.now);
+    agent.poll(0, 100);
+    settle(&mut agent);
+    assert_eq!(agent.tail.disk.lost_files, 1);
+}
+
+#[test]
+fn a_file_that_was_empty_at_the_stop_is_counted_if_it_has_gone_without_a_trace() {
+    for (copy, lost_files) in [("/far/away/app.log.1", 1), ("/log/app.log.1", 0)] {
+        let agent = restart(agent_after(0), false, |disk| {
+            disk.perform(Step::Write(3));
+            disk.perform(Step::Create(copy.into()));
+            disk.perform(Step::Copy(LOG.into(), copy.into(), 2));
+            disk.perform(Step::Remove(LOG.into()));
+            disk.perform(Step::Reopen);
+        });
+        assert_eq!(agent.tail.disk.lost_files, lost_files, "{copy}");
+    }
+}
+
+#[test]
+fn a_rotated_file_that_was_finished_keeps_its_id_when_it_is_shortened() {
+    const ROTATED: &str = "/log/app.log.1";
+    let mut agent = agent_after(10);
+    rename(&mut agent.tail.disk, ROTATED);
+    agent.tail.disk.perform(Step::Write(6));
+    settle(&mut agent);
+
+    let agent = restart(agent, true, |disk| {
+        disk.perform(Step::Copy(ROTATED.into(), ROTATED.into(), 1));
+        disk.perform(Step::Shorten(5 * LINE));
+    });
+    assert_eq!((id_count(&agent), agent.tail.disk.lost_files), (2, 0));
+}
+
+#[test]
 fn a_shortened_file_keeps_its_id_only_after_an_unclean_stop() {
     for (follows_crash, later_lines) in [(true, 0), (true, 1), (true, 9), (false, 9)] {
         let agent = restart(agent_after(10), follows_crash, |disk| {
