@@ -16,6 +16,7 @@ use loggos_client::simple::FetchFrom;
 use loggos_client::{ClientError, Cluster, SimpleConsumer};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_registry::clock;
+use loggos_runtime::log_queue;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -317,7 +318,10 @@ impl Copier {
                 Some(ended) = tasks.running.join_next() => {
                     let (task, outcomes) = ended.expect("a task neither panics nor is aborted");
                     tasks.busy.remove(&task);
-                    self.apply(outcomes);
+                    let has_gap = self.apply(outcomes);
+                    if has_gap {
+                        wait_for_loss_log().await;
+                    }
                 }
                 () = self.work.notified() => {}
                 () = sleep(RETRY_BACKOFF) => {}
@@ -325,8 +329,10 @@ impl Copier {
         }
     }
 
-    fn apply(&self, outcomes: Outcomes) {
+    /// Returns whether it has logged a gap.
+    fn apply(&self, outcomes: Outcomes) -> bool {
         let mut flows = self.flows.lock();
+        let mut has_gap = false;
         let mut has_stopped = false;
         let mut has_arrived = false;
         let has_ended = |copy: &PartitionCopy| copy.is_done() || copy.stopped.is_some() || copy.is_held;
@@ -339,6 +345,7 @@ impl Copier {
             let was_running = flow.copy.stopped.is_none();
             let was_done = flow.copy.is_done();
             let was_held = flow.copy.is_held;
+            let lost_before = flow.copy.lost.clone();
             match outcome {
                 Outcome::Fetched(chunk) => {
                     flow.is_fetching = false;
@@ -352,6 +359,17 @@ impl Copier {
                 }
             }
 
+            // The session's report of the loss may come after the copy has passed the gap.
+            if flow.copy.lost != lost_before {
+                tracing::error!(
+                    reserved = tracing::field::Empty,
+                    partition = %source_tp,
+                    log_start = %flow.copy.position,
+                    "records were deleted before their turn; continuing at the log start"
+                );
+                has_gap = true;
+            }
+
             has_stopped |= was_running && flow.copy.stopped.is_some();
             has_arrived |=
                 flow.copy.goal.is_some() && (was_done, was_held) != (flow.copy.is_done(), flow.copy.is_held);
@@ -360,6 +378,7 @@ impl Copier {
         if has_stopped || (has_arrived && flows.by_source.values().all(|flow| has_ended(&flow.copy))) {
             self.attention.notify_one();
         }
+        has_gap
     }
 
     fn start_fetches(&self, tasks: &mut Tasks) {
@@ -484,6 +503,13 @@ impl Copier {
 
         tasks.refresh(Task::RefreshTarget, &self.to, stale);
     }
+}
+
+/// Waits until the log has written the losses so far. A copy that has passed a gap shows no trace of it, so a
+/// kill would otherwise hide the loss for good.
+pub async fn wait_for_loss_log() {
+    // It fails only if the runtime is shutting down, and then nothing more is copied.
+    let _ = tokio::task::spawn_blocking(log_queue::wait_for_reserved).await;
 }
 
 fn no_leader(partition: &TopicPartition) -> Trouble {

@@ -25,7 +25,8 @@ pub struct Origin {
     pub configs: Option<BTreeMap<String, String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checked: Option<Checked>,
-    /// How many partitions the source had at the first run. Releases up to 0.6.0 store none.
+    /// How many partitions the source had at the first run; 0 if that run's origin has expired. Releases up
+    /// to 0.6.0 store none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub initial_partitions: Option<usize>,
     /// The offset before which the source had deleted its records at the first run. Releases up to 0.6.0

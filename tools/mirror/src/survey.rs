@@ -95,6 +95,12 @@ impl Survey {
         range.map_err(|error| Trouble::Partition(partition.clone(), error))
     }
 
+    /// Whether any partition of a topic is known to have had records.
+    pub fn has_records(&self, topic: &TopicName) -> bool {
+        let partitions = self.partitions(topic);
+        partitions.iter().any(|partition| self.range(partition).is_ok_and(|range| range.end > Offset::ZERO))
+    }
+
     /// Whether any partition of a copy ends after the offset that is stored with its origin. The ends are
     /// read anew, because `ranges` can be seconds old.
     pub async fn ends_after_stored_offsets(&self, topic: &TopicName) -> Result<bool, ClientError> {

@@ -73,6 +73,8 @@ pub struct Topic {
     is_returning: bool,
     /// How many partitions the copy of an earlier run had, before this run added any.
     inherited_partitions: Option<usize>,
+    /// This run has found the copy with records and without an origin.
+    has_expired_origin: bool,
     /// The values that the target has rejected.
     rejected: BTreeMap<String, (String, ClientError)>,
 }
@@ -100,6 +102,7 @@ impl Topic {
             is_new: false,
             is_returning: false,
             inherited_partitions: None,
+            has_expired_origin: false,
             rejected: BTreeMap::new(),
         }
     }
@@ -166,6 +169,7 @@ impl Topic {
         let configs = describe(&from.admin, &self.name).await.map_err(|error| self.failed(error))?;
         let Some(copy) = copy else {
             self.copying = None;
+            self.has_expired_origin = false;
             self.create(pass, metadata, &configs).await.map_err(|error| self.failed(error))?;
             return Err(Trouble::NotReady(self.target.clone()));
         };
@@ -204,7 +208,18 @@ impl Topic {
             }
         }
 
+        // By default, origins expire just when retention begins to delete. The copy's records then show that
+        // this is no first run. The next pass reads the origins again, since another mirror's first run may
+        // have stored them just after this pass has looked.
+        let is_new_to_run = self.copying.is_none() && !self.has_expired_origin && !self.is_returning;
+        if is_new_to_run && ours.is_none() && mode != Some(ASSIGNED) && to.has_records(&self.target) {
+            self.has_expired_origin = true;
+            return Err(Trouble::NotReady(self.target.clone()));
+        }
+
         let initial_partitions = match ours.map(|ours| ours.initial_partitions) {
+            // Where the first run began is unknown, so each partition counts from offset 0.
+            None if self.has_expired_origin => 0,
             None => metadata.partitions.len(),
             Some(Some(stored)) => stored,
             Some(None) => *self.inherited_partitions.get_or_insert(copy.partitions.len()),
@@ -321,6 +336,7 @@ impl Topic {
             return self.failed(error);
         }
         tracing::warn!(
+            reserved = tracing::field::Empty,
             "topic {} was deleted and created again in the source; its copy is made anew",
             self.name
         );

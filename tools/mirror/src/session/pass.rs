@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{REFRESH, Session};
 use crate::compare::Pair;
-use crate::copier::PartitionCopy;
+use crate::copier::{PartitionCopy, wait_for_loss_log};
 use crate::error::{SourceError, Trouble};
 use crate::groups::{GroupCopy, Groups};
 use crate::origin::{Checked, Origin};
@@ -313,9 +313,9 @@ impl Session<'_> {
         let ends = fresh.iter().map(|(source_tp, copy)| (source_tp.clone(), copy.acknowledged)).collect();
         self.store_origins(ends).await?;
 
-        // A copy that has passed a gap shows no trace of it, so the log must have the gap first.
         if fresh.keys().any(|source_tp| self.partitions[source_tp].lost.is_some()) {
             self.log_problems();
+            wait_for_loss_log().await;
         }
 
         for (source_tp, copy) in fresh {

@@ -153,7 +153,10 @@ impl Session<'_> {
             }
 
             *since = None;
-            if report.topics.values().any(|topic| topic.losses.contains(&text)) {
+            let mut missed_deletions = self.partitions.values().filter_map(|one| one.missed.as_ref());
+            let is_loss = report.topics.values().any(|topic| topic.losses.contains(&text))
+                || missed_deletions.any(|trouble| trouble.to_string() == text);
+            if is_loss {
                 tracing::error!(reserved = tracing::field::Empty, source = self.source.name, "{text}");
             } else if is_lasting {
                 tracing::error!(source = self.source.name, "{text}");
