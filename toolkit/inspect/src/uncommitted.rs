@@ -30,6 +30,8 @@ pub struct Uncommitted {
     pub empty: Offsets,
     /// Those in which the consumer's own policy decides.
     undecided: BTreeSet<TopicPartition>,
+    /// Those in which it would decide, but for the reset that is being planned.
+    named: BTreeSet<TopicPartition>,
     /// Those that the user may not see, and the empty ones in which the user may not commit.
     forbidden: BTreeSet<TopicPartition>,
     /// The time from which a consumer that began at the end may have records to process, if that is known.
@@ -81,7 +83,7 @@ fn unread_since(group: &Group) -> Option<Timestamp> {
 impl Uncommitted {
     /// Leaves out the partitions for which a reset has offsets.
     pub fn exclude(&mut self, named: &Offsets) {
-        self.undecided.retain(|id| !named.contains_key(id));
+        self.named.extend(self.undecided.extract_if(.., |id| named.contains_key(id)));
     }
 
     /// Which partitions depend on the consumers' policy, if any do. [`Self::remedies`] continue the sentence.
@@ -98,10 +100,10 @@ impl Uncommitted {
         ))
     }
 
-    /// One command for each policy.
+    /// One command for each policy. It pauses too, so it also covers the partitions of a refused reset.
     pub fn remedies(&self) -> Vec<String> {
         let mut by_topic: BTreeMap<&TopicName, Vec<String>> = BTreeMap::new();
-        for id in &self.undecided {
+        for id in self.undecided.union(&self.named) {
             by_topic.entry(&id.topic).or_default().push(id.partition.to_string());
         }
 
@@ -151,6 +153,7 @@ impl Inspector {
             group: group.clone(),
             empty: Offsets::new(),
             undecided: BTreeSet::new(),
+            named: BTreeSet::new(),
             forbidden: BTreeSet::new(),
             unread_since: None,
         };
