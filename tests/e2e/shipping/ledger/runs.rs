@@ -28,7 +28,10 @@ pub fn check_gaps(sites: &Sites) -> Vec<String> {
         let written = random.random_range(1..20);
         let deleted = random.random_range(1..=written);
         dir.produce(&format!("{quiet} --partition {partition}"), "line\n".repeat(written));
-        dir.ok(&format!("topic delete-records {quiet} -p {partition} --before {deleted} --execute"));
+
+        // The partition's leader may be changing.
+        let delete = format!("topic delete-records {quiet} -p {partition} --before {deleted} --execute");
+        eventually("the records are deleted", || dir.start(&delete).wait() == Some(0));
     };
 
     let mut violations = Vec::new();
