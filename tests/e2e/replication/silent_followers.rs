@@ -1,6 +1,6 @@
 //! Followers that keep their sessions and make no progress delay `acks=1`, and never move their leader.
 
-use loggos_harness::cluster::Cluster;
+use loggos_harness::cluster::{Cluster, brokers};
 use loggos_harness::wire::Client;
 use loggos_harness::{Server, eventually};
 use loggos_protocol::kafka::ErrorCode;
@@ -11,13 +11,19 @@ use crate::support::requests::{code, create_on, write, written};
 
 const TOPIC: &str = "watched";
 
-/// A cluster whose topic is on brokers 11 and 12, needs both for `acks=all`, and has one committed record.
-fn start(setting: &str) -> Cluster {
-    let cluster = Cluster::combined(&["--session-timeout-ms", "3000", "--set", setting]);
+/// A cluster whose topic is on these brokers, needs two for `acks=all`, and has one committed record.
+fn start(replicas: &[i32], setting: &str) -> Cluster {
+    let settings = ["--session-timeout-ms", "3000", "--set", setting];
+    let combined = Server::start(&settings);
+    let coordinator = combined.addresses().coordinator.expect("a combined server").to_string();
+    let cluster =
+        Cluster { first: Some(combined), brokers: brokers(&coordinator, replicas.len(), &settings) };
     eventually("all brokers are known", || {
-        Client::connect(first(&cluster)).call(9, &MetadataRequest::default()).brokers.len() == 3
+        let metadata = Client::connect(first(&cluster)).call(9, &MetadataRequest::default());
+        metadata.brokers.len() == 1 + replicas.len()
     });
-    create_on(first(&cluster), TOPIC, &[11, 12], "2");
+
+    create_on(first(&cluster), TOPIC, replicas, "2");
     written(&mut Client::connect(&cluster.brokers[0]), TOPIC, -1);
     cluster
 }
@@ -28,7 +34,10 @@ fn first(cluster: &Cluster) -> &Server {
 
 #[test]
 fn acks_one_waits_for_a_silent_follower_and_succeeds_when_that_leaves_the_isr() {
-    let mut cluster = start("replica.lag.time.max.ms=15000");
+    // With two replicas, no election could take the partition away, and `acks=1` would not wait.
+    let mut cluster = start(&[11, 12, 13], "replica.lag.time.max.ms=15000");
+    cluster.brokers[2].stop();
+    eventually("the third replica has left the ISR", || cluster.in_sync(TOPIC) == Some(2));
 
     // The leader's session sets the time after which a follower is silent. The follower's has to outlast
     // that.
@@ -59,7 +68,7 @@ fn acks_one_waits_for_a_silent_follower_and_succeeds_when_that_leaves_the_isr() 
 
 #[test]
 fn doctor_reports_what_a_restarted_leader_had_acknowledged_alone() {
-    let mut cluster = start("loggos.checkpoint.interval.ms=3600000");
+    let mut cluster = start(&[11, 12], "loggos.checkpoint.interval.ms=3600000");
     cluster.brokers[1].kill();
     eventually("the follower is only eligible", || cluster.rows(TOPIC)[0][4] == "11");
 
