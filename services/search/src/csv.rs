@@ -74,7 +74,7 @@ fn is_formula(text: &str) -> bool {
     text.starts_with(['\t', '\r']) || (visible.starts_with(FORMULA_STARTS) && !is_number(visible))
 }
 
-/// The same for what follows one of [`CELL_BREAKS`], up to the next.
+/// Whether a spreadsheet might evaluate the part of a text from one of [`CELL_BREAKS`] to the next.
 fn is_inner_formula(part: &str) -> bool {
     let visible = part.trim_matches(|character| is_blank(character) || character == '"' || character == ';');
 
