@@ -15,7 +15,7 @@ env:
   CARGO_INCREMENTAL: "0"
 
 jobs:
-  long-run:
+  nightly:
     strategy:
       fail-fast: false
       matrix:
