@@ -384,8 +384,9 @@ mod on_linux {
     fn delete_holders_node(contenders: &Contenders) {
         let node = format!("{PATH}/{}", contenders.wait_for_queue(1)[0]);
         crate::support::tree_client::runtime().block_on(async {
-            let session = Session::connect(&contenders.coordinator, Duration::from_secs(30)).await.unwrap();
-            session.delete(&node).await.unwrap();
+            let session =
+                Session::connect(&contenders.coordinator, Duration::from_secs(30)).await.expect("a session");
+            session.delete(&node).await.expect("the node exists");
         });
     }
 
@@ -399,9 +400,9 @@ mod on_linux {
         interrupt::set_ignored(&mut command, false);
 
         let mut terminal = Process::start_watched(&mut command);
-        let mut lines = BufReader::new(terminal.stdout.take().unwrap()).lines().map_while(Result::ok);
+        let mut lines = BufReader::new(terminal.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
         assert!(lines.any(|line| line.contains("started")), "{script}");
-        terminal.stdin.as_mut().unwrap().write_all(b"\x03").unwrap();
+        terminal.stdin.as_mut().expect("a pipe").write_all(b"\x03").expect("the terminal reads");
         lines.collect()
     }
 

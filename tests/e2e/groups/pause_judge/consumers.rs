@@ -72,7 +72,7 @@ struct Reports(Arc<Mutex<BTreeMap<String, Report>>>);
 
 impl Reports {
     fn with<T>(&self, name: &str, change: impl FnOnce(&mut Report) -> T) -> Option<T> {
-        self.0.lock().unwrap().get_mut(name).map(change)
+        self.0.lock().expect("no thread panics").get_mut(name).map(change)
     }
 
     fn runs(&self, name: &str) -> bool {
@@ -110,7 +110,7 @@ impl Consumers {
 
     /// Starts a client's process if it needs one. Returns whether the client is installed.
     pub fn prepare(&self, client: Client) -> bool {
-        let mut processes = self.processes.lock().unwrap();
+        let mut processes = self.processes.lock().expect("no thread panics");
         if matches!(client, Client::Librdkafka | Client::Loggos) || processes.contains_key(&client) {
             return true;
         }
@@ -127,7 +127,7 @@ impl Consumers {
 
     pub fn start(&self, name: &str, topic: &str, application: Application, policy: Policy) {
         let Application(client, protocol, habit) = application;
-        self.reports.0.lock().unwrap().insert(name.to_owned(), Report::default());
+        self.reports.0.lock().expect("no thread panics").insert(name.to_owned(), Report::default());
 
         let linked = Linked {
             bootstrap: self.bootstrap.clone(),
@@ -141,7 +141,8 @@ impl Consumers {
                 thread::spawn(move || linked.end(linked.librdkafka(protocol)));
             }
             Client::Loggos => {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+                let runtime =
+                    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
                 thread::spawn(move || linked.end(runtime.block_on(linked.loggos())));
             }
             _ => self.tell(client, &format!("{name} {topic} {protocol:?} {habit:?} {policy:?}")),
@@ -153,12 +154,12 @@ impl Consumers {
     }
 
     pub fn stop(&self, name: &str, client: Client) {
-        self.reports.0.lock().unwrap().remove(name);
+        self.reports.0.lock().expect("no thread panics").remove(name);
         self.tell(client, name);
     }
 
     fn tell(&self, client: Client, line: &str) {
-        if let Some(process) = self.processes.lock().unwrap().get_mut(&client) {
+        if let Some(process) = self.processes.lock().expect("no thread panics").get_mut(&client) {
             // The consumers of a process that has ended get no records, which fails their trials.
             let _ = writeln!(process.stdin.as_mut().expect("a pipe"), "{line}");
         }

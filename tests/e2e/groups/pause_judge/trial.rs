@@ -67,7 +67,7 @@ impl<'a> Trial<'a> {
         let policy = if is_earliest { Policy::Earliest } else { Policy::Latest };
         let count = if is_earliest { rng.random_range(1..=2) } else { 1 };
 
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let admin = runtime.block_on(async { Admin::new(Cluster::new(ClusterConfig::new(bootstrap))) });
         Self {
             bootstrap,
