@@ -214,7 +214,7 @@ async fn a_load_waits_while_the_schemas_are_unreachable() {
     };
     let stopped = waiting();
     stopped.signal(Signal::TERM);
-    stopped.ends(0, &["1 records in 1 files\n"]);
+    stopped.ends(1, &["1 records in 1 files\n", "stopped before the end"]);
     let run = waiting();
     site.server.kill();
     site.server.restart_with(&["--api-listen", &address]);
