@@ -164,6 +164,7 @@ fn upgrade_and_go_back_with_a_grown_journal() {
     machine.cut_power();
 
     machine.restart_as(released);
+    machine.leave_little_space();
     machine.produce_until(|files| files <= LEAST_FILES);
     machine.assert_nothing_is_lost();
 }
