@@ -30,6 +30,13 @@ fn overridable(head: &str, keys: &[Key]) -> String {
     head.into_iter().chain(keys.iter().map(row)).collect::<Vec<_>>().join("\n")
 }
 
+/// Whether a broker config's row would only repeat that of its topic config or group config.
+fn is_plain_default(key: &Key) -> bool {
+    let has_owner = key.doc.ends_with(" of topics.") || key.doc.ends_with(" of groups.");
+    let has_own_rule = key.is_agreed || key.update_mode == UpdateMode::ReadOnly;
+    key.doc.starts_with("Default ") && has_owner && !has_own_rule
+}
+
 fn brokers() -> String {
     let row = |key: &Key| {
         let when = if key.update_mode == UpdateMode::ReadOnly { " Read at startup." } else { "" };
@@ -37,7 +44,8 @@ fn brokers() -> String {
         format!("| `{}` | {} | {}{when}{agreed} |", key.name, default(key), key.doc)
     };
     let head = ["| config | default | meaning |", "|---|---|---|"].map(str::to_owned);
-    head.into_iter().chain(BROKER_KEYS.iter().map(row)).collect::<Vec<_>>().join("\n")
+    let keys = BROKER_KEYS.iter().filter(|key| !is_plain_default(key));
+    head.into_iter().chain(keys.map(row)).collect::<Vec<_>>().join("\n")
 }
 
 fn listeners() -> String {
