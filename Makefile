@@ -1,4 +1,4 @@
-# Every target is safe to run twice. docs/internals/testing.md describes them.
+# Every target is safe to run twice. docs/internals/testing.md says how the tests are divided among them.
 CARGO ?= cargo
 export CARGO
 # All tests, with those that link librdkafka.
@@ -22,7 +22,7 @@ help:
 	@echo 'make soak             20 minutes of simulations with fresh seeds'
 	@echo 'make test-changed BASE=main   the broad tests, which the gate leaves out, of what you have changed'
 	@echo 'make verify           the whole gate; needs root, and installs packages'
-	@echo 'docs/internals/testing.md describes these and all other targets.'
+	@echo 'The Makefile describes all targets, and docs/internals/testing.md the tests.'
 
 # The gate, or with PART=quick, system or peers one of its parts. It needs root.
 verify:
