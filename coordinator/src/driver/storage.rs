@@ -229,17 +229,21 @@ impl Storage {
     /// Fills a `SnapChunk` message with its bytes, and has it sent.
     pub fn read_chunk(&self, mut envelope: Envelope) {
         self.spawn(move |ledger| {
-if let Message::SnapChunk { slot, offset, total, bytes } = &mut envelope.message {
-match ledger.snapshot_chunk(*slot, *offset) {
-Ok(Some(chunk)) => (*total, *bytes) = chunk,
-Ok(None) => *bytes = Bytes::new(),
-Err(error) => {
-tracing::error!(%error, %slot, "failed to read a snapshot for a peer; the peer will start over");
-}
-}
-}
-Completion::Chunk(envelope)
-});
+            if let Message::SnapChunk { slot, offset, total, bytes } = &mut envelope.message {
+                match ledger.snapshot_chunk(*slot, *offset) {
+                    Ok(Some(chunk)) => (*total, *bytes) = chunk,
+                    Ok(None) => *bytes = Bytes::new(),
+                    Err(error) => {
+                        tracing::error!(
+                            %error,
+                            %slot,
+                            "failed to read a snapshot for a peer; the peer will start over"
+                        );
+                    }
+                }
+            }
+            Completion::Chunk(envelope)
+        });
     }
 
     pub fn store_chunk(&self, slot: Slot, offset: u64, total: u64, bytes: Bytes) {

@@ -101,9 +101,13 @@ impl SecurityState {
 /// An unreadable node denies everything: it may have held an ACL that denies.
 fn entries(path: &str, data: &[u8]) -> Vec<AclEntry> {
     AclRecord::from_bytes(data).map(|record| record.acls).unwrap_or_else(|error| {
-        tracing::error!(path, %error, "unreadable ACLs deny everybody; correct or delete the node with `loggos registry`");
+        tracing::error!(
+            path,
+            %error,
+            "unreadable ACLs deny everybody; correct or delete the node with `loggos registry`"
+        );
         let principal = ANY_USER.to_owned();
-let host = WILDCARD.to_owned();
+        let host = WILDCARD.to_owned();
         vec![AclEntry { principal, permission: Permission::Deny, operation: Operation::All, host }]
     })
 }
