@@ -10,6 +10,7 @@
 //! | `internal` | the names of internal topics and groups |
 //! | [`acl`], [`quota`] | Kafka's ACLs and client quotas |
 //! | [`facts`] | what brokers report to the console beyond Kafka's messages |
+//! | `sentences` | the words of brokers that tools recognise |
 //! | [`network`] | the closed ports and slow lookups that servers report |
 //! | [`tiering`] | what brokers report of tiered storage; forks |
 //! | [`zookeeper`] | ZooKeeper's records |
@@ -37,5 +38,7 @@ pub mod network;
 pub mod printable;
 pub mod quota;
 pub mod registry;
+#[doc(hidden)]
+pub mod sentences;
 pub mod tiering;
 pub mod zookeeper;

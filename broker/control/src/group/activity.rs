@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use loggos_protocol::facts::{Awaited, ClientName, Departure, GroupFacts};
 use loggos_protocol::ids::{MemberId, Timestamp};
+use loggos_protocol::sentences::{REBALANCE_TIMEOUT_EXPIRED, SESSION_TIMEOUT_EXPIRED};
 
 use super::delays::Omission;
 use super::event::Event;
@@ -41,8 +42,8 @@ impl Activity {
             Event::Tick => {
                 for delay in machine.delays(now).iter().filter(|delay| delay.until <= now) {
                     let reason = match delay.omission {
-                        Omission::Heartbeat => "session timeout has expired",
-                        _ => "rebalance timeout has expired",
+                        Omission::Heartbeat => SESSION_TIMEOUT_EXPIRED,
+                        _ => REBALANCE_TIMEOUT_EXPIRED,
                     };
                     self.depart(machine, delay.member, reason, at);
                 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::facts::Departure;
 use loggos_protocol::ids::Timestamp;
+use loggos_protocol::sentences::{REBALANCE_TIMEOUT_EXPIRED, SESSION_TIMEOUT_EXPIRED};
 
 use super::broker::slope;
 use super::finding::Severity::{Info, Warning};
@@ -26,6 +27,8 @@ const RAISE_STALL: &str = "raise the group config loggos.group.stall.ms.";
 const FINDINGS_PER_REASON: usize = 3;
 /// A partition with this share of the lag is named.
 const HOT_PERCENT: i64 = 80;
+/// How the reason begins with which Java's consumer leaves once `max.poll.interval.ms` has passed.
+const POLL_TIMEOUT_EXPIRED: &str = "consumer poll timeout has expired";
 
 /// The partitions that stand still.
 struct Stalled<'a> {
@@ -396,15 +399,23 @@ fn rebalance_blocked(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Op
     Some(Finding::new(Warning, Kind::RebalanceBlocked, message, remedy).with([remove]))
 }
 
+/// Whether a member left because it missed a deadline of its group. A client may give any text as its reason,
+/// so the word "timeout" alone proves nothing.
+fn has_timed_out(departure: &Departure) -> bool {
+    let reason = departure.reason.as_str();
+    matches!(reason, SESSION_TIMEOUT_EXPIRED | REBALANCE_TIMEOUT_EXPIRED)
+        || reason.starts_with(POLL_TIMEOUT_EXPIRED)
+}
+
 fn members_leaving(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
     let recent = churn(group, now)?;
-    let timed_out = |one: &&Departure| one.reason.contains("timeout");
     let first = recent.first()?;
-    let example = recent.iter().rfind(timed_out).or(recent.last())?;
+    let example = recent.iter().rfind(|one| has_timed_out(one)).or(recent.last())?;
 
     // Members also leave one by one in a rolling restart, and all at once in a shutdown.
     let is_stalled = !group.members.is_empty() && !stalled.halted.is_empty();
-    let is_harmful = is_stalled || recent.iter().filter(timed_out).count() >= CHURN_DEPARTURES;
+    let timeouts = recent.iter().filter(|one| has_timed_out(one)).count();
+    let is_harmful = is_stalled || timeouts >= CHURN_DEPARTURES;
 
     let reason = if example.reason.is_empty() {
         "no reason given".to_owned()

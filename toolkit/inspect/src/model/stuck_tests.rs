@@ -209,6 +209,21 @@ fn membership_problems_are_explained() {
 }
 
 #[test]
+fn a_clients_reason_that_mentions_a_timeout_is_no_timeout_of_the_member() {
+    let leaving = |reason: &str| moving(|group, _| group.departures = departures(reason));
+
+    // The words of released brokers and of Java's consumer, spelled out so that rewording a constant fails.
+    for reason in
+        ["session timeout has expired", "rebalance timeout has expired", "consumer poll timeout has expired."]
+    {
+        check(leaving(reason), &["members_leaving"], reason);
+    }
+
+    let reason = "restarting with a longer database timeout";
+    check(leaving(reason), &[], reason);
+}
+
+#[test]
 fn the_time_before_a_skip_is_no_commit_interval() {
     let stuck_again = group(|_, row, facts| {
         row.commit = Some(Commit { offset: TEN, since: ago(30), interval_ms: 60_000 });

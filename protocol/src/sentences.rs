@@ -1,0 +1,13 @@
+//! Sentences that a broker writes and a tool recognises.
+//!
+//! Released brokers write these words, and tools meet brokers of any version. So never reword one.
+
+/// The [reason](crate::facts::Departure::reason) for removing a member whose heartbeats have stopped.
+pub const SESSION_TIMEOUT_EXPIRED: &str = "session timeout has expired";
+
+/// The [reason](crate::facts::Departure::reason) for removing a member that has held up a rebalance.
+pub const REBALANCE_TIMEOUT_EXPIRED: &str = "rebalance timeout has expired";
+
+/// The message of the log line with offsets that a group has lost. `loggos group reset-offsets --from-file`
+/// reads such lines.
+pub const FORMER_OFFSETS: &str = "former offsets of a group";
