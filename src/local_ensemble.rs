@@ -13,7 +13,7 @@ use loggos_broker::{BrokerOptions, LocalCoordinator};
 use loggos_coordinator::recovery::Survivor;
 use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus};
 use loggos_protocol::address::{host_and_port, is_loopback};
-use loggos_runtime::http::Port;
+use loggos_runtime::http::{FORMING, Port};
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
 
@@ -41,7 +41,7 @@ pub async fn start(
     trust: &Trust,
     port: &Port,
 ) -> Result<(CoordinatorHandle, EnsembleStatus), StartError> {
-    port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cluster yet");
+    port.readiness().wait(FORMING);
     let mut unusable = None;
     loop {
         let mut handle = start_coordinator(data_dir, ensemble, Deployment::Combined, trust, unusable).await?;

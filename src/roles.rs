@@ -16,7 +16,7 @@ use loggos_embedded::Guard;
 use loggos_import::foreign_data;
 use loggos_protocol::address::{host_and_port, is_loopback};
 use loggos_protocol::ids::BrokerId;
-use loggos_runtime::http::{self, Names, Port};
+use loggos_runtime::http::{self, FORMING, Names, Port};
 use loggos_runtime::signals::Shutdown;
 use loggos_runtime::{data_dir, host_address};
 use loggos_runtime::{systemd, telemetry};
@@ -308,7 +308,7 @@ pub fn coordinate(mut options: CoordinatorRoleOptions) -> Result<ExitCode, Start
         let trust =
             security_options::open(&options.common, reach(&common.data_dir, &options.ensemble, None)?, "")?;
         let (port, guard) = open_http(&options.common, &options.ensemble, None, &trust).await?;
-        port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cluster yet");
+        port.readiness().wait(FORMING);
 
         let part = if options.witness { Deployment::Witness } else { Deployment::Alone };
         let coordinator =

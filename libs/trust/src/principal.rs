@@ -26,6 +26,10 @@ const KEYWORDS: [(&str, &str); 9] = [
 /// Kafka's user name for a client without a login.
 const ANONYMOUS: &str = "ANONYMOUS";
 
+/// How [`Principal::Server`] is shown. The console recognises the cluster's own connections by it.
+#[doc(hidden)]
+pub const SERVER: &str = "Server";
+
 /// The principal that requests are authorized as.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Principal {
@@ -64,7 +68,7 @@ impl Principal {
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Server => f.write_str("Server"),
+            Self::Server => f.write_str(SERVER),
             _ => write!(f, "User:{}", self.name()),
         }
     }

@@ -6,10 +6,9 @@
 
 use loggos_inspect::reset::Offsets;
 use loggos_protocol::ids::{GroupId, Offset, TopicPartition};
+use loggos_protocol::sentences::FORMER_OFFSETS;
 use loggos_runtime::options::{partition, topic_name};
 
-/// The message of the broker's log line.
-const LOG_MESSAGE: &str = "former offsets of a group";
 const HEADER: [&str; 3] = ["topic", "partition", "offset"];
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,7 +50,7 @@ pub fn parse(bytes: &[u8], group: &GroupId) -> Result<Offsets, FileError> {
         }
 
         let mut entries = line;
-        if line.contains(LOG_MESSAGE) {
+        if line.contains(FORMER_OFFSETS) {
             let logged = Logged::parse(line, group).ok_or(FileError::OtherGroup(number))?;
             if *event.get_or_insert(logged.at) != logged.at {
                 return Err(FileError::OtherEvent(number));
@@ -161,7 +160,9 @@ mod tests {
     }
 
     fn logged(at: i64, entries: &str, group: &str) -> String {
-        format!("Jan 31 INFO {LOG_MESSAGE} cause=\"reset\" at={at} offsets=\"{entries}\" group={group:?}\n")
+        format!(
+            "Jan 31 INFO {FORMER_OFFSETS} cause=\"reset\" at={at} offsets=\"{entries}\" group={group:?}\n"
+        )
     }
 
     #[test]
@@ -169,7 +170,7 @@ mod tests {
         let plain = "orders,0,5\norders,1,7\n";
         let utf_16 = Vec::from_iter(format!("\u{feff}{plain}").encode_utf16().flat_map(u16::to_le_bytes));
         let json = format!(
-            r#"{{"message":"{LOG_MESSAGE}","at":9,"offsets":"orders,0,5 orders,1,7","group":"billing"}}"#
+            r#"{{"message":"{FORMER_OFFSETS}","at":9,"offsets":"orders,0,5 orders,1,7","group":"billing"}}"#
         );
         let lines = logged(9, "orders,0,5", "billing") + &logged(9, "orders,1,7", "billing");
 

@@ -6,6 +6,7 @@ use axum::response::Response;
 use loggos_inspect::model::humanize::{count, elapsed, number};
 use loggos_protocol::facts::ClientFacts;
 use loggos_protocol::ids::Timestamp;
+use loggos_trust::principal;
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -66,7 +67,7 @@ pub async fn list(request: &Request) -> Result<Response> {
 /// Whether it is a broker or a console, whose many requests would otherwise head the list.
 fn is_the_clusters(client: &ClientFacts) -> bool {
     let id = &client.name.client_id;
-    client.user == "Server"
+    client.user == principal::SERVER
         || (client.software == "loggos" && (id.starts_with("broker-") || id == "loggos-console"))
 }
 

@@ -7,6 +7,7 @@
 //! | `origin_check` | protection from cross-site requests |
 //! | `parameters` | query strings and forms |
 //! | `users`, `slots` | the Kafka clients that act as a request's user; a user's share of long requests |
+//! | `forming` | what `/readyz` says while a new cluster forms |
 //! | `cluster_id` | `/v1/metadata/id` |
 //! | `client` | the tools' requests |
 //! | `metrics` | the body of `/metrics` |
@@ -14,6 +15,7 @@
 pub mod client;
 mod cluster_id;
 mod error;
+mod forming;
 mod guard;
 mod listener;
 pub mod metrics;
@@ -25,6 +27,7 @@ mod users;
 
 pub use cluster_id::{CLUSTER_ID_PATH, ClusterIdSource, parse_cluster_id};
 pub use error::HttpError;
+pub use forming::{FORMING, is_forming};
 pub use guard::{Guard, Peer};
 pub use origin_check::Names;
 pub use parameters::{InvalidParameter, Parameters};

@@ -31,6 +31,7 @@ use loggos_inspect::Kind;
 use loggos_runtime::credentials::Access;
 use loggos_runtime::data_dir::ADDRESSES_FILE;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::http::is_forming;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
 use serde_json::json;
@@ -38,9 +39,6 @@ use serde_json::json;
 use self::check::{Check, Status};
 use self::cluster::Survey;
 use super::http::{Endpoint, Server};
-
-/// Words in `/readyz` of a server that waits for the others of a new cluster.
-const FORMING: &str = "haven't formed";
 
 /// Options of `loggos doctor`.
 #[derive(Args)]
@@ -146,7 +144,7 @@ async fn take_survey(options: &Options, server: &Server) -> Result<Result<Survey
 
 /// The check for a server that runs, and whose `/readyz` says `state`.
 fn not_ready(why: &str, state: &str) -> Check {
-    let remedy = if state.contains(FORMING) {
+    let remedy = if is_forming(state) {
         "the cluster is still forming: start every server of --servers with the same list, or the one that \
          --join names, and open their ports to each other. This server's log says what it waits for"
     } else {

@@ -3,6 +3,7 @@
 
 use loggos_protocol::ids::{GroupId, Offset};
 use loggos_protocol::registry::group::OffsetRecord;
+use loggos_protocol::sentences::FORMER_OFFSETS;
 use loggos_registry::clock;
 
 use crate::group::TopicNamePartition;
@@ -55,7 +56,7 @@ pub(crate) fn log_offsets(
             at,
             offsets = offsets.as_str(),
             group = group.as_str(),
-            "former offsets of a group"
+            "{FORMER_OFFSETS}"
         );
     }
 }
