@@ -6,6 +6,7 @@ use std::slice::from_ref;
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::consumer_protocol;
+use loggos_protocol::kafka::group_names::{GroupKind, GroupState};
 use loggos_protocol::kafka::group_pause::{self, Reset};
 use loggos_protocol::kafka::messages::consumer_group_describe_response::DescribedGroup as DescribedConsumerGroup;
 use loggos_protocol::kafka::messages::describe_groups_response::DescribedGroup;
@@ -85,6 +86,14 @@ pub struct GroupDescription {
     pub broker: BrokerId,
     /// The group's members.
     pub members: Vec<GroupMember>,
+}
+
+impl GroupDescription {
+    /// Whether it is a share group (KIP-932).
+    #[doc(hidden)]
+    pub fn is_share(&self) -> bool {
+        GroupKind::from_name(&self.kind) == Some(GroupKind::Share)
+    }
 }
 
 impl Admin {
@@ -255,7 +264,7 @@ impl BrokerAdmin<'_> {
     ) -> Result<Results<GroupId, GroupDescription>, ClientError> {
         let request = DescribeGroupsRequest::default().with_groups(ids.iter().map(wire_id).collect());
         let results = self.call(&request).await?.groups.into_iter().map(|mut group| {
-            if group.error_code == 0 && group.group_state.as_str() == "Dead" {
+            if group.error_code == 0 && group.group_state.as_str() == GroupState::Dead.name() {
                 group.error_code = ErrorCode::GROUP_ID_NOT_FOUND.raw();
             }
             // Connect and others assign things that are not partitions.
@@ -315,7 +324,7 @@ impl BrokerAdmin<'_> {
             let id = GroupId::new(group.group_id.as_str());
             let described = GroupDescription {
                 id: id.clone(),
-                kind: "share".to_owned(),
+                kind: GroupKind::Share.name().to_owned(),
                 state: group.group_state.to_string(),
                 assignor: group.assignor_name.to_string(),
                 broker: self.id(),
@@ -437,7 +446,7 @@ pub fn of_consumer(group: &GroupId, broker: BrokerId, described: DescribedConsum
 
     GroupDescription {
         id: group.clone(),
-        kind: "consumer".to_owned(),
+        kind: GroupKind::Consumer.name().to_owned(),
         state: described.group_state.to_string(),
         assignor: described.assignor_name.to_string(),
         broker,
@@ -499,7 +508,7 @@ pub fn of_classic(group: &GroupId, broker: BrokerId, described: DescribedGroup) 
 
     GroupDescription {
         id: group.clone(),
-        kind: "classic".to_owned(),
+        kind: GroupKind::Classic.name().to_owned(),
         state: described.group_state.to_string(),
         assignor: described.protocol_data.to_string(),
         broker,

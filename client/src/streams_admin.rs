@@ -3,6 +3,7 @@
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, GroupId};
 use loggos_protocol::kafka::api::STREAMS_GROUP_DESCRIBE;
+use loggos_protocol::kafka::group_names::GroupKind;
 use loggos_protocol::kafka::messages::StreamsGroupDescribeRequest;
 use loggos_protocol::kafka::messages::streams_group::{DescribedGroup, Member};
 
@@ -58,7 +59,7 @@ fn description(id: GroupId, broker: BrokerId, group: &DescribedGroup) -> GroupDe
 
     GroupDescription {
         id,
-        kind: "streams".to_owned(),
+        kind: GroupKind::Streams.name().to_owned(),
         state: group.group_state.to_string(),
         assignor: if group.members.is_empty() { "" } else { "sticky" }.to_owned(),
         broker,

@@ -7,6 +7,7 @@ use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::group_names::GroupState;
 use loggos_protocol::kafka::group_pause;
 use loggos_protocol::kafka::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use loggos_protocol::kafka::messages::{DescribeGroupsRequest, DescribeGroupsResponse};
@@ -92,7 +93,7 @@ async fn describe_pause(context: &RequestContext, id: &GroupId) -> DescribedGrou
 }
 
 fn not_found(group: DescribedGroup, version: i16, message: String) -> DescribedGroup {
-    let group = group.with_group_state(names::text("Dead"));
+    let group = group.with_group_state(names::text(GroupState::Dead.name()));
     if version < NOT_FOUND {
         return group;
     }

@@ -27,7 +27,8 @@ pub(super) fn guard(_: &ListGroupsRequest, check: &mut Check<'_>) -> Verdict<Lis
 pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest) -> ListGroupsResponse {
     let version = context.version();
     // Partition leaders send this, whatever the number of consumer groups.
-    let is_for_share_groups = request.types_filter.len() == 1 && matches(&request.types_filter, "share");
+    let is_for_share_groups =
+        request.types_filter.len() == 1 && matches(&request.types_filter, Kind::Share.name());
     let ids =
         if is_for_share_groups { context.groups.share_group_ids().await } else { context.groups.ids().await };
     let ids = match ids {
@@ -40,12 +41,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
         // A group that has moved meanwhile is listed by its new coordinator.
         let Some(found) = context.groups.listing(&id).await else { continue };
         let state = found.state;
-        let kind = match found.kind {
-            Kind::Classic => "classic",
-            Kind::Consumer => "consumer",
-            Kind::Share => "share",
-            Kind::Streams => "streams",
-        };
+        let kind = found.kind.name();
         if !matches(&request.states_filter, state) || !matches(&request.types_filter, kind) {
             continue;
         }

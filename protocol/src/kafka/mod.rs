@@ -10,6 +10,7 @@
 //! | [`compaction`] | a replica's compaction status inside DescribeLogDirs |
 //! | [`disk_health`] | a disk's health inside DescribeLogDirs |
 //! | [`corruption`] | repairs inside Fetch, and missing offsets inside DescribeLogDirs |
+//! | `group_names` | the types and the states of groups |
 //! | [`group_pause`] | a pause's status inside DescribeGroups, and the mark of a reset inside OffsetCommit |
 //! | [`log_end`] | where a replica's log ends, inside DescribeLogDirs |
 //! | [`strays`] | records that are set aside, inside DescribeLogDirs and AlterReplicaLogDirs |
@@ -39,6 +40,8 @@ pub mod disk_health;
 pub mod error_code;
 pub mod fetch_response;
 pub mod given_offsets;
+#[doc(hidden)]
+pub mod group_names;
 pub mod group_pause;
 mod guard;
 pub mod log_end;

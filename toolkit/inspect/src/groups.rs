@@ -116,13 +116,12 @@ impl Inspector {
             facts.extend(self.facts(broker, &query).await.unwrap_or_default().groups);
         }
 
-        let without_facts =
-            described.iter().filter(|one| one.kind != "share" && !facts.contains_key(&one.id));
+        let without_facts = described.iter().filter(|one| !one.is_share() && !facts.contains_key(&one.id));
         let mut fetched = self.fetch_offsets(broker, without_facts.map(|one| one.id.clone()).collect()).await;
 
         let group = |described: GroupDescription| match facts.remove(&described.id) {
             Some(facts) => Some(Group::from_facts(described, facts)),
-            None if described.kind == "share" => Some(Group::new(described, BTreeMap::new())),
+            None if described.is_share() => Some(Group::new(described, BTreeMap::new())),
             None => fetched.remove(&described.id).map(|offsets| Group::new(described, offsets)),
         };
         let mut groups = Vec::from_iter(described.into_iter().filter_map(group));

@@ -11,6 +11,7 @@ use loggos_client::simple::FetchFrom;
 use loggos_client::{ConsumerConfig, Isolation, SimpleConsumer};
 use loggos_protocol::facts::{ClientName, ITEMS_MAX, NextRecord, Probe, ProbeResult, Query};
 use loggos_protocol::ids::{BrokerId, GroupId, ProducerId, Timestamp, TopicName, TopicPartition};
+use loggos_protocol::registry::transaction::TransactionState;
 
 use crate::inspector::{Inspector, REQUEST_TIMEOUT};
 use crate::model::group::{Beginning, Group, OpenTransaction, PartitionLag};
@@ -160,7 +161,7 @@ impl Inspector {
         // A pause begins a rebalance, so it is not in force while a stable consumer group has partitions.
         let may_be_paused = |group: &&Group| {
             let is_assigned = group.members.iter().any(|member| member.partitions > 0);
-            group.is_share() || group.summary.state != "Stable" || !is_assigned
+            group.is_share() || !group.is_stable() || !is_assigned
         };
         let mut by_coordinator: BTreeMap<BrokerId, Vec<GroupId>> = BTreeMap::new();
         for group in groups.iter().filter(may_be_paused) {
@@ -341,7 +342,7 @@ impl Inspector {
         let results = join_all(self.responsive.keys().map(|broker| self.call(*broker, describe))).await;
 
         let described = results.into_iter().flatten().flat_map(|results| results.into_values().flatten());
-        for found in described.filter(|found| found.listing.state == "Ongoing") {
+        for found in described.filter(|found| found.listing.state == TransactionState::Ongoing.name()) {
             for transaction in open.values_mut().filter(|one| one.producer == found.listing.producer_id.raw())
             {
                 transaction.id = Some(found.listing.id.to_string());

@@ -158,7 +158,7 @@ impl Inspector {
             unread_since: None,
         };
         // The brokers keep a share group's positions.
-        if described.kind == "share" {
+        if described.is_share() {
             return Ok(found);
         }
 

@@ -13,6 +13,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use loggos_client::OffsetSpec;
 use loggos_client::admin::{Admin, GroupPause};
+use loggos_client::group_admin::GroupDescription;
 use loggos_inspect::Inspector;
 use loggos_inspect::model::humanize::{count, some_of};
 use loggos_inspect::model::pause::until_text;
@@ -150,7 +151,7 @@ impl Target {
             if other == group {
                 return Err(Failure::usage("--to-group must name another group"));
             }
-            let is_share = admin.describe_group(other).await?.kind == "share";
+            let is_share = admin.describe_group(other).await?.is_share();
             return Ok(Destination::Offsets(pause::offsets_of(admin, other, is_share).await?, "--to-group"));
         }
 
@@ -218,7 +219,7 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => None,
         Err(error) => return Err(error.into()),
     };
-    let is_share = options.share || described.as_ref().is_some_and(|described| described.kind == "share");
+    let is_share = options.share || described.as_ref().is_some_and(GroupDescription::is_share);
     let reset = Reset { admin, group, options: &options, destination, is_share };
 
     // A reset under a pause is planned again. This first plan keeps bad input from pausing a group.

@@ -6,6 +6,7 @@ use loggos_client::cluster::Lane;
 use loggos_client::group_admin::{GroupListing, is_other_kind};
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::internal;
+use loggos_protocol::kafka::group_names::{GroupKind, GroupState};
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use loggos_protocol::kafka::messages::{OffsetFetchRequest, OffsetFetchResponse};
 use loggos_protocol::kafka::{ApiKey, ErrorCode, StrBytes};
@@ -15,12 +16,15 @@ use crate::error::MigrateError;
 use crate::model::{Group, Groups, Names};
 use crate::side::{IN_FLIGHT, Side};
 
-/// Share groups (KIP-932) have no committed offsets.
-pub const SHARE: &str = "share";
 /// The first version of OffsetFetch with `require_stable`.
 const STABLE_VERSION: i16 = 7;
 /// The first version of OffsetFetch with a list of groups.
 const BATCHED_VERSION: i16 = 8;
+
+/// Whether it is a share group (KIP-932), which has no committed offsets.
+pub fn is_share(group: &GroupListing) -> bool {
+    GroupKind::from_name(&group.kind) == Some(GroupKind::Share)
+}
 
 pub async fn list(side: &Side) -> Result<Vec<GroupListing>, MigrateError> {
     let mut groups = side.retrying(|| side.admin.list_groups()).await?;
@@ -31,7 +35,7 @@ pub async fn list(side: &Side) -> Result<Vec<GroupListing>, MigrateError> {
 /// The groups that match `pattern` and use one of `topics`.
 pub async fn read(side: &Side, pattern: &Regex, topics: &Names) -> Result<Groups, MigrateError> {
     let mut listed = list(side).await?;
-    listed.retain(|group| pattern.is_match(group.id.as_str()) && !group.kind.eq_ignore_ascii_case(SHARE));
+    listed.retain(|group| pattern.is_match(group.id.as_str()) && !is_share(group));
 
     let each = stream::iter(&listed).map(|listing| async move {
         side.retrying(|| describe(side, listing, topics)).await.map(|group| (listing.id.clone(), group))
@@ -48,9 +52,9 @@ async fn describe(side: &Side, listing: &GroupListing, topics: &Names) -> Result
     let mut offsets = side.groups.committed(id.as_str()).await?;
     offsets.retain(|partition, _| topics.contains(&partition.topic));
 
-    let has_members = match listing.state.as_str() {
-        "Empty" | "Dead" => false,
-        state => match side.admin.describe_group(id).await {
+    let has_members = match GroupState::from_name(&listing.state) {
+        Some(GroupState::Empty | GroupState::Dead) => false,
+        _ => match side.admin.describe_group(id).await {
             Ok(group) => {
                 let assigned: Vec<_> = group.members.iter().flat_map(|member| &member.partitions).collect();
                 // During a rebalance only the offsets tell what the members read.
@@ -58,7 +62,7 @@ async fn describe(side: &Side, listing: &GroupListing, topics: &Names) -> Result
                 may_read || assigned.iter().any(|partition| topics.contains(&partition.topic))
             }
             // A streams group (KIP-1071) has only its state to go by.
-            Err(error) if is_other_kind(&error) => !state.is_empty() && !offsets.is_empty(),
+            Err(error) if is_other_kind(&error) => !listing.state.is_empty() && !offsets.is_empty(),
             Err(error) => return Err(error),
         },
     };

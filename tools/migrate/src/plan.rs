@@ -193,10 +193,8 @@ pub async fn left_behind(migration: &Migration<'_>, survey: &Survey) -> Result<L
     let others = known.topics.iter().filter(|(name, topic)| !topic.internal && !migration.is_selected(name));
     name("topics that are not selected", others.map(|(name, _)| name.to_string()).collect());
 
-    let (shared, mut others): (Vec<_>, Vec<_>) = groups::list(old)
-        .await?
-        .into_iter()
-        .partition(|group| group.kind.eq_ignore_ascii_case(groups::SHARE));
+    let (shared, mut others): (Vec<_>, Vec<_>) =
+        groups::list(old).await?.into_iter().partition(groups::is_share);
     others.retain(|group| !migration.groups.is_match(group.id.as_str()));
     name("groups that are not selected", others.iter().map(|group| group.id.to_string()).collect());
     name(

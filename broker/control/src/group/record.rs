@@ -9,19 +9,7 @@ use loggos_protocol::registry::group::{ConsumerRecord, RunBy};
 use loggos_protocol::registry::record::Record;
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Kind {
-    /// Members assign: JoinGroup and SyncGroup.
-    #[default]
-    Classic,
-    /// The broker assigns: ConsumerGroupHeartbeat (KIP-848).
-    Consumer,
-    /// Members share partitions: ShareGroupHeartbeat (KIP-932).
-    Share,
-    /// The broker assigns tasks: StreamsGroupHeartbeat (KIP-1071).
-    Streams,
-}
+pub use loggos_protocol::kafka::group_names::GroupKind as Kind;
 
 /// How far a group has followed a pause. It is stored, so that the next coordinator guards its resets too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,6 +12,7 @@ use loggos_inspect::reset::{Offsets, ResetPlan, ResetTarget};
 use loggos_inspect::{EARLIEST, Inspector, LATEST, Uncommitted, remove_topic, select_removable_topic};
 use loggos_protocol::facts::ClientName;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicPartition, TransactionalId};
+use loggos_protocol::registry::transaction::TransactionState;
 use loggos_runtime::instant;
 
 use super::plan::{self, Plan};
@@ -370,7 +371,11 @@ pub async fn abort_transaction(request: &Request) -> Result<Plan> {
     let admin = request.admin()?;
     let id = TransactionalId::new(request.required("id")?);
     let transaction = admin.describe_transaction(&id).await?;
-    let started = if transaction.listing.state == "Ongoing" { transaction.started } else { None };
+    let started = if transaction.listing.state == TransactionState::Ongoing.name() {
+        transaction.started
+    } else {
+        None
+    };
     let started = started.ok_or_else(|| Error::conflict(format_args!("{id} has no open transaction")))?;
     let started = humanize::time(started, "%Y-%m-%d %H:%M:%S%.3f UTC");
 

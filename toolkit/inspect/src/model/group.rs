@@ -9,6 +9,7 @@ use loggos_protocol::facts::{
     ShareFacts,
 };
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicName, TopicPartition};
+use loggos_protocol::kafka::group_names::{GroupKind, GroupState};
 use serde::Serialize;
 
 use super::finding::Finding;
@@ -266,7 +267,12 @@ impl Group {
     }
 
     pub fn is_share(&self) -> bool {
-        self.summary.protocol == "share"
+        GroupKind::from_name(&self.summary.protocol) == Some(GroupKind::Share)
+    }
+
+    /// Whether the group has members, and no rebalance is in progress. An unknown state is not stable.
+    pub fn is_stable(&self) -> bool {
+        GroupState::from_name(&self.summary.state) == Some(GroupState::Stable)
     }
 
     /// Makes these a share group's partitions, beside the assigned ones. None belongs to one member.

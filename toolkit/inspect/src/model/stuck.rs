@@ -217,7 +217,7 @@ fn beyond_the_end(row: &PartitionLag) -> Option<Finding> {
 }
 
 fn unassigned(group: &Group, row: &PartitionLag) -> Option<Finding> {
-    if group.summary.state != "Stable" {
+    if !group.is_stable() {
         return None;
     }
 
@@ -372,11 +372,11 @@ fn no_members(
 
 fn rebalance_blocked(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Option<Finding> {
     let Some(facts) = &group.facts else {
-        let state = &group.summary.state;
-        if stalled.halted.is_empty() || group.members.is_empty() || state == "Stable" {
+        if stalled.halted.is_empty() || group.members.is_empty() || group.is_stable() {
             return None;
         }
 
+        let state = &group.summary.state;
         let message = format!("The group is rebalancing ({state}), and commits nothing.");
         return Some(Finding::new(
             Warning,
@@ -435,7 +435,7 @@ fn members_leaving(group: &Group, stalled: &Stalled<'_>, now: Timestamp) -> Opti
 fn idle_members(group: &Group, _: &Stalled<'_>, _now: Timestamp) -> Option<Finding> {
     let idle = group.members.iter().filter(|member| member.partitions == 0).count();
     let assigned: usize = group.members.iter().map(|member| member.partitions).sum();
-    if idle == 0 || assigned == 0 || group.summary.state != "Stable" {
+    if idle == 0 || assigned == 0 || !group.is_stable() {
         return None;
     }
 

@@ -11,6 +11,7 @@ use std::time::Instant;
 use loggos_protocol::ids::{Generation, MemberId, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
+use loggos_protocol::kafka::group_names::GroupState;
 
 use super::member::Member;
 use crate::group::config::Limits;
@@ -33,10 +34,10 @@ impl Phase {
     /// The state's name as Kafka's tools show it.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Empty => "Empty",
-            Self::PreparingRebalance => "PreparingRebalance",
-            Self::CompletingRebalance => "CompletingRebalance",
-            Self::Stable => "Stable",
+            Self::Empty => GroupState::Empty.name(),
+            Self::PreparingRebalance => GroupState::PreparingRebalance.name(),
+            Self::CompletingRebalance => GroupState::CompletingRebalance.name(),
+            Self::Stable => GroupState::Stable.name(),
         }
     }
 }

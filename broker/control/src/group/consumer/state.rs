@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{MemberId, TopicId};
 use loggos_protocol::kafka::error_code::ErrorCode;
+use loggos_protocol::kafka::group_names::GroupState;
 use regex::RegexBuilder;
 
 use super::member::{ConsumerMember, Progress};
@@ -90,10 +91,10 @@ impl ConsumerState {
         let is_reconciled =
             |member: &ConsumerMember| member.epoch == self.epoch && member.progress == Progress::Stable;
         match (self.members.is_empty(), self.members.values().all(is_reconciled)) {
-            (true, _) => "Empty",
-            _ if self.assignment_epoch != self.epoch => "Assigning",
-            (false, true) => "Stable",
-            (false, false) => "Reconciling",
+            (true, _) => GroupState::Empty.name(),
+            _ if self.assignment_epoch != self.epoch => GroupState::Assigning.name(),
+            (false, true) => GroupState::Stable.name(),
+            (false, false) => GroupState::Reconciling.name(),
         }
     }
 

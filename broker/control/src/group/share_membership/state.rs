@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{Generation, MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::group_names::GroupState;
 
 use super::assignor::{ASSIGNOR, Backlogs, assign, lend};
 use crate::group::assignor::{PartitionSet, Subscriber, TopicIdPartition, Topics};
@@ -112,7 +113,7 @@ impl ShareState {
 
     /// The state's name as Kafka's tools show it.
     pub fn phase(&self) -> &'static str {
-        if self.members.is_empty() { "Empty" } else { "Stable" }
+        if self.members.is_empty() { GroupState::Empty.name() } else { GroupState::Stable.name() }
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {

@@ -8,6 +8,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use loggos_protocol::ids::{Generation, MemberId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::group_names::GroupState;
 use loggos_protocol::kafka::messages::streams_group::EndpointToPartitions;
 
 use super::STREAMS;
@@ -329,11 +330,11 @@ impl StreamsState {
     pub(crate) fn phase(&self) -> &'static str {
         let is_current = |member: &StreamsMember| member.stored.epoch == self.epoch && member.is_reconciled();
         match self.layout {
-            _ if self.members.is_empty() => "Empty",
-            Err(_) => "NotReady",
-            Ok(_) if self.delayed_until.is_some() => "Assigning",
-            Ok(_) if self.members.values().all(is_current) => "Stable",
-            Ok(_) => "Reconciling",
+            _ if self.members.is_empty() => GroupState::Empty.name(),
+            Err(_) => GroupState::NotReady.name(),
+            Ok(_) if self.delayed_until.is_some() => GroupState::Assigning.name(),
+            Ok(_) if self.members.values().all(is_current) => GroupState::Stable.name(),
+            Ok(_) => GroupState::Reconciling.name(),
         }
     }
 
