@@ -1,7 +1,7 @@
 //! The reasons that `/readyz` and its subpaths give, from a server's coordinator and broker.
 
 use loggos_broker::{BrokerHandle, PartitionsAtRisk, ReplicaSync, StopCheck};
-use loggos_coordinator::{EnsembleStatus, Operator, QuorumRisk};
+use loggos_coordinator::{EnsembleStatus, Operator, QuorumRisk, ServerMode};
 use loggos_runtime::http::{NotReady, StopObstacle};
 
 /// Why a sole voter is not ready while [`is_split`] holds.
@@ -20,13 +20,11 @@ pub fn is_split(status: &EnsembleStatus) -> bool {
 pub fn coordinator_behind(status: &EnsembleStatus) -> Option<NotReady> {
     let members = || status.members.iter();
     let own = members().find(|member| member.server == status.server);
-    let is_replacement = own.is_some_and(|own| {
-        matches!(own.role, "learner" | "aspirant")
-            && members().any(|other| other.peer == own.peer && other.votes())
-    });
+    let is_replacement =
+        own.is_some_and(|own| !own.votes() && members().any(|other| other.peer == own.peer && other.votes()));
     let reason = match status.mode {
         // It has no vote to lose.
-        "removed" => return None,
+        ServerMode::Removed => return None,
         _ if status.leader == 0 => "the coordination server knows no leader",
         _ if status.uncertain => "the coordination server restores its votes",
         _ if own.is_none() || is_replacement => "the coordination server has not taken up its vote yet",

@@ -11,7 +11,7 @@ use loggos_broker::disk_health::Backoff;
 use loggos_broker::disk_health::DISK_FAULT;
 use loggos_broker::{Broker, BrokerHandle, BrokerOptions};
 use loggos_console::{Ensemble, Policy, coordinator_routes};
-use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus, LedgerError, Unusable};
+use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus, LedgerError, ServerMode, Unusable};
 use loggos_embedded::{Embedded, Guard};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::clock;
@@ -277,7 +277,9 @@ impl Parts {
         loop {
             let status = self.ensemble_status().await;
             let has_quorum = self.coordinator.is_none()
-                || status.as_ref().is_some_and(|status| !matches!(status.mode, "looking" | "read-only"));
+                || status
+                    .as_ref()
+                    .is_some_and(|status| !matches!(status.mode, ServerMode::Looking | ServerMode::ReadOnly));
             let has_lease = self.running_broker().is_none_or(BrokerHandle::has_lease);
             let behind = status.as_ref().and_then(coordinator_behind);
             self.port

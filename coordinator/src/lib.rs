@@ -5,6 +5,7 @@
 //! | `start`, `secure_start` | starting and stopping |
 //! | `stored_state` | what a start finds in its directory |
 //! | `operator` | operators' requests to a running server |
+//! | `mode` | a server's mode: leader, follower and so on |
 //! | `health` | the leader's view of the members, and whether one may stop |
 //! | `bootstrap` | founding or joining an ensemble |
 //! | `seed` | an imported tree as a new ensemble's first state |
@@ -30,6 +31,7 @@ pub mod error;
 mod health;
 pub mod ledger;
 mod metrics;
+mod mode;
 mod operator;
 pub mod paxos;
 mod peer;
@@ -52,6 +54,7 @@ pub use error::{
     CoordinatorError, DriverError, LedgerError, NotReady, OperatorError, Unusable, UnusableCause,
 };
 pub use health::{EnsembleHealth, MemberHealth, QuorumRisk};
+pub use mode::ServerMode;
 pub use operator::Operator;
 pub use security_status::{SecurityStatus, security_status};
 pub use start::{Coordinator, CoordinatorHandle};

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::driver::{EnsembleStatus, Input};
 use crate::error::OperatorError;
 use crate::health::QuorumRisk;
+use crate::mode::ServerMode;
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Identity;
 use crate::paxos::membership::{Change, Config, Role, apply_change};
@@ -54,7 +55,7 @@ impl Operator {
             let verdict = match &status.health {
                 _ if status.reconfiguring => Err(QuorumRisk::Reconfiguring),
                 // The leader sends a removed server no further reports.
-                _ if status.mode == "removed" && status.leader == 0 => Ok(()),
+                _ if status.mode == ServerMode::Removed && status.leader == 0 => Ok(()),
                 Some(health) => health.check_stop(status.server, waited.saturating_sub(STOP_CHECK_INTERVAL)),
                 None => Err(QuorumRisk::Unknown),
             };

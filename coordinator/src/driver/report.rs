@@ -8,6 +8,7 @@ use loggos_protocol::network::NetworkProblem;
 use loggos_storage::disk::FsDisk;
 
 use super::{Driver, Replica, clocks, config_text};
+use crate::mode::ServerMode;
 use crate::paxos::ballot::ServerId;
 use crate::paxos::membership::Role;
 use crate::wire::BACKLOG;
@@ -35,7 +36,9 @@ impl Driver {
         };
 
         match word {
-            Word::Srvr | Word::Stat if report.mode == "leader" => report.following = self.following(),
+            Word::Srvr | Word::Stat if report.mode == ServerMode::Leader => {
+                report.following = self.following()
+            }
             Word::Mntr => {
                 report.ephemerals = tree.ephemeral_count();
                 report.data_bytes = tree.data_bytes();

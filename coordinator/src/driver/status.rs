@@ -8,16 +8,15 @@ use loggos_protocol::registry::path::BROKER_SERVERS;
 use serde::Serialize;
 
 use super::Driver;
-use super::membership::role_name;
 use crate::health::EnsembleHealth;
+use crate::mode::ServerMode;
 use crate::paxos::membership::{Member, Role, Standing};
 use crate::tree::Tree;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
     pub server: u16,
-    /// `voter`, `learner`, `witness`, or `aspirant`: a future witness that has no vote yet.
-    pub role: &'static str,
+    pub role: Role,
     pub leader: bool,
     pub peer: String,
     pub bulk_port: u16,
@@ -34,7 +33,7 @@ pub struct MemberStatus {
 impl MemberStatus {
     /// Whether the member counts towards a quorum.
     pub fn votes(&self) -> bool {
-        matches!(self.role, "voter" | "witness")
+        self.role.votes()
     }
 }
 
@@ -47,9 +46,7 @@ pub struct EnsembleStatus {
     #[serde(skip)]
     pub cluster_id: Option<String>,
     pub server: u16,
-    /// `leader`, `follower`, `observer`, `witness`, `standalone`, `read-only`, `looking` for a leader, or
-    /// `removed`.
-    pub mode: &'static str,
+    pub mode: ServerMode,
     /// The leader's id; 0 if none is known.
     pub leader: u16,
     /// The leader's client address.
@@ -95,18 +92,18 @@ pub struct EnsembleStatus {
 
 impl Driver {
     /// The server's mode, in ZooKeeper's terms.
-    pub(super) fn mode(&self) -> &'static str {
+    pub(super) fn mode(&self) -> ServerMode {
         let replica = &self.replica;
         let needs_former_voters = replica.leaderless.is_some() && replica.engine.is_changing();
         match replica.config().role(replica.identity.server) {
-            _ if self.membership.is_removed() => "removed",
-            Some(role) if !role.holds_state() && replica.leaderless.is_none() => "witness",
-            _ if replica.config().members.len() <= 1 && !needs_former_voters => "standalone",
-            _ if replica.leaderless.is_some() && replica.options.read_only => "read-only",
-            _ if replica.leaderless.is_some() => "looking",
-            _ if replica.view.leading => "leader",
-            Some(Role::Learner) => "observer",
-            _ => "follower",
+            _ if self.membership.is_removed() => ServerMode::Removed,
+            Some(role) if !role.holds_state() && replica.leaderless.is_none() => ServerMode::Witness,
+            _ if replica.config().members.len() <= 1 && !needs_former_voters => ServerMode::Standalone,
+            _ if replica.leaderless.is_some() && replica.options.read_only => ServerMode::ReadOnly,
+            _ if replica.leaderless.is_some() => ServerMode::Looking,
+            _ if replica.view.leading => ServerMode::Leader,
+            Some(Role::Learner) => ServerMode::Observer,
+            _ => ServerMode::Follower,
         }
     }
 
@@ -117,7 +114,7 @@ impl Driver {
         let brokers = brokers_by_name(&replica.tree);
         let member = |member: &Member| MemberStatus {
             server: member.id.raw(),
-            role: role_name(member.role),
+            role: member.role,
             leader: member.id == replica.view.leader,
             peer: member.peer.clone(),
             bulk_port: member.bulk_port,

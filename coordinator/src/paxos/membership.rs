@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::ballot::{ServerId, Slot};
 use super::quorum::majority;
 
@@ -16,7 +18,8 @@ pub const MEMBERS_LIMIT: usize = 64;
 /// The longest name of a zone in bytes.
 pub const ZONE_LIMIT: usize = 255;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Votes, holds the state, serves clients, may lead.
     Voter,
@@ -29,6 +32,16 @@ pub enum Role {
 }
 
 impl Role {
+    /// The name in the log and in the console, which is also that in the status.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Voter => "voter",
+            Self::Learner => "learner",
+            Self::Witness => "witness",
+            Self::Aspirant => "aspirant",
+        }
+    }
+
     /// Whether its votes count.
     pub const fn votes(self) -> bool {
         matches!(self, Self::Voter | Self::Witness)

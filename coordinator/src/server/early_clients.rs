@@ -14,6 +14,7 @@ use tokio::io::ReadBuf;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::connection::send_text;
+use crate::mode::ServerMode;
 use crate::wire::four_letter::{self, Report, Word};
 
 /// The interval at which waiting connections are checked.
@@ -65,7 +66,7 @@ impl EarlyClients {
                 continue;
             };
 
-            let text = four_letter::respond(word, &Report { mode: "looking", ..Report::default() });
+            let text = four_letter::respond(word, &Report { mode: ServerMode::Looking, ..Report::default() });
             tokio::spawn(async move {
                 send_text(&stream.into(), &text).await;
             });

@@ -11,6 +11,7 @@ use std::time::Duration;
 use loggos_protocol::zookeeper::code::op;
 
 use crate::health::MemberHealth;
+use crate::mode::ServerMode;
 
 /// The version that clients parse. go-zookeeper fails unless the date has this form. The date is fixed, so
 /// that builds are reproducible.
@@ -75,8 +76,7 @@ impl Word {
 /// The figures for all words. Lists are filled only for the words that show them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
-    /// The server's mode in ZooKeeper's terms: `leader`, `follower`, `standalone` and so on.
-    pub mode: &'static str,
+    pub mode: ServerMode,
     pub uptime: Duration,
     /// Shortest, mean and longest time from a request's arrival to its reply.
     pub latency: (Duration, Duration, Duration),
@@ -275,7 +275,7 @@ pub(crate) fn respond(word: Word, report: &Report) -> String {
 
 impl Report {
     pub fn serves(&self) -> bool {
-        !matches!(self.mode, "looking" | "removed")
+        self.mode.serves()
     }
 }
 
@@ -284,8 +284,8 @@ pub(crate) fn render(word: Word, report: &Report) -> String {
     match word {
         Word::Ruok => "imok".to_owned(),
         Word::Isro => match report.mode {
-            "read-only" => "ro",
-            "looking" | "removed" => "null",
+            ServerMode::ReadOnly => "ro",
+            ServerMode::Looking | ServerMode::Removed => "null",
             _ => "rw",
         }
         .to_owned(),
@@ -330,7 +330,7 @@ pub(crate) fn render(word: Word, report: &Report) -> String {
 }
 
 fn read_only(report: &Report) -> &'static str {
-    if report.mode == "read-only" { "READ-ONLY mode; serving only read-only clients\n" } else { "" }
+    if report.mode == ServerMode::ReadOnly { "READ-ONLY mode; serving only read-only clients\n" } else { "" }
 }
 
 fn server(report: &Report) -> String {
@@ -350,7 +350,7 @@ fn server(report: &Report) -> String {
         report.connections,
         report.outstanding,
         report.zxid,
-        report.mode,
+        report.mode.name(),
         report.nodes,
     )
 }
@@ -381,7 +381,7 @@ fn monitor(report: &Report) -> String {
     let (least, mean, most) = report.latency;
     let mut pairs = vec![
         ("version", VERSION.to_owned()),
-        ("server_state", report.mode.to_owned()),
+        ("server_state", report.mode.name().to_owned()),
         ("avg_latency", format!("{:.4}", millis(mean))),
         ("max_latency", most.as_millis().to_string()),
         ("min_latency", least.as_millis().to_string()),
@@ -412,13 +412,13 @@ fn monitor(report: &Report) -> String {
     }
 
     // A standalone ZooKeeper has none of these.
-    if report.mode != "standalone" {
+    if report.mode != ServerMode::Standalone {
         pairs.push(("quorum_size", report.voters.to_string()));
         let standing = match report.mode {
-            "leader" => "leading - broadcast",
-            "follower" => "following - broadcast",
-            "observer" => "observing - broadcast",
-            other => other,
+            ServerMode::Leader => "leading - broadcast",
+            ServerMode::Follower => "following - broadcast",
+            ServerMode::Observer => "observing - broadcast",
+            other => other.name(),
         };
         pairs.push(("peer_state", standing.to_owned()));
         if let Some(following) = &report.following {
@@ -542,7 +542,7 @@ mod tests {
 
     #[test]
     fn clients_that_compare_texts_find_theirs() {
-        let report = Report { mode: "standalone", zxid: 31, nodes: 5, ..Report::default() };
+        let report = Report { mode: ServerMode::Standalone, zxid: 31, nodes: 5, ..Report::default() };
         assert_eq!(respond(Word::Ruok, &report), "imok");
         assert_eq!(respond(Word::Isro, &report), "rw");
         let srvr = respond(Word::Srvr, &report);
@@ -554,7 +554,7 @@ mod tests {
 
     #[test]
     fn a_server_without_a_leader_says_nothing_else() {
-        for mode in ["looking", "removed"] {
+        for mode in [ServerMode::Looking, ServerMode::Removed] {
             let report = Report { mode, ..Report::default() };
             for word in [Word::Srvr, Word::Stat, Word::Mntr, Word::Conf, Word::Cons, Word::Dump, Word::Wchs] {
                 assert_eq!(respond(word, &report), NOT_SERVING, "{word:?}");

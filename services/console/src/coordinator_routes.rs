@@ -12,7 +12,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Json;
 use axum::routing::{get, post};
-use loggos_coordinator::{EnsembleStatus, Operator, OperatorError};
+use loggos_coordinator::{EnsembleStatus, Operator, OperatorError, ServerMode};
 use loggos_protocol::address;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -103,7 +103,7 @@ async fn query(
         return (StatusCode::SERVICE_UNAVAILABLE, Json(failed(name, "the coordination server has stopped")));
     };
 
-    let serves = !matches!(status.mode, "looking" | "removed");
+    let serves = status.mode.serves();
     // If it isn't serving, the probes' commands report an error; the operators' still show the state.
     let mut error = None;
     let body = match name {
@@ -138,7 +138,7 @@ async fn query(
                 error = Some(NOT_SERVING);
             }
             match name {
-                "is_read_only" => json!({ "read_only": status.mode == "read-only" }),
+                "is_read_only" => json!({ "read_only": status.mode == ServerMode::ReadOnly }),
                 "server_stats" => server_stats(&operator, &status).await,
                 "stats" => {
                     let mut body = server_stats(&operator, &status).await;
@@ -271,11 +271,11 @@ async fn server_stats(operator: &Operator, status: &EnsembleStatus) -> Value {
 
     body["server_stats"] = stats;
     body["client_response"] = replies;
-    if status.mode == "leader" {
+    if status.mode == ServerMode::Leader {
         body["proposal_stats"] = proposals;
     }
     body["node_count"] = body["znode_count"].clone();
-    body["read_only"] = json!(status.mode == "read-only");
+    body["read_only"] = json!(status.mode == ServerMode::ReadOnly);
     body
 }
 

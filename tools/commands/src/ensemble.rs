@@ -4,8 +4,10 @@
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
-use loggos_coordinator::MemberHealth;
+use loggos_coordinator::paxos::membership::Role;
+use loggos_coordinator::{MemberHealth, ServerMode};
 use loggos_runtime::terminal;
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::Failure;
@@ -145,7 +147,7 @@ fn members(status: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn voters(status: &Value) -> Vec<u64> {
-    let voting = members(status).filter(|member| member["role"] == "voter" || member["role"] == "witness");
+    let voting = members(status).filter(|member| Role::deserialize(&member["role"]).is_ok_and(Role::votes));
     voting.filter_map(|member| member["server"].as_u64()).collect()
 }
 
@@ -188,7 +190,7 @@ fn show_status(status: &Value) -> String {
         let _ = writeln!(shown, "{label:<18}{}", text(&status[key]));
     }
 
-    if status["mode"] == "witness" {
+    if status["mode"] == ServerMode::Witness.name() {
         let _ = writeln!(shown, "{:<18}{}", "votes kept", text(&status["votes_kept"]));
     }
     if let Some(millis @ 1..) = status["round_trip_ms"].as_u64() {

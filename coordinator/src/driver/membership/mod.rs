@@ -30,7 +30,7 @@ use crate::peer::send_request;
 use crate::tree::CONFIG;
 use crate::watches::ConnectionId;
 use promotion_log::PromotionLog;
-pub(crate) use server_list::{config_text, role_name, summary};
+pub(crate) use server_list::{config_text, summary};
 
 /// The most changes that may wait for their outcome.
 const CHANGES_MAX: usize = 64;

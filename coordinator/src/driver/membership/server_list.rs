@@ -24,19 +24,9 @@ use crate::peer::handshake::ReconfigRequest;
 /// The fewest voters, as in ZooKeeper with `standaloneEnabled`.
 const VOTERS_MIN: usize = 2;
 
-/// The name of a role in the status and in the log.
-pub(crate) fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Voter => "voter",
-        Role::Learner => "learner",
-        Role::Witness => "witness",
-        Role::Aspirant => "aspirant",
-    }
-}
-
 /// The members in one line, for the log.
 pub(crate) fn summary(config: &Config) -> String {
-    let member = |member: &Member| format!("{} {} at {}", role_name(member.role), member.id, member.peer);
+    let member = |member: &Member| format!("{} {} at {}", member.role.name(), member.id, member.peer);
     config.members.iter().map(member).collect::<Vec<_>>().join(", ")
 }
 

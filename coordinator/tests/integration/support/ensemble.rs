@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions, ServerMode};
 use loggos_harness::free_address;
 use tempfile::TempDir;
 
@@ -73,7 +73,7 @@ impl Ensemble {
         loop {
             for (at, handle) in self.handles.iter().enumerate() {
                 let Some(handle) = handle else { continue };
-                if handle.operator().status().await.is_some_and(|status| status.mode == "leader") {
+                if handle.operator().status().await.is_some_and(|status| status.mode == ServerMode::Leader) {
                     return at;
                 }
             }

@@ -70,7 +70,7 @@ fn servers(status: Option<&EnsembleStatus>, connect_string: &str) -> Vec<Server>
     members
         .map(|one| Server {
             server: Some(one.server),
-            role: Some(one.role),
+            role: Some(one.role.name()),
             address: one.client.clone(),
             report: None,
             health: status.health.as_ref().and_then(|health| health.member(one.server)).cloned(),

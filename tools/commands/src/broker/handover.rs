@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use loggos_coordinator::EnsembleHealth;
 use loggos_coordinator::paxos::automatic_changes::SAFE_VOTERS_MIN;
 use loggos_coordinator::paxos::ballot::ServerId;
-use loggos_coordinator::paxos::membership::Role as EnsembleRole;
+use loggos_coordinator::paxos::membership::Role;
 use loggos_coordinator::paxos::voters::{Candidate, choose_voters};
 use loggos_protocol::ids::BrokerId;
 use serde::Deserialize;
@@ -17,6 +17,7 @@ use serde::Deserialize;
 pub struct Membership {
     /// The server that responded.
     pub server: u16,
+    /// The name of its mode, as text because a newer server may have further modes.
     pub mode: String,
     pub reconfiguring: bool,
     pub members: Vec<Member>,
@@ -33,19 +34,6 @@ pub struct Member {
     /// An operator has removed its former id, so it gets no vote unless one asks for that.
     #[serde(default)]
     pub dismissed: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Role {
-    /// Votes and holds the state: a full voter.
-    Voter,
-    /// Holds the state, and becomes a full voter if it is promoted.
-    Learner,
-    /// Votes, but holds no state.
-    Witness,
-    /// Becomes a witness if it is promoted.
-    Aspirant,
 }
 
 /// One change of the membership, which also removes the server.
@@ -76,7 +64,7 @@ pub enum Refusal {
 
 impl Member {
     const fn votes(&self) -> bool {
-        matches!(self.role, Role::Voter | Role::Witness)
+        self.role.votes()
     }
 }
 
@@ -93,12 +81,7 @@ impl Membership {
     fn candidate<'a>(&self, member: &'a Member, retiring: &BTreeSet<BrokerId>) -> Candidate<'a> {
         Candidate {
             id: ServerId::new(member.server),
-            role: match member.role {
-                Role::Voter => EnsembleRole::Voter,
-                Role::Learner => EnsembleRole::Learner,
-                Role::Witness => EnsembleRole::Witness,
-                Role::Aspirant => EnsembleRole::Aspirant,
-            },
+            role: member.role,
             zone: &member.zone,
             leads: member.leader,
             is_out_of_sync: !self.is_in_sync(member),

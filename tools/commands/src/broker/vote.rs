@@ -6,6 +6,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use loggos_client::Cluster;
+use loggos_coordinator::ServerMode;
 use loggos_dial::timeout;
 use loggos_inspect::wire_text;
 use loggos_protocol::address;
@@ -168,7 +169,7 @@ impl Ensemble {
 /// The member that runs `broker`, unless it has been removed.
 fn leaving_member(membership: &Membership, broker: BrokerId) -> Result<Option<&Member>, Failure> {
     let member = membership.server_of(broker);
-    if membership.mode != "removed" {
+    if membership.mode != ServerMode::Removed.name() {
         return Ok(member);
     }
 

@@ -1,0 +1,50 @@
+//! What a server does in its ensemble at present, in ZooKeeper's terms.
+
+use serde::{Serialize, Serializer};
+
+/// A server's mode, as its status and the four-letter words report it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ServerMode {
+    Leader,
+    Follower,
+    /// A learner that has a leader.
+    Observer,
+    /// A member that holds no state, and has a leader.
+    Witness,
+    /// The only member of its ensemble.
+    Standalone,
+    /// It has no leader, and serves read-only clients.
+    ReadOnly,
+    /// It has no leader, and serves no clients.
+    #[default]
+    Looking,
+    /// It is no longer a member.
+    Removed,
+}
+
+impl ServerMode {
+    /// The name in the status and in four-letter words. Tools and ZooKeeper's clients compare it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Observer => "observer",
+            Self::Witness => "witness",
+            Self::Standalone => "standalone",
+            Self::ReadOnly => "read-only",
+            Self::Looking => "looking",
+            Self::Removed => "removed",
+        }
+    }
+
+    /// Whether health checks are told that the server is serving.
+    pub const fn serves(self) -> bool {
+        !matches!(self, Self::Looking | Self::Removed)
+    }
+}
+
+impl Serialize for ServerMode {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
