@@ -29,6 +29,19 @@ impl Source {
     pub const fn wire(self) -> i8 {
         self as i8
     }
+
+    /// The name that tools show, also in JSON.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Topic => "topic",
+            Self::Broker => "broker",
+            Self::ClusterDefault => "cluster",
+            Self::Startup => "startup",
+            Self::Default => "default",
+            Self::Subscription => "subscription",
+            Self::Group => "group",
+        }
+    }
 }
 
 /// The value that one source gives a config (KIP-226).

@@ -10,7 +10,7 @@ use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 
 use crate::inspector::{Inspector, wire_text};
-use crate::model::config::Config;
+use crate::model::config::{Config, Source};
 use crate::model::humanize::{self, count, some_of};
 use crate::model::impact::{self, Retention, Span, Stricter};
 use crate::model::topic::{self, RETENTION_KEYS};
@@ -344,7 +344,7 @@ impl Effect {
 
         let millis = |text: &str| text.trim().parse::<i64>().unwrap_or(0);
         for Setting { key, name, value } in settings {
-            let is_overridden = configs.iter().any(|one| one.name == *key && one.source == "topic");
+            let is_overridden = configs.iter().any(|one| one.name == *key && one.source == Source::Topic);
             if is_overridden && !are_its_own {
                 continue;
             }

@@ -20,8 +20,8 @@ use std::sync::LazyLock;
 
 use crate::key::Key;
 pub use group::GROUP_KEYS;
-pub use ignored::IGNORED_KEYS;
 pub(crate) use ignored::UNSAFE_TO_IGNORE;
+pub use ignored::{IGNORED_KEYS, STORED_ONLY};
 pub use listener::{LISTENER_KEYS, is_sensitive};
 pub use option::{LISTENER, OPTION_KEYS};
 pub use topic::TOPIC_KEYS;

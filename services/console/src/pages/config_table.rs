@@ -1,7 +1,7 @@
 //! A table of configs with their meanings. A topic's and a broker's have a field to change them.
 
 use loggos_inspect::Severity;
-use loggos_inspect::model::config::{Config, Relevance};
+use loggos_inspect::model::config::{Config, Relevance, Source};
 use maud::{Markup, html};
 
 use crate::link::Link;
@@ -9,18 +9,15 @@ use crate::request::Request;
 use crate::widgets;
 use crate::widgets::Column::Text;
 
-/// The source of a group's own configs, which the console only shows.
-pub const GROUP: &str = "group";
-
 /// Configs that are sorted by relevance, with a title above each kind.
-pub fn table(request: &Request, configs: &[Config], own_source: &str) -> Markup {
+pub fn table(request: &Request, configs: &[Config], own_source: Source) -> Markup {
     let sections = configs.chunk_by(|one, next| one.relevance(own_source) == next.relevance(own_source));
     let rows = html! {
         @for section in sections {
             tr.section {
                 th colspan="3" {
                     @match section[0].relevance(own_source) {
-                        Relevance::Own => { "Set on this " (own_source) },
+                        Relevance::Own => { "Set on this " (own_source.name()) },
                         Relevance::Main => "Main configs",
                         Relevance::Other => "Other configs",
                         Relevance::StoredOnly => "Stored only, without effect",
@@ -33,9 +30,10 @@ pub fn table(request: &Request, configs: &[Config], own_source: &str) -> Markup 
     html! { .configs { (widgets::table(request, &[Text("Config"), Text("Value"), Text("Set for")], rows)) } }
 }
 
-fn row(request: &Request, config: &Config, own_source: &str) -> Markup {
+fn row(request: &Request, config: &Config, own_source: Source) -> Markup {
     let value = config.value.as_deref().unwrap_or_default();
-    let is_editable = own_source != GROUP && !config.read_only && request.may_write();
+    // The console only shows a group's configs.
+    let is_editable = own_source != Source::Group && !config.read_only && request.may_write();
     let fields = html! {
         input name="value" value=(value) aria-label=(config.name);
         button { "Set…" }
@@ -55,7 +53,7 @@ fn row(request: &Request, config: &Config, own_source: &str) -> Markup {
             }
             td {
                 @if config.is_default() { i { "default" } }
-                @else { (widgets::badge(Severity::Info, config.source)) }
+                @else { (widgets::badge(Severity::Info, config.source.name())) }
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use loggos_client::admin::ConfigOwner;
-use loggos_inspect::model::config;
+use loggos_inspect::model::config::{self, Source};
 use maud::html;
 use serde_json::json;
 
@@ -17,9 +17,9 @@ pub async fn show(request: &Request, owner: ConfigOwner) -> Result<Response> {
         ConfigOwner::Topic(name) => {
             // This fails for an unknown topic.
             inspector.partitions(name)?;
-            (topics::heading(request, name), "topic")
+            (topics::heading(request, name), Source::Topic)
         }
-        ConfigOwner::Broker(id) => (brokers::heading(request, *id), "broker"),
+        ConfigOwner::Broker(id) => (brokers::heading(request, *id), Source::Broker),
     };
 
     let mut configs = inspector.all_configs(owner).await;

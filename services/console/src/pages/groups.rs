@@ -15,8 +15,8 @@ use loggos_search::decoding::Decoded;
 use maud::{Markup, html};
 use serde_json::json;
 
+use super::queue;
 use super::record_list::origin;
-use super::{config_table, queue};
 use crate::link::Link;
 use crate::request::{Error, Request, Result};
 use crate::widgets::Column::{Number, Sortable, Text};
@@ -96,7 +96,7 @@ pub async fn show(request: &Request, id: GroupId) -> Result<Response> {
     let mut settings = Vec::new();
     if group.is_share() {
         settings = inspector.queue_configs(&mut group).await;
-        config::sort_by_relevance(&mut settings, config_table::GROUP);
+        config::sort_by_relevance(&mut settings, config::Source::Group);
     }
 
     if request.is_api {

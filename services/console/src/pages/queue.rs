@@ -3,7 +3,7 @@
 //! A queue is a share group. A letter is the copy of a record that has failed for good, and a redrive returns
 //! such records to the group.
 
-use loggos_inspect::model::config::Config;
+use loggos_inspect::model::config::{Config, Source};
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::humanize::count;
 use maud::{Markup, html};
@@ -63,7 +63,7 @@ pub fn settings(request: &Request, settings: &[Config]) -> Markup {
             p.card.muted { "They need a broker that responds, and the permission DescribeConfigs on the group." }
         } @else {
             p.muted { "Change them with " code { "loggos group configure GROUP KEY=VALUE" } "." }
-            (config_table::table(request, settings, config_table::GROUP))
+            (config_table::table(request, settings, Source::Group))
         }
     }
 }

@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use loggos_config::keys::STORED_ONLY;
 use loggos_protocol::kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
 use regex::Regex;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::humanize;
+
+pub use loggos_config::Source;
 
 /// The configs that operators look for first, in that order: of topics, of brokers, and of share groups.
 const MAIN: [&str; 26] = [
@@ -40,8 +43,9 @@ const MAIN: [&str; 26] = [
 ];
 /// The group config that names the dead-letter topic.
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
-/// How Loggos begins the meaning of a config that has no effect.
-const STORED_ONLY: &str = "Stored only";
+/// The sources that are told apart. Any other counts as the default, also one of a newer broker.
+const SOURCES: [Source; 5] =
+    [Source::Topic, Source::Broker, Source::ClusterDefault, Source::Startup, Source::Group];
 
 /// Apache Kafka documents its configs in HTML.
 static HTML_TAG: LazyLock<Regex> =
@@ -53,8 +57,9 @@ pub struct Config {
     pub name: String,
     /// `None` if it is unset or secret.
     pub value: Option<String>,
-    /// Where it was set: `topic`, `group`, `broker`, `cluster`, `startup` or `default`.
-    pub source: &'static str,
+    /// Where it was set.
+    #[serde(serialize_with = "serialize_source")]
+    pub source: Source,
     pub read_only: bool,
     pub sensitive: bool,
     pub meaning: String,
@@ -77,16 +82,9 @@ impl Config {
         let config = |result: &DescribeConfigsResourceResult| Self {
             name: result.name.to_string(),
             value: result.value.as_ref().map(ToString::to_string),
-            source: match result.config_source {
-                1 => "topic",
-                2 => "broker",
-                3 => "cluster",
-                4 => "startup",
-                8 => "group",
-                _ => "default",
-            },
+            source: source_of(result.config_source),
             // A topic's override can always be changed. Loggos flags some only to keep MirrorMaker off them.
-            read_only: result.read_only && result.config_source != 1,
+            read_only: result.read_only && result.config_source != Source::Topic.wire(),
             sensitive: result.is_sensitive,
             meaning: HTML_TAG
                 .replace_all(result.documentation.as_deref().unwrap_or_default(), "")
@@ -99,11 +97,11 @@ impl Config {
     }
 
     pub fn is_default(&self) -> bool {
-        self.source == "default"
+        self.source == Source::Default
     }
 
     /// `own_source` is the source of what is set on the config's owner.
-    pub fn relevance(&self, own_source: &str) -> Relevance {
+    pub fn relevance(&self, own_source: Source) -> Relevance {
         if self.source == own_source {
             Relevance::Own
         } else if self.meaning.starts_with(STORED_ONLY) {
@@ -142,8 +140,16 @@ impl Config {
     }
 }
 
+fn source_of(code: i8) -> Source {
+    SOURCES.into_iter().find(|source| source.wire() == code).unwrap_or(Source::Default)
+}
+
+fn serialize_source<S: Serializer>(source: &Source, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(source.name())
+}
+
 /// Sorts by [`Config::relevance`], then the main configs in their order, then by name.
-pub fn sort_by_relevance(configs: &mut [Config], own_source: &str) {
+pub fn sort_by_relevance(configs: &mut [Config], own_source: Source) {
     configs.sort_by_cached_key(|config| {
         let rank = MAIN.iter().position(|name| *name == config.name).unwrap_or(MAIN.len());
         (config.relevance(own_source), rank, config.name.clone())
@@ -157,14 +163,14 @@ pub fn changed(configs: &[Config]) -> BTreeMap<String, Option<String>> {
 
 /// The names of a topic's overrides.
 pub fn overrides(configs: &[Config]) -> BTreeSet<String> {
-    configs.iter().filter(|one| one.source == "topic").map(|one| one.name.clone()).collect()
+    configs.iter().filter(|one| one.source == Source::Topic).map(|one| one.name.clone()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn config(name: &str, value: &str, source: &'static str, meaning: &str) -> Config {
+    fn config(name: &str, value: &str, source: Source, meaning: &str) -> Config {
         Config {
             name: name.to_owned(),
             value: Some(value.to_owned()),
@@ -178,25 +184,25 @@ mod tests {
     #[test]
     fn own_configs_come_first_then_the_main_ones_and_those_without_effect_last() {
         let expected = [
-            config("segment.ms", "1", "topic", ""),
-            config("preallocate", "true", "topic", "Stored only; no effect."),
-            config("retention.ms", "1", "default", ""),
-            config("cleanup.policy", "delete", "default", ""),
-            config("min.insync.replicas", "2", "broker", ""),
-            config("flush.ms", "1", "startup", ""),
-            config("delete.retention.ms", "1", "default", ""),
-            config("compression.type", "zstd", "cluster", "Stored only; no effect."),
+            config("segment.ms", "1", Source::Topic, ""),
+            config("preallocate", "true", Source::Topic, "Stored only; no effect."),
+            config("retention.ms", "1", Source::Default, ""),
+            config("cleanup.policy", "delete", Source::Default, ""),
+            config("min.insync.replicas", "2", Source::Broker, ""),
+            config("flush.ms", "1", Source::Startup, ""),
+            config("delete.retention.ms", "1", Source::Default, ""),
+            config("compression.type", "zstd", Source::ClusterDefault, "Stored only; no effect."),
         ];
         let mut configs = expected.clone();
         configs.sort_by(|a, b| a.name.cmp(&b.name));
 
-        sort_by_relevance(&mut configs, "topic");
+        sort_by_relevance(&mut configs, Source::Topic);
         assert_eq!(configs.map(|one| one.name), expected.map(|one| one.name));
     }
 
     #[test]
     fn only_large_times_and_sizes_get_a_unit() {
-        let in_units = |name, value| config(name, value, "topic", "").in_units();
+        let in_units = |name, value| config(name, value, Source::Topic, "").in_units();
         assert_eq!(in_units("retention.ms", "604800000").unwrap(), "7 days");
         assert_eq!(in_units("retention.ms", "90000").unwrap(), "90 seconds");
         assert_eq!(in_units("retention.bytes", "50000000").unwrap(), "50.0 MB");

@@ -213,6 +213,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::model::config::Source;
 
     const DAY: f64 = 86_400.0;
     const GB: f64 = 1e9;
@@ -223,7 +224,7 @@ mod tests {
         let config = |&(name, value): &(&str, &str)| Config {
             name: name.to_owned(),
             value: Some(value.to_owned()),
-            source: "topic",
+            source: Source::Topic,
             read_only: false,
             sensitive: false,
             meaning: String::new(),

@@ -7,7 +7,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner};
 use loggos_config::keys::ignored_key;
-use loggos_config::{UpdateMode, agreement, broker_key, is_sensitive, topic_key};
+use loggos_config::{Source, UpdateMode, agreement, broker_key, is_sensitive, topic_key};
 use loggos_inspect::model::config::Config;
 use loggos_inspect::model::impact;
 use loggos_inspect::{Inspector, decides_deletion};
@@ -154,7 +154,7 @@ async fn describe(Shown { options, json }: Shown<Describe>) -> Result<(), Failur
         let cells = |row: &Row| {
             [
                 row.config.name.clone(),
-                row.config.source.to_owned(),
+                row.config.source.name().to_owned(),
                 row.broker_list(),
                 shown_value(&row.config),
             ]
@@ -279,12 +279,12 @@ fn remarks_on(change: &ConfigChange, resource: &Resource, rows: &[Row]) -> Vec<S
     for row in rows.iter().filter(|row| row.config.name == key) {
         let brokers = row.broker_list();
         match (row.config.source, resource, value) {
-            ("broker", Resource::Cluster, _) => remarks
+            (Source::Broker, Resource::Cluster, _) => remarks
                 .push(format!("On broker {brokers}, its own {key} still applies; reset that with --broker.")),
-            ("cluster", Resource::Broker(_), None) => {
+            (Source::ClusterDefault, Resource::Broker(_), None) => {
                 remarks.push(format!("{key} stays set for all brokers; reset that without --broker."));
             }
-            ("startup", _, None) => {
+            (Source::Startup, _, None) => {
                 remarks.push(format!("On broker {brokers}, {key} stays as it was set at the start."));
             }
             _ => {}

@@ -46,7 +46,7 @@ impl Survey {
             match response {
                 Ok(Ok(configs)) => {
                     for config in configs {
-                        let setting = (config.name.clone(), config.value.clone(), config.source);
+                        let setting = (config.name.clone(), config.value.clone(), config.source.name());
                         rows.entry(setting).or_insert(Row { config, brokers: Vec::new() }).brokers.push(*id);
                     }
                 }
