@@ -205,6 +205,19 @@ impl ErrorCode {
         if self.is_none() { Ok(()) } else { Err(self) }
     }
 
+    /// Whether ACLs have denied the request.
+    #[doc(hidden)]
+    pub const fn is_authorization_failure(self) -> bool {
+        matches!(
+            self,
+            Self::TOPIC_AUTHORIZATION_FAILED
+                | Self::GROUP_AUTHORIZATION_FAILED
+                | Self::CLUSTER_AUTHORIZATION_FAILED
+                | Self::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+                | Self::DELEGATION_TOKEN_AUTHORIZATION_FAILED
+        )
+    }
+
     /// Whether the client must refresh its metadata before it retries: the request went to the wrong broker,
     /// or the broker's metadata is newer or older.
     pub const fn stale_metadata(self) -> bool {

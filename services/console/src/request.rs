@@ -62,14 +62,17 @@ impl Error {
 
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
-        let name = error.code().and_then(ErrorCode::name).unwrap_or_default();
-        let status = match (&error, name) {
+        let code = error.code().unwrap_or(ErrorCode::NONE);
+        let status = match (&error, code) {
             (ClientError::UnknownPartition { .. } | ClientError::OffsetOutOfRange { .. }, _)
-            | (_, "UNKNOWN_TOPIC_OR_PARTITION" | "GROUP_ID_NOT_FOUND" | "BROKER_ID_NOT_REGISTERED") => {
-                StatusCode::NOT_FOUND
-            }
-            _ if name.ends_with("AUTHORIZATION_FAILED") => StatusCode::FORBIDDEN,
-            _ if name.starts_with("INVALID") => StatusCode::BAD_REQUEST,
+            | (
+                _,
+                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+                | ErrorCode::GROUP_ID_NOT_FOUND
+                | ErrorCode::BROKER_ID_NOT_REGISTERED,
+            ) => StatusCode::NOT_FOUND,
+            _ if code.is_authorization_failure() => StatusCode::FORBIDDEN,
+            _ if code.name().is_some_and(|name| name.starts_with("INVALID")) => StatusCode::BAD_REQUEST,
             _ if error.retriable() => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::CONFLICT,
         };

@@ -38,7 +38,7 @@ mod topic;
 
 pub use api::{PATHS, routes};
 pub use error::Error;
-pub use model::{CONFIG_KEYS, Level, NewSchema, Reference, Stored, Version};
+pub use model::{CONFIG_KEYS, Level, Mode, NewSchema, Reference, Stored, Version};
 pub use remote::{Remote, RemoteError, Url, parse_response, path_segment};
 pub use resolver::{DecodeOptions, Part, Resolver, SourceOptions};
 pub use source::{DecodeError, Resolved};

@@ -12,7 +12,7 @@ use loggos_protocol::facts::{Commit, ITEMS_MAX, Query};
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 
-use crate::inspector::Inspector;
+use crate::inspector::{GROUPS, Inspector};
 use crate::model::group::{Group, PartitionLag};
 use crate::model::{health, stuck};
 
@@ -81,7 +81,7 @@ impl Inspector {
         let found = self.try_call(self.any_broker(), |admin| admin.find_group_coordinator(id)).await;
         let found = found.ok_or_else(|| error_of(ErrorCode::COORDINATOR_NOT_AVAILABLE))?;
         let code = found.as_ref().err().and_then(ClientError::code).unwrap_or(ErrorCode::NONE);
-        let coordinator = self.accept(found, "groups").ok_or_else(|| error_of(code))?;
+        let coordinator = self.accept(found, GROUPS).ok_or_else(|| error_of(code))?;
 
         let mut groups = self.load(coordinator, std::slice::from_ref(id)).await;
         self.measure(&mut groups).await;
@@ -95,7 +95,7 @@ impl Inspector {
 
     async fn groups_of(&self, broker: BrokerId) -> Vec<Group> {
         let listed = self.try_call(broker, BrokerAdmin::list_groups).await;
-        let listed = listed.and_then(|listed| self.accept(listed, "groups"));
+        let listed = listed.and_then(|listed| self.accept(listed, GROUPS));
         let is_listed = listed.is_some();
         let ids: Vec<GroupId> = listed.into_iter().flatten().map(|(group, _)| group.id).collect();
         let groups = if ids.is_empty() { Vec::new() } else { self.load(broker, &ids).await };
@@ -158,7 +158,7 @@ impl Inspector {
             );
         }
 
-        results.into_values().filter_map(|result| self.accept(result, "groups")).collect()
+        results.into_values().filter_map(|result| self.accept(result, GROUPS)).collect()
     }
 
     async fn fetch_offsets(
@@ -170,7 +170,7 @@ impl Inspector {
             return BTreeMap::new();
         }
 
-        let found = self.accept_all(self.call(broker, |admin| admin.fetch_offsets(&ids)).await, "groups");
+        let found = self.accept_all(self.call(broker, |admin| admin.fetch_offsets(&ids)).await, GROUPS);
         let plain =
             |offsets: CommittedOffsets| offsets.into_iter().map(|(id, one)| (id, one.offset)).collect();
         found.into_iter().map(|(group, offsets)| (group, plain(offsets))).collect()

@@ -37,6 +37,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(11);
 /// The pause between a command's attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The noun for groups in notes on what is missing. A denied group gets a note of its own.
+pub(super) const GROUPS: &str = "groups";
 
 /// The commits that earlier inspections saw. They show a group's progress where brokers have no facts.
 pub type SeenCommits = Arc<Mutex<BTreeMap<GroupId, BTreeMap<TopicPartition, Commit>>>>;
@@ -190,9 +192,9 @@ impl Inspector {
             return true;
         }
 
-        if code == ErrorCode::GROUP_AUTHORIZATION_FAILED && what == "groups" {
+        if code == ErrorCode::GROUP_AUTHORIZATION_FAILED && what == GROUPS {
             self.note(BlindSpot::HiddenGroups);
-        } else if code.name().is_some_and(|name| name.ends_with("AUTHORIZATION_FAILED")) {
+        } else if code.is_authorization_failure() {
             self.note(BlindSpot::Denied(what));
         } else {
             let reason = loggos_client::error::explain(code, None);

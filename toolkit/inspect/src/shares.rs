@@ -10,7 +10,7 @@ use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_protocol::kafka::{ErrorCode, redrive};
 
-use crate::inspector::{Inspector, wire_text};
+use crate::inspector::{GROUPS, Inspector, wire_text};
 use crate::model::config::{Config, DEAD_LETTER_TOPIC};
 use crate::model::group::Group;
 
@@ -29,7 +29,7 @@ impl Inspector {
         }
 
         let found = self.call(broker, |admin| admin.share_group_offsets(&ids)).await;
-        let mut found = BTreeMap::from_iter(self.accept_all(found, "groups"));
+        let mut found = BTreeMap::from_iter(self.accept_all(found, GROUPS));
         for group in groups.iter_mut().filter(|group| group.is_share()) {
             let offsets = found.remove(&group.summary.group).unwrap_or_default();
             group.set_share_offsets(&offsets);

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 
 use axum::response::Response;
-use loggos_inspect::Severity;
 use loggos_inspect::model::humanize::joined;
 use loggos_inspect::model::topic::{Partition, Topic, TopicSummary};
+use loggos_inspect::{Kind, Severity};
 use loggos_protocol::facts::Series;
 use loggos_protocol::ids::{Offset, TopicName};
 use maud::{Markup, html};
@@ -110,7 +110,7 @@ fn estimate(records: Option<i64>) -> Markup {
 fn marks(marks: &[&str]) -> Markup {
     html! {
         @for mark in marks {
-            (badge(if *mark == "no_leader" { Severity::Critical } else { Severity::Warning }, mark))
+            (badge(if *mark == Kind::NoLeader.name() { Severity::Critical } else { Severity::Warning }, mark))
         }
     }
 }

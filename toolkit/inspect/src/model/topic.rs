@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::config::Config;
 use super::group::GroupSummary;
+use super::kind::Kind;
 use super::tier::TierBytes;
 use super::{health, humanize};
 
@@ -127,7 +128,7 @@ impl TopicSummary {
         let rates: Option<Vec<Rates>> =
             ids.zip(topic.partitions.values()).map(|(id, one)| usage.rates_of(&id, one.leader)).collect();
         let marks = [
-            ("no_leader", topic.partitions.values().any(|partition| partition.leader.is_none())),
+            (Kind::NoLeader.name(), topic.partitions.values().any(|partition| partition.leader.is_none())),
             ("under_replicated", topic.partitions.values().any(health::is_under_replicated)),
             ("skewed", sizes.as_deref().is_some_and(is_skewed)),
         ];

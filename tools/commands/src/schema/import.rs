@@ -6,7 +6,8 @@ use std::io::Write;
 use clap::Args;
 use loggos_client::Security;
 use loggos_runtime::terminal;
-use loggos_schema_registry::{CONFIG_KEYS, NewSchema, Remote, RemoteError, Url, path_segment, subject};
+use loggos_schema_registry::{CONFIG_KEYS, Mode, NewSchema, Remote, RemoteError, Url, path_segment, subject};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::api::call;
@@ -189,12 +190,13 @@ pub async fn run(Options { url, force, server }: &Options) -> Result<(), Failure
 
     let before: Value = call(server, "GET", "/mode", None).await?;
     // The ids of versions that fail to be copied must not go to other schemas.
-    let mode = json!({ "mode": "IMPORT", "maxIds": source.greatest_ids });
+    let mode = json!({ "mode": Mode::Import, "maxIds": source.greatest_ids });
     call::<Value>(server, "PUT", "/mode?force=true", Some(mode)).await?;
 
     let mut problems = copy(server, &source).await;
     // An interrupted run has left IMPORT behind.
-    let after = if before["mode"] == "IMPORT" { json!({ "mode": "READWRITE" }) } else { before };
+    let was_interrupted = matches!(Mode::deserialize(&before["mode"]), Ok(Mode::Import));
+    let after = if was_interrupted { json!({ "mode": Mode::ReadWrite }) } else { before };
     call::<Value>(server, "PUT", "/mode", Some(after)).await?;
 
     problems.extend(differing_levels(server, &source).await?);
