@@ -28,6 +28,8 @@ use self::properties::Properties;
 use self::reload::{Origin, Reloader};
 pub use self::settings::Settings;
 pub use self::tls::explain;
+#[doc(hidden)]
+pub use self::tls::reports_expired_certificate;
 use crate::keystore::{StoreError, certificate_to_pem};
 
 /// Why a client's configuration can't be used. The text names the setting to change.

@@ -133,3 +133,40 @@ pub fn explain(error: &io::Error) -> String {
     };
     format!("{error}; {remedy}")
 }
+
+/// Whether the text of a client's error says that a certificate has expired, its own or the server's. The
+/// client's released errors have their cause only as text, so `loggos doctor` has nothing else to go by.
+#[doc(hidden)]
+pub fn reports_expired_certificate(text: &str) -> bool {
+    let words = text.to_lowercase();
+    words.contains("certificate") && words.contains("expired")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustls::pki_types::UnixTime;
+
+    use super::*;
+    use crate::keystore::Problem;
+
+    #[test]
+    fn each_message_about_an_expired_certificate_is_recognised() {
+        let explained = |error: Error| explain(&io::Error::other(error));
+        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        let with_dates = CertificateError::ExpiredContext { time: at(2), not_after: at(1) };
+
+        for text in [
+            explained(Error::InvalidCertificate(CertificateError::Expired)),
+            explained(Error::InvalidCertificate(with_dates)),
+            explained(Error::AlertReceived(AlertDescription::CertificateExpired)),
+            Problem::Expired { subject: "CN=app".to_owned(), date: "2020-01-31".to_owned() }.to_string(),
+        ] {
+            assert!(reports_expired_certificate(&text), "{text}");
+        }
+
+        let unknown_issuer = explained(Error::InvalidCertificate(CertificateError::UnknownIssuer));
+        assert!(!reports_expired_certificate(&unknown_issuer), "{unknown_issuer}");
+    }
+}

@@ -34,6 +34,7 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::http::is_forming;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
+use loggos_trust::client::reports_expired_certificate;
 use serde_json::json;
 
 use self::check::{Check, Status};
@@ -123,9 +124,7 @@ async fn take_survey(options: &Options, server: &Server) -> Result<Result<Survey
         survey => return survey.map(Ok),
     };
 
-    // The client's released errors have their cause only as text.
-    let words = why.to_lowercase();
-    if words.contains("certificate") && words.contains("expired") {
+    if reports_expired_certificate(&why) {
         let remedy = "renew that certificate and replace its files, or correct this machine's clock. A server \
                       loads new files within 10 s";
         return Ok(Err(Check::error(Kind::CertificateExpires, why, remedy)));
