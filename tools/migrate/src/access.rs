@@ -18,6 +18,9 @@ use crate::model::Names;
 pub type Records = BTreeMap<String, Copied<String>>;
 pub type Quotas = BTreeMap<(ClientEntity, QuotaType), f64>;
 
+/// How the name of every ACL begins. Names are stored in the target cluster, so this must not change.
+const ACL_PREFIX: &str = "ACL ";
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Access {
     pub acls: BTreeSet<Acl>,
@@ -60,7 +63,12 @@ impl Access {
 }
 
 fn acl_name(acl: &Acl) -> String {
-    format!("ACL {acl}")
+    format!("{ACL_PREFIX}{acl}")
+}
+
+/// Whether a name in [`Records`] is that of an ACL, and not of a quota.
+pub fn is_acl_name(name: &str) -> bool {
+    name.starts_with(ACL_PREFIX)
 }
 
 fn quota_name((entity, quota): &(ClientEntity, QuotaType)) -> String {

@@ -16,7 +16,7 @@ use regex::Regex;
 use tokio::sync::watch;
 use tokio::time::{Instant, interval_at};
 
-use crate::access::{Access, AccessPlan, Progress};
+use crate::access::{Access, AccessPlan, Progress, is_acl_name};
 use crate::error::{MigrateError, require_none};
 use crate::finding::Finding;
 use crate::model::{APPEND_OFFSETS, CLOSED, Names, OPEN, Phase, Snapshot, Survey, Topic};
@@ -316,7 +316,7 @@ impl<'a> Migration<'a> {
         let read = self.new.retrying(|| access_log::read(&self.new, &self.old_cluster_id));
         let mut records = read.await.map_err(access_finding(ACLS_AND_QUOTAS))?;
         records.retain(|name, _| {
-            !self.options.skip.contains(if name.starts_with("ACL") { &Skip::Acls } else { &Skip::Quotas })
+            !self.options.skip.contains(if is_acl_name(name) { &Skip::Acls } else { &Skip::Quotas })
         });
 
         // The source is read last, so that another step's newer copy is not undone.
