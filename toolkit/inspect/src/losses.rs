@@ -213,11 +213,18 @@ impl Inspector {
     /// The name and the value of the config that applies once the owner's own is reset, or without an owner
     /// that of all brokers.
     async fn fallback(&self, owner: Option<&ConfigOwner>, name: &str) -> Option<(String, String)> {
-        // Kafka's codes of the resource type, and of the sources that don't count after the reset.
+        // Kafka's code of the resource type, and the sources that don't count after the reset.
         let (broker, resource, kind, own_sources) = match owner {
-            Some(ConfigOwner::Topic(topic)) => (self.any_broker(), topic.to_string(), 2, &[1][..]),
-            Some(ConfigOwner::Broker(id)) => (*id, id.to_string(), 4, &[2][..]),
-            None => (self.any_broker(), self.any_broker().to_string(), 4, &[2, 3][..]),
+            Some(ConfigOwner::Topic(topic)) => {
+                (self.any_broker(), topic.to_string(), 2, &[Source::Topic][..])
+            }
+            Some(ConfigOwner::Broker(id)) => (*id, id.to_string(), 4, &[Source::Broker][..]),
+            None => (
+                self.any_broker(),
+                self.any_broker().to_string(),
+                4,
+                &[Source::Broker, Source::ClusterDefault][..],
+            ),
         };
 
         let resource = DescribeConfigsResource::default()
@@ -228,8 +235,8 @@ impl Inspector {
             DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
         let config = self.send(broker, &request).await?.results.pop()?.configs.pop()?;
 
-        let next =
-            config.synonyms.iter().find(|one| !own_sources.contains(&one.source) && one.value.is_some());
+        let is_own = |code: i8| own_sources.iter().any(|source| source.wire() == code);
+        let next = config.synonyms.iter().find(|one| !is_own(one.source) && one.value.is_some());
         if let Some(next) = next {
             return Some((next.name.to_string(), next.value.as_ref()?.to_string()));
         } else if impact::retention_key(name)?.0 != "retention.ms" {
