@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use loggos_protocol::ids::{GroupId, LeaderEpoch};
 use loggos_protocol::kafka::StrBytes;
+use loggos_protocol::kafka::group_names::GroupKind;
 use loggos_protocol::kafka::messages::ListGroupsRequest;
 use loggos_registry::RegistryError;
 use loggos_share::Stored;
@@ -58,7 +59,8 @@ pub(super) async fn run(shares: &Shares, services: &Services) {
 async fn list_groups(shares: &Shares, services: &Services) -> Option<Vec<GroupId>> {
     let mut groups = services.groups.share_group_ids().await.ok()?;
 
-    let request = ListGroupsRequest::default().with_types_filter(vec![StrBytes::from_static_str("share")]);
+    let kind = StrBytes::from_static_str(GroupKind::Share.name());
+    let request = ListGroupsRequest::default().with_types_filter(vec![kind]);
     let mut others = Vec::from_iter(shares.table.view().brokers.keys().copied());
     others.retain(|broker| *broker != shares.table.me());
     let calls = Vec::from_iter(
