@@ -278,11 +278,15 @@ groups:
           console: 'http://127.0.0.1:9644/ui/'
           runbook_url: 'file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it'
       - alert: LoggosTierBacklogGrows
-        expr: loggos_tier_backlog_bytes > 2^30 and min_over_time(loggos_tier_backlog_bytes[10m]) > max_over_time(loggos_tier_backlog_bytes[10m] offset 20m)
+        # The value is the share of the time in which the store was behind. A broker before 0.7.0 doesn't report that.
+        expr: >-
+          (avg_over_time(loggos_tier_store_behind[20m]) or loggos_tier_backlog_bytes * 0 + 1)
+          and loggos_tier_backlog_bytes > 2^30
+          and min_over_time(loggos_tier_backlog_bytes[10m]) > max_over_time(loggos_tier_backlog_bytes[10m] offset 20m)
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: '{{ $labels.instance }} uploads less than it receives, and keeps the rest on its disk. Check the object store.'
+          summary: '{{ $labels.instance }} uploads less than it receives, and keeps the rest on its disk. {{ if ge $value 0.5 }}The store is behind: uploads fail or are slow.{{ else }}The store keeps up, so the broker is behind.{{ end }}'
           console: 'http://127.0.0.1:9644/ui/'
           runbook_url: 'file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it'
       - alert: LoggosTierObjectsMissing

@@ -278,6 +278,11 @@ tests:
       - {series: 'loggos_tier_exact_snapshot_age_seconds{job="loggos",instance="b"}', values: 0+60x80}
       - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="a"}', values: 0x19 0+100000000x60}
       - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="b"}', values: 0x4 900000000000-1000000000x75}
+      - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="c"}', values: 0x19 0+100000000x60}
+      - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="old"}', values: 0x19 0+100000000x60}
+      - {series: 'loggos_tier_store_behind{job="loggos",instance="a"}', values: 0x19 1x60}
+      - {series: 'loggos_tier_store_behind{job="loggos",instance="b"}', values: 1x80}
+      - {series: 'loggos_tier_store_behind{job="loggos",instance="c"}', values: 0x57 1x22}
       - {series: 'loggos_tier_missing_objects{job="loggos",instance="a"}', values: 0x19 2x60}
       - {series: 'loggos_tier_corrupt_reads_total{job="loggos",instance="a"}', values: 0x19 1+1x60}
     promql_expr_test:
@@ -304,7 +309,17 @@ tests:
         exp_alerts:
           - exp_labels: {job: loggos, severity: ticket, instance: a}
             exp_annotations:
-              summary: a uploads less than it receives, and keeps the rest on its disk. Check the object store.
+              summary: 'a uploads less than it receives, and keeps the rest on its disk. The store is behind: uploads fail or are slow.'
+              console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it
+          - exp_labels: {job: loggos, severity: ticket, instance: c}
+            exp_annotations:
+              summary: 'c uploads less than it receives, and keeps the rest on its disk. The store keeps up, so the broker is behind.'
+              console: http://127.0.0.1:9644/ui/
+              runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it
+          - exp_labels: {job: loggos, severity: ticket, instance: old}
+            exp_annotations:
+              summary: 'old uploads less than it receives, and keeps the rest on its disk. The store is behind: uploads fail or are slow.'
               console: http://127.0.0.1:9644/ui/
               runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it
       - alertname: LoggosTierObjectLost

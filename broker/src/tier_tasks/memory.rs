@@ -1,75 +1,54 @@
-//! The memory of the parts in flight. Large buffers are reused, because the allocator would keep a freed one
-//! for each of its arenas.
+//! The budget of memory for the parts in flight.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use loggos_storage::sizing::largest_window_bytes;
+use loggos_tier::LARGE_PART_BYTES;
 use loggos_tier::part::PART_BYTES;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::partition::remote_log::TRAILER_BYTES;
+/// Even the smallest machine may have so many full parts in flight.
+const PARTS_MIN: usize = 4;
 
-/// The memory of all parts that are being uploaded. Further uploads wait.
-const BUDGET_BYTES: usize = 4 * PART_BYTES;
-/// A part of this size counts as a full one.
-pub(super) const LARGE_BYTES: u64 = 1 << 20;
-
-#[derive(Clone)]
-pub(super) struct Memory {
-    budget: Arc<Semaphore>,
-    spare: Arc<Mutex<Vec<Vec<u8>>>>,
+/// How many full parts this machine's cores and memory afford in flight.
+pub(super) fn affordable_parts() -> usize {
+    (largest_window_bytes() / PART_BYTES).max(PARTS_MIN)
 }
+
+/// Has a permit for each byte.
+pub(super) struct Memory(Arc<Semaphore>);
 
 /// The memory of one part, until it is dropped.
-pub(super) struct Reservation {
-    pub buffer: Vec<u8>,
-    spare: Option<Arc<Mutex<Vec<Vec<u8>>>>>,
-    permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
-}
+pub(super) struct Reservation(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
 impl Memory {
-    pub fn new() -> Self {
-        Self { budget: Arc::new(Semaphore::new(BUDGET_BYTES)), spare: Arc::default() }
+    /// A budget of so many full `parts`.
+    pub fn new(parts: usize) -> Self {
+        Self(Arc::new(Semaphore::new(parts * PART_BYTES)))
     }
 
     /// Waits for the memory of a part out of so many `bytes`.
     pub async fn reserve(&self, bytes: u64) -> Reservation {
-        let spare = (bytes >= LARGE_BYTES).then(|| Arc::clone(&self.spare));
-        let permits = if spare.is_some() { PART_BYTES as u32 } else { bytes as u32 };
-        let permit = Arc::clone(&self.budget).acquire_many_owned(permits).await;
-
-        let full = || Vec::with_capacity(PART_BYTES + TRAILER_BYTES);
-        let buffer = spare.as_ref().map(|spare| spare.lock().pop().unwrap_or_else(full)).unwrap_or_default();
+        let permits = if bytes >= LARGE_PART_BYTES as u64 { PART_BYTES as u32 } else { bytes as u32 };
+        let permit = Arc::clone(&self.0).acquire_many_owned(permits).await;
         let permit = permit.expect("the budget is never closed");
-        Reservation { buffer, spare, permit: Arc::new(Mutex::new(Some(permit))) }
+        Reservation(Arc::new(Mutex::new(Some(permit))))
     }
 }
 
 impl Reservation {
     /// A function that returns this memory to the budget while a hung read still has the buffer.
     pub fn revoker(&self) -> impl FnOnce() + use<> {
-        let permit = Arc::clone(&self.permit);
+        let permit = Arc::clone(&self.0);
         move || *permit.lock() = None
-    }
-
-    /// Takes the buffer back from a part, unless the store still holds it.
-    pub fn release(mut self, content: Bytes) {
-        self.buffer = content.try_into_mut().map(Vec::from).unwrap_or_default();
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let is_full_size = (PART_BYTES..BUDGET_BYTES).contains(&self.buffer.capacity());
-        // A revoked buffer has been replaced. Any other is spare before its permit is free.
-        let permit = self.permit.lock().take();
-        if is_full_size
-            && permit.is_some()
-            && let Some(spare) = &self.spare
-        {
-            spare.lock().push(std::mem::take(&mut self.buffer));
-        }
+        // A revoker that is never called must not keep the permit.
+        *self.0.lock() = None;
     }
 }
 
@@ -80,28 +59,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn four_large_parts_fill_the_budget_and_the_next_reuses_a_buffer() {
-        let memory = Memory::new();
-        let reserve = || memory.reserve(LARGE_BYTES).now_or_never();
+    fn large_parts_fill_the_budget_until_one_is_dropped() {
+        let memory = Memory::new(PARTS_MIN);
+        let reserve = || memory.reserve(LARGE_PART_BYTES as u64).now_or_never();
         let mut held: Vec<_> = std::iter::from_fn(reserve).collect();
-        assert_eq!(held.len(), 4);
-        let mut last = held.pop().expect("four");
-        last.buffer.push(7);
-        let content = Bytes::from(std::mem::take(&mut last.buffer));
-        drop(content.clone());
-        last.release(content);
-        assert_eq!(reserve().expect("a released buffer").buffer, [7]);
+        assert_eq!(held.len(), PARTS_MIN);
+
+        let _unused_revoker = held[0].revoker();
+        held.remove(0);
+        assert!(reserve().is_some());
     }
 
     #[test]
-    fn a_revoked_reservation_frees_the_budget_and_leaves_no_spare_buffer() {
-        let memory = Memory::new();
-        let hung = memory.reserve(LARGE_BYTES).now_or_never().expect("an unused budget");
+    fn a_revoked_reservation_frees_the_budget_once() {
+        let memory = Memory::new(1);
+        let hung = memory.reserve(LARGE_PART_BYTES as u64).now_or_never().expect("an unused budget");
         hung.revoker()();
-        assert_eq!(memory.budget.available_permits(), BUDGET_BYTES);
+        assert_eq!(memory.0.available_permits(), PART_BYTES);
 
         drop(hung);
-        assert_eq!(memory.budget.available_permits(), BUDGET_BYTES);
-        assert!(memory.spare.lock().is_empty());
+        assert_eq!(memory.0.available_permits(), PART_BYTES);
     }
 }

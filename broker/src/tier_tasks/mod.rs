@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `mod` | [`Tier`]: what the tasks share; commits of heads |
 //! | `settling` | follows the tiered partitions, and reads their heads |
-//! | `uploader`, `memory` | uploads parts, in turns; their buffers |
+//! | `uploader` | uploads parts, in turns |
+//! | `memory`, `window` | how many parts the machine affords in flight, and how many the link takes |
 //! | `downloader` | runs the downloads of cold reads |
 //! | `retention` | evicts and expires |
 //! | `disabling` | keeps a topic's configs until its history is deleted |
@@ -21,6 +22,7 @@ mod memory;
 mod retention;
 mod settling;
 mod uploader;
+mod window;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
 //! Uploads the parts of the partitions that this broker leads. Partitions take turns, and the parts in flight
-//! share a budget of memory.
+//! share a budget of memory and a window.
 //!
 //! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. A part
 //! counts only once it is *committed*, by moving the head over it, which a deposed leader can't do. Eviction
@@ -7,20 +7,22 @@
 //! the head.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures::stream::FuturesOrdered;
+use futures::{FutureExt, StreamExt};
 use loggos_limits::Backoff;
 use loggos_limits::TokenBucket;
 use loggos_registry::clock;
 use loggos_tier::part::Built;
-use loggos_tier::{Head, TierError};
+use loggos_tier::{Head, LARGE_PART_BYTES, TierError};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::memory::{LARGE_BYTES, Memory, Reservation};
+use super::memory::{self, Memory, Reservation};
+use super::window::{Put, Slot, Window};
 use super::{TaskError, Tier, WORK_DEADLINE, blocking, in_background, report};
 use crate::partition::Partition;
 use crate::partition::remote_log::{Backlog, TieringError, Upload, UploadKind};
@@ -31,43 +33,48 @@ loggos_metrics::declare! {
         "Bytes of parts that this broker has uploaded";
     TIER_BACKLOG_BYTES: Gauge(Bytes) = "loggos_tier_backlog_bytes",
         "Bytes that are due for upload, in the partitions led here";
+    TIER_STORE_BEHIND: Gauge(Number) = "loggos_tier_store_behind",
+        "1 if the object store holds up uploads: the last one failed, or took over 250 ms";
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Partitions that upload at once, unless the store throttles.
-const PARTITIONS_MAX: usize = 16;
-/// The parts of one turn.
+/// So many partitions upload at once, unless the store throttles, or the memory has room for more parts.
+const PARTITIONS: usize = 16;
+/// The parts of one turn, unless the window is large.
 const TURN_PARTS: usize = 16;
+/// A turn ends by waiting for its last parts. With so many windows in a turn, that leaves the link idle only
+/// briefly, even if one partition has the whole backlog.
+const TURN_WINDOWS: usize = 4;
 /// The pause after a failed turn doubles between these bounds.
 const BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 
-/// A large part that takes longer shows a saturated link, on which parallel ones only delay each other.
-const SLOW_PUT: Duration = Duration::from_secs(10);
-
 struct Uploader {
-    /// Until the link has proved fast, each large part needs the one permit.
-    is_link_fast: Arc<AtomicBool>,
-    slow_link: Arc<Semaphore>,
     tier: Arc<Tier>,
     memory: Memory,
+    window: Arc<Window>,
     quota: Mutex<TokenBucket>,
+}
+
+/// What a part needs before it is read.
+struct Admission {
+    memory: Reservation,
+    /// `None` for a small part, which hardly loads the link.
+    slot: Option<Slot>,
 }
 
 pub(super) async fn run(tier: Arc<Tier>) {
     let quota = Mutex::new(TokenBucket::paced(1.0, Instant::now()));
-    let uploader = Arc::new(Uploader {
-        tier,
-        memory: Memory::new(),
-        quota,
-        is_link_fast: Arc::default(),
-        slow_link: Arc::new(Semaphore::new(1)),
-    });
+    let parts_max = memory::affordable_parts();
+    let partitions_max = PARTITIONS.max(parts_max);
+    let memory = Memory::new(parts_max);
+    let window = Window::new(parts_max);
+    let uploader = Arc::new(Uploader { tier, memory, window, quota });
 
     let tier = &uploader.tier;
     let mut turns = JoinSet::new();
     let mut queue = VecDeque::new();
     let mut queued = BTreeSet::new();
-    let mut limit = PARTITIONS_MAX;
+    let mut limit = partitions_max;
     let mut backoff = BACKOFF.first;
     let key = |partition: &Partition| (partition.topic_id(), partition.id());
     let mut check = Box::pin(tier.next_round(CHECK_INTERVAL));
@@ -83,6 +90,10 @@ pub(super) async fn run(tier: Arc<Tier>) {
             partitions = &mut check => {
                 let due = due(tier, partitions).await;
                 let is_owner = tier.generation().is_some();
+                // A cluster that may not write to the store doesn't even try an upload.
+                let is_store_behind = !is_owner || uploader.window.is_store_behind();
+                TIER_STORE_BEHIND.set(f64::from(is_store_behind));
+
                 for partition in due {
                     if is_owner && queued.insert(key(&partition)) {
                         queue.push_back(partition);
@@ -93,7 +104,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
             Some(Ok((partition, outcome))) = turns.join_next() => {
                 match outcome {
                     Ok(_) => {
-                        limit = (limit + 1).min(PARTITIONS_MAX);
+                        limit = (limit + 1).min(partitions_max);
                         backoff = BACKOFF.first;
                     }
                     // The store has failed.
@@ -163,6 +174,11 @@ impl Uploader {
         };
 
         report(&partition, "upload", &error);
+        if matches!(&error, TaskError::Tiering(TieringError::Tier(_))) {
+            // Also a failed read of the manifest, after which no PUT is tried.
+            self.window.blame_store();
+        }
+
         let is_outage = match &error {
             TaskError::Tiering(TieringError::Tier(error)) => !error.is_data_loss(),
             error => matches!(error, TaskError::Timeout),
@@ -188,17 +204,32 @@ impl Uploader {
         let Some(begun) = dir.unless_hung(begun).await else { return Ok(false) };
         let Some((mut upload, kind, bytes)) = begun? else { return Ok(false) };
 
-        let mut in_flight = VecDeque::new();
+        // Commits are in order and stop at the first error, so a head never reaches a missing part.
+        let mut in_flight = FuturesOrdered::new();
         let mut has_uploaded = false;
 
         // A rewrite replaces tiered records, and can be committed only as a whole.
-        let parts_max = if kind == UploadKind::Rewrite { usize::MAX } else { TURN_PARTS };
+        let parts_max = match kind {
+            UploadKind::Rewrite => usize::MAX,
+            _ => TURN_PARTS.max(TURN_WINDOWS * self.window.parts()),
+        };
         for _ in 0..parts_max {
-            let mut memory = match tokio::time::timeout(WORK_DEADLINE, self.memory.reserve(bytes)).await {
-                Ok(memory) => memory,
-                Err(_) if in_flight.is_empty() => return Err(TaskError::Timeout),
+            // On a slow link the next part waits long, and those that have arrived are committed meanwhile.
+            let mut admitting = pin!(self.admit(bytes));
+            let admission = loop {
+                tokio::select! {
+                    biased;
+                    Some((head, put)) = in_flight.next() => {
+                        has_uploaded |= self.commit(partition, &mut upload, head, put).await?;
+                    }
+                    admission = &mut admitting => break admission,
+                }
+            };
+            let Admission { memory, slot } = match admission {
+                Some(admission) => admission,
+                None if in_flight.is_empty() => return Err(TaskError::Timeout),
                 // On a slow link, the parts in flight still arrive.
-                Err(_) => continue,
+                None => continue,
             };
 
             let began = Instant::now();
@@ -206,7 +237,7 @@ impl Uploader {
             let revoke_memory = memory.revoker();
             let next = in_background(WORK_DEADLINE, move || {
                 loggos_scheduler::split_reads_if_busy(device);
-                let built = upload.next(&mut memory.buffer, rand::random(), clock::now());
+                let built = upload.next(rand::random(), clock::now());
                 built.map(|built| (upload, built, memory))
             });
             let Some(next) = dir.unless_hung(next).await else {
@@ -215,6 +246,7 @@ impl Uploader {
                 return Ok(false);
             };
             let built;
+            let memory;
             (upload, built, memory) = next?;
             let Some(built) = built else { break };
 
@@ -223,20 +255,30 @@ impl Uploader {
                 break;
             }
 
+            let head = built.head;
             let pause = self.pause_after(device, began.elapsed(), built.content.len());
-            in_flight.push_back((built.head, tokio::spawn(tasks::child(self.put(built, memory)))));
-            tokio::time::sleep(pause).await;
-
-            // Commits are in order and stop at the first error, so a head never reaches a missing part.
-            while let Some((head, finished)) = in_flight.pop_front_if(|(_, put)| put.is_finished()) {
-                has_uploaded |= self.commit(partition, &mut upload, head, finished.await).await?;
+            let put = tokio::spawn(tasks::child(self.put(built, Admission { memory, slot })));
+            in_flight.push_back(put.map(move |put| (head, put)));
+            // Even an empty sleep lasts until the timer's next tick.
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
             }
         }
 
-        for (head, put) in in_flight {
-            has_uploaded |= self.commit(partition, &mut upload, head, put.await).await?;
+        while let Some((head, put)) = in_flight.next().await {
+            has_uploaded |= self.commit(partition, &mut upload, head, put).await?;
         }
         Ok(has_uploaded)
+    }
+
+    /// Waits until the next part out of a backlog of so many `bytes` may be read. `None` if no memory has
+    /// become free in time, as when the store hangs.
+    async fn admit(&self, bytes: u64) -> Option<Admission> {
+        // The slot comes first, so that no part waits in memory for a slow link. This wait needs no deadline,
+        // because each holder of a slot has one.
+        let slot = if bytes >= LARGE_PART_BYTES as u64 { Some(self.window.enter().await) } else { None };
+        let memory = tokio::time::timeout(WORK_DEADLINE, self.memory.reserve(bytes)).await.ok()?;
+        Some(Admission { memory, slot })
     }
 
     /// All partitions share `remote.log.manager.copy.max.bytes.per.second`.
@@ -247,21 +289,23 @@ impl Uploader {
         quota.take(bytes as f64, now).max(loggos_scheduler::pause_after(device, took, bytes, None))
     }
 
-    fn put(&self, built: Built, memory: Reservation) -> impl Future<Output = Result<(), TaskError>> + use<> {
+    /// Writes a part to the store. After a timeout its slot is free, but its memory only when the hung thread
+    /// returns.
+    fn put(&self, built: Built, admission: Admission) -> impl Future<Output = Result<(), TaskError>> + use<> {
+        let Admission { memory, slot } = admission;
         let history = Arc::clone(&self.tier.history);
-        let is_large = built.content.len() as u64 >= LARGE_BYTES;
-        let is_fast = Arc::clone(&self.is_link_fast);
-        let slow_link = Arc::clone(&self.slow_link);
+        let window = Arc::clone(&self.window);
         let timeout = Upload::put_timeout(&history, WORK_DEADLINE);
+        let bytes = built.content.len();
 
         let put = in_background(timeout, move || {
             let Built { name, content, head, root } = built;
-            let bytes = content.len() as u64;
-            let put = history.store().put(&name.to_string(), content.clone());
-            memory.release(content);
+            let put = history.store().put(&name.to_string(), content);
+            // The buffer is back in its pool, where the next part finds it.
+            drop(memory);
             put?;
 
-            TIER_UPLOADED_BYTES_TOTAL.increment(bytes);
+            TIER_UPLOADED_BYTES_TOTAL.increment(bytes as u64);
             if let Some(location) = head.root {
                 history.remember(location, root);
             }
@@ -269,18 +313,14 @@ impl Uploader {
         });
 
         async move {
-            if !is_large {
-                return put.await;
-            }
-
-            let mut permit = slow_link.acquire().await.ok();
-            if is_fast.load(Ordering::Relaxed) {
-                drop(permit.take());
-            }
-
             let began = Instant::now();
             let outcome = put.await;
-            is_fast.store(outcome.is_ok() && began.elapsed() < SLOW_PUT, Ordering::Relaxed);
+
+            match outcome {
+                Ok(()) => window.note(Put::Done { bytes, took: began.elapsed() }),
+                Err(_) => window.note(Put::Failed),
+            }
+            drop(slot);
             outcome
         }
     }

@@ -6,6 +6,7 @@
 //! | `store` | the object stores |
 //! | `name` | the names of parts (pure) |
 //! | `part` | a range of a partition's batches as an object (pure) |
+//! | `part_buffer` | the memory in which a part is built |
 //! | `manifest` | the tree that lists a partition's parts (pure) |
 //! | `head` | the pointer to a manifest (pure) |
 //! | `heads` | reads and commits heads in the registry |
@@ -44,6 +45,7 @@ mod operator_sim;
 pub mod ownership;
 pub mod pack;
 pub mod part;
+mod part_buffer;
 pub mod retention;
 pub mod round;
 pub mod snapshot;
@@ -57,6 +59,7 @@ pub use head::{Gaps, Head};
 pub use history::History;
 pub use manifest::{Entry, Location, Page};
 pub use name::{PARTS, PartName, Stamp};
+pub use part_buffer::{LARGE_PART_BYTES, PartBuffer};
 
 // Unit tests are a second build of this crate, whose `Store` is not the trait that `loggos-store-sim`
 // implements. So they compile that crate's source as a module.

@@ -1,12 +1,12 @@
 //! A part: whole batches as the log has them, then the aborted transactions that overlap them (together its
 //! *body*), then producer state, the manifest's new pages and its root. Pure.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 use loggos_log::{AbortedTransaction, Epochs};
 use loggos_protocol::batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, ProducerId, Timestamp, TopicId};
 
-use crate::{Entry, Head, Location, Page, PartName, Stamp};
+use crate::{Entry, Head, Location, Page, PartBuffer, PartName, Stamp};
 
 /// The most bytes of batches in a part. A larger batch goes alone.
 pub const PART_BYTES: usize = 8 << 20;
@@ -73,12 +73,13 @@ impl Builder {
     /// `producers` is a copy of the producer state at the part's end.
     pub fn push(
         &mut self,
-        batches: Vec<u8>,
+        batches: impl Into<PartBuffer>,
         mut aborted: Vec<AbortedTransaction>,
         producers: Option<Vec<u8>>,
         random: u64,
         now: Timestamp,
     ) -> Option<Built> {
+        let batches: PartBuffer = batches.into();
         let Self { topic_id, partition, writer: (generation, leader_epoch), head, .. } = *self;
         let mut epochs = Epochs::new(self.root.epochs.iter().copied());
         let mut end = head.end;
@@ -115,21 +116,21 @@ impl Builder {
         let mut content = batches;
         aborted.sort_unstable_by_key(|aborted| aborted.first_offset);
         for aborted in aborted {
-            content.put_i64(aborted.producer_id.raw());
-            content.put_i64(aborted.first_offset.raw());
-            content.put_i64(aborted.last_offset.raw());
+            content.append(&aborted.producer_id.raw().to_be_bytes());
+            content.append(&aborted.first_offset.raw().to_be_bytes());
+            content.append(&aborted.last_offset.raw().to_be_bytes());
         }
         let location = located(name, 0, &content);
         let bytes = bytes as u64;
 
         self.root.producers = producers.as_ref().map(|copy| located(name, location.len, copy));
-        content.extend(producers.into_iter().flatten());
+        content.append(&producers.unwrap_or_default());
 
         let newest = if max_timestamp.raw() >= 0 { max_timestamp } else { now };
         let mut write = |page: &Page| {
             let position = content.len() as u64;
             let encoded = page.encode();
-            content.extend_from_slice(&encoded);
+            content.append(&encoded);
             located(name, position, &encoded)
         };
 

@@ -1,12 +1,12 @@
-//! Reused, page-aligned memory for large requests and for the journal's direct writes. The allocator returns
-//! such blocks to the kernel, and faulting their pages in again costs more than filling them.
+//! Reused, page-aligned memory for large requests, the journal's direct writes and uploads. The allocator
+//! returns such blocks to the kernel, and faulting their pages in again costs more than filling them.
 
 use std::io;
 use std::ops::{Deref, DerefMut};
 
 use memmap2::MmapMut;
 
-use crate::pool::BUFFERS;
+use crate::pool::{BUFFERS, UPLOADS};
 use crate::sizing::largest_window_bytes;
 
 /// The pool keeps a window of requests, and this much for the journal.
@@ -17,6 +17,14 @@ pub struct Buffer {
     /// `None` only while it is dropped.
     memory: Option<MmapMut>,
     len: usize,
+    purpose: Purpose,
+}
+
+/// Uploads have a pool of their own, so that their large buffers displace none of a request.
+#[derive(Clone, Copy)]
+enum Purpose {
+    Request,
+    Upload,
 }
 
 impl Buffer {
@@ -27,7 +35,21 @@ impl Buffer {
             Some(memory) => memory,
             None => MmapMut::map_anon(size)?,
         };
-        Ok(Self { memory: Some(memory), len })
+        Ok(Self { memory: Some(memory), len, purpose: Purpose::Request })
+    }
+
+    /// As [`Buffer::new`], for an upload. Only buffers of the same `len` replace each other, and the caller
+    /// bounds their number.
+    pub fn for_upload(len: usize) -> io::Result<Self> {
+        let memory = match UPLOADS.take(len) {
+            Some(memory) => memory,
+            None => {
+                let mut memory = MmapMut::map_anon(len)?;
+                loggos_platform::file::prefer_huge_pages(&mut memory);
+                memory
+            }
+        };
+        Ok(Self { memory: Some(memory), len, purpose: Purpose::Upload })
     }
 }
 
@@ -49,8 +71,11 @@ impl DerefMut for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        if let Some(memory) = self.memory.take() {
-            BUFFERS.put(memory, largest_window_bytes() + JOURNAL_BYTES);
+        let Some(memory) = self.memory.take() else { return };
+        match self.purpose {
+            Purpose::Request => BUFFERS.put(memory, largest_window_bytes() + JOURNAL_BYTES),
+            // The pool never has more of these than were in use at once.
+            Purpose::Upload => UPLOADS.put(memory, usize::MAX),
         }
     }
 }

@@ -6,8 +6,8 @@
 //! | [`disk`] | the trait [`disk::Disk`] and the real one, [`disk::FsDisk`]: the only `std::fs` outside the binary |
 //! | [`write_behind`] | a file whose appends wait in memory, and are then written by direct I/O |
 //! | [`staging`] | aligned memory for those writes |
-//! | [`buffer`] | reused memory for large requests and journal writes |
-//! | [`pool`] | keeps both kinds of memory for a few seconds |
+//! | [`buffer`] | reused memory for large requests, journal writes and uploads |
+//! | [`pool`] | keeps such memory for a few seconds |
 //! | [`sizing`] | how many bytes in flight the machine can afford |
 //! | [`contention`] | the journals' share of each disk, and background reads in small steps |
 //! | [`probe`] | whether a disk takes a durable write; scratch files for timing it |

@@ -12,10 +12,12 @@ const KEPT_FOR: Duration = Duration::from_secs(5);
 pub(crate) static BUFFERS: Pool = Pool::new();
 /// The huge pages of direct writes.
 pub(crate) static STAGING: Pool = Pool::new();
+/// The parts that are uploaded to tiered storage.
+pub(crate) static UPLOADS: Pool = Pool::new();
 
 /// Frees the memory that has not been used for some seconds, so that a server shrinks after a burst.
 pub fn release_unused() {
-    for pool in [&BUFFERS, &STAGING] {
+    for pool in [&BUFFERS, &STAGING, &UPLOADS] {
         pool.release_unused(Instant::now());
     }
 }

@@ -27,7 +27,7 @@ use rdkafka::message::BorrowedMessage;
 use rdkafka::producer::{BaseRecord, Producer};
 use tempfile::TempDir;
 
-use super::fixture::{EAGER, EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, Tiered, files, value};
+use super::fixture::{EAGER, EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, Tiered, files, metric, value};
 use crate::support::faulty_disk::{Fault, FaultyDisk};
 use crate::support::librdkafka;
 use crate::support::scratch::Scratch;
@@ -108,11 +108,6 @@ fn list(server: &Server, topic: &str, timestamp: i64) -> ListOffsetsPartitionRes
 
 fn cache_files(server: &Server) -> Vec<PathBuf> {
     files(server.data_dir().join("broker/cache"))
-}
-
-pub fn metric(server: &Server, name: &str) -> f64 {
-    let text = http_get(server.addresses().http, "/metrics").1;
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap_or(0.0)
 }
 
 /// A librdkafka consumer that fails if it would reset its position.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use loggos_harness::wire::{Client, name};
-use loggos_harness::{Server, combined, eventually, loggos_ok};
+use loggos_harness::{Server, combined, eventually, http_get, loggos_ok};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::kafka::messages::{MetadataRequest, metadata_request};
 use loggos_registry::clock;
@@ -204,4 +204,10 @@ pub fn files(directory: PathBuf) -> Vec<PathBuf> {
         entries.flat_map(|path| if path.is_dir() { files(path) } else { vec![path] }).collect();
     found.sort();
     found
+}
+
+/// The value of a metric without labels, or 0.
+pub fn metric(server: &Server, name: &str) -> f64 {
+    let text = http_get(server.addresses().http, "/metrics").1;
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap_or(0.0)
 }

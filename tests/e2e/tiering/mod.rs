@@ -1,5 +1,6 @@
 //! Tiered storage: uploads, cold reads, snapshots, restores and forks.
 
+mod backlog;
 #[cfg(feature = "librdkafka-tests")]
 mod cold_reads;
 mod configs;

@@ -11,8 +11,8 @@ use rdkafka::Message;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use serde_json::Value;
 
-use super::cold_reads::{librdkafka, metric, next_message};
-use super::fixture::{EVICTING, Tiered, VALUE_BYTES, local_bytes, value};
+use super::cold_reads::{librdkafka, next_message};
+use super::fixture::{EVICTING, Tiered, VALUE_BYTES, local_bytes, metric, value};
 use crate::support::librdkafka;
 
 const PARTITIONS: i32 = 4;

@@ -99,7 +99,7 @@ fn evicting_a_corrupt_batch_spares_earlier_records_that_the_store_has_lost() {
         let mut upload = Upload::begin(&leader, UploadKind::Everything, 1, &history).unwrap().unwrap();
         upload.part_bytes = 1;
         for version in 1..=3 {
-            let built = upload.next(&mut Vec::new(), 0, now).unwrap().unwrap();
+            let built = upload.next(0, now).unwrap().unwrap();
             if version > 1 || !is_first_part_lost {
                 history.store().put(&built.name.to_string(), built.content).unwrap();
             }
@@ -151,7 +151,7 @@ fn a_transaction_whose_marker_was_lost_keeps_its_outcome_in_a_compacted_log() {
                 // The first leader is lost between the part with its record and the one with its marker.
                 upload.part_bytes = 1;
             }
-            let built = upload.next(&mut Vec::new(), 0, now).unwrap().unwrap();
+            let built = upload.next(0, now).unwrap().unwrap();
             history.store().put(&built.name.to_string(), built.content).unwrap();
             head = built.head;
         }

@@ -43,7 +43,7 @@ use crate::planted::Bug;
 
 pub use eviction::DiskSpace;
 pub use settling::{Settler, Settling};
-pub use upload::{Backlog, TRAILER_BYTES, Upload, UploadKind};
+pub use upload::{Backlog, Upload, UploadKind};
 
 /// Begins the obstacle of a partition that has lost an object.
 const UNREADABLE: &str = "can't read from the tier";

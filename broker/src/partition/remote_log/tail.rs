@@ -10,7 +10,7 @@ use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_tier::pack::{PACK_BYTES, Packer};
 use loggos_tier::round::LedTail;
 use loggos_tier::snapshot::{PAUSED, PartitionSnapshot, Rest};
-use loggos_tier::{Head, TierError};
+use loggos_tier::{Head, PartBuffer, TierError};
 
 use super::{RemoteLog, TieringError, Upload};
 use crate::log::LogError;
@@ -132,7 +132,7 @@ impl Attempt<'_> {
         let mut next = first;
         while next < upto {
             let start = next;
-            let mut batches = Vec::new();
+            let mut batches = PartBuffer::default();
             while next < upto
                 && let limit = (PACK_BYTES.saturating_sub(batches.len()), batches.is_empty())
                 && let Some(slice) = log.read(next, upto, limit)?

@@ -10,7 +10,7 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_registry::clock;
 use loggos_registry::lease::Moment;
 use loggos_tier::part::{Builder, Built, PART_BYTES};
-use loggos_tier::{Head, History};
+use loggos_tier::{Head, History, PartBuffer};
 
 use super::{RemoteLog, TieringError};
 use crate::log::{LocalRetention, Log, LogError, LogId, LogSlice};
@@ -23,8 +23,6 @@ const WAIT_MAX_MS: i64 = 6 * 3_600_000;
 const WAIT_MIN_MS: i64 = 1_000;
 /// `max.compaction.lag.ms` has a log of over so many bytes uploaded anew at most once in so long.
 const REWRITE_FLOOR: (u64, i64) = (256 << 10, 3_600_000);
-/// Room for a part's trailer, so that appending it rarely copies the batches.
-pub const TRAILER_BYTES: usize = 64 << 10;
 
 /// What is known of the records after the tiered end.
 #[derive(Clone, Copy, Debug, Default)]
@@ -228,17 +226,11 @@ impl Upload {
         self.builder.writer.1
     }
 
-    /// Reads and checks the next part; `None` after the last. The part takes the memory of `batches`. Waits
-    /// for the disk.
+    /// Reads and checks the next part; `None` after the last. Waits for the disk.
     ///
     /// # Errors
     /// The log's, and `Unreadable` for a corrupt batch.
-    pub fn next(
-        &mut self,
-        batches: &mut Vec<u8>,
-        random: u64,
-        now: Timestamp,
-    ) -> Result<Option<Built>, TieringError> {
+    pub fn next(&mut self, random: u64, now: Timestamp) -> Result<Option<Built>, TieringError> {
         let log = &self.partition.log;
         let first = self.builder.head.end;
         let is_time_unknown = clock::reference() == Reference::Unknown;
@@ -277,19 +269,18 @@ impl Upload {
 
         // Reading the next appends back from the disk would take its bandwidth from producers.
         log.note_fetch();
-        batches.clear();
-        batches.reserve_exact(bytes.min(self.part_bytes as u64) as usize + TRAILER_BYTES);
+        let mut batches = PartBuffer::for_batches(bytes.min(self.part_bytes as u64) as usize);
         let mut next = first;
         while next < upto
             && let limit = (self.part_bytes.saturating_sub(batches.len()), batches.is_empty())
             && let Some(slice) = log.read(next, self.upto, limit)?
         {
-            next = Self::read(log, slice, next, batches)?;
+            next = Self::read(log, slice, next, &mut batches)?;
         }
 
         // A part without timestamps ages from `now`, so a clock that is behind would make it expire at once.
         if is_time_unknown
-            && batch::scan(batches).map_while(Result::ok).all(|view| view.header.max_timestamp.raw() < 0)
+            && batch::scan(&batches).map_while(Result::ok).all(|view| view.header.max_timestamp.raw() < 0)
         {
             return Ok(None);
         }
@@ -301,7 +292,7 @@ impl Upload {
         }
 
         let producers = log.producer_store().copy_producers_before(next);
-        let built = self.builder.push(std::mem::take(batches), aborted, producers, random, now);
+        let built = self.builder.push(batches, aborted, producers, random, now);
         built.map(Some).ok_or(TieringError::Unreadable(first))
     }
 
@@ -310,11 +301,11 @@ impl Upload {
         log: &Log,
         mut slice: LogSlice,
         first: Offset,
-        batches: &mut Vec<u8>,
+        batches: &mut PartBuffer,
     ) -> Result<Offset, TieringError> {
         let at = batches.len();
-        batches.resize(at + slice.len(), 0);
-        let is_read = slice.file().read_exact_at(&mut batches[at..], slice.position()).is_ok();
+        // After a failed read the buffer may show an earlier part's batches, so that always ends in an error.
+        let is_read = slice.file().read_exact_at(batches.grow(slice.len()), slice.position()).is_ok();
 
         let mut next = first;
         let mut len = 0;

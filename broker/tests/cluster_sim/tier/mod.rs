@@ -289,7 +289,7 @@ impl World {
         let mut upload = Upload::begin(partition, kind, 1, &self.history_of(broker)).ok()??;
         upload.part_bytes = self.rng.random_range(if kind == UploadKind::Rewrite { 900 } else { 200 }..3_000);
         let mut parts = VecDeque::new();
-        while let Ok(Some(built)) = upload.next(&mut Vec::new(), self.rng.random(), clock::now()) {
+        while let Ok(Some(built)) = upload.next(self.rng.random(), clock::now()) {
             parts.push_back((built.head, self.put(built.name.to_string(), built.content)));
         }
         Some(Uploading { upload, parts, is_committing: false, began: self.now })

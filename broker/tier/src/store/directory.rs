@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use bytes::Bytes;
 use loggos_registry::clock;
-use loggos_storage::disk::{Disk, OpenMode};
+use loggos_storage::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode};
 
 use super::{Object, Sink, Store, StoreError};
+use crate::LARGE_PART_BYTES;
 
 /// The directory of unfinished objects. It stays, and so tells a store from an empty mount point.
 const INCOMING: &str = ".incoming";
@@ -117,7 +118,7 @@ impl DirectoryStore {
         let temporary = self.root.join(INCOMING).join(format!("{:032x}", rand::random::<u128>()));
         let write = || {
             let file = self.disk.open(&temporary, OpenMode { create: true, ..OpenMode::default() })?;
-            file.write_all_at(&[IoSlice::new(content)], 0)?;
+            write_content(file.as_ref(), content)?;
             file.write_out(content.len() as u64)?;
             file.sync_data()?;
 
@@ -149,6 +150,19 @@ impl DirectoryStore {
         }
         Ok(())
     }
+}
+
+/// Writes a large part around the page cache. A copy there costs more CPU time than the rest of an upload,
+/// and displaces records that consumers still want.
+fn write_content(file: &dyn DiskFile, content: &[u8]) -> io::Result<()> {
+    let is_aligned = content.as_ptr().addr().is_multiple_of(DIRECT_ALIGNMENT);
+    if content.len() < LARGE_PART_BYTES || !is_aligned {
+        return file.write_all_at(&[IoSlice::new(content)], 0);
+    }
+
+    let (whole_pages, rest) = content.split_at(content.len() - content.len() % file.page_bytes() as usize);
+    file.write_direct_at(whole_pages, 0)?;
+    file.write_all_at(&[IoSlice::new(rest)], whole_pages.len() as u64)
 }
 
 impl Store for DirectoryStore {

@@ -6,6 +6,7 @@ use loggos_disk_sim::{Faults, SimDisk};
 use loggos_storage::disk::Disk;
 
 use super::*;
+use crate::{LARGE_PART_BYTES, PartBuffer};
 
 fn names(store: &dyn Store, directory: &str) -> Vec<String> {
     let mut names = Vec::new();
@@ -75,6 +76,22 @@ fn a_crash_at_any_write_leaves_whole_objects_and_keeps_the_finished() {
             assert!(is_deleted && crash_at > 20);
             break;
         }
+    }
+}
+
+#[test]
+fn a_large_part_of_any_length_is_whole_after_a_crash() {
+    for len in [LARGE_PART_BYTES, LARGE_PART_BYTES + 1, 2 * LARGE_PART_BYTES - 1] {
+        let mut buffer = PartBuffer::for_batches(len);
+        buffer.append(&Vec::from_iter((0..len).map(|position| (position % 251) as u8)));
+        let content = Bytes::from(buffer);
+
+        let disk = SimDisk::new(len as u64, Faults::default());
+        let store_on = |disk: SimDisk| DirectoryStore::new(Arc::new(disk), PathBuf::from("/mnt/store"));
+        store_on(disk.clone()).put("parts/t/0/a", content.clone()).expect("a write");
+
+        let restarted = store_on(disk.after_crash(0, Faults::default()));
+        assert!(restarted.get("parts/t/0/a", None) == Ok(content), "{len} bytes");
     }
 }
 

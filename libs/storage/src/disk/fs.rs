@@ -287,7 +287,7 @@ impl DiskFile for FsFile {
             Ok(Err(error)) | Err(error) => {
                 let is_first_fallback = DIRECT_WRITE_FALLBACKS.fetch_add(1, Ordering::Relaxed) == 0;
                 if is_first_fallback && platform::HAS_DIRECT_IO {
-                    tracing::warn!(%error, "direct I/O is unavailable; large appends go through the page cache");
+                    tracing::warn!(%error, "direct I/O is unavailable; large writes go through the page cache");
                 }
                 self.0.write_all_at(bytes, position)
             }
