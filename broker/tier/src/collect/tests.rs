@@ -79,7 +79,8 @@ impl Cluster {
         let root = Page::clone(&self.history().root(&head).unwrap());
         let writer = (self.newest.generation, self.epochs[&key]);
         let mut builder = Builder { topic_id: key.0, partition: key.1, writer, head, root };
-        let batches = (head.end.raw()..base.end.raw() + 2).flat_map(|at| batch(Offset::new(at))).collect();
+        let batches: Vec<u8> =
+            (head.end.raw()..base.end.raw() + 2).flat_map(|at| batch(Offset::new(at))).collect();
         let built =
             builder.push(batches, Vec::new(), None, self.random.random(), Timestamp::new(self.now)).unwrap();
         self.store.put(&built.name.to_string(), built.content).unwrap();

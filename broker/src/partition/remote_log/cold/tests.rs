@@ -85,7 +85,7 @@ impl Twins {
         let mut builder =
             Builder { topic_id, partition, writer: (1, EPOCH), head: Head::default(), root: Page::default() };
         for part in batches.chunks(2) {
-            let bytes = part.iter().flat_map(|batch| batch.to_bytes()).collect();
+            let bytes: Vec<u8> = part.iter().flat_map(|batch| batch.to_bytes()).collect();
             let built = builder.push(bytes, Vec::new(), None, 0, clock::now()).unwrap();
             store.put(&built.name.to_string(), built.content).unwrap();
         }
