@@ -65,9 +65,13 @@ fn judge(applications: &[Application], seeds: &Seeds) {
     });
 }
 
-#[test]
-fn a_pause_changes_only_what_was_asked() {
-    judge(&OF_GATE, &Seeds::first(1));
+mod with_peers {
+    use super::*;
+
+    #[test]
+    fn a_pause_changes_only_what_was_asked() {
+        judge(&OF_GATE, &Seeds::first(1));
+    }
 }
 
 #[test]
