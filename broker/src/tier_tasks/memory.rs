@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Even the smallest machine may have so many full parts in flight.
-const PARTS_MIN: usize = 4;
+pub(super) const PARTS_MIN: usize = 4;
 
 /// How many full parts this machine's cores and memory afford in flight.
 pub(super) fn affordable_parts() -> usize {

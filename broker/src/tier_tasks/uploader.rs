@@ -15,6 +15,7 @@ use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
 use loggos_limits::Backoff;
 use loggos_limits::TokenBucket;
+use loggos_protocol::ids::{PartitionId, TopicId};
 use loggos_registry::clock;
 use loggos_tier::part::Built;
 use loggos_tier::{Head, LARGE_PART_BYTES, TierError};
@@ -34,7 +35,7 @@ loggos_metrics::declare! {
     TIER_BACKLOG_BYTES: Gauge(Bytes) = "loggos_tier_backlog_bytes",
         "Bytes that are due for upload, in the partitions led here";
     TIER_STORE_BEHIND: Gauge(Number) = "loggos_tier_store_behind",
-        "1 if the object store holds up uploads: the last one failed, or took over 250 ms";
+        "1 if the object store or the link holds up a backlog: uploads fail, or delay each other";
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,6 +46,8 @@ const TURN_PARTS: usize = 16;
 /// A turn ends by waiting for its last parts. With so many windows in a turn, that leaves the link idle only
 /// briefly, even if one partition has the whole backlog.
 const TURN_WINDOWS: usize = 4;
+/// A failed PUT makes garbage of all later parts. So a turn gets only so many windows ahead of its commits.
+const UNCOMMITTED_WINDOWS: usize = 2;
 /// The pause after a failed turn doubles between these bounds.
 const BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 
@@ -73,7 +76,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
     let tier = &uploader.tier;
     let mut turns = JoinSet::new();
     let mut queue = VecDeque::new();
-    let mut queued = BTreeSet::new();
+    let mut queued = BTreeSet::<(TopicId, PartitionId)>::new();
     let mut limit = partitions_max;
     let mut backoff = BACKOFF.first;
     let key = |partition: &Partition| (partition.topic_id(), partition.id());
@@ -83,7 +86,9 @@ pub(super) async fn run(tier: Arc<Tier>) {
         while turns.len() < limit
             && let Some(partition) = queue.pop_front()
         {
-            turns.spawn(tasks::child(Arc::clone(&uploader).turn(partition, backoff)));
+            // The partitions with a backlog share the window, and so the length of a long turn.
+            let parts_max = TURN_PARTS.max(TURN_WINDOWS * uploader.window.parts() / queued.len());
+            turns.spawn(tasks::child(Arc::clone(&uploader).turn(partition, parts_max, backoff)));
         }
 
         tokio::select! {
@@ -92,7 +97,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
                 let is_owner = tier.generation().is_some();
                 // A cluster that may not write to the store doesn't even try an upload.
                 let is_store_behind = !is_owner || uploader.window.is_store_behind();
-                TIER_STORE_BEHIND.set(f64::from(is_store_behind));
+                TIER_STORE_BEHIND.set(f64::from(is_store_behind && !due.is_empty()));
 
                 for partition in due {
                     if is_owner && queued.insert(key(&partition)) {
@@ -161,9 +166,10 @@ impl Uploader {
     async fn turn(
         self: Arc<Self>,
         partition: Arc<Partition>,
+        parts_max: usize,
         backoff: Duration,
     ) -> (Arc<Partition>, Result<bool, bool>) {
-        let error = match self.upload(&partition).await {
+        let error = match self.upload(&partition, parts_max).await {
             Ok(has_uploaded) => {
                 if has_uploaded && partition.remote.set_obstacle(None) {
                     tracing::info!(topic = %partition.topic(), partition = %partition.id(), "uploads go on");
@@ -174,7 +180,7 @@ impl Uploader {
         };
 
         report(&partition, "upload", &error);
-        if matches!(&error, TaskError::Tiering(TieringError::Tier(_))) {
+        if matches!(&error, TaskError::Tiering(TieringError::Tier(_)) | TaskError::Timeout) {
             // Also a failed read of the manifest, after which no PUT is tried.
             self.window.blame_store();
         }
@@ -187,7 +193,7 @@ impl Uploader {
         (partition, Err(is_outage))
     }
 
-    async fn upload(&self, partition: &Arc<Partition>) -> Result<bool, TaskError> {
+    async fn upload(&self, partition: &Arc<Partition>, parts_max: usize) -> Result<bool, TaskError> {
         let Some(generation) = self.tier.generation() else { return Ok(false) };
         let leader = Arc::clone(partition);
         let history = Arc::clone(&self.tier.history);
@@ -209,11 +215,17 @@ impl Uploader {
         let mut has_uploaded = false;
 
         // A rewrite replaces tiered records, and can be committed only as a whole.
-        let parts_max = match kind {
-            UploadKind::Rewrite => usize::MAX,
-            _ => TURN_PARTS.max(TURN_WINDOWS * self.window.parts()),
-        };
+        let parts_max = if kind == UploadKind::Rewrite { usize::MAX } else { parts_max };
         for _ in 0..parts_max {
+            while in_flight.len() >= UNCOMMITTED_WINDOWS * self.window.parts()
+                && let Some((head, put)) = in_flight.next().await
+            {
+                has_uploaded |= self.commit(partition, &mut upload, head, put).await?;
+            }
+            if partition.config().remote_log_copy_disable {
+                break;
+            }
+
             // On a slow link the next part waits long, and those that have arrived are committed meanwhile.
             let mut admitting = pin!(self.admit(bytes));
             let admission = loop {
@@ -297,6 +309,7 @@ impl Uploader {
         let window = Arc::clone(&self.window);
         let timeout = Upload::put_timeout(&history, WORK_DEADLINE);
         let bytes = built.content.len();
+        let began_alone = slot.as_ref().is_some_and(|slot| slot.began_alone);
 
         let put = in_background(timeout, move || {
             let Built { name, content, head, root } = built;
@@ -317,7 +330,7 @@ impl Uploader {
             let outcome = put.await;
 
             match outcome {
-                Ok(()) => window.note(Put::Done { bytes, took: began.elapsed() }),
+                Ok(()) => window.note(Put::Done { bytes, took: began.elapsed(), began_alone }),
                 Err(_) => window.note(Put::Failed),
             }
             drop(slot);

@@ -1,22 +1,30 @@
-//! How many large parts may be on their way to the store. The *window* begins with one, grows by one with
-//! each PUT that the store takes in time, and halves with each that is slow or fails.
+//! How many large parts may be on their way to the store. The *window* begins with one, and grows by one
+//! with each PUT that the store takes in time. It shrinks by one with each that the others have delayed, and
+//! halves with each that is slow or fails.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_tier::LARGE_PART_BYTES;
+use loggos_tier::part::PART_BYTES;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// A part that takes longer shows a saturated link, on which parallel ones only delay each other.
+use super::memory::PARTS_MIN;
+
+/// A part that takes longer comes too close to its timeout.
 const SLOW_PUT: Duration = Duration::from_secs(10);
-/// A store that keeps up takes a full part sooner: AWS plans 45 MB/s for one upload, which is 190 ms.
-const HEALTHY_PUT: Duration = Duration::from_millis(250);
+/// A PUT is *delayed* if it takes so many times as long as the fastest. The link is then saturated, and more
+/// parts would only take it from the snapshots, for which a deletion or a shutdown waits just briefly.
+const DELAY_FACTOR: u32 = 3;
+/// A part that is sooner than this leaves a snapshot enough of the link, however it compares to the fastest.
+const QUICK_PUT: Duration = Duration::from_millis(500);
+/// After so many delayed PUTs in a row, the link may have become slower, and it is measured anew.
+const DELAYED_PUTS_MAX: u32 = 200;
 
 /// How the PUT of a part has ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Put {
-    Done { bytes: usize, took: Duration },
+    Done { bytes: usize, took: Duration, began_alone: bool },
     Failed,
 }
 
@@ -26,38 +34,74 @@ struct Policy {
     parts: usize,
     parts_max: usize,
     in_flight: usize,
+    /// The shortest time for a full part. `None` until one has had the link to itself.
+    fastest: Option<Duration>,
+    delayed_puts: u32,
     is_store_behind: bool,
 }
 
 impl Policy {
     const fn new(parts_max: usize) -> Self {
-        Self { parts: 1, parts_max, in_flight: 0, is_store_behind: false }
+        Self { parts: 1, parts_max, in_flight: 0, fastest: None, delayed_puts: 0, is_store_behind: false }
     }
 
-    const fn try_enter(&mut self) -> bool {
+    /// `None` if the window is full. Otherwise, whether no other part is in flight.
+    const fn try_enter(&mut self) -> Option<bool> {
         if self.in_flight >= self.parts {
-            return false;
+            return None;
         }
 
         self.in_flight += 1;
-        true
+        Some(self.in_flight == 1)
     }
 
     /// Notes a PUT that still counts as in flight.
     fn note(&mut self, put: Put) {
         match put {
-            Put::Done { bytes, took } if took < SLOW_PUT => {
-                self.is_store_behind = took > HEALTHY_PUT;
-
-                // Neither a small part nor a mostly unused window shows that the link takes more.
-                if bytes >= LARGE_PART_BYTES && self.parts < 2 * self.in_flight {
-                    self.parts = (self.parts + 1).min(self.parts_max);
+            Put::Done { bytes, took, began_alone } if took < SLOW_PUT => {
+                if bytes >= PART_BYTES / 2 {
+                    self.note_large(took.mul_f64(PART_BYTES as f64 / bytes as f64), began_alone);
+                } else {
+                    // A small part says nothing about the link, and a backlog has none.
+                    self.is_store_behind = false;
                 }
             }
             Put::Done { .. } | Put::Failed => {
                 self.is_store_behind = true;
                 self.parts = self.parts.div_ceil(2);
             }
+        }
+    }
+
+    /// `took` is scaled to a full part.
+    fn note_large(&mut self, took: Duration, began_alone: bool) {
+        let Some(fastest) = self.fastest.or(began_alone.then_some(took)) else { return };
+        self.fastest = Some(fastest.min(took));
+
+        let is_delayed = took > DELAY_FACTOR * fastest;
+        if is_delayed && took > QUICK_PUT {
+            self.is_store_behind = true;
+            self.shrink();
+            return;
+        }
+
+        self.delayed_puts = 0;
+        // A mostly unused window doesn't show that the link takes more.
+        if self.parts < self.parts_max && self.parts < 2 * self.in_flight {
+            self.parts += 1;
+        } else {
+            self.is_store_behind = is_delayed;
+        }
+    }
+
+    const fn shrink(&mut self) {
+        self.delayed_puts += 1;
+        if self.delayed_puts == DELAYED_PUTS_MAX {
+            self.delayed_puts = 0;
+            self.fastest = None;
+            self.parts = 1;
+        } else if self.parts > PARTS_MIN {
+            self.parts -= 1;
         }
     }
 }
@@ -70,7 +114,11 @@ pub(super) struct Window {
 }
 
 /// One part's place in the window, until it is dropped.
-pub(super) struct Slot(Arc<Window>);
+pub(super) struct Slot {
+    window: Arc<Window>,
+    /// Whether no other part had a slot when this one was given.
+    pub began_alone: bool,
+}
 
 impl Window {
     pub fn new(parts_max: usize) -> Arc<Self> {
@@ -81,10 +129,13 @@ impl Window {
     /// Waits for room.
     pub async fn enter(self: &Arc<Self>) -> Slot {
         let _first_in_queue = self.queue.lock().await;
-        while !self.policy.lock().try_enter() {
-            self.changed.notified().await;
+        loop {
+            let entered = self.policy.lock().try_enter();
+            match entered {
+                Some(began_alone) => return Slot { window: Arc::clone(self), began_alone },
+                None => self.changed.notified().await,
+            }
         }
-        Slot(Arc::clone(self))
     }
 
     /// Notes the end of a PUT, before its slot is dropped.
@@ -103,7 +154,7 @@ impl Window {
         self.policy.lock().is_store_behind
     }
 
-    /// Counts the store as behind until the next PUT ends.
+    /// Counts the store as behind until PUTs show that it keeps up.
     pub fn blame_store(&self) {
         self.policy.lock().is_store_behind = true;
     }
@@ -111,26 +162,25 @@ impl Window {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.0.policy.lock().in_flight -= 1;
-        self.0.changed.notify_one();
+        self.window.policy.lock().in_flight -= 1;
+        self.window.changed.notify_one();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use loggos_tier::part::PART_BYTES;
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
     use super::super::WORK_DEADLINE;
     use super::*;
 
-    const FAST: Put = Put::Done { bytes: PART_BYTES, took: Duration::from_millis(100) };
+    const FAST: Put = Put::Done { bytes: PART_BYTES, took: Duration::from_millis(100), began_alone: true };
 
     /// Fills the window, and ends its parts as `put` says for their number. Returns that number.
     fn round(policy: &mut Policy, put: impl Fn(usize) -> Put) -> usize {
-        while policy.try_enter() {}
+        while policy.try_enter().is_some() {}
 
         let parts = policy.in_flight;
         for _ in 0..parts {
@@ -138,6 +188,14 @@ mod tests {
             policy.in_flight -= 1;
         }
         parts
+    }
+
+    /// A link on which a full part takes `alone`, and that carries so many `connections` at that speed.
+    fn link(alone: Duration, connections: usize) -> impl Fn(usize) -> Put {
+        move |parts| {
+            let took = alone.mul_f64((parts as f64 / connections as f64).max(1.0));
+            Put::Done { bytes: PART_BYTES, took, began_alone: parts == 1 }
+        }
     }
 
     #[test]
@@ -154,14 +212,39 @@ mod tests {
 
         round(&mut policy, |_| Put::Failed);
         assert_eq!(round(&mut policy, |_| FAST), 1);
+        for _ in 0..20 {
+            round(&mut policy, |_| FAST);
+        }
         assert!(!policy.is_store_behind);
+    }
+
+    #[test]
+    fn a_saturated_link_keeps_the_window_small_for_good_and_is_blamed() {
+        let mut policy = Policy::new(32);
+        let mut blamed = 0;
+        for _ in 0..1000 {
+            let parts = round(&mut policy, link(Duration::from_millis(280), 1));
+            assert!(parts <= PARTS_MIN + 1, "{parts} parts");
+            blamed += usize::from(policy.is_store_behind);
+        }
+        assert!(blamed > 900, "{blamed}");
+    }
+
+    #[test]
+    fn slow_connections_fill_the_window_also_after_the_link_has_become_slower() {
+        let mut policy = Policy::new(32);
+        for alone in [Duration::from_millis(100), Duration::from_secs(4)] {
+            let sizes = Vec::from_iter((0..100).map(|_| round(&mut policy, link(alone, 1000))));
+            assert_eq!(sizes[99], 32, "{sizes:?}");
+            assert!(!policy.is_store_behind, "the window is this broker's limit");
+        }
     }
 
     #[test]
     fn small_parts_and_a_trickle_of_large_ones_open_no_wide_window() {
         let mut policy = Policy::new(32);
         for _ in 0..100 {
-            round(&mut policy, |_| Put::Done { bytes: 1000, took: Duration::ZERO });
+            round(&mut policy, |_| Put::Done { bytes: 1000, took: Duration::ZERO, began_alone: true });
         }
         assert_eq!(policy.parts, 1);
 
@@ -180,12 +263,10 @@ mod tests {
             let mut policy = Policy::new(random.random_range(4..=32));
 
             for _ in 0..100 {
-                // The parts share the link.
-                let shared = |parts| Put::Done { bytes: PART_BYTES, took: alone * parts as u32 };
-                let parts = round(&mut policy, shared);
+                let parts = round(&mut policy, link(alone, 1));
                 assert!(alone * (parts as u32) < WORK_DEADLINE, "seed {seed}: {parts} parts");
-                assert!(policy.is_store_behind, "seed {seed}");
             }
+            assert!(policy.is_store_behind, "seed {seed}");
         }
     }
 

@@ -14,6 +14,8 @@ use crate::part::PART_BYTES;
 pub const LARGE_PART_BYTES: usize = 1 << 20;
 /// Room for what follows a part's batches, so that appending it rarely copies them.
 const TRAILER_BYTES: usize = 64 << 10;
+/// Pooled memory also has room for the largest copy of the producers' states. Untouched pages cost nothing.
+const POOLED_BYTES: usize = PART_BYTES + (1 << 20) + TRAILER_BYTES;
 
 /// A part's bytes so far.
 pub struct PartBuffer(Memory);
@@ -27,7 +29,7 @@ impl PartBuffer {
     /// An empty buffer for about so many `bytes` of batches. It takes more if it must.
     pub fn for_batches(bytes: usize) -> Self {
         if bytes >= LARGE_PART_BYTES
-            && let Ok(buffer) = Buffer::for_upload(PART_BYTES + TRAILER_BYTES)
+            && let Ok(buffer) = Buffer::for_upload(POOLED_BYTES)
         {
             return Self(Memory::Pooled { buffer, len: 0 });
         }
