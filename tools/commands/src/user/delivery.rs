@@ -10,7 +10,9 @@ use loggos_client::ClientError;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::private_file::write_private;
 use loggos_runtime::terminal;
+use loggos_trust::password::Password;
 
+use super::own_settings;
 use super::profile::{File, Format, Profile};
 
 /// Which files to write.
@@ -51,7 +53,11 @@ impl Destination {
             } else {
                 output.clone()
             };
-            files.extend(profile.files(*format, &path).map_err(Failure::usage)?);
+            let mut of_format = profile.files(*format, &path).map_err(Failure::usage)?;
+            if !to_stdout && *format != Format::Prometheus {
+                keep_own_settings(&mut of_format[0])?;
+            }
+            files.extend(of_format);
         }
 
         // Several formats can refer to the same PEM files.
@@ -151,6 +157,23 @@ impl Drop for Delivery {
             let _ = std::fs::remove_file(staged(file));
         }
     }
+}
+
+/// Adds to a new file of properties what its user has added to the one that it will replace.
+fn keep_own_settings(file: &mut File) -> Result<(), Failure> {
+    let unreadable = |error: &dyn std::fmt::Display| {
+        let path = file.path.display();
+        Failure::Usage(format!("can't keep the settings of {path}: {error}; remove it, or use --output"))
+    };
+    let old = match std::fs::read(&file.path) {
+        Ok(old) => old,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(unreadable(&error)),
+    };
+
+    let old = Password::from(loggos_trust::text::decode(&old).map_err(|error| unreadable(&error))?);
+    file.text = own_settings::carry_over(old.expose(), file.text.expose()).into();
+    Ok(())
 }
 
 /// Keeps the old file's owner and permissions, if this process is allowed to.

@@ -6,11 +6,13 @@
 //! | `grants` | from `--produce` and similar flags to ACLs |
 //! | `issue` | the new password or certificate |
 //! | `profile`, `delivery` | the text of the client's files; writing them |
+//! | `own_settings` | what a user has added to a file that is replaced |
 //! | `refresh` | a new authority in files that exist |
 
 mod delivery;
 mod grants;
 mod issue;
+mod own_settings;
 mod profile;
 mod refresh;
 
