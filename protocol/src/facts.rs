@@ -255,14 +255,16 @@ pub struct DifferingDefault {
 pub struct ShareFacts {
     /// The first unfinished offset.
     pub start_offset: Offset,
-    /// The first offset that was never delivered.
+    /// The first offset that was never delivered, nor read ahead for its key.
     pub delivery_end: Offset,
     /// The unfinished records, up to the high watermark.
     pub lag: u64,
     /// The records that members hold.
     pub acquired: u64,
-    /// The records that wait for another attempt.
+    /// The records that wait for another attempt. With order by key, also those that wait only for a member.
     pub waiting: u64,
+    /// The records that wait for another record of their key. `None` in a group without order.
+    pub blocked: Option<u64>,
     /// The records whose dead letter is not written yet.
     pub archiving: u64,
     /// The first record that was delivered and is not finished.

@@ -71,6 +71,9 @@ features! {
     /// Refusing to delete a topic with `loggos.protected`, or its records.
     PROTECTION = ("loggos.protection", 1)
         gates Protection("protected topics");
+    /// Following `loggos.share.delivery.order`. An older leader would read the state, and ignore the order.
+    SHARE_ORDER = ("loggos.share.order", 1)
+        gates ShareOrder("share groups that keep each key's order");
     /// Holding retention for share groups, resuming one that has expired, and reading its pending letters.
     SHARE_RETENTION = ("loggos.share.retention", 1)
         gates ShareRetention("holding retention for share groups, and their expiry");

@@ -39,7 +39,7 @@ pub use key::{Key, UpdateMode};
 pub use keys::broker::{
     AuditLevel, BalanceMode, BrokerConfig, Journal, MigrationPolicy, STANDARD_AUTHORIZER,
 };
-pub use keys::group::{AcquireMode, GroupConfig, IsolationLevel};
+pub use keys::group::{AcquireMode, DeliveryOrder, GroupConfig, IsolationLevel};
 pub use keys::listener::{ClientAuth, ListenerConfig};
 pub use keys::topic::{
     AppendOffsets, CleanupPolicy, Expose, SchemaValidation, SubjectNameStrategy, TimestampType, TopicConfig,

@@ -80,6 +80,14 @@ pub enum Bug {
     IgnoresHolds,
     ConfirmsUnsentLetters,
     ForgetsPendingLetters,
+    /// A group with order by key takes every record for one without a key.
+    IgnoresKeys,
+    /// A member of such a group gets records whose locks a new leader won't know.
+    SendsUnstoredLocks,
+    /// It gets whole batches, of which it may have acquired one record.
+    SendsWholeBatches,
+    /// An excerpt lacks an acquired record, and is sent all the same.
+    SendsWrongExcerpts,
 }
 
 static IN_PROCESS: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("LOGGOS_PLANTED_BUG").ok());

@@ -9,11 +9,13 @@
 //! | `acknowledgement` | what members send, and its validation |
 //! | `policy` | a group's limits, the back-off, and the size of one fetch |
 //! | `runs` | the unfinished records, indexed by what they wait for |
+//! | `keys` | which record of each key is next, in a group that keeps the keys' order |
 //! | `stored` | the form in the registry |
 //! | `tally` | what has become of how many records |
 //! | `writer` | which bytes to write, and the outcome of a write without a response |
 
 mod acknowledgement;
+mod keys;
 mod partition;
 mod policy;
 mod runs;
@@ -24,7 +26,10 @@ mod writer;
 use loggos_protocol::ids::Offset;
 
 pub use acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
-pub use partition::{Acquired, Letters, LogBatch, OpenRecord, SharePartition, Status};
+pub use keys::KeyHash;
+pub use partition::{
+    Acquired, KeyedBatch, Letters, LogBatch, OpenRecord, SessionEnd, SharePartition, Status,
+};
 pub use policy::{AT_ONCE, Now, Policy, Portion, Turn, Uptime, WAITING_MAX};
 pub use stored::{Cause, Next, OpenRun, PendingLetters, Stored, StoredError};
 pub use tally::{Fate, Tally};

@@ -2,7 +2,7 @@
 
 use loggos_protocol::ids::{Offset, Timestamp};
 
-/// While so many records of a partition wait for a retry or a dead letter, no new one is acquired.
+/// While so many records of a partition wait for a retry, a dead letter or their key, no new one is taken.
 pub const WAITING_MAX: i64 = 10_000;
 /// A back-off varies by this share, so that records that failed together don't return together.
 const JITTER_PERCENT: i64 = 20;
@@ -64,6 +64,8 @@ pub struct Policy {
     /// Attempts beyond the limit for a record whose member may have crashed over another record.
     pub extra_attempts: u16,
     pub turn: Turn,
+    /// Whether a record waits until the earlier ones of its key are finished.
+    pub is_ordered: bool,
 }
 
 impl Policy {
@@ -111,7 +113,20 @@ impl Policy {
 
     /// The longest that a record waits for its next attempt.
     pub(crate) fn delay_max_ms(&self) -> i64 {
-        self.backoff_max_ms.max(if self.turn.brokers > 1 { self.round_ms() } else { 0 })
+        let turn_ms = if self.turn.brokers > 1 { self.round_ms() } else { 0 };
+        let stored_lock_ms = if self.is_ordered { self.lock_ms } else { 0 };
+        self.backoff_max_ms.max(turn_ms).max(stored_lock_ms)
+    }
+
+    /// Reading keys ahead begins below `waiting_max`, and ends at so many waiting records. Without this
+    /// margin, each finished record would cost the decoding of a batch.
+    pub(crate) const fn read_ahead_max(&self) -> i64 {
+        self.waiting_max + self.waiting_max / 10
+    }
+
+    /// A redrive may let so many records wait. With order, a healthy backlog reaches `waiting_max` already.
+    pub(crate) const fn redrive_max(&self) -> i64 {
+        if self.is_ordered { 2 * self.waiting_max } else { self.waiting_max }
     }
 
     /// How many of `len` records that have failed `count` times go into one fetch, with no others. Halving
@@ -135,11 +150,13 @@ pub struct Portion {
     pub(crate) is_strict: bool,
     pub(crate) is_empty: bool,
     pub session_age_ms: i64,
+    /// What is left of its [share](crate::SharePartition::share_of) of the current partition.
+    pub share: i64,
 }
 
 impl Portion {
     pub const fn new(max_records: i64, is_strict: bool) -> Self {
-        Self { left: max_records, is_strict, is_empty: true, session_age_ms: 0 }
+        Self { left: max_records, is_strict, is_empty: true, session_age_ms: 0, share: i64::MAX }
     }
 
     pub const fn is_full(&self) -> bool {

@@ -89,7 +89,7 @@ pub struct Stored {
     pub leader_epoch: LeaderEpoch,
     /// Counts the writes of leaders.
     pub sequence: u64,
-    /// The first offset that was never delivered.
+    /// The first offset that was neither delivered nor read ahead.
     pub end: Offset,
     /// The leader epoch of the batch before `end`, or of the leader that found it deleted, if that is known.
     pub end_epoch: LeaderEpoch,

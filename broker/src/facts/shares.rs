@@ -12,9 +12,11 @@ pub(super) fn facts(share: ShareStatus) -> (TopicPartition, ShareFacts) {
     facts.delivery_end = status.end;
     facts.acquired = status.acquired.unsigned_abs();
     facts.waiting = status.waiting.unsigned_abs();
+    facts.blocked = status.is_ordered.then_some(status.blocked.unsigned_abs());
     facts.archiving = status.archiving.unsigned_abs();
     let undelivered = partition.high_watermark().raw() - facts.delivery_end.max(partition.log_start()).raw();
-    facts.lag = facts.acquired + facts.waiting + facts.archiving + undelivered.max(0).unsigned_abs();
+    let open = facts.acquired + facts.waiting + facts.blocked.unwrap_or(0) + facts.archiving;
+    facts.lag = open + undelivered.max(0).unsigned_abs();
     facts.is_window_full = status.is_window_full;
     facts.is_waiting_full = status.is_waiting_full;
     facts.dead_letter_error = dead_letter_error;

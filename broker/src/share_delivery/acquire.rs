@@ -2,7 +2,7 @@
 //! batch at a time, and never while the disk is read.
 //!
 //! A *claim* is a group's delivery state of one partition, which this leader has taken over from the
-//! registry. Locks are not stored, so if a claim ends, the next one delivers its acquired records again.
+//! registry. If a claim ends, the next one delivers its acquired records again.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::fetch_response::Part;
-use loggos_share::{Acquired, LogBatch, Portion, len};
+use loggos_share::{Acquired, LogBatch, Portion, SharePartition, len};
 
 use super::claim::{Claim, LOST};
 use super::excerpts::Excerpt;
@@ -20,6 +20,7 @@ use crate::config::IsolationLevel;
 use crate::log::{AbortedTransaction, LogSlice};
 use crate::partition::remote_log::cold::{ColdReads, Unready};
 use crate::partition::{FetchOrigin, Partition, Read, ReadRequest};
+use crate::planted::Bug;
 
 /// One read covers at most so much of the log, which may have to be checked first.
 const READ_BYTES: usize = 1 << 20;
@@ -28,7 +29,7 @@ const READS_MAX: usize = 128;
 
 /// What a response may still take.
 pub struct Budget {
-    portion: Portion,
+    pub(super) portion: Portion,
     /// An acquired range of so many records takes no further batch.
     batch_size: i64,
     max_bytes: usize,
@@ -59,12 +60,14 @@ impl Budget {
 pub struct Delivery {
     pub records: Vec<Part<LogSlice>>,
     pub acquired: Vec<Acquired>,
+    /// The claim in which they are locked.
+    pub(super) claim: Option<Arc<Claim>>,
 }
 
 /// Checked batches from the one with `offset` on. The offsets before the first of them have no record.
-struct Window {
-    offset: Offset,
-    slice: LogSlice,
+pub(super) struct Window {
+    pub offset: Offset,
+    pub slice: LogSlice,
     aborted: Vec<AbortedTransaction>,
 }
 
@@ -102,7 +105,7 @@ pub(super) fn read(
 
 impl Shares {
     /// Acquires a partition's records for a session, lowest offsets first. An error is returned only if none
-    /// were acquired; the next fetch meets it again.
+    /// were acquired; the next fetch meets it again. [`wait_for_locks`](super::wait_for_locks) must follow.
     pub async fn acquire(
         &self,
         session: &Session,
@@ -117,23 +120,40 @@ impl Shares {
 
         let mut delivery = Delivery::default();
         let bytes_before = budget.bytes;
-        let result = self.fill(session, &claim, budget, &mut delivery).await;
+        // Records that are free are delivered even if further keys can't be read.
+        let prepared = self.prepare(&claim, budget).await;
+        let filled = self.fill(session, &claim, budget, &mut delivery).await;
         if delivery.acquired.is_empty() {
-            return match result {
+            return match filled.and(prepared) {
                 // This broker still leads, so the fetch tries again, with a new claim if this one has ended.
                 Err(Unready::Failed(LOST)) if claim.is_current() => Err(Unready::Pending),
                 result => result.map(|()| delivery),
             };
         }
 
+        delivery.claim = Some(claim);
         if session.has_ended() {
             // It has ended during this call, after it released its records.
-            // An error means that the claim has ended, and its locks with it.
-            let _ = claim.change(|state| state.revoke_all(&session.member));
-            return Ok(Delivery::default());
+            delivery.take_back(session);
+            return Ok(delivery);
         }
         partition.traffic.fetched(budget.bytes - bytes_before, false);
         Ok(delivery)
+    }
+
+    /// Reads the keys that the fetch needs, and gives it its share of the partition's free records.
+    async fn prepare(&self, claim: &Arc<Claim>, budget: &mut Budget) -> Result<(), Unready> {
+        let sessions = claim.sessions();
+        let (share, unread) =
+            claim.change(|state| (state.share_of(sessions), state.next_unread(&budget.portion, sessions)))?;
+        budget.portion.share = share;
+        if unread.is_none() {
+            return Ok(());
+        }
+
+        let read = self.read_ahead(claim, sessions, budget).await;
+        budget.portion.share = claim.change(|state| state.share_of(sessions))?;
+        read
     }
 
     async fn fill(
@@ -146,7 +166,7 @@ impl Shares {
         let mut from = Some(Offset::ZERO);
         while let Some(at_least) = from
             && !budget.is_spent()
-            && let Some(window) = self.window(claim, at_least, budget).await?
+            && let Some(window) = self.window(claim, budget, |state| state.next_offset(at_least)).await?
         {
             let mut pieces = Vec::new();
             let walked = walk(&window, session, claim, budget, &mut delivery.acquired, &mut pieces);
@@ -163,23 +183,23 @@ impl Shares {
         Ok(())
     }
 
-    /// The batches at the first offset from `from` on that can be acquired.
-    async fn window(
+    /// The batches at the offset that `next` finds in the state.
+    pub(super) async fn window(
         &self,
         claim: &Arc<Claim>,
-        from: Offset,
         budget: &mut Budget,
+        next: impl Fn(&SharePartition) -> Option<Offset>,
     ) -> Result<Option<Window>, Unready> {
         let partition = &claim.partition;
         let now = now();
         let log_start = partition.log_start();
         let mut offset = claim.change(|state| {
             state.advance(now);
-            state.next_offset(from)
+            next(state)
         })?;
-        if offset.is_some_and(|next| next < log_start) {
+        if offset.is_some_and(|offset| offset < log_start) {
             claim.advance();
-            offset = claim.change(|state| state.next_offset(from))?;
+            offset = claim.change(|state| next(state))?;
         }
         let Some(offset) = offset.filter(|offset| *offset < partition.high_watermark()) else {
             return Ok(None);
@@ -226,11 +246,7 @@ fn walk(
     let mut position = window.offset;
     let now = now();
     for batch in window.slice.batches() {
-        let (header, bytes) = batch.map_err(|_| {
-            // The next read then checks the bytes, and reports the corruption.
-            window.slice.invalidate();
-            ErrorCode::KAFKA_STORAGE_ERROR
-        })?;
+        let (header, bytes) = batch.map_err(|_| window.invalidate())?;
         if budget.bytes > 0 && budget.bytes + bytes.len() > budget.max_bytes {
             return Ok(None);
         }
@@ -242,7 +258,7 @@ fn walk(
         let skipped = position..if is_deliverable { offsets.start } else { offsets.end };
         let batch = LogBatch { offsets: offsets.clone(), leader_epoch };
         let mut taken = Vec::new();
-        let next = claim.change(|state| {
+        let (next, is_ordered) = claim.change(|state| {
             if !skipped.is_empty() {
                 state.skip(&LogBatch { offsets: skipped, leader_epoch });
             }
@@ -251,12 +267,13 @@ fn walk(
             } else {
                 true
             };
-            let next = state.next_offset(offsets.end);
-            if goes_on { next } else { None }
+            let next = if goes_on { state.next_offset(offsets.end) } else { None };
+            (next, state.policy().is_ordered)
         })?;
 
         if !taken.is_empty() {
-            let excerpt = Excerpt::of(header, taken.iter().map(|taken| taken.offsets.clone()));
+            let is_sparse = is_ordered && !Bug::SendsWholeBatches.is_planted();
+            let excerpt = Excerpt::of(header, taken.iter().map(|taken| taken.offsets.clone()), is_sparse);
             budget.bytes += excerpt.as_ref().map_or(bytes.len(), Excerpt::estimated_len);
             match pieces.last_mut() {
                 Some(last)
@@ -284,7 +301,13 @@ fn walk(
 }
 
 impl Window {
-    fn is_deliverable(&self, header: &BatchHeader) -> bool {
+    /// Makes the next read check the bytes, and report their corruption. Returns the error of this one.
+    pub fn invalidate(&self) -> ErrorCode {
+        self.slice.invalidate();
+        ErrorCode::KAFKA_STORAGE_ERROR
+    }
+
+    pub fn is_deliverable(&self, header: &BatchHeader) -> bool {
         let is_its_own = |aborted: &AbortedTransaction| {
             aborted.producer_id == header.producer_id
                 && aborted.overlaps(&(header.base_offset..header.next_offset()))

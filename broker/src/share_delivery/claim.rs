@@ -136,6 +136,8 @@ pub struct Claim {
     pub(super) letters: Mutex<Attempts>,
     /// The producer id of its dead letters and that producer's next sequence, unless a batch is pending.
     pub(super) producer: Mutex<Option<(ProducerId, Sequence)>>,
+    /// Held by the one fetch that reads keys ahead.
+    pub(super) key_reader: tokio::sync::Mutex<()>,
     inner: Mutex<Inner>,
     /// The last durable sequence, which is 0 until the node is claimed; or why the claim has ended.
     durable: watch::Sender<Result<u64, ErrorCode>>,
@@ -158,6 +160,7 @@ impl Claim {
             configured_at: AtomicU64::new(0),
             letters: Mutex::default(),
             producer: Mutex::default(),
+            key_reader: tokio::sync::Mutex::default(),
             inner: Mutex::default(),
             durable: watch::Sender::new(Ok(0)),
             queues,
@@ -211,12 +214,12 @@ impl Claim {
             return Err(self.durable().err().unwrap_or(ErrorCode::INVALID_RECORD_STATE));
         };
 
-        // Waiting fetches are woken if the first acquirable offset falls: a record was released, or a full
-        // window has room again.
-        let first_acquirable = |state: &SharePartition| state.next_offset(Offset::ZERO).unwrap_or(OFFSET_MAX);
-        let acquirable_before = first_acquirable(state);
+        // Waiting fetches are woken if the first offset that they want falls: a record was released, its key
+        // is free, or a full window has room again.
+        let first_wanted = |state: &SharePartition| state.first_wanted().unwrap_or(OFFSET_MAX);
+        let wanted_before = first_wanted(state);
         let result = change(state);
-        let has_more_to_acquire = first_acquirable(state) < acquirable_before;
+        let has_more_to_acquire = first_wanted(state) < wanted_before;
 
         if state.can_write() && !inner.is_queued {
             inner.is_queued = true;
@@ -286,7 +289,7 @@ impl Claim {
         let log_start = self.log_start();
         let _ = self.change(|state| {
             state.advance(now());
-            if let Some(start) = log_start.filter(|start| state.status().start < *start) {
+            if let Some(start) = log_start.filter(|start| state.start() < *start) {
                 state.retain_from(start);
             }
         });
@@ -342,6 +345,11 @@ impl Claim {
 
     pub fn durable(&self) -> Result<u64, ErrorCode> {
         *self.durable.borrow()
+    }
+
+    /// The number of sessions that use it.
+    pub(super) fn sessions(&self) -> usize {
+        self.inner.lock().sessions
     }
 
     /// Registers a session's watch.

@@ -6,7 +6,9 @@
 //! | `mod` | [`Shares`]: the claims of this broker, their configs and their timer |
 //! | `claim` | One group's state of one partition, and who waits for it |
 //! | `session` | Share sessions |
-//! | `acquire`, `excerpts` | Reading batches and acquiring their records; parts of large batches |
+//! | `acquire` | Reading batches and acquiring their records |
+//! | `excerpts`, `decoded` | Sending only the acquired records of a batch; the cache for that |
+//! | `read_ahead`, `lock_write` | For the order by key: reading keys; storing locks before a response |
 //! | `loader`, `store`, `states` | Claiming and writing states in the registry; reading them without a claim |
 //! | `letter`, `dead_letters` | Building and writing dead letters |
 //! | `account` | A group's configs, memory, counters and log lines |
@@ -19,10 +21,13 @@ mod account;
 mod acquire;
 mod claim;
 mod dead_letters;
+mod decoded;
 mod excerpts;
 pub mod holds;
 pub mod letter;
 mod loader;
+mod lock_write;
+mod read_ahead;
 mod session;
 pub(crate) mod states;
 mod store;
@@ -36,6 +41,7 @@ use std::time::{Duration, Instant};
 
 use loggos_control::quarantine::Quarantine;
 use loggos_control::timers::Timers;
+use loggos_limits::LineBudget;
 use loggos_protocol::ids::{GroupId, LeaderEpoch, PartitionId, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Registry, clock, lease::Moment};
@@ -43,7 +49,7 @@ use loggos_share::{Now, Policy, Status, Turn, Uptime, WAITING_MAX};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::config::GroupConfig;
+use crate::config::{DeliveryOrder, GroupConfig};
 use crate::controller::Admin;
 use crate::group::ownership::table::Groups;
 use crate::partition::remote_log::cold::ColdReads;
@@ -56,6 +62,7 @@ use dead_letters::DeadLetters;
 pub use account::counters;
 pub use acquire::{Budget, Delivery};
 pub use claim::{Claim, Failure};
+pub use lock_write::{LockWrite, wait_for_locks};
 pub use session::{Session, SessionGuard};
 
 /// The resolution of locks and back-offs, and the pause before a claim that has ended is tried again.
@@ -102,6 +109,8 @@ pub struct Shares {
     queues: Arc<Queues>,
     sessions: session::Sessions,
     excerpts: excerpts::Excerpts,
+    /// For the warnings of batches whose keys can't be read.
+    lines: Mutex<LineBudget>,
 }
 
 fn now() -> Now {
@@ -127,6 +136,7 @@ impl Shares {
             }),
             sessions: Mutex::default(),
             excerpts: excerpts::Excerpts::default(),
+            lines: Mutex::default(),
         });
         (shares, Inbox { loads: to_load, writes: to_write })
     }
@@ -243,7 +253,7 @@ impl Shares {
             2 * self.table.view().version + u64::from(self.queues.memory.check(&claim.account, limit));
         if claim.configured_at.swap(version, Ordering::Relaxed) != version {
             let policy = self.policy(claim);
-            let _ = claim.change(|state| state.policy = policy);
+            let _ = claim.change(|state| state.set_policy(policy));
         }
     }
 
@@ -265,6 +275,7 @@ impl Shares {
                 position: view.brokers.range(..self.table.me()).count() as u16,
                 brokers: view.brokers.len() as u16,
             },
+            is_ordered: config.loggos_share_delivery_order == DeliveryOrder::Key,
         }
     }
 

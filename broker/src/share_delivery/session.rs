@@ -1,5 +1,5 @@
 //! Share sessions: the partitions that a member fetches from this broker. When a session or its connection
-//! ends, the member's records return at once.
+//! ends, the member's records return at once. With order by key, only a clean close ends their locks.
 //!
 //! A *claim* is one share group's state of one partition, while this broker leads that. A session attaches to
 //! one for each partition that it fetches.
@@ -12,7 +12,7 @@ use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::disk_health::DiskState;
 use loggos_registry::clock;
-use loggos_share::{MemberId, Uptime};
+use loggos_share::{MemberId, SessionEnd, Uptime};
 use parking_lot::Mutex;
 
 use super::claim::{Attachment, Claim, Failure, LOST};
@@ -70,7 +70,8 @@ impl Drop for SessionGuard {
             && !Bug::CountsOwnStop.is_planted())
             || dirs.iter().any(|dir| dir.state() == DiskState::Hung)
             || dirs.iter().all(|dir| dir.state() == DiskState::Failed);
-        self.session.close(&self.shares.sessions, !is_own_doing);
+        let end = if is_own_doing { SessionEnd::Revoked } else { SessionEnd::ConnectionLost };
+        self.session.close(&self.shares.sessions, end);
     }
 }
 
@@ -116,7 +117,7 @@ impl Shares {
     }
 
     pub(crate) fn close_session(&self, session: &Arc<Session>) {
-        session.close(&self.sessions, true);
+        session.close(&self.sessions, SessionEnd::Closed);
     }
 
     /// Adds partitions to a session and removes others.
@@ -241,7 +242,7 @@ impl Session {
         std::mem::take(&mut state.entries)
     }
 
-    fn close(self: &Arc<Self>, sessions: &Sessions, counts_attempt: bool) {
+    fn close(self: &Arc<Self>, sessions: &Sessions, end: SessionEnd) {
         let key = (self.group.clone(), self.member.clone());
         let mut sessions = sessions.lock();
         if sessions.get(&key).is_some_and(|current| Arc::ptr_eq(current, self)) {
@@ -251,13 +252,7 @@ impl Session {
         // Under the lock, so that a new session of the member loses no record to this release.
         for attached in self.end().into_values().filter_map(|entry| entry.claim) {
             // This fails only for a claim that is loading or has ended, in which the member holds no record.
-            let _ = attached.claim.change(|state| {
-                if counts_attempt {
-                    state.release_all(&self.member, now())
-                } else {
-                    state.revoke_all(&self.member)
-                }
-            });
+            let _ = attached.claim.change(|state| state.release_all(&self.member, end, now()));
         }
     }
 }

@@ -112,8 +112,10 @@ impl World {
         self.trace(format_args!("broker {broker} starts with {:?}", dir.logs()));
         dir.step_journal();
         let tier = Tasks::new(&self.tier, &dir);
-        let table =
-            Arc::new(Table::new(broker, Arc::new(dir), BrokerConfig::default(), BrokerEpoch::new(-1)));
+        // A queue with order by key waits out its locks, so they must be short.
+        let short_locks = ("group.share.min.record.lock.duration.ms".to_owned(), "1".to_owned());
+        let configs = BrokerConfig::from_startup([short_locks].into()).unwrap();
+        let table = Arc::new(Table::new(broker, Arc::new(dir), configs, BrokerEpoch::new(-1)));
         let process = Process {
             address,
             holding,

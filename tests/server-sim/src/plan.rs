@@ -216,6 +216,8 @@ pub struct TopicPlan {
     pub group: Option<Protocols>,
     pub is_queue: bool,
     pub has_dead_letters: bool,
+    /// Whether its share group keeps each key's order, apart from a while in some runs.
+    pub is_ordered: bool,
     /// Whether it is a mirror's copy, whose batches bring their offsets.
     pub is_copy: bool,
     pub is_tiered: bool,
@@ -250,6 +252,7 @@ impl TopicPlan {
                 && flush != Flush::Lazy
                 && rng.random_ratio(1, 3),
             has_dead_letters: false,
+            is_ordered: false,
             is_copy: false,
             is_tiered: has_tier && flush != Flush::Lazy,
             value_bytes,
@@ -271,6 +274,7 @@ impl TopicPlan {
             group: None,
             is_queue: false,
             has_dead_letters: false,
+            is_ordered: false,
             is_copy: false,
             is_tiered: false,
             value_bytes: 100,
@@ -296,6 +300,7 @@ impl TopicPlan {
             group: None,
             is_queue: false,
             has_dead_letters: false,
+            is_ordered: false,
             is_copy: false,
             is_tiered: false,
             value_bytes: 300_000,
@@ -478,6 +483,9 @@ impl Plan {
         for topic in &mut self.topics {
             topic.has_dead_letters = topic.is_queue && !flips_bits && rng.random_ratio(2, 3);
             topic.is_copy = !topic.is_queue && !topic.has_transactions && rng.random_ratio(1, 6);
+        }
+        for topic in self.topics.iter_mut().filter(|topic| topic.is_queue) {
+            topic.is_ordered = rng.random();
         }
     }
 

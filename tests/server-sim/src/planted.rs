@@ -61,3 +61,25 @@ fn trust_in_a_replaced_directory_is_found() {
     let can_show = |plan: &Plan| plan.faults == [Fault::CopiedDirectory];
     find("TrustsAnyDirectory", can_show, &["has changed", "gone back"]);
 }
+
+fn has_ordered_queue(plan: &Plan) -> bool {
+    plan.topics.iter().any(|topic| topic.is_ordered) && !plan.faults.contains(&Fault::WrongClock)
+}
+
+#[test]
+#[ignore = "make planted"]
+fn a_job_that_overtakes_another_of_its_key_is_found() {
+    find("IgnoresKeys", has_ordered_queue, &["of its key"]);
+}
+
+#[test]
+#[ignore = "make planted"]
+fn a_lock_that_ends_with_its_leader_is_found() {
+    find("SendsUnstoredLocks", |plan| plan.founders == 3 && has_ordered_queue(plan), &["of its key"]);
+}
+
+#[test]
+#[ignore = "make planted"]
+fn an_excerpt_that_lacks_a_record_is_found() {
+    find("SendsWrongExcerpts", has_ordered_queue, &["lacks the acquired offset"]);
+}

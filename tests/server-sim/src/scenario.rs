@@ -9,8 +9,8 @@ use crate::faults::Faults;
 use crate::plan::Cleanup;
 use crate::servers;
 use crate::workload::{
-    admin, checks, consumer, dead_letters, forks, groups, load, log_dirs, offsets, producer, queue,
-    transactions, wide_producer,
+    admin, checks, consumer, dead_letters, forks, groups, key_order, load, log_dirs, offsets, producer,
+    queue, transactions, wide_producer,
 };
 use crate::world::{LIVENESS_TIMEOUT, World, beside};
 
@@ -92,6 +92,10 @@ async fn create_topics(world: &World) {
             let configured = world.retry(async || queue::configure(world, topic).await);
             world.require("a group's configs", LIVENESS_TIMEOUT, configured).await;
         }
+        // An older release refuses the order, which then begins after the upgrade.
+        if topic.is_ordered && world.cluster().is_upgraded() {
+            key_order::switch_on(world, topic).await;
+        }
     }
 
     if world.plan.load.is_some() {
@@ -124,6 +128,10 @@ fn clients(world: &World) -> Tasks<'_> {
 
         if topic.is_queue {
             tasks.push(queue::run(world, topic).boxed_local());
+        }
+        if topic.is_ordered {
+            tasks.push(queue::run(world, topic).boxed_local());
+            tasks.push(key_order::switch(world, topic).boxed_local());
         }
         if world.plan.moves_between_log_dirs {
             tasks.push(log_dirs::run(world, topic).boxed_local());

@@ -25,7 +25,7 @@ const INHERITED: [&str; 2] = ["LOGGOS_LOG", "LOGGOS_PLANTED_BUG"];
 pub const SESSION_MS: &str = "2000";
 
 /// Each start draws one value of each. None weakens a promise.
-const CONFIGS: [(&str, &[&str]); 21] = [
+const CONFIGS: [(&str, &[&str]); 22] = [
     ("loggos.balance.delay.ms", &["300", "2000"]),
     ("loggos.balance.broker.timeout.ms", &["1000", "6000"]),
     ("group.min.session.timeout.ms", &[SESSION_MS]),
@@ -35,6 +35,7 @@ const CONFIGS: [(&str, &[&str]); 21] = [
     ("group.consumer.min.heartbeat.interval.ms", &["200"]),
     ("group.consumer.heartbeat.interval.ms", &["200"]),
     ("group.consumer.assignment.interval.ms", &["0", "1000"]),
+    ("group.share.min.record.lock.duration.ms", &["1000"]),
     ("loggos.tier.snapshot.interval.ms", &["1000", "60000"]),
     ("num.replica.fetchers", &["1", "1", "2", "4"]),
     ("loggos.journal", &["direct", "direct", "direct", "none"]),

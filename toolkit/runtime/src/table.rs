@@ -9,13 +9,21 @@ use crate::terminal;
 
 /// Prints rows, each column as wide as its widest cell. Control characters are shown as text.
 pub fn print<const N: usize>(out: &mut impl Write, rows: &[[String; N]]) -> io::Result<()> {
+    print_columns(out, rows, &Vec::from_iter(0..N))
+}
+
+fn print_columns<const N: usize>(
+    out: &mut impl Write,
+    rows: &[[String; N]],
+    columns: &[usize],
+) -> io::Result<()> {
     let rows: Vec<_> = rows.iter().map(|row| row.each_ref().map(|cell| printable::escape(cell))).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..N).map(width).collect();
+    let widths: Vec<(usize, usize)> = columns.iter().map(|&column| (column, width(column))).collect();
 
     for row in &rows {
         let cells: Vec<String> =
-            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+            widths.iter().map(|&(column, width)| format!("{:<width$}", row[column])).collect();
         writeln!(out, "{}", cells.join("  ").trim_end())?;
     }
     Ok(())
@@ -26,7 +34,19 @@ pub fn show<const N: usize>(
     header: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> Result<(), Failure> {
+    show_without(None, header, rows)
+}
+
+/// Like [`show`], but leaves out the column with the heading `hidden`.
+pub fn show_without<const N: usize>(
+    hidden: Option<&str>,
+    header: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> Result<(), Failure> {
+    let columns = Vec::from_iter((0..N).filter(|&column| Some(header[column]) != hidden));
+    let rows = Vec::from_iter([header.map(str::to_owned)].into_iter().chain(rows));
+
     let mut out = terminal::stdout();
-    print(&mut out, &Vec::from_iter([header.map(str::to_owned)].into_iter().chain(rows)))?;
+    print_columns(&mut out, &rows, &columns)?;
     Ok(out.flush()?)
 }

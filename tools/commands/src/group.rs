@@ -178,6 +178,7 @@ fn print_share(group: &Group) -> Result<(), Failure> {
         "lag",
         "acquired",
         "waiting",
+        "blocked",
         "archiving",
         "oldest",
         "age",
@@ -196,6 +197,7 @@ fn print_share(group: &Group) -> Result<(), Failure> {
             shown(row.lag),
             shown(facts.map(|facts| facts.acquired)),
             shown(facts.map(|facts| facts.waiting)),
+            shown(facts.and_then(|facts| facts.blocked)),
             shown(facts.map(|facts| facts.archiving)),
             shown(oldest.map(|record| record.offset)),
             shown(age),
@@ -203,7 +205,9 @@ fn print_share(group: &Group) -> Result<(), Failure> {
             shown(share::holder(group, row)),
         ]
     });
-    table::show(header, rows)?;
+    // Scripts that were written for a group without order find its columns by their position.
+    let hidden = if share::is_ordered(group) { None } else { Some("blocked") };
+    table::show_without(hidden, header, rows)?;
 
     let row = |one: &Member| {
         [one.member.clone(), one.client_id.clone(), one.host.clone(), one.partitions.to_string()]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
-use loggos_inspect::model::config::DEAD_LETTER_TOPIC;
+use loggos_inspect::model::config::{DEAD_LETTER_TOPIC, DELIVERY_ORDER};
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::{ErrorCode, redrive};
 use loggos_runtime::instant::duration;
@@ -35,6 +35,10 @@ pub struct Options {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     backoff: Option<Duration>,
 
+    /// With `key`, let a share group finish each key's records one after the other
+    #[arg(long, value_name = "ORDER", value_parser = ["key", "none"])]
+    order: Option<String>,
+
     /// Copy the records that a share group rejects or gives up on to dlq.GROUP, or to TOPIC. It is created
     /// if need be
     #[arg(long, value_name = "TOPIC", require_equals = true, num_args = 0..=1, value_parser = topic_name)]
@@ -45,6 +49,9 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     let mut configs = with_units(options.configs)?;
     if let Some(backoff) = options.backoff {
         configs.push(("loggos.share.retry.backoff.ms".to_owned(), backoff.as_millis().to_string()));
+    }
+    if let Some(order) = options.order {
+        configs.push((DELIVERY_ORDER.to_owned(), order));
     }
 
     let mut created_topic = None;

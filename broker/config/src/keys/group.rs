@@ -37,6 +37,10 @@ configs! {
         /// With record_limit, no fetch acquires more records than it requests, whatever its client's mode.
         loggos_share_acquire_mode: AcquireMode =
             ("loggos.share.acquire.mode", OneOf(AcquireMode::NAMES), "batch_optimized");
+        /// With key, a record waits until its key's earlier ones are finished. That implies record_limit.
+        loggos_share_delivery_order: DeliveryOrder =
+            ("loggos.share.delivery.order", OneOf(DeliveryOrder::NAMES), "none")
+            .requires(Feature::ShareOrder);
         /// Attempts beyond the limit for a record whose member may have crashed over another record.
         loggos_share_extra_attempts: u32 = ("loggos.share.extra.attempts", Int(between(0, 10)), "2");
         /// The most bytes of a partition that are held beyond its retention.
@@ -117,6 +121,14 @@ choice! {
         BatchOptimized = "batch_optimized",
         /// At most the requested number.
         RecordLimit = "record_limit",
+    }
+
+    /// The order in which a share group gets a partition's records.
+    pub enum DeliveryOrder {
+        /// Any.
+        None = "none",
+        /// Those of one key one after the other.
+        Key = "key",
     }
 
     /// Which transactional records are delivered.

@@ -4,6 +4,7 @@ use loggos_protocol::ids::{Offset, ProducerId, Sequence};
 
 use super::SharePartition;
 use crate::acknowledgement::{AcknowledgeError, Acknowledgements};
+use crate::keys::Key;
 use crate::len;
 use crate::policy::{AT_ONCE, Now};
 use crate::runs::{Queue, RecordState, Run, Runs};
@@ -115,7 +116,7 @@ impl SharePartition {
     pub fn redrive(&mut self, ranges: &Acknowledgements, now: Now) -> Result<u64, AcknowledgeError> {
         let ranges: Vec<_> = ranges.ranges().map(|range| range.start..range.end.min(self.end)).collect();
         let records: i64 = ranges.iter().map(len).sum();
-        if self.runs.available + records > self.policy.waiting_max {
+        if self.runs.available + records > self.policy.redrive_max() {
             return Err(AcknowledgeError::TooManyWaiting);
         }
 
@@ -130,7 +131,14 @@ impl SharePartition {
                 if start < open.start {
                     let offsets = start..open.start;
                     let state = RecordState::Available { due: AT_ONCE };
-                    self.store(Run { offsets, count: 0, state, sequence: 0, since: now.wall });
+                    self.store(Run {
+                        offsets,
+                        count: 0,
+                        state,
+                        sequence: 0,
+                        since: now.wall,
+                        key: Key::Unread,
+                    });
                 }
                 start = open.end;
             }

@@ -9,11 +9,13 @@
 //! Changes apply in memory at once and are never rolled back. A method that returns a sequence may be
 //! confirmed once that is [durable](SharePartition::durable); a leader that is fenced drops the whole state.
 
+mod key_order;
 mod letters;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
 use crate::acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
+use crate::keys::Key;
 use crate::policy::{AT_ONCE, Now, Policy, Portion, Uptime};
 use crate::runs::{Queue, RecordState, Run, Runs};
 use crate::stored::{Cause, Next, OpenRun, PendingLetters, Stored};
@@ -22,10 +24,13 @@ use crate::writer::{NodeStat, Write, Writer};
 use crate::{MemberId, Offsets, len};
 use letters::are_archiving;
 
+pub use key_order::KeyedBatch;
 pub use letters::Letters;
 
 /// The memory of a run and its index entry, roughly.
 const RUN_BYTES: usize = 160;
+/// What a record with a key takes beside that.
+const KEY_BYTES: usize = 64;
 
 /// A batch of the log, or a gap between two.
 #[derive(Clone, Debug)]
@@ -54,6 +59,17 @@ impl Acquired {
     }
 }
 
+/// How a member's session has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionEnd {
+    /// The member has closed it, and so has stopped working.
+    Closed,
+    /// The member has crashed, or still works without its connection.
+    ConnectionLost,
+    /// The broker has closed the connection. The member may still work, and has failed at nothing.
+    Revoked,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenRecord {
     pub offset: Offset,
@@ -67,13 +83,17 @@ pub struct OpenRecord {
 pub struct Status {
     /// The first unfinished offset.
     pub start: Offset,
-    /// The first offset that was never delivered.
+    /// The first offset that was neither delivered nor read ahead.
     pub end: Offset,
     pub acquired: i64,
-    /// The records that wait for another delivery.
+    /// The records that wait for another delivery, or that were read ahead and wait only for a member.
     pub waiting: i64,
+    /// The records that wait for another record of their key.
+    pub blocked: i64,
     pub archiving: i64,
     pub oldest: Option<OpenRecord>,
+    /// Whether the group keeps each key's order.
+    pub is_ordered: bool,
     /// Whether the limit of locks stops all delivery.
     pub is_window_full: bool,
     /// Whether the limit of waiting records stops the delivery of new ones.
@@ -82,7 +102,7 @@ pub struct Status {
 
 #[derive(Debug)]
 pub struct SharePartition {
-    pub policy: Policy,
+    policy: Policy,
     /// Counts until the caller takes it.
     pub tally: Tally,
     leader_epoch: LeaderEpoch,
@@ -100,12 +120,13 @@ impl SharePartition {
     /// nothing may be acquired before that is durable.
     pub fn new(stored: Stored, node: NodeStat, leader_epoch: LeaderEpoch, policy: Policy, now: Now) -> Self {
         let mut runs = Runs::default();
+        runs.set_ordered(policy.is_ordered);
         for OpenRun { offsets, count, next } in stored.runs {
             let state = match next {
                 Next::Deliver { due } => RecordState::Available { due },
                 Next::DeadLetter(cause) => RecordState::Archiving(cause),
             };
-            runs.insert(Run { offsets, count, state, sequence: 0, since: now.wall });
+            runs.insert(Run { offsets, count, state, sequence: 0, since: now.wall, key: Key::Unread });
         }
 
         let writer = Writer::new(stored.sequence, node);
@@ -125,16 +146,32 @@ impl SharePartition {
         }
     }
 
+    pub const fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    pub fn set_policy(&mut self, policy: Policy) {
+        self.policy = policy;
+        self.runs.set_ordered(policy.is_ordered);
+    }
+
     /// The first offset from `from` on that can be acquired, if the log has it.
     pub fn next_offset(&self, from: Offset) -> Option<Offset> {
-        if self.is_window_full() {
+        // A record whose key is unread could be the predecessor of any other.
+        if self.is_window_full() || self.runs.first_unread().is_some() {
             return None;
         }
 
         // This queue is ordered by end offset, so this is the first run that reaches beyond `from`.
-        let retry = self.runs.queue(Queue::Fetch, from.raw().saturating_add(1)).next();
-        let new = (self.end >= from && !self.is_waiting_full()).then_some(self.end);
-        retry.map(|run| run.offsets.start.max(from)).or(new)
+        let free = self.runs.queue(Queue::Fetch, from.raw().saturating_add(1)).next();
+        // With order, a new record is admitted first.
+        let takes_new = !self.policy.is_ordered && self.end >= from && !self.is_waiting_full();
+        free.map(|run| run.offsets.start.max(from)).or(takes_new.then_some(self.end))
+    }
+
+    /// The first offset that a fetch would read, for its key or to acquire it.
+    pub fn first_wanted(&self) -> Option<Offset> {
+        self.next_offset(Offset::ZERO).or_else(|| self.next_unread(&Portion::new(1, true), 1))
     }
 
     /// Acquires what is available in a batch, and appends it to `acquired`. Returns whether the fetch may go
@@ -147,17 +184,21 @@ impl SharePartition {
         acquired: &mut Vec<Acquired>,
         now: Now,
     ) -> bool {
-        if portion.is_full() {
+        if portion.is_full() || portion.share <= 0 {
             return false;
         }
 
+        let is_strict = portion.is_strict || self.policy.is_ordered;
         let mut next = self.next_offset(batch.offsets.start);
         while let Some(start) = next.filter(|start| *start < batch.offsets.end) {
             let free = self.policy.max_locks - self.runs.acquired;
             // To end at a batch's boundary, a fetch that isn't strict may hold up to twice the limit of
             // locks.
-            let mut most =
-                if portion.is_strict { free.min(portion.left) } else { free + self.policy.max_locks };
+            let mut most = if is_strict {
+                free.min(portion.left).min(portion.share)
+            } else {
+                free + self.policy.max_locks
+            };
             let retry = self.runs.overlapping(start..start.next()).next();
             let end = retry.map_or(batch.offsets.end, |run| run.offsets.end.min(batch.offsets.end));
 
@@ -184,9 +225,10 @@ impl SharePartition {
             let count = self.deliver(offsets.clone(), batch.leader_epoch, member, now);
             Acquired { offsets: offsets.clone(), delivery_count: count }.append_to(acquired);
             portion.left -= len(&offsets);
+            portion.share -= len(&offsets);
             portion.is_empty = false;
 
-            if suspects.is_some() || (portion.is_strict && portion.is_full()) {
+            if suspects.is_some() || (is_strict && portion.is_full()) || portion.share <= 0 {
                 return false;
             }
             next = self.next_offset(offsets.end);
@@ -197,20 +239,22 @@ impl SharePartition {
 
     /// Locks a part of one run, or the next new offsets. Returns their delivery count.
     ///
-    /// This needs no write: locks aren't stored, and a new leader delivers these records again.
+    /// This needs no write: a new leader delivers these records again. With order, `store_locks` follows.
     fn deliver(&mut self, offsets: Offsets, epoch: LeaderEpoch, member: &MemberId, now: Now) -> u16 {
-        let (count, since) = if let Some(run) = self.runs.take(offsets.clone(), |_| true).pop() {
+        let (count, since, key) = if let Some(run) = self.runs.take(offsets.clone(), |_| true).pop() {
             assert_eq!(run.offsets, offsets, "finished records are not delivered again");
             assert_eq!(run.state, RecordState::Available { due: AT_ONCE }, "no lock or back-off is ignored");
             assert!(run.sequence <= self.durable(), "a failed attempt is durable before the next");
-            (run.count.saturating_add(1), run.since)
+            let since = if run.count == 0 { now.wall } else { run.since };
+            (run.count.saturating_add(1), since, run.key)
         } else {
             assert_eq!(offsets.start, self.end, "delivery skips no record");
             self.advance_end(offsets.end, epoch);
-            (1, now.wall)
+            (1, now.wall, Key::Unread)
         };
 
-        self.runs.insert(Run { offsets, count, state: self.lock(member, now), sequence: 0, since });
+        let state = self.lock(member, AT_ONCE, now);
+        self.runs.insert(Run { offsets, count, state, sequence: 0, since, key });
         assert!(self.runs.acquired <= 2 * self.policy.max_locks, "locks are bounded");
         count
     }
@@ -221,11 +265,21 @@ impl SharePartition {
         self.end_epoch = epoch;
     }
 
-    fn lock(&self, member: &MemberId, now: Now) -> RecordState {
-        RecordState::Acquired {
-            holder: member.clone(),
-            deadline: Uptime(now.monotonic.0 + self.policy.lock_ms),
+    fn lock(&self, member: &MemberId, stored_due: Timestamp, now: Now) -> RecordState {
+        let deadline = Uptime(now.monotonic.0 + self.policy.lock_ms);
+        RecordState::Acquired { holder: member.clone(), deadline, stored_due }
+    }
+
+    /// Restarts a lock. With order, the next write stores its deadline.
+    fn renew(&mut self, run: Run, member: &MemberId, now: Now) {
+        let mut stored_due = AT_ONCE;
+        if self.policy.is_ordered {
+            stored_due = now.wall_after(self.policy.lock_ms);
+            self.writer.change(run.offsets.clone());
         }
+
+        // The run keeps its sequence, since a lock expires whether or not it is stored.
+        self.runs.insert(Run { state: self.lock(member, stored_due, now), ..run });
     }
 
     /// Finishes offsets without a record to deliver: markers, aborted batches and the gaps of compaction.
@@ -250,11 +304,15 @@ impl SharePartition {
         }
     }
 
+    /// Finishes the available ones of offsets that have no record.
     fn finish_available(&mut self, offsets: Offsets) -> i64 {
-        let finished = self.runs.take(offsets, Run::is_available);
+        let finished = self.runs.take(offsets.clone(), Run::is_available);
         for run in &finished {
             self.writer.change(run.offsets.clone());
         }
+
+        // The keys of the others can't be read any more.
+        self.runs.set_unread_keys(offsets, Key::None);
         finished.iter().map(|run| len(&run.offsets)).sum()
     }
 
@@ -320,38 +378,64 @@ impl SharePartition {
             }
             AcknowledgeType::Release => {
                 self.tally.released += records;
-                self.release(run, 0, now);
+                self.release(run, 0, AT_ONCE, now);
             }
             AcknowledgeType::Reject => {
                 self.tally.rejected += records;
                 self.archive(run, Cause::Rejected);
             }
-            AcknowledgeType::Renew => self.runs.insert(Run { state: self.lock(member, now), ..run }),
+            AcknowledgeType::Renew => self.renew(run, member, now),
         }
     }
 
-    /// Releases the records of a member whose session has ended. If it may have held others too, here or on
-    /// another broker, those at the limit get an extra attempt.
-    pub fn release_all(&mut self, member: &MemberId, now: Now) {
+    /// Releases the records of a member whose session has ended.
+    pub fn release_all(&mut self, member: &MemberId, end: SessionEnd, now: Now) {
         let held = self.take_held(member);
+        // If the member may have held other records too, here or on another broker, those at the limit get an
+        // extra attempt.
         let records: i64 = held.iter().map(|run| len(&run.offsets)).sum();
         let extra = if records > 1 || self.policy.turn.brokers > 1 { self.policy.extra_attempts } else { 0 };
 
-        self.tally.released += records as u64;
+        // With order, a key must not go on while the member may still work on its record.
+        let keeps_locks = self.policy.is_ordered && end != SessionEnd::Closed;
         for run in held {
-            self.release(run, extra, now);
+            let not_before = match run.state {
+                RecordState::Acquired { deadline, .. } if keeps_locks => {
+                    now.wall_after(-now.ms_since(deadline))
+                }
+                _ => AT_ONCE,
+            };
+
+            if end == SessionEnd::Revoked {
+                self.revoke(run, not_before);
+            } else if keeps_locks && self.is_last_attempt(&run, extra) {
+                // Giving the record up would free its key, so that waits until the lock expires.
+                self.runs.insert(run);
+            } else {
+                self.tally.released += len(&run.offsets) as u64;
+                self.release(run, extra, not_before, now);
+            }
         }
     }
 
-    /// Takes back the records of a member that the broker has disconnected, and doesn't count that attempt.
-    /// Their stored form stays the same.
-    pub fn revoke_all(&mut self, member: &MemberId) {
-        for run in self.take_held(member) {
-            self.runs.insert(Run {
-                count: run.count - 1,
-                state: RecordState::Available { due: AT_ONCE },
-                ..run
-            });
+    /// Takes back what a fetch has acquired, if the member won't get it. Those records use no attempt.
+    pub fn take_back(&mut self, member: &MemberId, acquired: &[Acquired]) {
+        for Acquired { offsets, delivery_count } in acquired {
+            let is_from_fetch = |run: &Run| run.holder() == Some(member) && run.count == *delivery_count;
+            for run in self.runs.take(offsets.clone(), is_from_fetch) {
+                self.revoke(run, AT_ONCE);
+            }
+        }
+    }
+
+    /// Ends a delivery without counting it.
+    fn revoke(&mut self, run: Run, due: Timestamp) {
+        let run = Run { count: run.count - 1, state: RecordState::Available { due }, ..run };
+        if self.policy.is_ordered {
+            self.store(run);
+        } else {
+            // The stored form stays the same.
+            self.runs.insert(run);
         }
     }
 
@@ -367,7 +451,7 @@ impl SharePartition {
         while let Some(offsets) = self.runs.due(Queue::Acknowledgement, now.monotonic.0) {
             self.tally.timed_out += len(&offsets) as u64;
             for run in self.runs.take(offsets, |_| true) {
-                self.release(run, 0, now);
+                self.release(run, 0, AT_ONCE, now);
             }
         }
 
@@ -399,15 +483,19 @@ impl SharePartition {
         }
     }
 
-    fn release(&mut self, run: Run, extra_attempts: u16, now: Now) {
+    fn release(&mut self, run: Run, extra_attempts: u16, not_before: Timestamp, now: Now) {
         assert!(run.holder().is_some(), "only a delivery can fail");
-        if run.count >= self.policy.delivery_limit.saturating_add(extra_attempts) {
+        if self.is_last_attempt(&run, extra_attempts) {
             self.archive(run, Cause::DeliveryLimit);
             return;
         }
 
-        let state = RecordState::Available { due: self.policy.due(run.offsets.start, run.count, now) };
-        self.store(Run { state, ..run });
+        let due = self.policy.due(run.offsets.start, run.count, now).max(not_before);
+        self.store(Run { state: RecordState::Available { due }, ..run });
+    }
+
+    const fn is_last_attempt(&self, run: &Run, extra_attempts: u16) -> bool {
+        run.count >= self.policy.delivery_limit.saturating_add(extra_attempts)
     }
 
     fn archive(&mut self, run: Run, cause: Cause) {
@@ -469,30 +557,39 @@ impl SharePartition {
 
     /// The bytes that this state takes, roughly.
     pub fn memory(&self) -> usize {
-        self.runs.len() * RUN_BYTES
+        self.runs.len() * RUN_BYTES + self.runs.indexed_keys() * KEY_BYTES
     }
 
     pub fn status(&self) -> Status {
-        let oldest = self.runs.first().map(|run| OpenRecord {
+        let is_read_ahead = |run: &Run| {
+            self.policy.is_ordered && run.count == 0 && run.state == RecordState::Available { due: AT_ONCE }
+        };
+        let oldest = self.runs.iter().find(|run| !is_read_ahead(run)).map(|run| OpenRecord {
             offset: run.offsets.start,
             holder: run.holder().cloned(),
             delivery_count: run.count,
             since: run.since,
         });
+
+        // With order, a healthy backlog reaches the limit too. That stops nothing while records are free.
+        let has_free_keys = self.policy.is_ordered && self.runs.free > 0;
         Status {
             start: self.start(),
             end: self.end,
             acquired: self.runs.acquired,
-            waiting: self.runs.available,
+            waiting: self.runs.available - self.runs.blocked,
+            blocked: self.runs.blocked,
             archiving: self.runs.archiving,
             oldest,
+            is_ordered: self.policy.is_ordered,
             is_window_full: self.is_window_full(),
-            is_waiting_full: self.is_waiting_full(),
+            is_waiting_full: self.is_waiting_full() && !has_free_keys,
         }
     }
 
-    fn start(&self) -> Offset {
-        self.runs.first().map_or(self.end, |run| run.offsets.start)
+    /// The first unfinished offset.
+    pub fn start(&self) -> Offset {
+        self.runs.iter().next().map_or(self.end, |run| run.offsets.start)
     }
 
     const fn is_window_full(&self) -> bool {
@@ -500,6 +597,10 @@ impl SharePartition {
     }
 
     const fn is_waiting_full(&self) -> bool {
-        self.runs.available + self.runs.archiving >= self.policy.waiting_max
+        self.waiting() >= self.policy.waiting_max
+    }
+
+    const fn waiting(&self) -> i64 {
+        self.runs.available + self.runs.archiving
     }
 }

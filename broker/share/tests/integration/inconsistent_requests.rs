@@ -7,13 +7,13 @@
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence};
 use loggos_seeds::Seeds;
 use loggos_share::{
-    Acknowledgements, Acquired, BaseChange, Fate, LogBatch, MemberId, NodeStat, Now, Policy, Portion,
-    SharePartition, Stored, Turn, WAITING_MAX, Write,
+    Acknowledgements, Acquired, BaseChange, Fate, KeyHash, KeyedBatch, LogBatch, MemberId, NodeStat, Now,
+    Policy, Portion, SessionEnd, SharePartition, Stored, Turn, WAITING_MAX, Write,
 };
 use rand::prelude::*;
 use rand::rngs::SmallRng;
 
-use crate::{range, time};
+use crate::{range, raw, time};
 
 const STEPS: usize = 300;
 const BATCH_RECORDS: i64 = 5;
@@ -38,6 +38,7 @@ fn any_policy(rng: &mut SmallRng) -> Policy {
         waiting_max: pick(rng, &[1, WAITING_MAX, WAITING_MAX]),
         extra_attempts: pick(rng, &[0, 2, u16::MAX]),
         turn: Turn { position: pick(rng, &[0, 3]), brokers: pick(rng, &[0, 1, 3]) },
+        is_ordered: rng.random(),
     }
 }
 
@@ -78,7 +79,7 @@ impl World {
 
     fn reload(&mut self) {
         let node = NodeStat { version: 0, has_base: self.base.is_some() };
-        self.state = SharePartition::new(self.stored.clone(), node, EPOCH, self.state.policy, self.now);
+        self.state = SharePartition::new(self.stored.clone(), node, EPOCH, *self.state.policy(), self.now);
         self.in_flight = self.state.take_write();
         self.write();
     }
@@ -92,12 +93,22 @@ impl World {
     fn fetch(&mut self, member: &MemberId, max_records: i64) -> Vec<Acquired> {
         let mut portion = Portion::new(max_records, self.rng.random());
         let mut acquired = Vec::new();
-        for start in (0..LOG_END).step_by(BATCH_RECORDS as usize) {
-            let batch = LogBatch { offsets: range(start..start + BATCH_RECORDS), leader_epoch: EPOCH };
-            if !self.state.acquire(member, &batch, &mut portion, &mut acquired, self.now) {
+        let batches = Vec::from_iter(
+            (0..LOG_END)
+                .step_by(BATCH_RECORDS as usize)
+                .map(|start| LogBatch { offsets: range(start..start + BATCH_RECORDS), leader_epoch: EPOCH }),
+        );
+        for batch in &batches {
+            let key = |offset: i64| (Offset::new(offset), Some(KeyHash::of(&[offset as u8 % 7])));
+            let records = raw(&batch.offsets).map(key).collect();
+            self.state.admit(&KeyedBatch { batch: batch.clone(), records }, self.now);
+        }
+        for batch in &batches {
+            if !self.state.acquire(member, batch, &mut portion, &mut acquired, self.now) {
                 break;
             }
         }
+        self.state.store_locks(member, &acquired, self.now).expect("the member holds them");
 
         if let Some(first) = acquired.first() {
             self.last_acquired = first.offsets.start.raw();
@@ -119,9 +130,14 @@ impl World {
         let offsets = self.any_acknowledgements();
         match self.rng.random_range(0..30) {
             0 => self.reload(),
-            1 => self.state.policy = any_policy(&mut self.rng),
-            2 => self.state.release_all(&member, self.now),
-            3 => self.state.revoke_all(&member),
+            1 => self.state.set_policy(any_policy(&mut self.rng)),
+            2..4 => {
+                let end = pick(
+                    &mut self.rng,
+                    &[SessionEnd::Closed, SessionEnd::ConnectionLost, SessionEnd::Revoked],
+                );
+                self.state.release_all(&member, end, self.now);
+            }
             4 => self.state.retain_from(Offset::new(self.rng.random_range(0..LOG_END / 3))),
             5..7 => _ = self.state.redrive(&offsets, self.now),
             7..9 => {
@@ -140,7 +156,11 @@ impl World {
             11..16 => self.write(),
             16..22 => {
                 let max_records = pick(&mut self.rng, &[-1, 0, 1, 3, 8, CONFIG_MAX]);
-                self.fetch(&member, max_records);
+                let acquired = self.fetch(&member, max_records);
+                if self.rng.random_bool(0.1) {
+                    self.random_step();
+                    self.state.take_back(&member, &acquired);
+                }
             }
             _ => {
                 let before = self.state.status();

@@ -2,6 +2,7 @@
 
 mod delivery_sim;
 mod inconsistent_requests;
+mod key_order;
 mod situations;
 
 use std::ops::Range;

@@ -5,17 +5,17 @@ use std::ops::Range;
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence};
 use loggos_share::{
     AcknowledgeError, Acknowledgements, BaseChange, Cause, Fate, LogBatch, NodeStat, Now, Outcome, Policy,
-    Portion, SharePartition, Stored, Turn, WAITING_MAX,
+    Portion, SessionEnd, SharePartition, Stored, Turn, WAITING_MAX,
 };
 
 use crate::{range, time};
 
-const ACCEPT: i8 = 1;
-const RELEASE: i8 = 2;
-const REJECT: i8 = 3;
+pub const ACCEPT: i8 = 1;
+pub const RELEASE: i8 = 2;
+pub const REJECT: i8 = 3;
 const PRODUCER: ProducerId = ProducerId::new(7);
 const SEQUENCE: Sequence = Sequence::new(20);
-const POLICY: Policy = Policy {
+pub const POLICY: Policy = Policy {
     lock_ms: 30_000,
     delivery_limit: 5,
     max_locks: 2000,
@@ -26,19 +26,20 @@ const POLICY: Policy = Policy {
     waiting_max: WAITING_MAX,
     extra_attempts: 2,
     turn: Turn { position: 0, brokers: 1 },
+    is_ordered: false,
 };
 
 /// A leader whose writes succeed at once, and an endless log of equal batches.
-struct Queue {
-    state: SharePartition,
+pub struct Queue {
+    pub state: SharePartition,
     batch_len: i64,
-    now: Now,
-    node: Vec<u8>,
+    pub now: Now,
+    pub node: Vec<u8>,
     base: Option<Vec<u8>>,
 }
 
 impl Queue {
-    fn new(batch_len: i64, policy: Policy) -> Self {
+    pub fn new(batch_len: i64, policy: Policy) -> Self {
         let now = time(1_000_000, 0);
         let state = SharePartition::new(
             Stored::starting_at(Offset::ZERO),
@@ -50,7 +51,7 @@ impl Queue {
         Self { state, batch_len, now, node: Vec::new(), base: None }
     }
 
-    fn write(&mut self) {
+    pub fn write(&mut self) {
         let Some(write) = self.state.take_write() else { return };
         self.state.written(write.sequence);
         self.node = write.node;
@@ -66,12 +67,12 @@ impl Queue {
         Stored::decode(&self.node, self.base.as_deref()).expect("valid").expect("it has a start")
     }
 
-    fn fail_over(&mut self) {
+    pub fn fail_over(&mut self) {
         let (stored, node) = (self.stored(), NodeStat { version: 0, has_base: self.base.is_some() });
-        self.state = SharePartition::new(stored, node, LeaderEpoch::new(1), self.state.policy, self.now);
+        self.state = SharePartition::new(stored, node, LeaderEpoch::new(1), *self.state.policy(), self.now);
     }
 
-    fn wait(&mut self, ms: i64) {
+    pub fn wait(&mut self, ms: i64) {
         self.now = time(self.now.wall.raw() + ms, self.now.monotonic.0 + ms);
         self.state.advance(self.now);
     }
@@ -100,7 +101,7 @@ impl Queue {
         self.state.acknowledge(&member.into(), &parsed, self.now).map(drop)
     }
 
-    fn finish(&mut self, member: &str, offsets: Range<i64>, kind: i8) {
+    pub fn finish(&mut self, member: &str, offsets: Range<i64>, kind: i8) {
         self.acknowledge(member, offsets, kind).expect("the member holds them");
     }
 }
@@ -153,7 +154,7 @@ fn exactly_the_records_of_a_member_that_leaves_a_shared_batch_return() {
     let mut queue = Queue::new(10, POLICY);
     queue.fetch("a", 4);
     queue.fetch("b", 6);
-    queue.state.release_all(&"a".into(), queue.now);
+    queue.state.release_all(&"a".into(), SessionEnd::ConnectionLost, queue.now);
     assert_eq!(queue.fetch("c", 5), [(0, 3, 2), (10, 10, 1)]);
     assert_eq!(queue.acknowledge("c", 0..5, ACCEPT), Err(AcknowledgeError::NotHeld(Offset::new(4))));
     queue.finish("b", 4..10, ACCEPT);
@@ -182,7 +183,7 @@ fn a_record_that_crashes_each_consumer_is_dropped_alone() {
         let acquired = queue.fetch("a", 100);
         if let Some((.., count)) = acquired.iter().find(|(first, last, _)| (*first..=*last).contains(&37)) {
             attempts.push(*count);
-            queue.state.release_all(&"a".into(), queue.now);
+            queue.state.release_all(&"a".into(), SessionEnd::ConnectionLost, queue.now);
         } else {
             acquired.into_iter().for_each(|(first, last, _)| queue.finish("a", first..last + 1, ACCEPT));
         }
@@ -196,10 +197,10 @@ fn at_a_limit_of_two_a_crash_costs_the_neighbours_nothing() {
     let mut queue = Queue::new(3, Policy { delivery_limit: 2, ..POLICY });
     for count in 1..=2 {
         assert_eq!(queue.fetch("a", 3), [(0, 2, count)]);
-        queue.state.release_all(&"a".into(), queue.now);
+        queue.state.release_all(&"a".into(), SessionEnd::ConnectionLost, queue.now);
     }
     assert_eq!(queue.fetch("a", 3), [(0, 0, 3)]);
-    queue.state.release_all(&"a".into(), queue.now);
+    queue.state.release_all(&"a".into(), SessionEnd::ConnectionLost, queue.now);
     assert_eq!((queue.state.tally.dropped, queue.fetch("a", 3)), (1, vec![(1, 1, 3)]));
 }
 
@@ -219,7 +220,7 @@ fn brokers_take_turns_at_extra_attempts_which_are_bounded_across_failovers() {
                 counts.push(count);
                 times.extend((count > 5).then_some(queue.now.monotonic.0));
             }
-            queue.state.release_all(&"a".into(), queue.now);
+            queue.state.release_all(&"a".into(), SessionEnd::ConnectionLost, queue.now);
         }
         assert_eq!((counts, queue.state.tally.dropped), (Vec::from_iter(1..=7), 1));
     }

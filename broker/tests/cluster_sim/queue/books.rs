@@ -9,6 +9,7 @@ use loggos_protocol::batch::{Batch, records};
 use loggos_protocol::ids::Offset;
 use loggos_share::{BaseChange, OFFSET_MAX, Offsets, Stored, Write};
 
+use super::order::Order;
 use crate::invariant::{Invariant, ensure};
 
 #[derive(Default)]
@@ -26,6 +27,8 @@ pub struct Books {
     /// The producers of the dead-letter topic, and the offsets that its letters name.
     target: Producers,
     letters: BTreeSet<i64>,
+    /// `None` in a group without order by key.
+    pub order: Option<Order>,
 }
 
 pub fn raw(offsets: &Offsets) -> std::ops::Range<i64> {
@@ -80,9 +83,13 @@ impl Books {
         }
         let after = self.unfinished();
         ensure!(FinishedStaysFinished, after.is_subset(&before), "{:?} are open again", &after - &before);
-        for run in self.stored().runs {
-            let has_failed = |offset| self.failures.get(&offset).copied().unwrap_or(0) >= run.count;
-            ensure!(OnlyFailuresUseAttempts, raw(&run.offsets).all(has_failed), "{run:?}");
+
+        // With order the locks are short, and one that expires uses an attempt too.
+        if self.order.is_none() {
+            for run in self.stored().runs {
+                let has_failed = |offset| self.failures.get(&offset).copied().unwrap_or(0) >= run.count;
+                ensure!(OnlyFailuresUseAttempts, raw(&run.offsets).all(has_failed), "{run:?}");
+            }
         }
         before.difference(&after).filter(|offset| !self.explained.contains(offset)).count() as u64
     }

@@ -6,10 +6,12 @@
 //! | `mod` | the course of a run, and its planted bugs |
 //! | `server` | a broker's tasks, and the members that are connected to it |
 //! | `books` | the share partitions' nodes, and the oracle |
+//! | `order` | the oracle of the order by key |
 //!
 //! `LOGGOS_SEED` replays one seed, and `LOGGOS_SEEDS` is a number or a range of them.
 
 mod books;
+mod order;
 mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,11 +29,14 @@ use crate::plan::Plan;
 use crate::registry::TOPIC;
 use crate::world::{PARTITIONS, World};
 use books::Books;
+use order::Order;
 use server::Server;
 
 const STEP_MS: i64 = 20;
 const FAULTS_MS: i64 = 3_000;
 const SETTLING_MS: i64 = 30_000;
+/// The locks of a group with order by key, which a crash doesn't end.
+const ORDERED_LOCK_MS: i64 = 600;
 
 struct Queue {
     world: World,
@@ -82,6 +87,19 @@ impl Queue {
             writes: Vec::new(),
             seen: BTreeSet::new(),
         }
+    }
+
+    /// A group that keeps each key's order, on a topic whose records outlast several locks.
+    fn ordered(world: World) -> Self {
+        let mut queue = Self::new(world);
+        let view = Arc::make_mut(&mut queue.world.registry.view);
+        let configs = view.group_configs.get_mut(&queue.group).unwrap();
+        configs.insert("loggos.share.delivery.order".to_owned(), "key".to_owned());
+        configs.insert("share.record.lock.duration.ms".to_owned(), ORDERED_LOCK_MS.to_string());
+
+        queue.world.registry.set_config("retention.ms", "2000");
+        queue.books.values_mut().for_each(|books| books.order = Some(Order::default()));
+        queue
     }
 
     /// Returns what has happened.
@@ -137,6 +155,39 @@ fn every_record_of_a_queue_is_accounted_for() {
     let seen = BTreeSet::from_iter(runs.into_iter().flatten());
     let expected = ["accepted", "dead-lettered", "dropped", "expired", "fenced", "repeated", "stopped"];
     assert!(!seeds.has_defaults() || seen == expected.into(), "only these happened: {seen:?}");
+}
+
+#[test]
+fn a_queue_keeps_the_order_of_each_key() {
+    let seeds = Seeds::first(6);
+    let runs = seeds.run(seeds.all(), |seed| {
+        let world = World::planned(Plan::plain(seed));
+        let seen = Queue::ordered(if seeds.is_replay() { world.tracing() } else { world }).run();
+        seen.iter().for_each(|name| loggos_seeds::reached(name, 1));
+        seen
+    });
+    assert!(
+        !seeds.has_defaults() || runs.iter().any(|seen| seen.contains("excerpt")),
+        "no run had an excerpt"
+    );
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "planted bugs need debug assertions")]
+fn every_deliberate_bug_of_the_order_is_found() {
+    let bugs = [
+        (Bug::IgnoresKeys, Invariant::OneJobOfAKey, 0),
+        (Bug::SendsUnstoredLocks, Invariant::OneJobOfAKey, 0),
+        (Bug::SendsWholeBatches, Invariant::OnlyAcquiredRecordsAreSent, 0),
+        (Bug::SendsWrongExcerpts, Invariant::AcquiredRecordsAreSent, 0),
+    ];
+    assert_bugs_are_caught(
+        &bugs,
+        |_| 0..100,
+        |bug, invariant: Invariant, seed| {
+            invariant.is_broken_by(|| planted::with(Some(bug), || Queue::ordered(World::new(seed)).run()))
+        },
+    );
 }
 
 #[test]

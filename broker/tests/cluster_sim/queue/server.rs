@@ -6,18 +6,20 @@ use std::sync::Arc;
 use loggos_broker::partition::Partition;
 use loggos_broker::partition::remote_log::cold::ColdReads;
 use loggos_broker::share_delivery::letter::LetterBatch;
-use loggos_broker::share_delivery::{Budget, Claim, Inbox, SessionGuard, Shares, holds};
+use loggos_broker::share_delivery::{Budget, Claim, Delivery, Inbox, LockWrite, SessionGuard, Shares, holds};
 use loggos_broker::transaction::PeerError;
 use loggos_protocol::ids::{BrokerId, PartitionId, ProducerId, Sequence, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::fetch_response::Part;
 use loggos_registry::Op;
 use loggos_share::{Acknowledgements, NodeStat, Tally, Write};
 use loggos_store_sim::MemoryStore;
 use loggos_tier::History;
 use rand::RngExt;
 
-use super::Queue;
 use super::books::raw;
+use super::order::records_of;
+use super::{ORDERED_LOCK_MS, Queue};
 use crate::clients::consume;
 use crate::invariant::ensure;
 use crate::process::Process;
@@ -39,7 +41,17 @@ pub struct Server {
 
 struct Member {
     connection: SessionGuard,
-    held: Vec<(PartitionId, i64)>,
+    /// Each record's partition and offset, and the end of its lock in a group with order.
+    held: Vec<(PartitionId, i64, i64)>,
+    responses: Vec<Response>,
+}
+
+/// The records of a fetch, which may have to wait for the write of their locks.
+struct Response {
+    partition: PartitionId,
+    delivery: Delivery,
+    write: Option<LockWrite>,
+    locked_at: i64,
 }
 
 pub struct InFlight {
@@ -72,7 +84,7 @@ impl Queue {
                 self.expire(partition);
             }
         }
-        server.members.iter_mut().for_each(|member| self.work(&shares, &partitions, member));
+        server.members.iter_mut().for_each(|member| self.work(broker, &shares, &partitions, member));
         self.send_letters(server);
         for id in PARTITIONS {
             shares.visit(&(self.group.clone(), (TOPIC_ID, id)), &mut |claim| {
@@ -145,28 +157,36 @@ impl Queue {
     }
 
     /// A member crashes, or acknowledges some of its records and fetches more.
-    fn work(&mut self, shares: &Arc<Shares>, partitions: &[Arc<Partition>], slot: &mut Option<Member>) {
+    fn work(
+        &mut self,
+        broker: BrokerId,
+        shares: &Arc<Shares>,
+        partitions: &[Arc<Partition>],
+        slot: &mut Option<Member>,
+    ) {
         if !self.has_members || self.world.rng.random_bool(0.01) {
-            for (id, offset) in slot.take().map(|member| member.held).unwrap_or_default() {
+            for (id, offset, _) in slot.take().map(|member| member.held).unwrap_or_default() {
                 *self.books.get_mut(&id).unwrap().failures.entry(offset).or_default() += 1;
             }
             return;
         }
-        let Member { connection, held } = slot.get_or_insert_with(|| {
+        let member = slot.get_or_insert_with(|| {
             let connection =
                 shares.open_session(self.group.clone(), self.world.next_serial().to_string().into()).unwrap();
             let keys = PARTITIONS.into_iter().map(|id| (TOPIC_ID, id));
             shares.update_session(&connection.session, keys, std::iter::empty()).unwrap();
-            Member { connection, held: Vec::new() }
+            Member { connection, held: Vec::new(), responses: Vec::new() }
         });
         let discards =
             self.world.registry.view.group_configs[&self.group]["errors.deadletterqueue.topic.name"]
                 .is_empty();
         for partition in partitions {
+            let Member { connection, held, responses } = member;
             let (id, books) = (partition.id(), self.books.get_mut(&partition.id()).unwrap());
-            for (_, offset) in
-                Vec::from_iter(held.extract_if(.., |(of, _)| *of == id && self.world.rng.random_bool(0.3)))
+            for (_, offset, deadline) in
+                Vec::from_iter(held.extract_if(.., |(of, ..)| *of == id && self.world.rng.random_bool(0.3)))
             {
+                books.order.iter_mut().for_each(|order| order.end_job(offset, deadline));
                 let kind = self.world.any(&[ACCEPT, ACCEPT, ACCEPT, RELEASE, RELEASE, REJECT]);
                 let parsed = Acknowledgements::parse([(offset, offset, &[kind][..])], false).unwrap();
                 let claim = shares.existing_claim(&self.group, partition);
@@ -177,9 +197,56 @@ impl Queue {
             }
             let mut budget = Budget::new(self.world.rng.random_range(1..8), 0, self.world.rng.random(), 4096);
             let delivery = self.runtime.block_on(shares.acquire(&connection.session, partition, &mut budget));
-            let offsets =
-                delivery.unwrap_or_default().acquired.into_iter().flat_map(|range| raw(&range.offsets));
-            held.extend(offsets.map(|offset| (id, offset)));
+            let delivery = delivery.unwrap_or_default();
+            let write = delivery.store_locks(&connection.session).expect("the member holds the records");
+            responses.push(Response { partition: id, delivery, write, locked_at: self.world.now });
+            self.respond(broker, member);
+        }
+    }
+
+    /// Gives a member the records whose locks are stored, unless that has taken too long.
+    fn respond(&mut self, broker: BrokerId, member: &mut Member) {
+        for mut response in std::mem::take(&mut member.responses) {
+            let is_late = self.world.now - response.locked_at > ORDERED_LOCK_MS / 4;
+            let is_durable = |write: &LockWrite| write.claim.durable().map(|last| last >= write.sequence);
+            match response.write.as_ref().map_or(Ok(true), is_durable) {
+                Ok(true) if !is_late => {
+                    let deadline = response.locked_at + ORDERED_LOCK_MS;
+                    let offsets = response.delivery.acquired.iter().flat_map(|range| raw(&range.offsets));
+                    let offsets = Vec::from_iter(offsets);
+                    self.check_response(broker, &response, &offsets);
+                    member
+                        .held
+                        .extend(offsets.into_iter().map(|offset| (response.partition, offset, deadline)));
+                }
+                Ok(false) if !is_late => member.responses.push(response),
+                _ => response.delivery.take_back(&member.connection.session),
+            }
+        }
+    }
+
+    /// Checks the promises of the order by key.
+    fn check_response(&mut self, broker: BrokerId, response: &Response, acquired: &[i64]) {
+        let books = self.books.get_mut(&response.partition).unwrap();
+        let Some(order) = &mut books.order else { return };
+        // A batch that can't be read is sent whole, or not at all.
+        if self.world.faults.disk_faults.contains_key(&broker) {
+            return;
+        }
+        let Some(records) = records_of(&response.delivery) else { return };
+
+        let sent = Vec::from_iter(records.iter().map(|record| record.offset.raw()));
+        let lacks = |offset: &i64| books.records.contains_key(offset) && !sent.contains(offset);
+        ensure!(AcquiredRecordsAreSent, !acquired.iter().any(lacks), "{sent:?} for {acquired:?}");
+        let is_exact = sent.iter().all(|offset| acquired.contains(offset));
+        ensure!(OnlyAcquiredRecordsAreSent, is_exact, "{sent:?} for {acquired:?}");
+        if response.delivery.records.iter().any(|part| matches!(part, Part::Bytes(_))) {
+            self.seen.insert("excerpt");
+        }
+
+        let deleted_end = self.world.histories[&response.partition].deleted_end.raw();
+        for record in &records {
+            order.begin_job(record, self.world.now, response.locked_at + ORDERED_LOCK_MS, deleted_end);
         }
     }
 

@@ -250,13 +250,15 @@ fn share_partitions(request: &Request, group: &Group, partitions: &[PartitionLag
         "Start",
         "Acquired",
         "Waiting",
+        "Blocked",
         "Archiving",
         "Oldest open",
         "Open for",
         "Deliveries",
     ];
-    let columns =
-        Vec::from_iter([Text("Partition")].into_iter().chain(numbers.map(Number)).chain([Text("Holder")]));
+    let is_ordered = share::is_ordered(group);
+    let numbers = numbers.into_iter().filter(|name| is_ordered || *name != "Blocked").map(Number);
+    let columns = Vec::from_iter([Text("Partition")].into_iter().chain(numbers).chain([Text("Holder")]));
     let rows = html! {
         @for row in partitions {
             @let facts = row.share.as_ref();
@@ -265,6 +267,7 @@ fn share_partitions(request: &Request, group: &Group, partitions: &[PartitionLag
                 (lag_cells(row))
                 td.n { (known(facts.map(|facts| facts.acquired))) }
                 td.n { (known(facts.map(|facts| facts.waiting))) }
+                @if is_ordered { td.n { (known(facts.and_then(|facts| facts.blocked))) } }
                 td.n { (known(facts.map(|facts| facts.archiving))) }
                 td.n { (known(oldest.map(|record| record.offset))) }
                 td.n { (seconds(share::oldest_open_seconds(row, now))) }

@@ -33,7 +33,9 @@ loggos_metrics::declare! {
     SHARE_ACQUIRED: Gauge(Count) = "loggos_share_acquired_records",
         "Records of a topic that the members of a share group hold";
     SHARE_WAITING: Gauge(Count) = "loggos_share_waiting_records",
-        "Records of a topic that wait for another attempt of a share group";
+        "Records of a topic that wait for another attempt of a share group, or with order for a member";
+    SHARE_BLOCKED: Gauge(Count) = "loggos_share_blocked_records",
+        "Records of a topic that wait until a share group has finished another of their key";
     SHARE_ARCHIVING: Gauge(Count) = "loggos_share_archiving_records",
         "Records of a topic whose dead letter is not written yet";
     SHARE_DEAD_LETTERS: Gauge(Count) = "loggos_share_dead_letters",
@@ -144,6 +146,9 @@ pub fn add_shares(out: &mut Exposition, groups: &[Group], now: Timestamp) {
         };
         out.add(&SHARE_ACQUIRED, &labels, sum(|facts| facts.acquired));
         out.add(&SHARE_WAITING, &labels, sum(|facts| facts.waiting));
+        if share::is_ordered(group) {
+            out.add(&SHARE_BLOCKED, &labels, sum(|facts| facts.blocked.unwrap_or(0)));
+        }
         out.add(&SHARE_ARCHIVING, &labels, sum(|facts| facts.archiving));
         let oldest = rows.iter().filter_map(|row| share::oldest_open_seconds(row, now)).max();
         out.add(&SHARE_OLDEST_OPEN, &labels, oldest.unwrap_or(0));

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::PartitionId;
+use super::key_order::KeyOrder;
 use super::record::{RecordId, Sent};
 use crate::kernel::agenda::Host;
 use crate::plan::{Cleanup, TopicPlan};
@@ -31,6 +32,7 @@ pub struct History {
     pub accepted: BTreeSet<i64>,
     /// The offsets whose rejection, or release at the last attempt, is confirmed.
     pub given_up: BTreeSet<i64>,
+    pub key_order: KeyOrder,
     /// The offsets that a mirror has sent without a record.
     pub sent_gaps: BTreeSet<i64>,
     delivered: BTreeSet<i64>,
@@ -51,7 +53,7 @@ impl fmt::Display for History {
 }
 
 impl History {
-    pub const fn new(topic: TopicPlan, number: i32) -> Self {
+    pub fn new(topic: TopicPlan, number: i32) -> Self {
         Self {
             topic,
             is_void: false,
@@ -62,6 +64,7 @@ impl History {
             removed: BTreeMap::new(),
             accepted: BTreeSet::new(),
             given_up: BTreeSet::new(),
+            key_order: KeyOrder::default(),
             sent_gaps: BTreeSet::new(),
             delivered: BTreeSet::new(),
             after_epochs: Vec::new(),

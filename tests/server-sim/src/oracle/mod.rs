@@ -5,6 +5,7 @@ mod compaction;
 mod gaps;
 mod group;
 mod history;
+mod key_order;
 mod record;
 mod steps;
 
@@ -19,6 +20,7 @@ pub use compaction::Table;
 pub use gaps::{GAP_MAX, Gaps, Operation};
 pub use group::{Commit, GroupPartition, MemberNumber, NO_OFFSET};
 pub use history::History;
+pub use key_order::Job;
 pub use record::{RecordId, Sent, ids_in, padding_in};
 pub use steps::{Conditions, Hosts, Machines, Steps};
 

@@ -7,8 +7,8 @@ use futures::future::join_all;
 use super::cursor::EARLIEST;
 use super::transactions::Protocol;
 use super::{
-    admin, consumer, dead_letters, divergence, groups, log_dirs, placement, producer, queue, routing,
-    transactions,
+    admin, consumer, dead_letters, divergence, groups, key_order, log_dirs, placement, producer, queue,
+    routing, transactions,
 };
 use crate::kernel::agenda::Host;
 use crate::oracle::PartitionId;
@@ -211,10 +211,14 @@ pub async fn await_expiry(world: &World) {
 }
 
 pub async fn drain_queues(world: &World) {
+    for topic in world.plan.topics.iter().filter(|topic| topic.is_ordered) {
+        key_order::switch_on(world, topic).await;
+    }
+
     for (topic, id) in partitions(world).into_iter().filter(|(topic, _)| topic.is_queue) {
         let drained = async {
             while !world.oracle().histories[&id].is_all_delivered() {
-                queue::work(world, &topic, id).await;
+                queue::work(world, &topic, id, queue::Manner::Steady).await;
                 world.pause(10..100).await;
             }
         };

@@ -11,6 +11,7 @@ pub mod dead_letters;
 mod divergence;
 pub mod forks;
 pub mod groups;
+pub mod key_order;
 pub mod load;
 pub mod log_dirs;
 pub mod offsets;

@@ -1,5 +1,7 @@
 //! Members of a share group, which has the name of its topic. They acknowledge what they get, or crash.
 
+use std::time::Duration;
+
 use loggos_protocol::batch;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
@@ -15,8 +17,8 @@ use loggos_protocol::kafka::messages::{
 
 use super::connection::Connection;
 use super::routing::{self, Coordinator};
-use super::{dead_letters, text};
-use crate::oracle::{History, PartitionId, Sent};
+use super::{dead_letters, key_order, text};
+use crate::oracle::{History, Job, PartitionId, Sent};
 use crate::plan::TopicPlan;
 use crate::world::World;
 
@@ -46,6 +48,16 @@ struct Held {
     offset: i64,
     attempt: i16,
     acknowledgement: Acknowledgement,
+    job: Option<Job>,
+}
+
+/// How a member of a group with order works. Each of its requests gets only one record of a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Manner {
+    /// Some of its jobs are slow, and it may crash.
+    Erratic,
+    /// It works until it gets no more records.
+    Steady,
 }
 
 /// Makes the group begin at the first record, and names its dead-letter topic.
@@ -58,7 +70,10 @@ pub async fn configure(world: &World, topic: &TopicPlan) -> Option<()> {
         configs.push(("errors.deadletterqueue.topic.name", dead_letters::topic_name(topic)));
         configs.push(("errors.deadletterqueue.copy.record.enable", "true".to_owned()));
     }
+    set_configs(world, topic, &configs).await
+}
 
+pub async fn set_configs(world: &World, topic: &TopicPlan, configs: &[(&str, String)]) -> Option<()> {
     let configs = configs
         .iter()
         .map(|(name, value)| AlterableConfig::default().with_name(text(name)).with_value(Some(text(value))));
@@ -76,12 +91,12 @@ pub async fn run(world: &World, topic: &TopicPlan) {
     loop {
         world.pause(100..400).await;
         let partition = world.pick(&world.oracle().partitions_of(topic));
-        work(world, topic, partition).await;
+        work(world, topic, partition, Manner::Erratic).await;
     }
 }
 
 /// Works on a partition as a new member, for a few requests.
-pub async fn work(world: &World, topic: &TopicPlan, partition: PartitionId) -> Option<()> {
+pub async fn work(world: &World, topic: &TopicPlan, partition: PartitionId, manner: Manner) -> Option<()> {
     let member = format!("member-{}", world.draw(0..u32::MAX));
     let join = ShareGroupHeartbeatRequest::default()
         .with_group_id(text(&topic.name))
@@ -91,7 +106,20 @@ pub async fn work(world: &World, topic: &TopicPlan, partition: PartitionId) -> O
 
     let (mut leader, _) = routing::leader(world, partition).await?;
     let mut held = Vec::new();
-    for epoch in 0..world.draw(2..12) {
+    let requests = match manner {
+        _ if !topic.is_ordered => world.draw(2..12),
+        Manner::Erratic => world.draw(2..60),
+        Manner::Steady => i32::MAX,
+    };
+    for epoch in 0..requests {
+        if topic.is_ordered && manner == Manner::Erratic && world.one_in(10) {
+            world.pause(100..2_500).await;
+        }
+        if let Some(history) = world.oracle().binding(partition) {
+            history.key_order.end_jobs(|job| held.iter().any(|held: &Held| held.job == Some(*job)));
+        }
+
+        let requested_at = world.now();
         let request = acknowledge_and_fetch(partition, &held)
             .with_group_id(Some(text(&topic.name)))
             .with_member_id(Some(text(&member)))
@@ -100,6 +128,9 @@ pub async fn work(world: &World, topic: &TopicPlan, partition: PartitionId) -> O
         let response = leader.call(2, &request).await?;
         ErrorCode::new(response.error_code).ok().ok()?;
         let Some(result) = response.responses.first().and_then(|topic| topic.partitions.first()) else {
+            if requests == i32::MAX {
+                break;
+            }
             continue;
         };
 
@@ -108,7 +139,7 @@ pub async fn work(world: &World, topic: &TopicPlan, partition: PartitionId) -> O
             confirm(world.oracle().binding(partition)?, &held);
         }
         ErrorCode::new(result.error_code).ok().ok()?;
-        held = take_acquired(world, topic, partition, result)?;
+        held = take_acquired(world, topic, partition, result, requested_at)?;
     }
     Some(())
 }
@@ -148,6 +179,7 @@ fn take_acquired(
     topic: &TopicPlan,
     partition: PartitionId,
     result: &PartitionData,
+    requested_at: Duration,
 ) -> Option<Vec<Held>> {
     let mut held = Vec::new();
     for range in &result.acquired_records {
@@ -157,6 +189,7 @@ fn take_acquired(
                 offset,
                 attempt: range.delivery_count,
                 acknowledgement: Acknowledgement::Accept,
+                job: None,
             });
         }
     }
@@ -171,9 +204,24 @@ fn take_acquired(
             oracle.committed(Sent::id_of(&record), offset);
             if let Some(held) = held.iter_mut().find(|held| held.offset == offset) {
                 held.acknowledgement = Acknowledgement::of(topic, offset);
-                oracle.binding(partition)?.deliver(offset);
+                let history = oracle.binding(partition)?;
+                history.deliver(offset);
+
+                let key = history.record_at(offset).expect("it is committed").key;
+                let job = Job { offset, key, deadline: requested_at + key_order::LOCK };
+                key_order::begin_job(world, history, job, requested_at);
+                held.job = Some(job);
             }
         }
+    }
+
+    // A client would acknowledge an acquired offset that the response lacks as a gap, and so lose its record.
+    let history = oracle.binding(partition)?;
+    for Held { offset, .. } in held.iter().filter(|held| held.job.is_none()) {
+        assert!(
+            history.record_at(*offset).is_none(),
+            "{history}: a response lacks the acquired offset {offset}"
+        );
     }
     Some(held)
 }

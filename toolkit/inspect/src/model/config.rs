@@ -13,7 +13,7 @@ use super::humanize;
 pub use loggos_config::Source;
 
 /// The configs that operators look for first, in that order: of topics, of brokers, and of share groups.
-const MAIN: [&str; 26] = [
+const MAIN: [&str; 27] = [
     "retention.ms",
     "retention.bytes",
     "cleanup.policy",
@@ -38,11 +38,14 @@ const MAIN: [&str; 26] = [
     "loggos.share.retry.backoff.ms",
     "loggos.share.retention.hold.topics",
     "loggos.share.acquire.mode",
+    DELIVERY_ORDER,
     "share.auto.offset.reset",
     "share.isolation.level",
 ];
 /// The group config that names the dead-letter topic.
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+/// The group config that keeps each key's order.
+pub const DELIVERY_ORDER: &str = "loggos.share.delivery.order";
 /// The sources that are told apart. Any other counts as the default, also one of a newer broker.
 const SOURCES: [Source; 5] =
     [Source::Topic, Source::Broker, Source::ClusterDefault, Source::Startup, Source::Group];

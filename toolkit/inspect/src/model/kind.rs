@@ -99,6 +99,7 @@ kinds! {
     // Share groups.
     DeadLetters = "dead_letters",
     DeadLettersFailing = "dead_letters_failing",
+    KeyBlocks = "key_blocks",
     RetentionNear = "retention_near",
     TooManyWaiting = "too_many_waiting",
     WindowFull = "window_full",

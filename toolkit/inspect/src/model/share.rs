@@ -1,12 +1,12 @@
 //! The reasons for being stuck that only share groups have. `stuck` applies them, with those of all groups.
 
-use loggos_protocol::facts::ClientName;
+use loggos_protocol::facts::{ClientName, ShareFacts};
 use loggos_protocol::ids::Timestamp;
 use loggos_protocol::kafka::redrive;
 use loggos_protocol::printable::shell_word;
 
 use super::finding::Severity::{Info, Warning};
-use super::finding::{Finding, Fix};
+use super::finding::{Finding, Fix, Severity};
 use super::group::{Group, PartitionLag};
 use super::humanize::{count, duration, elapsed_ms};
 use super::kind::Kind;
@@ -68,35 +68,69 @@ fn retention_near(row: &PartitionLag) -> Option<Finding> {
 
 fn bound_reached(group: &Group, row: &PartitionLag, now: Timestamp) -> Option<Finding> {
     let facts = row.share.as_ref()?;
-    if facts.is_waiting_full {
-        let waiting = count(facts.waiting.saturating_add(facts.archiving), "record");
-        let mut message =
-            format!("{} delivers nothing new, with {waiting} waiting for a retry or a dead letter.", row.id);
-        if facts.is_over_budget {
-            let group = &group.summary.group;
-            message += &format!(" Group {group} has used up its part of loggos.share.state.max.bytes.");
-        }
-        return Some(Finding::new(
-            Warning,
-            Kind::TooManyWaiting,
-            message,
-            "See in the members' logs why they fail.",
-        ));
+    let failed = facts.waiting.saturating_add(facts.archiving);
+    if facts.is_waiting_full && facts.blocked.is_some_and(|blocked| blocked > failed) {
+        Some(key_blocks(group, row, facts, now))
+    } else if facts.is_waiting_full {
+        let message = format!(
+            "{} delivers nothing new, with {} waiting for a retry or a dead letter.{}",
+            row.id,
+            count(failed, "record"),
+            over_budget(group, facts)
+        );
+        Some(Finding::new(Warning, Kind::TooManyWaiting, message, "See in the members' logs why they fail."))
+    } else if facts.is_window_full {
+        Some(window_full(group, row, facts, now))
+    } else {
+        None
     }
-    if !facts.is_window_full {
-        return None;
-    }
+}
 
+/// It names no key, since only a user who may read the topic may see one.
+fn key_blocks(group: &Group, row: &PartitionLag, facts: &ShareFacts, now: Timestamp) -> Finding {
+    let oldest = facts.oldest.as_ref().map(|record| match holder(group, row) {
+        Some(holder) => format!(" The oldest open one, offset {}, is with {holder}.", record.offset),
+        None => format!(" The oldest open one, offset {}, awaits a retry or a dead letter.", record.offset),
+    });
+    let message = format!(
+        "{} reads no further, with {} waiting behind others of the same key.{}{}",
+        row.id,
+        count(facts.blocked.unwrap_or(0), "record"),
+        oldest.unwrap_or_default(),
+        over_budget(group, facts)
+    );
+    let remedy =
+        "If that job keeps failing, let the members reject it. If one key has most jobs, split that key.";
+    Finding::new(severity_of_bound(group, row, now), Kind::KeyBlocks, message, remedy)
+}
+
+fn window_full(group: &Group, row: &PartitionLag, facts: &ShareFacts, now: Timestamp) -> Finding {
     let oldest = facts.oldest.as_ref().zip(holder(group, row));
     let oldest = oldest.map(|(record, holder)| format!(" The oldest, {}, is with {holder}.", record.offset));
     let held = count(facts.acquired, "record");
     let message =
         format!("Members hold {held} of {}, which is all they may.{}", row.id, oldest.unwrap_or_default());
     let remedy = "If they are slow, let each fetch fewer. Otherwise raise share.partition.max.record.locks.";
+    Finding::new(severity_of_bound(group, row, now), Kind::WindowFull, message, remedy)
+}
 
-    // A busy group fills its window too, so it is stuck only if a record stays open.
+/// A busy group reaches its bounds too, so it is stuck only if a record stays open.
+fn severity_of_bound(group: &Group, row: &PartitionLag, now: Timestamp) -> Severity {
     let is_stuck = oldest_open_seconds(row, now).is_some_and(|seconds| seconds * 1000 >= stall_ms(group));
-    Some(Finding::new(if is_stuck { Warning } else { Info }, Kind::WindowFull, message, remedy))
+    if is_stuck { Warning } else { Info }
+}
+
+/// A further sentence, if the group's memory is why so few records may wait.
+fn over_budget(group: &Group, facts: &ShareFacts) -> String {
+    if !facts.is_over_budget {
+        return String::new();
+    }
+    format!(" Group {} has used up its part of loggos.share.state.max.bytes.", group.summary.group)
+}
+
+/// Whether a leader has reported that it keeps each key's order for this group.
+pub fn is_ordered(group: &Group) -> bool {
+    group.partitions.iter().filter_map(|row| row.share.as_ref()).any(|facts| facts.blocked.is_some())
 }
 
 /// The group whose redrives this one keeps the progress of. It never has members.
@@ -118,7 +152,7 @@ pub(super) fn dead_letters(group: &Group) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use loggos_client::group_admin::{GroupDescription, GroupMember};
-    use loggos_protocol::facts::{OpenRecord, ShareFacts};
+    use loggos_protocol::facts::OpenRecord;
     use loggos_protocol::ids::{BrokerId, GroupId, Offset, PartitionId, TopicPartition};
 
     use super::*;
@@ -169,6 +203,28 @@ mod tests {
             facts.oldest.as_mut().unwrap().timestamp = Some(Timestamp::new(0));
         });
         assert!(stuck::reasons(&still).into_iter().eq(["window_full"]));
+    }
+
+    #[test]
+    fn records_behind_a_key_name_the_oldest_and_are_stuck_only_while_it_stays_open() {
+        let block = |facts: &mut ShareFacts| {
+            facts.is_waiting_full = true;
+            facts.blocked = Some(9400);
+            facts.waiting = 600;
+        };
+        let busy = diagnosed(|_, facts| block(facts));
+        assert!(stuck::reasons(&busy).is_empty());
+        let message = &busy.summary.findings[0].message;
+        assert!(
+            message.contains("9,400 records waiting behind") && message.contains("offset 7"),
+            "{message}"
+        );
+
+        let still = diagnosed(|_, facts| {
+            block(facts);
+            facts.oldest.as_mut().unwrap().timestamp = Some(Timestamp::new(0));
+        });
+        assert!(stuck::reasons(&still).into_iter().eq(["key_blocks"]));
     }
 
     #[test]

@@ -3,11 +3,12 @@
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_share::{
     AT_ONCE, Acknowledgements, Acquired, Cause, Letters, LogBatch, MemberId, Next, NodeStat, Now, Outcome,
-    Portion, SharePartition, Uptime, len,
+    Policy, Portion, SessionEnd, SharePartition, Uptime, len,
 };
 use rand::prelude::*;
 
 use super::model::{Model, State};
+use super::ordered::Response;
 use super::world::{Kind, Life, Request, World};
 use super::{Bug, Invariant};
 use crate::{range, raw};
@@ -16,14 +17,15 @@ pub const MEMBERS: usize = 3;
 
 pub struct Leader {
     pub epoch: i32,
-    claim: usize,
-    state: SharePartition,
-    model: Model,
+    pub claim: usize,
+    pub state: SharePartition,
+    pub model: Model,
     /// The write that must be durable before members acquire.
     ready_at: u64,
     in_flight: Option<Request>,
     /// What each member believes that it holds.
-    delivered: [Vec<i64>; MEMBERS],
+    pub delivered: [Vec<i64>; MEMBERS],
+    pub responses: Vec<Response>,
     /// The accepts and rejects that wait for a write: its sequence, the offset and the record's life.
     unconfirmed: Vec<(u64, i64, u64)>,
     /// Letters that were sent, and whether the target has them.
@@ -32,12 +34,12 @@ pub struct Leader {
     redriven: Vec<i64>,
 }
 
-fn name(member: usize) -> MemberId {
+pub fn name(member: usize) -> MemberId {
     member.to_string().into()
 }
 
 /// The time as the state machine gets it.
-fn now(world: &World) -> Now {
+pub fn now(world: &World) -> Now {
     let is_wrong = world.bug == Some(Bug::LocksByWallClock);
     Now { monotonic: if is_wrong { Uptime(world.now.wall.raw()) } else { world.now.monotonic }, ..world.now }
 }
@@ -73,6 +75,7 @@ impl Leader {
             ready_at,
             in_flight: None,
             delivered: Default::default(),
+            responses: Vec::new(),
             unconfirmed: Vec::new(),
             letters: None,
             redriven: Vec::new(),
@@ -83,11 +86,19 @@ impl Leader {
     pub fn step(&mut self, world: &mut World, member: usize) -> bool {
         let (time, is_ready) =
             (world.now, self.epoch == world.epoch && self.state.durable() >= self.ready_at);
+        let is_unlimited = world.bug == Some(Bug::ReadsAheadWithoutLimit);
+        let waiting_max = if is_unlimited { 1 << 20 } else { world.policy.waiting_max };
+        self.state.set_policy(Policy { waiting_max, ..world.policy });
+        self.send_responses(world);
+
         self.state.advance(now(world));
         self.model.release(|_, deadline| deadline <= time.monotonic.0, &world.policy, time);
         match world.rng.random_range(0..100) {
             0..30 if is_ready => self.fetch(world, member),
             30..60 => self.acknowledge(world, member),
+            60..62 if !world.is_calm && world.policy.is_ordered && world.rng.random() => {
+                self.lose_connection(world, member);
+            }
             60..62 if !world.is_calm => self.close(world, member),
             62..70 if is_ready => self.write_letters(world),
             70..72 if is_ready && !world.is_calm => self.redrive(world),
@@ -132,14 +143,34 @@ impl Leader {
         }
     }
 
-    fn close(&mut self, world: &World, member: usize) {
-        self.state.release_all(&name(member), now(world));
+    fn close(&mut self, world: &mut World, member: usize) {
+        self.state.release_all(&name(member), SessionEnd::Closed, now(world));
         self.model.release(|holder, _| holder == member, &world.policy, world.now);
+        self.forget(member);
+        world.order.end_jobs(self.claim, member, |_| true);
+    }
+
+    /// The member goes on with its jobs, but can't acknowledge them.
+    fn lose_connection(&mut self, world: &World, member: usize) {
+        let is_wrong = world.bug == Some(Bug::LostConnectionEndsLocks);
+        let end = if is_wrong { SessionEnd::Closed } else { SessionEnd::ConnectionLost };
+        self.state.release_all(&name(member), end, now(world));
+        self.model.lose_connection(member, &world.policy, world.now);
+        self.forget(member);
+    }
+
+    fn forget(&mut self, member: usize) {
         self.delivered[member].clear();
+        self.responses.retain(|response| response.member != member);
+    }
+
+    /// Whether the current log still has the record that this leader had at `offset`.
+    pub fn has_current_record(&self, world: &World, offset: i64) -> bool {
+        world.truncations.range(self.epoch + 1..).all(|(_, end)| offset < *end)
     }
 
     /// All members leave, and the sessions of the next ones recheck the node.
-    pub fn lose_members(&mut self, world: &World) {
+    pub fn lose_members(&mut self, world: &mut World) {
         (0..MEMBERS).for_each(|member| self.close(world, member));
         self.ready_at = self.state.recheck();
     }
@@ -152,11 +183,11 @@ impl Leader {
         let (max_records, is_strict) =
             (world.rng.random_range(1..=world.policy.max_locks), world.rng.random());
         let (mut portion, mut from, mut total) = (Portion::new(max_records, is_strict), Offset::ZERO, 0);
-        while let Some(offset) = self.state.next_offset(from) {
-            let mut stable = world.log.iter().take_while(|batch| batch.kind != Kind::Open);
-            let Some(found) = stable.find(|batch| batch.offsets.contains(&offset.raw())).cloned() else {
-                break;
-            };
+        self.read_ahead(world, &mut portion);
+        let mut response = Vec::new();
+        while let Some(offset) = self.state.next_offset(from)
+            && let Some(found) = world.stable_batch(offset.raw())
+        {
             let batch = LogBatch {
                 offsets: range(found.offsets.clone()),
                 leader_epoch: LeaderEpoch::new(found.epoch),
@@ -171,6 +202,7 @@ impl Leader {
             }
             let mut acquired = Vec::new();
             let goes_on = self.state.acquire(&name(member), &batch, &mut portion, &mut acquired, now(world));
+            response.extend(acquired.clone());
             for Acquired { offsets, delivery_count } in acquired {
                 world.check(found.kind == Kind::Committed, Invariant::OnlyCommitted, || format!("{found:?}"));
                 total += len(&offsets);
@@ -182,9 +214,19 @@ impl Leader {
         }
         assert!(!is_strict || total <= max_records, "a strict fetch is exact");
         assert!(self.state.status().acquired <= 2 * world.policy.max_locks, "locks are bounded");
+
+        if world.policy.is_ordered {
+            self.store_locks(world, member, response);
+        } else {
+            self.delivered[member].extend(response.iter().flat_map(|range| raw(&range.offsets)));
+        }
     }
 
     fn deliver(&mut self, world: &mut World, member: usize, offset: i64, delivery_count: u16) {
+        if world.policy.is_ordered {
+            self.check_turn(world, offset);
+        }
+
         let is_new = (offset == self.model.end).then_some((0, State::Available { not_before: 0 }));
         self.model.end += i64::from(is_new.is_some());
         let known = self.model.open.get(&offset).copied().or(is_new);
@@ -206,7 +248,6 @@ impl Leader {
         let limit = world.policy.delivery_limit;
         let is_within = life.deliveries < usize::from(limit) + self.claim - life.first_claim;
         world.check(is_within && delivery_count <= limit, Invariant::DeliveryLimit, what);
-        self.delivered[member].push(offset);
     }
 
     /// Acknowledges some of what a member was given, and sometimes what another was.
@@ -226,6 +267,12 @@ impl Leader {
             _ => [1],
         };
         let kinds: Vec<_> = offsets.iter().map(kind).collect();
+        // A member that gives a record to another, or whose request fails, stops working on it too.
+        let is_renewed = |offset| offsets.binary_search(&offset).is_ok_and(|at| kinds[at] == [4]);
+        let is_ended = |offset| offsets.binary_search(&offset).is_ok() && !is_renewed(offset);
+        world.order.end_jobs(self.claim, of, is_ended);
+        world.order.end_jobs(self.claim, member, is_ended);
+
         let batches = offsets.iter().zip(&kinds).map(|(offset, kind)| (*offset, *offset, &kind[..]));
         let parsed = Acknowledgements::parse(batches, true).expect("well formed");
         let (result, start) =
@@ -248,9 +295,10 @@ impl Leader {
                         .entry(offset)
                         .and_modify(|(_, state)| *state = State::Held { member, deadline });
                     self.delivered[member].push(offset);
+                    self.await_renewal(world, member, offset, sequence);
                 }
             }
-            let is_same_log = world.truncations.range(self.epoch + 1..).all(|(_, end)| offset < *end);
+            let is_same_log = self.has_current_record(world, offset);
             if let Some(life) = world.lives.get(&offset).filter(|_| (kind == 1 || kind == 3) && is_same_log) {
                 self.unconfirmed.push((sequence, offset, life.id));
             }
@@ -293,6 +341,7 @@ impl Leader {
             self.model.open.insert(offset, (0, State::Available { not_before: 0 }));
             self.redriven.push(offset);
             world.lives.remove(&offset);
+            world.order.redriven.insert(offset);
             world.seen.insert("redriven");
         }
     }

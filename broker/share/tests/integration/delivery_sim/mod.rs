@@ -5,12 +5,15 @@
 //! |---|---|
 //! | `world` | the log, a registry that loses, delays and repeats, and the faults |
 //! | `leader` | a leader's shell around the state machine, and its members |
+//! | `ordered`, `order` | its part for the order by key; that promise as the members see it |
 //! | `model` | the same rules with one entry per offset |
 //!
 //! `LOGGOS_SEEDS` sets the number of seeds, and `LOGGOS_SEED` replays one.
 
 mod leader;
 mod model;
+mod order;
+mod ordered;
 mod world;
 
 use std::collections::BTreeSet;
@@ -36,6 +39,14 @@ enum Invariant {
     OnlyCommitted,
     /// A replaced leader changes nothing. The stored state and its lag are the model's.
     StoredState,
+    /// With order, a record is delivered only after the earlier ones of its key, and none of them follows it.
+    KeyOrder,
+    /// With order and a steady clock, no record is delivered while a member has a lock for its key.
+    OneJobOfAKey,
+    /// With order, a fetch takes only its share of the keys.
+    KeysAreShared,
+    /// Reading keys ahead stops at the limit of waiting records.
+    BoundedMemory,
 }
 
 /// A deliberate bug, planted in the shell around the production code.
@@ -49,6 +60,11 @@ enum Bug {
     ClaimForgetsDueTimes,
     AbortedNotSkipped,
     WriteWithoutVersion,
+    ClaimRereadsNoKeys,
+    SendsBeforeLocksAreStored,
+    LostConnectionEndsLocks,
+    OneMemberTakesAllKeys,
+    ReadsAheadWithoutLimit,
 }
 
 #[test]
@@ -94,5 +110,36 @@ fn each_deliberate_bug_breaks_its_invariant() {
         (Bug::WriteWithoutVersion, Invariant::StoredState, 0),
     ];
     let breaks = |bug, invariant, seed| World::simulate(seed, Some(bug)).violations.contains_key(&invariant);
+    assert_bugs_are_caught(&bugs, |_| 0..200, breaks);
+}
+
+#[test]
+fn no_invariant_breaks_with_order_by_key() {
+    let seeds = Seeds::first(16);
+    let mut seen = BTreeSet::new();
+    seeds.run(seeds.all(), |seed| {
+        let world = World::simulate_ordered(seed, None);
+        assert!(world.violations.is_empty(), "{:?}", world.violations);
+        world.seen.iter().for_each(|name| loggos_seeds::reached(name, 1));
+        seen.extend(world.seen);
+    });
+    for rare in ["blocked", "keys reread", "taken back", "switched", "redriven", "truncated", "waiting full"]
+    {
+        assert!(seeds.is_replay() || seen.contains(rare), "no run had this: {rare}");
+    }
+}
+
+#[test]
+fn each_deliberate_bug_of_the_order_breaks_its_invariant() {
+    let bugs = [
+        (Bug::ClaimRereadsNoKeys, Invariant::KeyOrder, 0),
+        (Bug::ClaimForgetsDueTimes, Invariant::OneJobOfAKey, 0),
+        (Bug::SendsBeforeLocksAreStored, Invariant::OneJobOfAKey, 0),
+        (Bug::LostConnectionEndsLocks, Invariant::OneJobOfAKey, 0),
+        (Bug::OneMemberTakesAllKeys, Invariant::KeysAreShared, 0),
+        (Bug::ReadsAheadWithoutLimit, Invariant::BoundedMemory, 0),
+    ];
+    let breaks =
+        |bug, invariant, seed| World::simulate_ordered(seed, Some(bug)).violations.contains_key(&invariant);
     assert_bugs_are_caught(&bugs, |_| 0..200, breaks);
 }

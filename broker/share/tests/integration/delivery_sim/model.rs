@@ -58,6 +58,16 @@ impl Model {
         }
     }
 
+    /// Releases the records of a member that may still work on them. A last attempt keeps its lock.
+    pub fn lose_connection(&mut self, member: usize, policy: &Policy, now: Now) {
+        let is_released = |(offset, (count, _)): &(&i64, &(u16, State))| {
+            self.holds(member, **offset) && count + 1 < policy.delivery_limit
+        };
+        for offset in Vec::from_iter(self.open.iter().filter(is_released).map(|(offset, _)| *offset)) {
+            self.fail(offset, None, policy, now);
+        }
+    }
+
     /// Finishes offsets that have no record, or none any more.
     pub fn skip(&mut self, offsets: Range<i64>) {
         self.open.retain(|offset, (_, state)| {

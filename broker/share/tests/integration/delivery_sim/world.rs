@@ -9,6 +9,7 @@ use rand::prelude::*;
 
 use super::leader::{Leader, MEMBERS};
 use super::model::{Model, State};
+use super::order::Order;
 use super::{Bug, Invariant};
 use crate::{range, time};
 
@@ -71,15 +72,32 @@ pub struct World {
     /// The offsets with a letter since they last began archiving.
     pub letters: BTreeSet<i64>,
     pub lives: BTreeMap<i64, Life>,
+    /// The number of keys; 0 in a run that never has order.
+    pub keys: u64,
+    pub order: Order,
     pub violations: BTreeMap<Invariant, String>,
     pub seen: BTreeSet<&'static str>,
 }
 
 impl World {
     pub fn simulate(seed: u64, bug: Option<Bug>) -> Self {
-        let (mut world, mut leaders) = (Self::new(seed, bug), Vec::new());
         // Large batches and long back-offs make the states that need a base.
         let batch_max = if seed % 4 == 3 { 400 } else { 6 };
+        Self::run(Self::new(seed, bug), batch_max)
+    }
+
+    /// The group begins with order by key, which some faults switch off and on.
+    pub fn simulate_ordered(seed: u64, bug: Option<Bug>) -> Self {
+        let mut world = Self::new(seed, bug);
+        world.policy.is_ordered = true;
+
+        let (keys, batch_max) = if seed % 4 == 3 { (300, 30) } else { (world.rng.random_range(1..20), 6) };
+        world.keys = keys;
+        Self::run(world, batch_max)
+    }
+
+    fn run(mut world: Self, batch_max: i64) -> Self {
+        let mut leaders = Vec::new();
         for _ in 0..FAULTY_STEPS {
             world.fault(&mut leaders, batch_max);
             world.step(&mut leaders);
@@ -96,7 +114,7 @@ impl World {
             }
             world.pass(200);
             (0..20).for_each(|_| world.step(&mut leaders));
-            if bug.is_some() && world.stored().lag(range(0..world.log_end())) == 0 {
+            if world.bug.is_some() && world.stored().lag(range(0..world.log_end())) == 0 {
                 break;
             }
         }
@@ -119,6 +137,7 @@ impl World {
             backoff_max_ms: 8000,
             has_dead_letters: rng.random_bool(0.7),
             waiting_max: if is_large { 1000 } else { 20 },
+            is_ordered: false,
         };
         Self {
             is_clock_steady: rng.random(),
@@ -140,6 +159,8 @@ impl World {
             requests: Vec::new(),
             letters: BTreeSet::new(),
             lives: BTreeMap::new(),
+            keys: 0,
+            order: Order::default(),
             violations: BTreeMap::new(),
             seen: BTreeSet::new(),
         }
@@ -158,6 +179,12 @@ impl World {
 
     pub fn log_end(&self) -> i64 {
         self.log.last().map_or(0, |batch| batch.offsets.end)
+    }
+
+    /// The batch with this offset, unless a transaction before it is open.
+    pub fn stable_batch(&self, offset: i64) -> Option<Batch> {
+        let mut stable = self.log.iter().take_while(|batch| batch.kind != Kind::Open);
+        stable.find(|batch| batch.offsets.contains(&offset)).cloned()
     }
 
     pub fn epoch_before(&self, offset: i64) -> LeaderEpoch {
@@ -202,6 +229,7 @@ impl World {
                 self.epoch += 1;
                 self.log.truncate(at);
                 self.lives.split_off(&start);
+                self.order.truncate(start);
                 self.truncations.insert(self.epoch, start);
             }
             (104..108, _) if !self.is_clock_steady => {
@@ -209,6 +237,11 @@ impl World {
             }
             (108, Some(start)) => self.reset(leaders, start),
             (109..112, _) => drop(leaders.pop()),
+            (112..118, _) if self.keys > 0 && (!self.policy.is_ordered || self.rng.random_bool(0.2)) => {
+                self.policy.is_ordered = !self.policy.is_ordered;
+                self.order.begin_anew();
+                self.seen.insert("switched");
+            }
             _ => {}
         }
     }
@@ -221,6 +254,7 @@ impl World {
         (self.version, self.base) = (self.version + 1, None);
         self.stored_model = Model { end: start, open: BTreeMap::new(), epoch: self.epoch };
         self.lives.clear();
+        self.order.begin_anew();
         self.letters.clear();
     }
 

@@ -1,0 +1,104 @@
+//! What the order by key adds to a fetch: keys are read ahead, divided among the members, and their locks are
+//! stored before a member gets them (decision 0090).
+
+use loggos_protocol::ids::Offset;
+
+use super::{Acquired, LogBatch, SharePartition};
+use crate::MemberId;
+use crate::acknowledgement::AcknowledgeError;
+use crate::keys::{Key, KeyHash};
+use crate::policy::{AT_ONCE, Now, Portion};
+use crate::runs::{RecordState, Run};
+
+/// All records in a range of the log. Its other offsets have none to deliver.
+#[derive(Clone, Debug)]
+pub struct KeyedBatch {
+    pub batch: LogBatch,
+    /// Each record's offset and key, in ascending order.
+    pub records: Vec<(Offset, Option<KeyHash>)>,
+}
+
+impl SharePartition {
+    /// The offset from which keys must be read before a fetch of one of `sessions` acquires.
+    pub fn next_unread(&self, portion: &Portion, sessions: usize) -> Option<Offset> {
+        if !self.policy.is_ordered {
+            return None;
+        }
+
+        let wanted = portion.left.min(self.policy.max_locks - self.runs.acquired);
+        let has_enough = self.runs.free.min(self.share_of(sessions)) >= wanted;
+        let reads_ahead = !has_enough && !self.is_waiting_full();
+        self.runs.first_unread().or(reads_ahead.then_some(self.end))
+    }
+
+    /// The most records that a fetch of one of `sessions` may take. A client asks for 500 by default, so
+    /// without this limit one member after the other would hold all keys.
+    pub fn share_of(&self, sessions: usize) -> i64 {
+        if !self.policy.is_ordered {
+            return i64::MAX;
+        }
+
+        let records = (self.runs.free + self.runs.acquired).unsigned_abs();
+        records.div_ceil(sessions.max(1) as u64).max(1) as i64
+    }
+
+    /// Takes the keys of unfinished records, and adds new records as far as they fit. They use no attempt.
+    pub fn admit(&mut self, KeyedBatch { batch, records }: &KeyedBatch, now: Now) {
+        if !self.policy.is_ordered {
+            return;
+        }
+
+        let leader_epoch = batch.leader_epoch;
+        let mut position = batch.offsets.start;
+        for &(offset, hash) in records {
+            assert!(position <= offset && offset < batch.offsets.end, "records ascend within their batch");
+            if position < offset {
+                self.skip(&LogBatch { offsets: position..offset, leader_epoch });
+            }
+            position = offset.next();
+
+            let offsets = offset..position;
+            let key = hash.map_or(Key::None, Key::Hash);
+            if offset < self.end {
+                self.runs.set_unread_keys(offsets, key);
+            } else if offset == self.end && self.waiting() < self.policy.read_ahead_max() {
+                // This needs no write: for a new leader, the record lies at or beyond the stored end.
+                self.advance_end(position, leader_epoch);
+                let state = RecordState::Available { due: AT_ONCE };
+                self.runs.insert(Run { offsets, count: 0, state, sequence: 0, since: now.wall, key });
+            } else {
+                return;
+            }
+        }
+
+        if position < batch.offsets.end {
+            self.skip(&LogBatch { offsets: position..batch.offsets.end, leader_epoch });
+        }
+    }
+
+    /// Restarts the locks of what a fetch has acquired. Returns the sequence that must be durable before the
+    /// member gets these records, or `None` in a group without order.
+    ///
+    /// That write makes a new leader respect the locks. It also has the ends of the records' predecessors,
+    /// and it fails if this leader was replaced.
+    pub fn store_locks(
+        &mut self,
+        member: &MemberId,
+        acquired: &[Acquired],
+        now: Now,
+    ) -> Result<Option<u64>, AcknowledgeError> {
+        if !self.policy.is_ordered {
+            return Ok(None);
+        }
+
+        for range in acquired {
+            self.check_held(member, range.offsets.clone())?;
+        }
+        for range in acquired {
+            for run in self.runs.take(range.offsets.clone(), |_| true) {
+                self.renew(run, member, now);
+            }
+        }
+        Ok(Some(self.writer.latest()))
+    }
+}

@@ -1,0 +1,164 @@
+//! The decoded batches from which excerpts are cut, and their cache.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use loggos_protocol::batch::{Batch, BatchHeader, Record, RecordHeader, RecordStream};
+use loggos_protocol::ids::Offset;
+use loggos_share::Offsets;
+
+use super::PartitionKey;
+use crate::log::LogSlice;
+
+/// Decoded batches are kept for the next fetches up to this size and this age, and then decoded again.
+pub(super) const CACHE_BYTES: usize = 32 << 20;
+const CACHE_TIME: Duration = Duration::from_secs(5);
+/// A batch is sent whole if a record has more headers than this.
+const HEADERS_MAX: usize = 1000;
+/// A batch is decompressed as a stream, and kept in windows of this size.
+const WINDOW_BYTES: usize = 4 << 20;
+/// What the cache takes for a window beside its records, roughly.
+const ENTRY_BYTES: usize = 384;
+
+/// A batch, and the limit within which it is decoded. After compaction it has another checksum.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Source {
+    partition: PartitionKey,
+    base_offset: Offset,
+    next_offset: Offset,
+    crc: u32,
+    decompressed_max: usize,
+}
+
+impl Source {
+    pub fn new(partition: PartitionKey, header: &BatchHeader, decompressed_max: usize) -> Self {
+        let BatchHeader { base_offset, crc, .. } = *header;
+        Self { partition, base_offset, next_offset: header.next_offset(), crc, decompressed_max }
+    }
+}
+
+/// A decoded part of a batch.
+pub(super) struct Window {
+    pub offsets: Offsets,
+    bytes: usize,
+    /// `None` if they can't be decoded within the limits.
+    records: Option<Vec<Record>>,
+    /// The offsets that the stream of records has left out, as after compaction.
+    gaps: Vec<Offsets>,
+}
+
+impl Window {
+    /// The window that has `offset`. A batch's windows are the same whichever is needed first, since the
+    /// order by key needs its records in any order. Waits for the disk.
+    pub fn decode(source: Source, slice: &LogSlice, offset: Offset) -> Self {
+        Self::try_decode(source, slice, offset)
+            .unwrap_or_else(|| Self { records: None, ..Self::empty(source.base_offset..source.next_offset) })
+    }
+
+    const fn empty(offsets: Offsets) -> Self {
+        Self { offsets, bytes: ENTRY_BYTES, records: Some(Vec::new()), gaps: Vec::new() }
+    }
+
+    fn try_decode(source: Source, slice: &LogSlice, offset: Offset) -> Option<Self> {
+        let batch = Batch::from_bytes(&slice.read().ok()?).ok()?;
+        // The new checksum must not hide a corruption.
+        batch.check_crc().ok()?;
+
+        let mut stream = RecordStream::new(&batch, source.decompressed_max).ok()?;
+        let mut window = Self::empty(source.base_offset..source.next_offset);
+        let mut next = source.base_offset;
+        while let Some(raw) = stream.next_record().ok()? {
+            window.add_gap(next..raw.offset);
+            next = raw.offset.next();
+
+            if window.bytes >= WINDOW_BYTES {
+                if raw.offset > offset {
+                    window.offsets.end = raw.offset;
+                    return Some(window);
+                }
+                window = Self::empty(raw.offset..source.next_offset);
+            }
+
+            let [key, value] = [raw.key, raw.value()].map(|bytes| bytes.map(Bytes::copy_from_slice));
+            let headers = raw.headers(HEADERS_MAX)?;
+            let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+            let each = headers.iter().map(|one| size_of::<RecordHeader>() + one.key.len() + len(&one.value));
+            window.bytes += size_of::<Record>() + len(&key) + len(&value) + each.sum::<usize>();
+            let record = Record { offset: raw.offset, timestamp: raw.created(), key, value, headers };
+            window.records.as_mut()?.push(record);
+        }
+
+        window.add_gap(next..source.next_offset);
+        Some(window)
+    }
+
+    fn add_gap(&mut self, gap: Offsets) {
+        if !gap.is_empty() {
+            self.bytes += size_of::<Offsets>();
+            self.gaps.push(gap);
+        }
+    }
+
+    /// `None` if the batch can't be decoded.
+    pub fn records_in(&self, range: &Offsets) -> Option<&[Record]> {
+        let records = self.records.as_ref()?;
+        let position = |offset| records.partition_point(|record| record.offset < offset);
+        records.get(position(range.start)..position(range.end))
+    }
+
+    /// The gaps that overlap `range`.
+    pub fn gaps_in(&self, range: &Offsets) -> impl Iterator<Item = Offsets> {
+        let first = self.gaps.partition_point(|gap| gap.end <= range.start);
+        self.gaps[first..].iter().take_while(|gap| gap.start < range.end).cloned()
+    }
+}
+
+/// A window's batch, and its first offset.
+type WindowKey = (Source, Offset);
+
+#[derive(Default)]
+pub(super) struct Cache {
+    windows: BTreeMap<WindowKey, Arc<Window>>,
+    /// When each window was decoded, oldest first.
+    ages: VecDeque<(Instant, WindowKey)>,
+    bytes: usize,
+}
+
+impl Cache {
+    pub fn get(&self, source: Source, offset: Offset) -> Option<Arc<Window>> {
+        let (_, window) = self.windows.range((source, Offset::ZERO)..=(source, offset)).next_back()?;
+        window.offsets.contains(&offset).then(|| Arc::clone(window))
+    }
+
+    pub fn insert(&mut self, source: Source, window: Arc<Window>) {
+        let key = (source, window.offsets.start);
+        if let Entry::Vacant(entry) = self.windows.entry(key) {
+            self.bytes += window.bytes;
+            self.ages.push_back((Instant::now(), key));
+            entry.insert(window);
+        }
+
+        while self.bytes > CACHE_BYTES {
+            self.remove_oldest();
+        }
+    }
+
+    /// Drops the old windows, and returns when to do that again.
+    pub fn expire(&mut self) -> Option<Duration> {
+        loop {
+            let (decoded_at, _) = self.ages.front()?;
+            match CACHE_TIME.checked_sub(decoded_at.elapsed()) {
+                Some(left) if !left.is_zero() => return Some(left),
+                _ => self.remove_oldest(),
+            }
+        }
+    }
+
+    fn remove_oldest(&mut self) {
+        let oldest = self.ages.pop_front().and_then(|(_, key)| self.windows.remove(&key));
+        self.bytes -= oldest.expect("each window has an age, and takes bytes").bytes;
+    }
+}

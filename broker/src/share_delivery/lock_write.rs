@@ -1,0 +1,89 @@
+//! The last step of a fetch for a group that keeps each key's order: the member gets its records only once
+//! the registry has their locks (decision 0090).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::kafka::ErrorCode;
+use tokio::time::{Instant, timeout_at};
+
+use super::acquire::Delivery;
+use super::claim::Claim;
+use super::{Session, now};
+use crate::planted::Bug;
+
+/// The write may use up one of so many parts of the lock's duration. The member counts on all of it, and its
+/// key goes on when the lock expires.
+const LOCK_PARTS: u32 = 10;
+const TIMEOUT_MIN: Duration = Duration::from_millis(500);
+
+/// The write that has the locks of a [`Delivery`].
+pub struct LockWrite {
+    pub claim: Arc<Claim>,
+    pub sequence: u64,
+    began: Instant,
+    timeout: Duration,
+}
+
+impl Delivery {
+    /// Restarts the locks, and returns the write that must be durable before the response. There is none in a
+    /// group without order.
+    ///
+    /// # Errors
+    /// If the member has lost a lock already. The caller must then `take_back` the rest.
+    pub fn store_locks(&self, session: &Session) -> Result<Option<LockWrite>, ErrorCode> {
+        let Some(claim) = &self.claim else { return Ok(None) };
+        if Bug::SendsUnstoredLocks.is_planted() {
+            return Ok(None);
+        }
+
+        let (sequence, lock_ms) = claim.change(|state| {
+            (state.store_locks(&session.member, &self.acquired, now()), state.policy().lock_ms)
+        })?;
+        let sequence = sequence.or(Err(ErrorCode::INVALID_RECORD_STATE))?;
+
+        let timeout = (Duration::from_millis(lock_ms.unsigned_abs()) / LOCK_PARTS).max(TIMEOUT_MIN);
+        let write =
+            |sequence| LockWrite { claim: Arc::clone(claim), sequence, began: Instant::now(), timeout };
+        Ok(sequence.map(write))
+    }
+
+    /// Empties a delivery that the member won't get, and makes its records available again.
+    pub fn take_back(&mut self, session: &Session) {
+        let Self { claim, acquired, .. } = std::mem::take(self);
+        if let Some(claim) = claim {
+            // An error means that the claim has ended, and its locks with it.
+            let _ = claim.change(|state| state.take_back(&session.member, &acquired));
+        }
+    }
+}
+
+impl LockWrite {
+    async fn is_durable_in_time(&self) -> bool {
+        let waiting = self.claim.wait_until_durable(self.sequence, self.began);
+        let outcome = timeout_at(self.began + self.timeout, waiting).await;
+        // A process that was suspended finds the write durable, but too late.
+        outcome == Ok(Ok(())) && self.began.elapsed() <= self.timeout
+    }
+}
+
+/// Waits until the deliveries of one response may be sent, and empties those that may not. The member's next
+/// fetch meets the cause, if that lasts.
+pub async fn wait_for_locks(session: &Session, deliveries: impl Iterator<Item = &mut Delivery>) {
+    // All writes begin before the first wait, so that they share a round.
+    let writes = Vec::from_iter(deliveries.map(|delivery| (delivery.store_locks(session), delivery)));
+
+    let mut durable = Vec::new();
+    for (write, delivery) in writes {
+        match write {
+            Ok(None) => {}
+            Ok(Some(write)) if write.is_durable_in_time().await => durable.push(delivery),
+            Ok(Some(_)) | Err(_) => delivery.take_back(session),
+        }
+    }
+
+    // A session that was closed meanwhile has released its records, and another member may have them.
+    if !durable.is_empty() && session.has_ended() {
+        durable.into_iter().for_each(|delivery| delivery.take_back(session));
+    }
+}

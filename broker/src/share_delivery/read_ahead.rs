@@ -1,0 +1,126 @@
+//! Reads the keys of a partition's records for a group that keeps each key's order (decision 0090). Keys
+//! aren't stored, so this also reads those of the unfinished records after a change of the leader.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use loggos_protocol::batch::{Batch, BatchError, DEFAULT_RECORDS_LIMIT, RecordStream};
+use loggos_protocol::ids::Offset;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_share::{KeyHash, KeyedBatch, LogBatch, SharePartition, WAITING_MAX};
+
+use super::acquire::{Budget, Window};
+use super::claim::Claim;
+use super::{Shares, now};
+use crate::partition::remote_log::cold::Unready;
+use crate::planted::Bug;
+
+/// One step decodes whole batches until it has so many records.
+const STEP_RECORDS: usize = 1000;
+/// It takes no more of one batch than could wait.
+const BATCH_RECORDS_MAX: usize = WAITING_MAX as usize;
+// A batch that was cut must end its step, or its rest would pass for a gap before the next batch.
+const _: () = assert!(BATCH_RECORDS_MAX >= STEP_RECORDS);
+
+type Keys = Vec<(Offset, Option<KeyHash>)>;
+
+/// The outcome of one step.
+#[derive(Default)]
+struct Decoded {
+    batches: Vec<KeyedBatch>,
+    /// The first offset of a batch from which it can't be decoded, and why.
+    undecodable: Option<(Offset, BatchError)>,
+}
+
+impl Shares {
+    /// Reads keys until the fetch of one of `sessions` finds enough free records, or no more may wait.
+    pub(super) async fn read_ahead(
+        &self,
+        claim: &Arc<Claim>,
+        sessions: usize,
+        budget: &mut Budget,
+    ) -> Result<(), Unready> {
+        // A new record wakes all fetches, and one of them reads it for all.
+        let _reader = claim.key_reader.lock().await;
+
+        let portion = budget.portion;
+        let next_unread = |state: &SharePartition| state.next_unread(&portion, sessions);
+        while !budget.is_spent()
+            && let Some(window) = self.window(claim, budget, next_unread).await?
+        {
+            let permit = Arc::clone(&self.excerpts.decoders).acquire_owned().await;
+            let decoding = tokio::task::spawn_blocking(move || (decode(&window), permit));
+            let (decoded, _) = decoding.await.or(Err(ErrorCode::KAFKA_STORAGE_ERROR))?;
+            let Decoded { mut batches, undecodable } = decoded?;
+
+            if let Some((offset, error)) = undecodable
+                && self.lines.lock().take(Instant::now())
+            {
+                tracing::warn!(group = %claim.group, topic = %claim.partition.topic(), partition = %claim.partition.id(), %offset, %error, "can't read the keys of a batch from this offset on; those records are delivered in no order");
+            }
+            if Bug::IgnoresKeys.is_planted() {
+                batches.iter_mut().flat_map(|batch| &mut batch.records).for_each(|(_, key)| *key = None);
+            }
+
+            let now = now();
+            claim.change(|state| batches.iter().for_each(|batch| state.admit(batch, now)))?;
+        }
+        Ok(())
+    }
+}
+
+/// Decodes the first batches of a window. Waits for the disk.
+///
+/// The state finishes each offset that the result covers without a record. So a `KeyedBatch` covers only
+/// what was decoded: from the end of the one before it, or from the window's offset.
+fn decode(window: &Window) -> Result<Decoded, ErrorCode> {
+    let mut decoded = Decoded::default();
+    let mut position = window.offset;
+    let mut total = 0;
+    for batch in window.slice.batches() {
+        let (header, bytes) = batch.map_err(|_| window.invalidate())?;
+
+        let mut records = Keys::new();
+        if window.is_deliverable(&header) {
+            let bytes = window.slice.narrow(bytes).read().map_err(|_| window.invalidate())?;
+            let batch = Batch::from_bytes(&bytes).map_err(|_| window.invalidate())?;
+            batch.check_crc().map_err(|_| window.invalidate())?;
+
+            if let Err(error) = read_keys(&batch, position, &mut records) {
+                // The other records are delivered without order, since a member may be able to decode them.
+                let first = records.last().map_or(position.max(header.base_offset), |(last, _)| last.next());
+                let rest =
+                    (first.raw()..header.next_offset().raw()).map(|offset| (Offset::new(offset), None));
+                records.extend(rest.take(BATCH_RECORDS_MAX - records.len()));
+                decoded.undecodable = Some((first, error));
+            }
+        }
+
+        let end = match records.last() {
+            Some((last, _)) if records.len() == BATCH_RECORDS_MAX => last.next(),
+            _ => header.next_offset(),
+        };
+        total += records.len();
+        let batch = LogBatch { offsets: position..end, leader_epoch: header.leader_epoch };
+        decoded.batches.push(KeyedBatch { batch, records });
+
+        position = end;
+        if total >= STEP_RECORDS {
+            break;
+        }
+    }
+    Ok(decoded)
+}
+
+/// Appends the keys of a batch's records from the offset `from` on.
+fn read_keys(batch: &Batch, from: Offset, keys: &mut Keys) -> Result<(), BatchError> {
+    let mut stream = RecordStream::keys(batch, DEFAULT_RECORDS_LIMIT)?;
+    while keys.len() < BATCH_RECORDS_MAX
+        && let Some(record) = stream.next_record()?
+    {
+        if record.offset >= from {
+            keys.push((record.offset, record.key.map(KeyHash::of)));
+        }
+    }
+    Ok(())
+}
