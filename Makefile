@@ -310,7 +310,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench streams -- --runs 3
 	for scenario in deliver single retry; do for servers in 1 3; do \
 	  $(CARGO) bench -p loggos-benches --bench queues -- $$scenario --servers $$servers || exit; done; done
-	for scenario in member-killed leader-killed write-budget; do $(CARGO) bench -p loggos-benches --bench queues -- $$scenario || exit; done
+	for scenario in key-order member-killed leader-killed write-budget; do $(CARGO) bench -p loggos-benches --bench queues -- $$scenario || exit; done
 	$(CARGO) bench -p loggos-benches --bench compaction -- $(BENCH_COMPACTION)
 	$(CARGO) bench -p loggos-benches --bench tier_fork
 	$(CARGO) bench -p loggos-benches --bench tier_restore

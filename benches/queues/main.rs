@@ -4,6 +4,7 @@
 //! `cargo bench -p loggos-benches --bench queues -- deliver loggos kafka`
 
 mod faults;
+mod key_order;
 mod queue;
 mod rates;
 
@@ -30,6 +31,8 @@ enum Scenario {
     Idle,
     /// Four workers without a strict mode, like confluent-kafka's, on a backlog in one large batch
     Spread,
+    /// Jobs of 50 ms on 1,000 keys in one partition: 32 workers with and without order; a consumer group
+    KeyOrder,
     /// One of four members dies
     MemberKilled,
     /// One of three servers is killed
@@ -82,6 +85,7 @@ fn measure(kind: &Kind, options: &Options, figures: &mut Figures) -> Result<(), 
         Scenario::Retry => rates::retry(&bench, !kind.is_kafka(), figures),
         Scenario::Idle => rates::idle(&bench, figures),
         Scenario::Spread => rates::spread(&bench, !kind.is_kafka(), figures),
+        Scenario::KeyOrder => key_order::jobs(&bench, !kind.is_kafka(), figures),
         Scenario::MemberKilled => faults::member_killed(&bench, figures),
         Scenario::LeaderKilled => faults::leader_killed(&mut bench, figures),
         Scenario::WriteBudget => faults::write_budget(&bench, figures),

@@ -9,7 +9,7 @@ use loggos_harness::brokers::{Brokers, batch_of, produce_request};
 use loggos_harness::share::{ACCEPT, Acks, Consumer, Fetched, Limits};
 use loggos_harness::until;
 
-const RECORD_BYTES: usize = 1024;
+pub const RECORD_BYTES: usize = 1024;
 /// The records in a batch of the Java producer's default size, 16 KiB.
 pub const SMALL_BATCH: usize = 15;
 /// The limits of Java's consumer. The wait is short, because a consumer waits for all of its brokers.

@@ -66,14 +66,14 @@ fn survives(bootstrap: &str, crash: impl FnOnce(&[&Queue])) {
     assert!(letter_header(&letters[1], "message").contains("reject"), "{letters:?}");
 }
 
-fn leader(servers: &[Server], queue: &Queue) -> usize {
+pub fn leader(servers: &[Server], queue: &Queue) -> usize {
     until("a leader is up", || {
         let leader = queue.brokers.topic(&queue.name)?.leaders[0]?;
         servers.iter().position(|server| server.is_started() && server.addresses().kafka == leader)
     })
 }
 
-fn bootstrap(servers: &[Server]) -> String {
+pub fn bootstrap(servers: &[Server]) -> String {
     servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",")
 }
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use loggos_harness::brokers::now;
+use loggos_harness::brokers::keyed_batch_of;
 use loggos_harness::share::{ACCEPT, GAP, Member, REJECT, RELEASE, ack};
 use loggos_harness::{DEADLINE, eventually};
-use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+use loggos_protocol::batch::Compression;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 
 use super::fixture::{Queue, attempt, values};
@@ -58,12 +58,8 @@ fn drain(queue: &Queue, member: &mut Member, end: i64) -> Vec<String> {
 }
 
 fn produce_keyed(queue: &Queue, keys: &[&str], value: &str) {
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    for key in keys {
-        let (key, value) = (Some(key.as_bytes()), Some(value.as_bytes()));
-        builder.push(&RecordView { timestamp: now(), key, value, headers: &[] });
-    }
-    queue.brokers.produce(&queue.name, 0, &builder.build().to_bytes());
+    let batch = keyed_batch_of(Compression::None, keys.iter().map(|key| (Some(key), value)));
+    queue.brokers.produce(&queue.name, 0, &batch);
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod failover;
 mod fairness;
 pub mod fixture;
 mod group_configs;
+mod key_order;
 #[cfg(feature = "librdkafka-tests")]
 mod logs;
 pub mod membership;

@@ -12,6 +12,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
 use super::fixture::{Queue, attempt};
+use super::key_order::{ORDER, produce_keys};
 use super::membership::{alter_request, join_request};
 use crate::support::scratch::Scratch;
 
@@ -61,6 +62,15 @@ pub fn pair(binary: &Path, scratch: &Scratch) -> [Server; 2] {
     [first, start("2", &["--coordinator", &coordinator])]
 }
 
+fn restart_with(server: &mut Server, binary: &Path) {
+    assert_eq!(server.stop(), Some(0));
+    binary.clone_into(&mut server.binary);
+    server.restart();
+    eventually("it is in sync", || {
+        loggos(&["health", "--in-sync", "--http", &server.addresses().http.to_string()]).status.success()
+    });
+}
+
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_a_queue_of_the_last_release_goes_on_through_a_rolling_upgrade() {
@@ -78,15 +88,40 @@ fn upgrade_a_queue_of_the_last_release_goes_on_through_a_rolling_upgrade() {
     work(0);
     let features = finalized(&servers[0]);
     for (server, start) in servers.iter_mut().zip([3, 6]) {
-        assert_eq!(server.stop(), Some(0));
-        server.binary = binary();
-        server.restart();
-        eventually("it is in sync", || {
-            loggos(&["health", "--in-sync", "--http", &server.addresses().http.to_string()]).status.success()
-        });
+        restart_with(server, &binary());
         work(start);
         assert_eq!(finalized(server), features);
     }
+}
+
+#[test]
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_the_order_by_key_waits_for_the_last_broker_and_going_back_loses_no_record() {
+    let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
+    let mut servers = pair(&released, &scratch);
+    let bootstrap = servers.each_ref().map(Server::bootstrap).join(",");
+    let queue = Queue::on(&bootstrap, "jobs", 1, &[], &[]);
+    produce_keys(&queue, "aaab");
+
+    restart_with(&mut servers[0], &binary());
+    let refused = loggos(&["group", "configure", "jobs", "--order", "key", "--bootstrap", &bootstrap]);
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    assert_eq!(
+        Brokers::new(&servers[0].bootstrap()).try_configure_group("jobs", &[ORDER]),
+        ErrorCode::INVALID_CONFIG
+    );
+
+    restart_with(&mut servers[1], &binary());
+    queue.brokers.configure_group("jobs", &[ORDER]);
+    let mut member = queue.join();
+    assert_eq!(member.fetch(10).offsets(), [0, 3]);
+    member.acknowledge(&[ack(0..=0, ACCEPT), ack(3..=3, ACCEPT)]);
+    member.close();
+
+    for server in &mut servers {
+        restart_with(server, &released);
+    }
+    assert_eq!(queue.join().acquire(2), attempt(1..3, 1));
 }
 
 #[test]

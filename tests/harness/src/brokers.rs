@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use loggos_protocol::batch::{BatchBuilder, BatchOptions, Record, RecordView, records, split};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, Compression, Record, RecordView, records, split};
 use loggos_protocol::ids::{Timestamp, TopicId};
 use loggos_protocol::kafka::messages::*;
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
@@ -236,6 +236,20 @@ pub fn batch_of<V: AsRef<[u8]>>(values: impl IntoIterator<Item = V>) -> Bytes {
     let (mut builder, timestamp) = (BatchBuilder::new(BatchOptions::default()), now());
     for value in values {
         builder.push(&RecordView { timestamp, key: None, value: Some(value.as_ref()), headers: &[] });
+    }
+    builder.build().to_bytes()
+}
+
+/// One batch with these keys and values.
+pub fn keyed_batch_of<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+    compression: Compression,
+    records: impl IntoIterator<Item = (Option<K>, V)>,
+) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
+    let timestamp = now();
+    for (key, value) in records {
+        let key = key.as_ref().map(AsRef::as_ref);
+        builder.push(&RecordView { timestamp, key, value: Some(value.as_ref()), headers: &[] });
     }
     builder.build().to_bytes()
 }
