@@ -124,9 +124,10 @@ impl Policy {
         self.waiting_max + self.waiting_max / 10
     }
 
-    /// A redrive may let so many records wait. With order, a healthy backlog reaches `waiting_max` already.
+    /// A redrive may let so many records wait. With order, a healthy backlog reaches `WAITING_MAX` already,
+    /// and may exhaust the group's memory.
     pub(crate) const fn redrive_max(&self) -> i64 {
-        if self.is_ordered { 2 * self.waiting_max } else { self.waiting_max }
+        if self.is_ordered { 2 * WAITING_MAX } else { self.waiting_max }
     }
 
     /// How many of `len` records that have failed `count` times go into one fetch, with no others. Halving

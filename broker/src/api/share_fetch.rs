@@ -23,7 +23,7 @@ use super::share_requests::{self, Applied, FINAL_EPOCH, Results, invalid};
 use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_hints, names, throttling};
 use crate::config::AcquireMode;
 use crate::partition::remote_log::cold::Unready;
-use crate::share_delivery::{Budget, Delivery, Failure, PartitionKey, Session, wait_for_locks};
+use crate::share_delivery::{Budget, Delivery, Failure, PartitionKey, Session};
 
 /// The acquire mode in which MaxRecords is exact (KIP-1206).
 const RECORD_LIMIT: i8 = 1;
@@ -62,7 +62,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
 
         let acknowledged = applied.results(arrived).await;
         let mut fetched = fetch(&context, &session, &request, deadline).await;
-        wait_for_locks(&session, fetched.values_mut().flatten()).await;
+        context.shares.wait_for_locks(&session, fetched.values_mut().flatten()).await;
         if request.share_session_epoch == 0 {
             for key in session.partitions() {
                 fetched.entry(key).or_insert_with(|| Ok(Delivery::default()));

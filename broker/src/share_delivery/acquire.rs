@@ -105,7 +105,7 @@ pub(super) fn read(
 
 impl Shares {
     /// Acquires a partition's records for a session, lowest offsets first. An error is returned only if none
-    /// were acquired; the next fetch meets it again. [`wait_for_locks`](super::wait_for_locks) must follow.
+    /// were acquired; the next fetch meets it again. [`Shares::wait_for_locks`] must follow.
     pub async fn acquire(
         &self,
         session: &Session,

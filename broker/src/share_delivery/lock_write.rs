@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::acquire::Delivery;
 use super::claim::Claim;
-use super::{Session, now};
+use super::{Session, Shares, now};
 use crate::planted::Bug;
 
 /// The write may use up one of so many parts of the lock's duration. The member counts on all of it, and its
@@ -59,31 +59,46 @@ impl Delivery {
 }
 
 impl LockWrite {
-    async fn is_durable_in_time(&self) -> bool {
+    /// Waits until the write is durable. The error is `REQUEST_TIMED_OUT`, or why the claim has ended.
+    async fn wait(&self) -> Result<(), ErrorCode> {
         let waiting = self.claim.wait_until_durable(self.sequence, self.began);
         let outcome = timeout_at(self.began + self.timeout, waiting).await;
-        // A process that was suspended finds the write durable, but too late.
-        outcome == Ok(Ok(())) && self.began.elapsed() <= self.timeout
+        match outcome {
+            // A process that was suspended finds the write durable, but too late.
+            Ok(result) if self.began.elapsed() <= self.timeout => result,
+            _ => Err(ErrorCode::REQUEST_TIMED_OUT),
+        }
     }
 }
 
-/// Waits until the deliveries of one response may be sent, and empties those that may not. The member's next
-/// fetch meets the cause, if that lasts.
-pub async fn wait_for_locks(session: &Session, deliveries: impl Iterator<Item = &mut Delivery>) {
-    // All writes begin before the first wait, so that they share a round.
-    let writes = Vec::from_iter(deliveries.map(|delivery| (delivery.store_locks(session), delivery)));
+impl Shares {
+    /// Waits until the deliveries of one response may be sent, and empties those that may not. The member's
+    /// next fetch meets the cause, if that lasts.
+    pub async fn wait_for_locks(&self, session: &Session, deliveries: impl Iterator<Item = &mut Delivery>) {
+        // All writes begin before the first wait, so that they share a round.
+        let writes = Vec::from_iter(deliveries.map(|delivery| (delivery.store_locks(session), delivery)));
 
-    let mut durable = Vec::new();
-    for (write, delivery) in writes {
-        match write {
-            Ok(None) => {}
-            Ok(Some(write)) if write.is_durable_in_time().await => durable.push(delivery),
-            Ok(Some(_)) | Err(_) => delivery.take_back(session),
+        let mut durable = Vec::new();
+        for (write, delivery) in writes {
+            match write {
+                Ok(None) => {}
+                Ok(Some(write)) if self.is_durable_in_time(&write).await => durable.push(delivery),
+                Ok(Some(_)) | Err(_) => delivery.take_back(session),
+            }
+        }
+
+        // A session that was closed meanwhile has released its records, and another member may have them.
+        if !durable.is_empty() && session.has_ended() {
+            durable.into_iter().for_each(|delivery| delivery.take_back(session));
         }
     }
 
-    // A session that was closed meanwhile has released its records, and another member may have them.
-    if !durable.is_empty() && session.has_ended() {
-        durable.into_iter().for_each(|delivery| delivery.take_back(session));
+    async fn is_durable_in_time(&self, write: &LockWrite) -> bool {
+        let outcome = write.wait().await;
+        if outcome == Err(ErrorCode::REQUEST_TIMED_OUT) && self.lines.lock().take(std::time::Instant::now()) {
+            let LockWrite { claim, timeout, .. } = write;
+            tracing::warn!(group = %claim.group, topic = %claim.partition.topic(), partition = %claim.partition.id(), ?timeout, "the coordinator hasn't stored the locks of a fetch in time; its records are not delivered yet");
+        }
+        outcome.is_ok()
     }
 }

@@ -62,9 +62,12 @@ use dead_letters::DeadLetters;
 pub use account::counters;
 pub use acquire::{Budget, Delivery};
 pub use claim::{Claim, Failure};
-pub use lock_write::{LockWrite, wait_for_locks};
+pub use lock_write::LockWrite;
 pub use session::{Session, SessionGuard};
 
+/// With order by key, so many records of a partition may wait even if its group takes too much memory.
+/// Healthy backlogs can cause that, and one slow job must not stop its partition then.
+const READ_AHEAD_MIN: i64 = 200;
 /// The resolution of locks and back-offs, and the pause before a claim that has ended is tried again.
 const TICK: Duration = Duration::from_millis(50);
 /// How often a busy claim records its metrics, and how long an unused one is kept.
@@ -109,7 +112,7 @@ pub struct Shares {
     queues: Arc<Queues>,
     sessions: session::Sessions,
     excerpts: excerpts::Excerpts,
-    /// For the warnings of batches whose keys can't be read.
+    /// For the warnings of the order by key.
     lines: Mutex<LineBudget>,
 }
 
@@ -261,6 +264,13 @@ impl Shares {
         let config = claim.account.config(&self.table);
         let view = self.table.view();
         let millis = |duration: Duration| i64::from(u32::try_from(duration.as_millis()).unwrap_or(u32::MAX));
+        let is_ordered = config.loggos_share_delivery_order == DeliveryOrder::Key;
+        let waiting_max = match claim.account.is_over_budget.load(Ordering::Relaxed) {
+            false => WAITING_MAX,
+            true if is_ordered => READ_AHEAD_MIN,
+            true => 1,
+        };
+
         Policy {
             lock_ms: millis(config.share_record_lock_duration),
             delivery_limit: u16::try_from(config.share_delivery_count_limit).unwrap_or(u16::MAX),
@@ -269,13 +279,13 @@ impl Shares {
             backoff_ms: millis(config.loggos_share_retry_backoff),
             backoff_max_ms: millis(config.loggos_share_retry_backoff_max),
             has_dead_letters: letter::target(&config, &claim.partition).is_some(),
-            waiting_max: if claim.account.is_over_budget.load(Ordering::Relaxed) { 1 } else { WAITING_MAX },
+            waiting_max,
             extra_attempts: config.loggos_share_extra_attempts as u16,
             turn: Turn {
                 position: view.brokers.range(..self.table.me()).count() as u16,
                 brokers: view.brokers.len() as u16,
             },
-            is_ordered: config.loggos_share_delivery_order == DeliveryOrder::Key,
+            is_ordered,
         }
     }
 

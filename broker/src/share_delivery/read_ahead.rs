@@ -17,7 +17,10 @@ use crate::planted::Bug;
 
 /// One step decodes whole batches until it has so many records.
 const STEP_RECORDS: usize = 1000;
-/// It takes no more of one batch than could wait.
+/// After so many steps, a fetch takes what is free, and leaves further keys to the next. Otherwise the first
+/// job of a backlog of large records would wait until gigabytes are read.
+const STEPS_WHILE_FREE: usize = 8;
+/// A step takes no more of one batch than could wait.
 const BATCH_RECORDS_MAX: usize = WAITING_MAX as usize;
 // A batch that was cut must end its step, or its rest would pass for a gap before the next batch.
 const _: () = assert!(BATCH_RECORDS_MAX >= STEP_RECORDS);
@@ -45,6 +48,7 @@ impl Shares {
 
         let portion = budget.portion;
         let next_unread = |state: &SharePartition| state.next_unread(&portion, sessions);
+        let mut steps = 0;
         while !budget.is_spent()
             && let Some(window) = self.window(claim, budget, next_unread).await?
         {
@@ -63,7 +67,15 @@ impl Shares {
             }
 
             let now = now();
-            claim.change(|state| batches.iter().for_each(|batch| state.admit(batch, now)))?;
+            let has_free_records = claim.change(|state| {
+                batches.iter().for_each(|batch| state.admit(batch, now));
+                state.next_offset(Offset::ZERO).is_some()
+            })?;
+
+            steps += 1;
+            if steps >= STEPS_WHILE_FREE && has_free_records {
+                break;
+            }
         }
         Ok(())
     }

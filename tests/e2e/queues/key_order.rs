@@ -219,3 +219,40 @@ fn a_stuck_key_is_shown_with_what_waits_behind_it_and_stops_the_reading_ahead() 
     member.acknowledge(&[ack(0..=0, REJECT)]);
     queue.wait_until_found(Kind::KeyBlocks, false);
 }
+
+#[test]
+fn a_group_over_its_memory_still_passes_a_slow_key_and_takes_a_redrive() {
+    let queue = Queue::alone("crowded", &["loggos.share.state.max.bytes=1048576"], &[ORDER]);
+    queue.add_dead_letter_topic(1, true);
+    queue.brokers.create("backlog", 1, -1, &[]);
+    let backlog = keyed_batch_of(Compression::None, (0..12_000).map(|_| (Some("hot"), "job")));
+    queue.brokers.produce("backlog", 0, &backlog);
+    let mut hog = Member::join(&queue.brokers, &queue.name, "backlog");
+    assert_eq!(hog.fetch(10).offsets(), [0]);
+    eventually("the group takes too much memory", || {
+        hog.poll(10);
+        queue.cli("group describe crowded").contains("loggos.share.state.max.bytes")
+    });
+
+    produce_keys(&queue, "aaaabcd");
+    let mut member = queue.join();
+    assert_eq!(member.fetch(10).offsets(), [0, 4, 5, 6]);
+    member.acknowledge(&[ack(4..=6, REJECT)]);
+    eventually("the letters are written", || queue.brokers.read("dlq.crowded", 0).len() == 3);
+    queue.cli("group redrive crowded");
+    assert_eq!(member.acquire(3), attempt(4..7, 1));
+}
+
+#[test]
+fn the_first_jobs_of_a_backlog_of_large_records_come_before_all_its_keys_are_read() {
+    let queue = Queue::new("ordered-large", &[ORDER]);
+    for key in 0..30 {
+        let batch = keyed_batch_of(Compression::None, [(Some(key.to_string()), vec![0; 600_000])]);
+        queue.brokers.produce(&queue.name, 0, &batch);
+    }
+
+    let mut member = queue.join();
+    let first = member.fetch(500).offsets().len();
+    assert!(first < 30, "{first}");
+    assert_eq!(member.acquire(30 - first), attempt(first as i64..30, 1));
+}
