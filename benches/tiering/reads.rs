@@ -6,6 +6,7 @@
 #![allow(clippy::print_stdout, reason = "a bench reports on stdout")]
 
 use std::error::Error;
+use std::io::Write;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -85,6 +86,10 @@ struct Options {
     /// MiB of history
     #[arg(long, default_value_t = 1024)]
     mib: u64,
+    /// Before a replay from MinIO, fill and free as much page cache as the history takes. A virtual machine
+    /// that returns free memory to its host writes ten times slower to pages that it has not just used
+    #[arg(long)]
+    warm_memory: bool,
     /// TiB in the manifest of the scenario `seek`; 8 make a million parts
     #[arg(long, default_value_t = 1)]
     tib: i64,
@@ -202,12 +207,22 @@ fn directory(options: &Options, kind: &Kind, partitions: i32, figures: &mut Figu
     Ok(())
 }
 
+/// The file has no name, so its pages are free again at the end.
+fn warm_memory(mib: u64) -> Outcome {
+    let mut file = tempfile::tempfile()?;
+    let zeros = vec![0; 1 << 20];
+    Ok((0..mib).try_for_each(|_| file.write_all(&zeros))?)
+}
+
 fn minio(options: &Options, partitions: i32, figures: &mut Figures) -> Outcome {
     let minio = Minio::start().ok_or("no MinIO")?;
     let proxy = StoreProxy::start(minio.address());
     let server = Server::start(&["--tier", &proxy.url("bench")]);
     let mut topic = Evicted::fill(&server.bootstrap(), partitions, options.mib)?;
     proxy.set_for("GET", StoreFault::Delay(ADDED_LATENCY));
+    if options.warm_memory {
+        warm_memory(options.mib)?;
+    }
     let (mib, seconds) = topic.replay()?;
     figures.note(
         format!("{partitions} partitions: GETs per GiB"),
