@@ -84,7 +84,8 @@ pub fn vacate(draft: &mut Draft<'_>, reason: Reason, must_go: impl Fn(&Slot<'_>,
 }
 
 fn replace_or_drop(draft: &mut Draft<'_>, slot: usize, leaving: usize, reason: Reason) {
-    if is_one_too_many(draft, slot, leaving, reason) {
+    let lacks_leader = draft.hindrance(slot, reason) == Some(Cause::NoLeader);
+    if !lacks_leader && is_one_too_many(draft, slot, leaving, reason) {
         // The reassignment completes only once a remaining replica is in sync, and leads.
         draft.change(slot, reason, |target| target.retain(|node| *node != leaving));
     } else {
