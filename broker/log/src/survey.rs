@@ -109,13 +109,7 @@ impl Repairer<'_> {
             _ => {}
         }
 
-        // A hole may have the segment's newest records, which retention must not delete early. Their time may
-        // come from a corrupt header, so it counts as no later than the last append.
-        if !segment.holes().is_empty()
-            && let Some(newest) = before.max_timestamp
-        {
-            segment.index.lock().note_time(newest.min(before.changed));
-        }
+        segment.keep_time_of_holes(&before);
         Ok(())
     }
 

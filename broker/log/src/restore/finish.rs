@@ -54,6 +54,9 @@ impl Recovering {
             segment.allow_gaps_before(start);
         }
         has_changed |= self.replace_lost_files(files)?;
+        for segment in &self.segments {
+            segment.date_if_recreated(now);
+        }
         self.compare_with_checkpoint().map_err(&failed)?;
 
         let interval = CONFIG.index_interval_bytes;
@@ -223,7 +226,10 @@ impl Recovering {
                 self.integrity.with_holes.insert(segment.base);
             }
             *segment.holes.lock() = holes;
+
+            let before = segment.facts();
             segment.rebuild(interval, next.is_some())?;
+            segment.keep_time_of_holes(&before);
         }
         Ok(())
     }

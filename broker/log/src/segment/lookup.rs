@@ -15,6 +15,7 @@ use loggos_storage::disk::DiskFile;
 
 use super::Segment;
 use crate::index::{Index, IndexEntry, NotCached, is_before};
+use crate::policy::SegmentFacts;
 use crate::removal::remove_metadata;
 
 /// How much is read at once among small batches. Of the first batch and after a large one, only a header is.
@@ -426,6 +427,27 @@ impl Segment {
             let changed = known.changed;
             known.note_time(changed);
             known.is_timed = true;
+        }
+    }
+
+    /// Gives a file that recovery has created the time of that. Without any time, retention would take a
+    /// segment of lost records for expired, and delete them once their directory is back.
+    pub(crate) fn date_if_recreated(&self, now: Timestamp) {
+        let mut known = self.index.lock();
+        if known.changed == Timestamp::NONE && self.len() > 0 {
+            known.begun = now;
+            known.changed = now;
+        }
+    }
+
+    /// Follows a rebuild of the index. A hole may have the segment's newest records, which retention must not
+    /// delete early. Their time may come from a corrupt header, so it counts as no later than the last
+    /// append.
+    pub(crate) fn keep_time_of_holes(&self, before: &SegmentFacts) {
+        if !self.holes().is_empty()
+            && let Some(newest) = before.max_timestamp
+        {
+            self.index.lock().note_time(newest.min(before.changed));
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use loggos_disk_sim::{Faults, SimDisk};
 use loggos_log::{Log, LogDir, LogError, Scrubbed, TopicConfig, Uncertain};
 use loggos_protocol::batch::{Batch, split};
-use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicName};
 use loggos_storage::disk::{Disk, OpenMode, read_lossy};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -314,6 +314,23 @@ fn lost_segments_keep_their_offsets_until_they_are_given_up() {
             hole.end
         );
     }
+}
+
+#[test]
+fn retention_does_not_take_lost_segments_for_expired() {
+    let disk = written(0, Some(40));
+    for (path, _) in files(&disk, LOG_PATH, ".log") {
+        disk.remove_file(&path).expect("removed");
+    }
+
+    let dir = open(&disk).expect("opens");
+    let log = log_of(&dir);
+    log.set_config(TopicConfig { retention_ms: Some(10), ..config() });
+    let start_after = |ms: i64| {
+        log.retention().expire(log.log_end(), Timestamp::new(NOW.raw() + ms)).expect("looked at");
+        log.log_start().raw()
+    };
+    assert_eq!((start_after(10), start_after(11)), (0, 2 * BATCHES));
 }
 
 #[test]
