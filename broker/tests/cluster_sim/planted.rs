@@ -47,7 +47,7 @@ const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::ReadsTransactionsAfterTails, Invariant::RestoreIsExact, 10_000_000_003),
     (Bug::RestoresWholeTails, Invariant::RestoreIsExact, 10_000_000_009),
     (Bug::CollectsForks, Invariant::ReachableObjectsExist, 10_000_000_007),
-    (Bug::RestoresWithoutClaim, Invariant::ReachableObjectsExist, 10_000_000_122),
+    (Bug::RestoresWithoutClaim, Invariant::ReachableObjectsExist, 10_000_000_056),
     (Bug::TrustsOwnClock, Invariant::OnlyDueRecordsExpire, 20_000_000_018),
 ];
 
