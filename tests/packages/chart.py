@@ -178,7 +178,8 @@ def defaults(release: Release) -> None:
 
 
 def single(release: Release) -> None:
-    release.upgrade(voters=1, replicas=2, topics={"orders": {"partitions": 2}})
+    # A topic with the default replication factor would grow to both brokers, and then neither could go.
+    release.upgrade(voters=1, replicas=2, topics={"orders": {"partitions": 2, "replicationFactor": 1}})
     with release.traffic():
         check("one voter serves a second broker", release.brokers("orders"), {0, 1})
     records = sorted(release.records("orders"))
