@@ -236,6 +236,7 @@ interop-clients: interop-setup
 .PHONY: upgrades
 upgrades: setup
 	$(LAST_RELEASE) \
+	$(call released,LOGGOS_RELEASED_BINARY_C12D2DA,c12d2da) \
 	$(call released,LOGGOS_RELEASED_BINARY_56F79CE,56f79ce) \
 	$(call released,LOGGOS_RELEASED_BINARY_C5D2196,c5d2196) \
 	$(call released,LOGGOS_RELEASED_BINARY_42BA16D,42ba16d) \

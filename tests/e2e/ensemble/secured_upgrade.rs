@@ -93,7 +93,7 @@ fn upgrade_under_traffic(release: Release) {
         assert_eq!(std::fs::read(servers[upgraded].ca_file()).expect("its authority"), authority);
         if upgraded == 0 {
             match release {
-                Release::Last | Release::V0_4 | Release::V0_3 | Release::V0_2 => {
+                Release::Last | Release::V0_6 | Release::V0_4 | Release::V0_3 | Release::V0_2 => {
                     scratch.ok("secret replace --yes --data-dir 0")
                 }
                 Release::E2f3fbe => scratch.run(
@@ -173,7 +173,7 @@ fn hand_each_other_the_secret(release: Release) {
         servers.iter_mut().for_each(Server::restart);
         wait_until_ready(&scratch.path("a"), 4);
         match release {
-            Release::Last | Release::V0_4 | Release::V0_3 | Release::V0_2 => {
+            Release::Last | Release::V0_6 | Release::V0_4 | Release::V0_3 | Release::V0_2 => {
                 scratch.ok("security required --yes --data-dir a")
             }
             Release::E2f3fbe => {

@@ -99,15 +99,15 @@ fn write_until(bootstrap: &str, is_over: &AtomicBool) -> Vec<i64> {
 }
 
 #[test]
-#[ignore = "needs the released binary: make upgrades"]
+#[ignore = "needs the binary of c12d2da: make upgrades"]
 fn upgrade_of_servers_that_differ_in_the_offsets_limits_loses_no_offset() {
-    let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
+    let (Some(released), scratch) = (released_binary(Release::V0_6), Scratch::new()) else { return };
     let mut cluster = differing_cluster(&released, &scratch);
     let bootstrap = cluster.bootstrap();
     let brokers = Brokers::new(&bootstrap);
     let config = |words: &str| scratch.ok(&format!("config {words} --bootstrap {bootstrap}"));
 
-    // The step that UPGRADING.md asks for. The jobs follow it, or the last release itself would lose theirs.
+    // The step that the upgrade from 0.6.0 needs. The jobs follow it, or 0.6.0 would lose their offsets.
     config("set offsets.retention.minutes=525600 loggos.group.offsets.max=3000");
     cluster.create(TOPIC, 1);
     run_jobs(&brokers, "monthly");

@@ -95,9 +95,9 @@ fn upgrade_a_queue_of_the_last_release_goes_on_through_a_rolling_upgrade() {
 }
 
 #[test]
-#[ignore = "needs the released binary: make upgrades"]
+#[ignore = "needs the binary of c12d2da: make upgrades"]
 fn upgrade_the_order_by_key_waits_for_the_last_broker_and_going_back_loses_no_record() {
-    let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
+    let (Some(released), scratch) = (released_binary(Release::V0_6), Scratch::new()) else { return };
     let mut servers = pair(&released, &scratch);
     let bootstrap = servers.each_ref().map(Server::bootstrap).join(",");
     let queue = Queue::on(&bootstrap, "jobs", 1, &[], &[]);

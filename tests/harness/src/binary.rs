@@ -22,6 +22,8 @@ pub fn binary() -> PathBuf {
 pub enum Release {
     /// The baseline of the rolling upgrade.
     Last,
+    /// c12d2da, the last one without order by key, and whose brokers apply their own limits of offsets.
+    V0_6,
     /// 56f79ce, the last one whose lone server begins a new leader epoch at each start.
     V0_4,
     /// c5d2196, the last one without layers of configs.
@@ -36,6 +38,7 @@ pub enum Release {
 pub fn released_binary(release: Release) -> Option<PathBuf> {
     let variable = match release {
         Release::Last => "LOGGOS_RELEASED_BINARY",
+        Release::V0_6 => "LOGGOS_RELEASED_BINARY_C12D2DA",
         Release::V0_4 => "LOGGOS_RELEASED_BINARY_56F79CE",
         Release::V0_3 => "LOGGOS_RELEASED_BINARY_C5D2196",
         Release::V0_2 => "LOGGOS_RELEASED_BINARY_42BA16D",
