@@ -1,6 +1,6 @@
 //! The reasons that `/readyz` and its subpaths give, from a server's coordinator and broker.
 
-use loggos_broker::{BrokerHandle, PartitionsAtRisk, ReplicaSync, StopCheck};
+use loggos_broker::{BrokerHandle, PartitionsAtRisk, ReplicaSync, StopCheck, StopRisk};
 use loggos_coordinator::{EnsembleStatus, Operator, QuorumRisk, ServerMode};
 use loggos_runtime::http::{NotReady, StopObstacle};
 
@@ -113,10 +113,19 @@ async fn quorum_obstacle(coordinator: Option<Operator>) -> Option<StopObstacle> 
 
 async fn partition_obstacles(broker: Option<StopCheck>) -> Vec<StopObstacle> {
     let Some(broker) = broker else { return Vec::new() };
-    let obstacle = |PartitionsAtRisk { count, names, is_lasting }| {
+    let obstacle = |PartitionsAtRisk { count, names, risk }| {
         let partitions = if count == 1 { "partition" } else { "partitions" };
-        let reason = format!("{count} {partitions} would have too few in-sync replicas");
-        StopObstacle { why: NotReady { reason, details: names }, is_lasting }
+        let reason = match risk {
+            StopRisk::LosesRecords => {
+                format!(
+                    "{count} {partitions} would lose acknowledged records, which the silent followers lack"
+                )
+            }
+            StopRisk::TooFewInSync | StopRisk::NoneToSpare => {
+                format!("{count} {partitions} would have too few in-sync replicas")
+            }
+        };
+        StopObstacle { why: NotReady { reason, details: names }, is_lasting: risk == StopRisk::NoneToSpare }
     };
     broker.partitions_at_risk().await.into_iter().map(obstacle).collect()
 }

@@ -83,5 +83,5 @@ use loggos_control::{client_text, dialer, rejection_log};
 pub use loggos_log as log;
 pub use options::{BrokerOptions, LocalCoordinator};
 pub use repair::repair_request;
-pub use stop_check::{PartitionsAtRisk, StopCheck};
+pub use stop_check::{PartitionsAtRisk, StopCheck, StopRisk};
 pub use tasks::TaskFailure;

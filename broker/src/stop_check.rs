@@ -1,7 +1,8 @@
-//! Whether every partition keeps its `min.insync.replicas` if this broker stops now, and whether the other
-//! brokers reach each other.
+//! Whether every partition keeps its `min.insync.replicas` and its acknowledged records if this broker stops
+//! now, and whether the other brokers reach each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -13,18 +14,29 @@ use tokio::time::Instant;
 use crate::dialer::Dialer;
 use crate::health::list;
 use crate::metadata::{Metadata, View};
+use crate::partition::Table;
 
 /// How long another broker may take to respond. `loggos health` waits for 2 s.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The partitions that would reject `acks=all`, or have no leader.
+/// What a broker's stop would cost a partition, the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StopRisk {
+    /// Only this broker has some acknowledged records, and its silent followers won't fetch them in time.
+    LosesRecords,
+    /// The partition would reject `acks=all`, or have no leader, unless another replica catches up first.
+    TooFewInSync,
+    /// The partition has too few replicas to spare one, so waiting can't prevent its outage.
+    NoneToSpare,
+}
+
+/// The partitions with the same risk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionsAtRisk {
     pub count: usize,
     /// The first few of them.
     pub names: String,
-    /// Whether waiting can't mend it: they have no replica to spare, and the others are in sync.
-    pub is_lasting: bool,
+    pub risk: StopRisk,
 }
 
 /// The check of one broker. Drop it before the shutdown: it keeps the view's watches running.
@@ -32,6 +44,8 @@ pub struct PartitionsAtRisk {
 pub struct StopCheck {
     pub(crate) me: BrokerId,
     pub(crate) metadata: Metadata,
+    /// Weak, so that a check in flight keeps no log open after the shutdown.
+    pub(crate) table: Weak<Table>,
     pub(crate) dialer: Dialer,
 }
 
@@ -48,7 +62,19 @@ impl StopCheck {
             .map(|id| async move { self.dialer.connect(id, deadline).await.is_ok().then_some(id) });
         let responding = join_all(probes).await.into_iter().flatten().collect();
 
-        at_risk(&self.metadata.view(), self.me, &responding)
+        at_risk(&self.metadata.view(), self.me, &responding, &self.unreplicated_partitions())
+    }
+
+    /// The partitions that would lose acknowledged records with this leader.
+    fn unreplicated_partitions(&self) -> BTreeSet<TopicPartition> {
+        let Some(table) = self.table.upgrade() else { return BTreeSet::new() };
+
+        let mut partitions = table.all();
+        partitions.retain(|partition| partition.leader.would_lose_records_at_stop());
+        partitions
+            .iter()
+            .map(|partition| TopicPartition::new(partition.topic().clone(), partition.id()))
+            .collect()
     }
 
     /// The failing links that would remain. This broker may be the only one that reaches both of their ends.
@@ -60,14 +86,23 @@ impl StopCheck {
     }
 }
 
-/// The partitions that have `me` in their ISR, and too few of the `others`: first those that waiting can
-/// mend, then the rest.
-fn at_risk(view: &View, me: BrokerId, others: &BTreeSet<BrokerId>) -> Vec<PartitionsAtRisk> {
-    let mut passing = Vec::new();
-    let mut lasting = Vec::new();
+/// The `unreplicated` partitions, and those that have `me` in their ISR and too few of the `others`.
+fn at_risk(
+    view: &View,
+    me: BrokerId,
+    others: &BTreeSet<BrokerId>,
+    unreplicated: &BTreeSet<TopicPartition>,
+) -> Vec<PartitionsAtRisk> {
+    let mut by_risk: BTreeMap<StopRisk, Vec<TopicPartition>> = BTreeMap::new();
     for topic in view.topics.values().filter(|topic| !view.deletions.contains(&topic.name)) {
         let min_in_sync = view.min_in_sync(topic).max(1);
         for (id, partition) in &topic.partitions {
+            let name = TopicPartition { topic: topic.name.clone(), partition: *id };
+            if unreplicated.contains(&name) {
+                by_risk.entry(StopRisk::LosesRecords).or_default().push(name);
+                continue;
+            }
+
             let needed = min_in_sync.min(partition.replication_factor()).max(1);
             let left = partition.isr.iter().filter(|broker| others.contains(broker)).count();
             if !partition.isr.contains(&me) || left >= needed {
@@ -79,27 +114,25 @@ fn at_risk(view: &View, me: BrokerId, others: &BTreeSet<BrokerId>) -> Vec<Partit
             let has_none_to_spare = target.contains(&me) && target.len() <= min_in_sync;
             let are_others_in_sync = left + 1 >= target.len();
 
-            let name = TopicPartition { topic: topic.name.clone(), partition: *id };
-            if has_none_to_spare && are_others_in_sync {
-                lasting.push(name);
+            let risk = if has_none_to_spare && are_others_in_sync {
+                StopRisk::NoneToSpare
             } else {
-                passing.push(name);
-            }
+                StopRisk::TooFewInSync
+            };
+            by_risk.entry(risk).or_default().push(name);
         }
     }
 
-    let kinds = [(passing, false), (lasting, true)].into_iter().filter(|(names, _)| !names.is_empty());
-    kinds
-        .map(|(names, is_lasting)| PartitionsAtRisk {
-            count: names.len(),
-            names: list(names.iter()),
-            is_lasting,
-        })
+    let risks = by_risk.into_iter();
+    risks
+        .map(|(risk, names)| PartitionsAtRisk { count: names.len(), names: list(names.iter()), risk })
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use loggos_protocol::ids::PartitionId;
+
     use super::*;
     use crate::health::tests::view;
     use crate::metadata::TopicView;
@@ -113,11 +146,24 @@ mod tests {
 
     /// What broker 1 reports while the `others` respond.
     fn risks(view: &View, others: &[i32]) -> Vec<String> {
+        risks_with_unreplicated(view, others, &[])
+    }
+
+    fn risks_with_unreplicated(view: &View, others: &[i32], unreplicated: &[i32]) -> Vec<String> {
         let others = others.iter().copied().map(BrokerId::new).collect();
-        let text = |risk: PartitionsAtRisk| {
-            format!("{}: {}", if risk.is_lasting { "lasting" } else { "passing" }, risk.names)
-        };
-        at_risk(view, BrokerId::new(1), &others).into_iter().map(text).collect()
+        let unreplicated = unreplicated.iter().map(|id| TopicPartition::new("pay", PartitionId::new(*id)));
+        let found = at_risk(view, BrokerId::new(1), &others, &unreplicated.collect());
+        found.into_iter().map(|one| format!("{:?}: {}", one.risk, one.names)).collect()
+    }
+
+    #[test]
+    fn records_that_only_the_leader_has_are_no_outage_to_accept() {
+        let both = &[1, 2];
+        let mut view = view(both, &[(1, both, both), (1, both, both)]);
+        assert_eq!(risks_with_unreplicated(&view, &[2], &[1]), ["LosesRecords: pay-1"]);
+
+        require_two_in_sync(&mut view);
+        assert_eq!(risks_with_unreplicated(&view, &[2], &[1]), ["LosesRecords: pay-1", "NoneToSpare: pay-0"]);
     }
 
     #[test]
@@ -126,8 +172,8 @@ mod tests {
         let mut view = view(all, &[(1, all, all), (2, all, &[1, 2]), (2, all, &[2]), (1, &[1], &[1])]);
         require_two_in_sync(&mut view);
 
-        assert_eq!(risks(&view, &[2, 3]), ["passing: pay-1", "lasting: pay-3"]);
-        assert_eq!(risks(&view, &[2]), ["passing: pay-0, pay-1", "lasting: pay-3"]);
+        assert_eq!(risks(&view, &[2, 3]), ["TooFewInSync: pay-1", "NoneToSpare: pay-3"]);
+        assert_eq!(risks(&view, &[2]), ["TooFewInSync: pay-0, pay-1", "NoneToSpare: pay-3"]);
     }
 
     #[test]
@@ -136,7 +182,7 @@ mod tests {
         let mut view = view(both, &[(1, both, both), (1, both, &[1])]);
         require_two_in_sync(&mut view);
 
-        assert_eq!(risks(&view, &[2]), ["passing: pay-1", "lasting: pay-0"]);
-        assert_eq!(risks(&view, &[]), ["passing: pay-0, pay-1"]);
+        assert_eq!(risks(&view, &[2]), ["TooFewInSync: pay-1", "NoneToSpare: pay-0"]);
+        assert_eq!(risks(&view, &[]), ["TooFewInSync: pay-0, pay-1"]);
     }
 }

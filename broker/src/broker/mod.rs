@@ -121,7 +121,12 @@ impl BrokerHandle {
     }
 
     pub fn stop_check(&self) -> StopCheck {
-        StopCheck { me: self.context.me, metadata: self.context.metadata.clone(), dialer: self.dialer() }
+        StopCheck {
+            me: self.context.me,
+            metadata: self.context.metadata.clone(),
+            table: Arc::downgrade(&self.context.table),
+            dialer: self.dialer(),
+        }
     }
 
     /// An offline log directory that a restart recovers if its disk works, and the file on which it failed.

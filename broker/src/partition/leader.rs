@@ -218,6 +218,13 @@ impl Leader {
             && !replication.in_sync_followers().any(|follower| replication.is_caught_up(follower))
     }
 
+    /// Whether this leader alone holds an acknowledged record, and all its followers in sync are silent. Its
+    /// stop would wait for them in vain, and the successor would lack that record.
+    pub(crate) fn would_lose_records_at_stop(&self) -> bool {
+        let are_followers_silent = self.replica.replication().has_only_silent_followers();
+        are_followers_silent && self.is_ahead_of_all_successors()
+    }
+
     /// Whether this broker leads, and knows that `follower` has flushed everything.
     pub(crate) fn is_replicated_to(&self, follower: BrokerId) -> bool {
         self.replica.replication().is_replicated_to(follower)

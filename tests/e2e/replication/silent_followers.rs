@@ -2,7 +2,7 @@
 
 use loggos_harness::cluster::{Cluster, brokers};
 use loggos_harness::wire::Client;
-use loggos_harness::{Server, eventually};
+use loggos_harness::{Server, eventually, http_get};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::MetadataRequest;
 
@@ -32,16 +32,9 @@ fn first(cluster: &Cluster) -> &Server {
     cluster.first.as_ref().expect("the coordinator's own")
 }
 
-#[test]
-fn acks_one_waits_for_a_silent_follower_and_succeeds_when_that_leaves_the_isr() {
-    // With two replicas, no election could take the partition away, and `acks=1` would not wait.
-    let mut cluster = start(&[11, 12, 13], "replica.lag.time.max.ms=15000");
-    cluster.brokers[2].stop();
-    eventually("the third replica has left the ISR", || cluster.in_sync(TOPIC) == Some(2));
-
-    // The leader's session sets the time after which a follower is silent. The follower's has to outlast
-    // that.
-    let coordinator = first(&cluster).addresses().coordinator.expect("a combined server").to_string();
+/// The leader's session sets the time after which a follower is silent. The follower's has to outlast that.
+fn lengthen_session_of_12(cluster: &mut Cluster) {
+    let coordinator = first(cluster).addresses().coordinator.expect("a combined server").to_string();
     let follower = &mut cluster.brokers[1];
     follower.stop();
     follower.restart_with(&[
@@ -53,7 +46,34 @@ fn acks_one_waits_for_a_silent_follower_and_succeeds_when_that_leaves_the_isr() 
         "40000",
     ]);
     eventually("both are in sync", || cluster.in_sync(TOPIC) == Some(2));
+}
 
+#[test]
+fn a_leader_may_not_stop_while_its_silent_follower_lacks_an_acknowledged_record() {
+    let mut cluster = start(&[11, 12], "replica.lag.time.max.ms=40000");
+    lengthen_session_of_12(&mut cluster);
+    let can_stop = || http_get(cluster.brokers[0].addresses().http, "/readyz/can-stop?accept-outage=true");
+    eventually("the stop costs only an outage", || can_stop().0 == 200);
+
+    cluster.brokers[1].pause();
+    written(&mut Client::connect(&cluster.brokers[0]), TOPIC, 1);
+    eventually("the stop would lose the record", || {
+        let (status, reason) = can_stop();
+        status == 503 && reason.contains("would lose acknowledged records") && reason.contains("watched-0")
+    });
+
+    cluster.brokers[1].resume();
+    eventually("the follower has the record", || can_stop().0 == 200);
+}
+
+#[test]
+fn acks_one_waits_for_a_silent_follower_and_succeeds_when_that_leaves_the_isr() {
+    // With two replicas, no election could take the partition away, and `acks=1` would not wait.
+    let mut cluster = start(&[11, 12, 13], "replica.lag.time.max.ms=15000");
+    cluster.brokers[2].stop();
+    eventually("the third replica has left the ISR", || cluster.in_sync(TOPIC) == Some(2));
+
+    lengthen_session_of_12(&mut cluster);
     cluster.brokers[1].pause();
     let mut producer = Client::connect(&cluster.brokers[0]);
     eventually("acks=1 waits", || {

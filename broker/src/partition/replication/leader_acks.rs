@@ -84,7 +84,7 @@ impl Replication {
     }
 
     /// Whether the ISR has followers, and all of them are silent.
-    fn has_only_silent_followers(&self) -> bool {
+    pub fn has_only_silent_followers(&self) -> bool {
         self.in_sync_followers().next().is_some()
             && self.in_sync_followers().all(|follower| self.silent.contains(&follower))
     }
