@@ -132,7 +132,7 @@ pub struct ExtraFacts {
     /// The requested groups that this broker coordinates, and whose pause is in force.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pauses: BTreeMap<GroupId, GroupPause>,
-    /// The requested groups for which a connected client that is no member has lately committed.
+    /// The requested groups for which a connected client that is no member has committed.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub standalone_groups: BTreeSet<GroupId>,

@@ -80,7 +80,7 @@ impl Collector {
                 pause.restrict(may);
                 extra.pauses.insert(id.clone(), pause);
             }
-            if self.groups.has_standalone_consumer(id).await {
+            if self.groups.has_connected_outsider(id).await {
                 extra.standalone_groups.insert(id.clone());
             }
             extra

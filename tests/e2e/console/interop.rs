@@ -183,7 +183,6 @@ fn interop_console_with_10000_partitions_and_1000_groups() {
 
     let metrics = api.text("/metrics/kafka");
     assert_eq!(metrics.matches("\nkafka_consumergroup_current_offset{").count(), 10_000);
-    // Each group has 490 partitions without a commit. A scrape takes whole groups of those, up to 50,000.
-    let uncommitted = 50_000_usize.next_multiple_of(490);
-    assert_eq!(metrics.matches("\nkafka_consumergroup_lag{").count(), 10_000 + uncommitted);
+    // No group has had a member, so its 490 partitions without a commit have no lag.
+    assert_eq!(metrics.matches("\nkafka_consumergroup_lag{").count(), 10_000);
 }

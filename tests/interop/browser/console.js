@@ -139,9 +139,7 @@ async function withoutScripts(page) {
   for (const name of ["..", "a/b#c?<i>@%", "audit"]) {
     await page.goto(`${base}ui/groups`);
     await page.getByRole("link", { name, exact: true }).click();
-    // The two partitions without a commit have such a button too.
-    const fix = page.locator(".row .row", { hasText: "Show record 10 of" });
-    await fix.getByRole("button", { name: "Skip it" }).click();
+    await page.getByRole("button", { name: "Skip it" }).click();
     await confirm(page);
     await page.getByRole("heading", { name: `Group ${name}` }).waitFor();
     assert.equal((await api(`groups/-?group=${encodeURIComponent(name)}`)).partitions[0].committed, 11);

@@ -8,6 +8,7 @@
 //! | `inspector` | queries the brokers that respond, and notes what is missing |
 //! | `blind_spots` | what could not be seen, and the evidence of topics that ACLs hide |
 //! | `topics`, `groups`, `shares`, `brokers`, `tier`, `quorum`, `overview` | collect the models |
+//! | `beginnings` | from where lag counts in a partition without a commit |
 //! | `probes` | the records, transactions and pauses at which groups stand |
 //! | `previews` | what a change would delete, skip or replay |
 //! | `deletions` | what goes with a topic or a group, and why its deletion would be refused |
@@ -21,6 +22,7 @@
 //! | `layout`, `reassignment` | the planner's input; the plans of `reassign` and `drain` |
 
 mod balancer;
+mod beginnings;
 mod blind_spots;
 mod brokers;
 mod deletions;

@@ -14,7 +14,7 @@ use loggos_protocol::ids::{BrokerId, GroupId, ProducerId, Timestamp, TopicName, 
 use loggos_protocol::registry::transaction::TransactionState;
 
 use crate::inspector::{Inspector, REQUEST_TIMEOUT};
-use crate::model::group::{Beginning, Group, OpenTransaction, PartitionLag};
+use crate::model::group::{Group, OpenTransaction};
 use crate::model::{pause, progress};
 use crate::reset::Offsets;
 
@@ -69,48 +69,6 @@ impl Inspector {
             found.insert(probe.partition, next);
         }
         found
-    }
-
-    /// Finds out where running consumers have begun in the partitions that have records and no commit.
-    pub(super) async fn probe_beginnings(&self, groups: &mut [Group]) {
-        let mut queries: BTreeMap<BrokerId, Query> = BTreeMap::new();
-        for group in groups.iter().filter(|group| !group.is_share()) {
-            let mut rows = group.partitions.iter().filter(|row| row.has_uncommitted_records()).peekable();
-            if group.members.is_empty() && rows.peek().is_some() {
-                queries.entry(group.summary.broker).or_default().groups.push(group.summary.group.clone());
-            }
-
-            for probe in rows.filter(|row| row.client.is_some()).filter_map(PartitionLag::probe) {
-                if let Some(leader) = self.metadata.leader(&probe.partition.topic, probe.partition.partition)
-                {
-                    queries.entry(leader).or_default().probes.push(probe);
-                }
-            }
-        }
-
-        let extra = join_all(queries.iter().map(|(broker, query)| self.extra_facts(*broker, query))).await;
-        let mut first_fetches = BTreeMap::new();
-        let mut standalone = BTreeSet::new();
-        for (query, extra) in queries.into_values().zip(extra) {
-            let Some(extra) = extra else { continue };
-            first_fetches.extend(query.probes.into_iter().zip(extra.first_fetches));
-            standalone.extend(extra.standalone_groups);
-        }
-
-        for group in groups.iter_mut().filter(|group| !group.is_share()) {
-            let is_standalone = standalone.contains(&group.summary.group);
-            for row in group.partitions.iter_mut().filter(|row| row.has_uncommitted_records()) {
-                if row.client.is_none() && !is_standalone {
-                    continue;
-                }
-
-                row.set_beginning(match row.probe().and_then(|probe| first_fetches.get(&probe)) {
-                    Some(Some(offset)) => Beginning::Fetched(*offset),
-                    Some(None) => Beginning::LogStart,
-                    None => Beginning::Unknown,
-                });
-            }
-        }
     }
 
     /// Finds out how the groups that stand still in some partition have been working.

@@ -80,7 +80,7 @@ pub struct PartitionLag {
     pub committed_at: Option<Timestamp>,
     pub first: Option<Offset>,
     pub end: Option<Offset>,
-    /// From the committed offset to the end; without one, from where its consumer has begun.
+    /// From the committed offset to the end; without one, from the [`Beginning`] if that is known.
     pub lag: Option<i64>,
     /// The age of the first record that isn't committed.
     pub lag_seconds: Option<i64>,
@@ -131,7 +131,7 @@ pub enum Beginning {
     LogStart,
     /// The partition's member began to fetch here.
     Fetched(Offset),
-    /// A consumer may have begun anywhere, so the partition is left out of the sums.
+    /// A consumer may have begun anywhere, so the partition has no lag, and is left out of the sums.
     Unknown,
 }
 
@@ -387,6 +387,7 @@ impl PartitionLag {
     fn unread_from(&self) -> Option<Offset> {
         match self.beginning {
             Beginning::Fetched(offset) => self.committed.or(Some(offset)).max(self.first),
+            Beginning::Unknown if self.committed.is_none() => None,
             Beginning::LogStart | Beginning::Unknown => self.committed.max(self.first),
         }
     }

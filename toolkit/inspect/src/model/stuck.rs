@@ -59,10 +59,9 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
         }
         reasons.push(found.first().map(|finding| finding.kind.name()).or(is_queued.then_some("queued")));
 
-        let is_abandoned = group.members.is_empty() && row.is_counted();
         if is_queued {
             stalled.queued.push(row);
-        } else if standstill.is_some() && (row.committed.is_some() || is_abandoned) {
+        } else if standstill.is_some() && (row.committed.is_some() || group.members.is_empty()) {
             stalled.halted.push(row);
         }
 
@@ -355,8 +354,7 @@ fn no_members(
     }
 
     let skips = suspects::skips(suspects.around(stalled.halted.first()?));
-    let counted = group.partitions.iter().filter(|row| row.is_counted());
-    let waiting = counted.filter_map(|row| row.lag).fold(0, i64::saturating_add);
+    let waiting = group.partitions.iter().filter_map(|row| row.lag).fold(0, i64::saturating_add);
     let last = match (group.departures.last(), group.facts.as_ref().and_then(|facts| facts.empty_since)) {
         (Some(last), _) => format!(" The last was {}, {} ago.", last.client, elapsed(last.at, now)),
         (None, Some(since)) => format!(" It has had none for {}.", elapsed(since, now)),

@@ -32,7 +32,10 @@ impl Outsiders {
 
     /// Whether one is still connected, and the last commit is younger than `window`.
     pub(crate) fn are_running(&self, now: Instant, window: Duration) -> bool {
-        self.last_commit.is_some_and(|at| now.duration_since(at) < window)
-            && self.connections.iter().any(ClientConnection::is_open)
+        self.last_commit.is_some_and(|at| now.duration_since(at) < window) && self.is_any_connected()
+    }
+
+    pub(crate) fn is_any_connected(&self) -> bool {
+        self.connections.iter().any(ClientConnection::is_open)
     }
 }

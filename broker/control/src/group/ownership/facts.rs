@@ -9,7 +9,7 @@ use loggos_protocol::ids::{GroupId, TopicPartition};
 use loggos_registry::clock;
 
 use super::inventory::Summary;
-use super::table::{Group, Groups};
+use super::table::Groups;
 use crate::group::offsets::committed::is_current;
 
 impl Groups {
@@ -55,12 +55,13 @@ impl Groups {
         Some(paces.map(|((topic, partition), pace)| (TopicPartition::new(topic, partition), pace)).collect())
     }
 
-    /// Whether a consumer that assigns partitions itself is seen to run for a group that is claimed here.
+    /// Whether a client that has committed without being a member is still connected, for a group that is
+    /// claimed here. A consumer that assigns partitions itself commits nothing while they are quiet.
     #[boxed]
-    pub async fn has_standalone_consumer(&self, id: &GroupId) -> bool {
+    pub async fn has_connected_outsider(&self, id: &GroupId) -> bool {
         let Some(slot) = self.slots.lock().get(id).cloned() else { return false };
         let guard = slot.lock().await;
-        guard.as_ref().is_some_and(Group::has_standalone_consumer)
+        guard.as_ref().is_some_and(|group| group.machine.is_empty() && group.outsiders.is_any_connected())
     }
 
     /// Keeps the reason that a member gave for leaving (KIP-800).
