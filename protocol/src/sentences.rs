@@ -12,6 +12,9 @@ pub const REBALANCE_TIMEOUT_EXPIRED: &str = "rebalance timeout has expired";
 /// reads such lines.
 pub const FORMER_OFFSETS: &str = "former offsets of a group";
 
+/// The log target of the [`FORMER_OFFSETS`], which a filter of the level `warn` passes too.
+pub const FORMER_OFFSETS_TARGET: &str = "loggos_control::group::offsets::former";
+
 /// Begins the [problem](crate::tiering::StoreFacts::snapshot_problems) that garbage collection is held up.
 /// A colon and the cause follow.
 pub const GARBAGE_IS_LEFT: &str = "garbage is left";

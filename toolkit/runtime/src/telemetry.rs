@@ -5,6 +5,7 @@ use std::io::IsTerminal;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use loggos_protocol::printable;
+use loggos_protocol::sentences::FORMER_OFFSETS_TARGET;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, ParseError};
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
@@ -76,9 +77,28 @@ impl<'a> LogOptions<'a> {
     }
 
     fn filter(&self) -> Result<EnvFilter, LogFilterError> {
-        EnvFilter::try_new(log_targets::filter(&self.directives))
+        EnvFilter::try_new(effective_filter(&self.directives))
             .map_err(|error| LogFilterError::Syntax(self.directives.join(","), error))
     }
+}
+
+/// The filter that a user's directives stand for.
+fn effective_filter(directives: &[&str]) -> String {
+    let mut filter = log_targets::filter(directives);
+
+    // Former offsets are no warning, but they are the only way to undo a reset or a deletion.
+    if level_of(FORMER_OFFSETS_TARGET, &filter) == LevelFilter::WARN {
+        filter += &format!(",{FORMER_OFFSETS_TARGET}=info");
+    }
+    filter
+}
+
+/// The level that the nearest directive of a filter gives a target.
+fn level_of(target: &str, filter: &str) -> LevelFilter {
+    let levels = filter.split(',').filter_map(target_and_level);
+    let parents = levels.filter(|(parent, _)| target.starts_with(parent));
+    let nearest = parents.max_by_key(|(parent, _)| parent.len());
+    nearest.map_or(LevelFilter::OFF, |(_, level)| level)
 }
 
 /// Starts logging for a long-running command, as `--log` specifies. No thread waits for the log's reader
@@ -122,16 +142,11 @@ fn target_and_level(directive: &str) -> Option<(&str, LevelFilter)> {
 pub fn levels(targets: &[&str]) -> BTreeMap<String, LevelFilter> {
     let current = directives();
     let given = Vec::from_iter(current.split(','));
-    let filter = log_targets::filter(&given);
+    let filter = effective_filter(&given);
     let named = given.iter().filter_map(|directive| Some(target_and_level(directive)?.0));
 
-    let levels = named.chain(targets.iter().copied()).map(|target| {
-        let parents =
-            filter.split(',').filter_map(target_and_level).filter(|(parent, _)| target.starts_with(parent));
-        let nearest = parents.max_by_key(|(parent, _)| parent.len());
-        (target.to_owned(), nearest.map_or(LevelFilter::OFF, |(_, level)| level))
-    });
-    levels.collect()
+    let targets = named.chain(targets.iter().copied());
+    targets.map(|target| (target.to_owned(), level_of(target, &filter))).collect()
 }
 
 /// Sets or removes the level of one target in the running log.
@@ -225,6 +240,15 @@ pub fn complain_with_list(message: &str, items: &[String]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn former_offsets_pass_the_level_warn_and_no_stricter_one() {
+        let level = |directives: &[&str]| level_of(FORMER_OFFSETS_TARGET, &effective_filter(directives));
+        assert_eq!(level(&["warn"]), LevelFilter::INFO);
+        assert_eq!(level(&["debug", "loggos_broker=WARN"]), LevelFilter::INFO);
+        assert_eq!(level(&["error"]), LevelFilter::ERROR);
+        assert_eq!(level_of("loggos_control::group", &effective_filter(&["warn"])), LevelFilter::WARN);
+    }
 
     #[test]
     fn an_unknown_word_is_rejected() {

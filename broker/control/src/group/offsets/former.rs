@@ -3,7 +3,7 @@
 
 use loggos_protocol::ids::{GroupId, Offset};
 use loggos_protocol::registry::group::OffsetRecord;
-use loggos_protocol::sentences::FORMER_OFFSETS;
+use loggos_protocol::sentences::{FORMER_OFFSETS, FORMER_OFFSETS_TARGET};
 use loggos_registry::clock;
 
 use crate::group::TopicNamePartition;
@@ -51,6 +51,7 @@ pub(crate) fn log_offsets(
     for line in Vec::from_iter(entries).chunks(ENTRIES_PER_LINE) {
         let offsets = line.join(" ");
         tracing::info!(
+            target: FORMER_OFFSETS_TARGET,
             reserved = tracing::field::Empty,
             cause,
             at,
