@@ -1,6 +1,8 @@
 //! Pausing a group (decision 0085): its status inside DescribeGroups, and the mark of a reset inside
 //! OffsetCommit. Other brokers ignore both.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +14,11 @@ use crate::tiering::Tagged;
 
 /// The group config that pauses a group until a time, in milliseconds since 1970.
 pub const CONFIG: &str = "loggos.group.paused.until";
+
+/// How long a resumed consumer may take to fetch the new offset of a partition. After that time its commits
+/// are stored although it has not, and the command that has set the offset warns.
+#[doc(hidden)]
+pub const UPTAKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Empty in a DescribeGroups request. Each group of the response then carries its [`GroupPause`] in it. In an
 /// OffsetCommit request it carries a [`Reset`].

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loggos_harness::brokers::Brokers;
 use loggos_harness::zookeeper::ZooKeeper;
 use loggos_harness::{DEADLINE, Server, eventually, have, loggos, loggos_ok};
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::group::RunBy;
-use loggos_registry::Registry;
+use loggos_registry::{Op, Registry};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseRecord, Producer};
@@ -252,6 +253,14 @@ impl Tree {
         let session = self.registry.session();
         self.runtime.block_on(session.create_if_absent(path, data.as_bytes())).expect("made");
     }
+
+    /// Creates nodes below `parent` in one transaction, so that no broker loads only some of them.
+    fn put_at_once(&self, parent: &str, nodes: &[(&str, &str)]) {
+        let create =
+            |(path, data): &(&str, &str)| Op::create(format!("{parent}{path}"), data.as_bytes().to_vec());
+        let ops = Vec::from_iter(nodes.iter().map(create));
+        self.runtime.block_on(self.registry.session().multi(&ops)).expect("made");
+    }
 }
 
 #[test]
@@ -374,6 +383,47 @@ fn old_offsets_expire_and_what_groups_hold_is_bounded() {
     eventually("it is gone", || tree.get("/consumers/old").is_none());
     assert_eq!(tree.children("/consumers"), vec!["large", "small"]);
     server.logs(&["INVALID_COMMIT_OFFSET_SIZE", "large", "loggos.group.offsets.max"]);
+}
+
+#[test]
+fn old_offsets_outlast_a_pause_and_a_restart_and_are_logged_at_the_level_warn() {
+    let mut server = Server::start(&["--log", "warn", "--set", "offsets.retention.check.interval.ms=100"]);
+    let bootstrap = server.bootstrap();
+    let run = |line: &str| loggos_ok(&Vec::from_iter(line.split(' ').chain(["--bootstrap", &bootstrap])));
+    let connect =
+        |server: &Server| Tree::connect(&server.addresses().coordinator.expect("built in").to_string());
+    run("topic create shared --partitions 1");
+    Brokers::new(&bootstrap).configure_group("paused", &[("loggos.group.paused.until", "9000000000000")]);
+
+    // The retention of such a group is long over. The expiry of another one shows that a check has run.
+    let put_old_group = |server: &Server, id: &str| {
+        let tree = connect(server);
+        tree.put("/consumers", "");
+        let head = r#"{"version":1,"run_by":"broker","generation":4,"empty_since":1500000000000}"#;
+        let offset = r#"{"offset":0,"leader_epoch":-1,"timestamp":1500000000000}"#;
+        let nodes = [("", head), ("/offsets", ""), ("/offsets/shared", ""), ("/offsets/shared/0", offset)];
+        tree.put_at_once(&format!("/consumers/{id}"), &nodes);
+    };
+    let await_check = |server: &Server, id: &str| {
+        put_old_group(server, id);
+        loggos_harness::wire::Client::connect(server).heartbeat(id);
+        let tree = connect(server);
+        eventually("the other group has expired", || tree.get(&format!("/consumers/{id}")).is_none());
+    };
+    let has_offset = |server: &Server| connect(server).get("/consumers/paused/offsets/shared/0").is_some();
+
+    put_old_group(&server, "paused");
+    await_check(&server, "first");
+    await_check(&server, "second");
+    server.logs(&["INFO", "former offsets", r#"offsets="shared,0,0" group="first""#]);
+    assert!(has_offset(&server));
+
+    run("group resume paused");
+    server.kill();
+    server.restart();
+    await_check(&server, "third");
+    await_check(&server, "fourth");
+    assert!(has_offset(&server));
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn start(settings: &[&str]) -> (Server, Client) {
     (server, client)
 }
 
-fn metric(server: &Server, name: &str) -> Option<usize> {
+pub(super) fn metric(server: &Server, name: &str) -> Option<usize> {
     let text = http_get(server.addresses().http, "/metrics").1;
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }

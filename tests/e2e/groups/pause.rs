@@ -171,6 +171,7 @@ fn a_lag_monitor_s_fetch_lets_no_old_position_undo_a_rewind() {
     use rdkafka::consumer::Consumer;
 
     use super::error_codes::{committed, group};
+    use super::many::metric;
 
     let server = Server::start(&[&STEADY[..], &QUICK_GROUPS].concat());
     Brokers::new(&server.bootstrap()).create(TOPIC, 1, -1, &[]);
@@ -203,6 +204,7 @@ fn a_lag_monitor_s_fetch_lets_no_old_position_undo_a_rewind() {
     let commit = commit_of("g", (joined.member_id.as_str(), joined.generation_id), (10, ""), TOPIC);
     assert_eq!(code(&owner.call(9, &commit)), 0);
     assert_eq!(committed(&mut owner, "g"), 0);
+    assert_eq!(metric(&server, "loggos_group_commits_dropped_total"), Some(1));
 
     let topic = OffsetFetchRequestTopic::default().with_name(name(TOPIC)).with_partition_indexes(vec![0]);
     let fetch = OffsetFetchRequest::default().with_group_id(group("g")).with_topics(Some(vec![topic]));

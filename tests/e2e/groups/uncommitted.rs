@@ -60,10 +60,9 @@ fn partitions_without_a_commit_count_as_lag_and_stop_a_pause() {
     site.brokers.produce("t", 1, &batch_of(["a", "b", "c"]));
     site.run("group reset-offsets g -t t:0 -t old --to-earliest --execute", 0, &[]);
 
-    assert_eq!(site.describe("g")["lag"], 3);
-    site.run("topic describe t", 0, &["g (lag 3)"]);
-    site.run("group delete g --dry-run", 0, &["with latest it skips up to 3 records"]);
-    assert!(api.text("/metrics/kafka").contains(r#"lag_sum{consumergroup="g",topic="t"} 3"#));
+    // Without a member so far, the group may be that of a job which reads only partition 0.
+    let described = site.describe("g");
+    assert_eq!((&described["lag"], &described["partitions"][2]["lag"]), (&json!(0), &Value::Null));
 
     let consumer = librdkafka::consumer(&site.server.bootstrap(), "g", "heartbeat.interval.ms=300");
     consumer.subscribe(&["t"]).expect("a subscription");
@@ -90,7 +89,42 @@ fn partitions_without_a_commit_count_as_lag_and_stop_a_pause() {
 
     drop(consumer);
     api.wait("groups/g", |group| group["member_count"] == 0);
+    assert_eq!(site.describe("g")["lag"], 3);
+    site.run("topic describe t", 0, &["g (lag 3)"]);
+    site.run("group delete g --dry-run", 0, &["with latest it skips up to 3 records"]);
+    assert!(api.text("/metrics/kafka").contains(r#"lag_sum{consumergroup="g",topic="t"} 3"#));
+
     api.post("groups/g/delete", json!({ "topic": "t", "confirm": "g" }));
+    assert_eq!(site.committed("g"), json!([]));
+}
+
+#[test]
+fn a_pause_says_what_it_commits_for_a_service_that_never_commits() {
+    let site = Site::new();
+    site.brokers.create("t", 2, -1, &[]);
+    let settings = "heartbeat.interval.ms=300 enable.auto.commit=false";
+    let consumer = librdkafka::consumer(&site.server.bootstrap(), "g", settings);
+    consumer.subscribe(&["t"]).expect("a subscription");
+
+    while_polling(&consumer, || {
+        Api::of(&site.server).wait("groups/g", |group| group["members"][0]["partitions"] == 2);
+
+        site.run(
+            "group pause g --allow-data-loss",
+            0,
+            &["commits nothing in topic t", "no valid commit in t-0"],
+        );
+        assert_eq!(site.committed("g"), json!([]));
+        site.run("group resume g", 0, &[]);
+
+        site.run("group pause g", 0, &["commits the start", "t-1", "`loggos group delete g --topic t`"]);
+        assert_eq!(site.committed("g"), json!([0, 0]));
+        site.run("group resume g", 0, &[]);
+    });
+
+    drop(consumer);
+    Api::of(&site.server).wait("groups/g", |group| group["member_count"] == 0);
+    site.run("group delete g --topic t", 0, &[]);
     assert_eq!(site.committed("g"), json!([]));
 }
 

@@ -34,6 +34,10 @@ pub struct Uncommitted {
     named: BTreeSet<TopicPartition>,
     /// Those that the user may not see, and the empty ones in which the user may not commit.
     forbidden: BTreeSet<TopicPartition>,
+    /// The topics in which the group has no commit at all. Their consumers may never commit, by design.
+    topics_without_commit: BTreeSet<TopicName>,
+    /// The empty partitions of those topics that get no commit, because the user accepts a loss.
+    left_out: BTreeSet<TopicPartition>,
     /// The time from which a consumer that began at the end may have records to process, if that is known.
     unread_since: Option<Timestamp>,
 }
@@ -81,9 +85,62 @@ fn unread_since(group: &Group) -> Option<Timestamp> {
 }
 
 impl Uncommitted {
+    fn new(group: &GroupId) -> Self {
+        Self {
+            group: group.clone(),
+            empty: Offsets::new(),
+            undecided: BTreeSet::new(),
+            named: BTreeSet::new(),
+            forbidden: BTreeSet::new(),
+            topics_without_commit: BTreeSet::new(),
+            left_out: BTreeSet::new(),
+            unread_since: None,
+        }
+    }
+
+    /// Commits nothing in the topics without any commit, where a first offset could stay for ever. In the
+    /// other topics the consumers do commit, so a start costs nothing and still prevents a loss.
+    pub fn allow_data_loss(&mut self) {
+        let starts = self.empty.extract_if(.., |id, _| self.topics_without_commit.contains(&id.topic));
+        self.left_out.extend(starts.map(|(id, _)| id));
+    }
+
+    /// What a pause commits and leaves out, and how to remove a commit that no consumer will move.
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if !self.empty.is_empty() {
+            let partitions = some_of(&Vec::from_iter(self.empty.keys()));
+            notes.push(format!(
+                "The pause commits the start of each empty partition without a valid commit, so that no consumer \
+                 skips what arrives there: {partitions}."
+            ));
+        }
+
+        for topic in &self.topics_without_commit {
+            let is_in_topic = |id: &TopicPartition| id.topic == *topic;
+            if self.empty.keys().chain(&self.named).any(is_in_topic) {
+                notes.push(format!(
+                    "The group had no commit in topic {topic}. A service that never commits returns to the new \
+                     offsets at every start. To remove them, stop the service and run `{}`.",
+                    self.deletion_command(topic)
+                ));
+            } else if self.left_out.iter().chain(&self.undecided).any(is_in_topic) {
+                notes.push(format!(
+                    "The pause commits nothing in topic {topic}, where the group has no commit."
+                ));
+            }
+        }
+        notes
+    }
+
+    fn deletion_command(&self, topic: &TopicName) -> String {
+        format!("loggos group delete {} --topic {topic}", shell_word(self.group.as_str()))
+    }
+
     /// Leaves out the partitions for which a reset has offsets.
     pub fn exclude(&mut self, named: &Offsets) {
         self.named.extend(self.undecided.extract_if(.., |id| named.contains_key(id)));
+        self.named.extend(self.left_out.extract_if(.., |id| named.contains_key(id)));
     }
 
     /// Which partitions depend on the consumers' policy, if any do. [`Self::remedies`] continue the sentence.
@@ -126,8 +183,9 @@ impl Uncommitted {
     /// What a pause may lose, if it is made all the same.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if !self.undecided.is_empty() {
-            let partitions = some_of(&Vec::from_iter(&self.undecided));
+        let at_risk = Vec::from_iter(self.undecided.union(&self.left_out));
+        if !at_risk.is_empty() {
+            let partitions = some_of(&at_risk);
             warnings.push(format!("There is no valid commit in {partitions}: {AT_RISK} during the pause."));
         }
         if !self.forbidden.is_empty() {
@@ -149,14 +207,7 @@ impl Inspector {
         status: &GroupPause,
     ) -> Result<Uncommitted, ClientError> {
         let described = self.admin.describe_group(group).await?;
-        let mut found = Uncommitted {
-            group: group.clone(),
-            empty: Offsets::new(),
-            undecided: BTreeSet::new(),
-            named: BTreeSet::new(),
-            forbidden: BTreeSet::new(),
-            unread_since: None,
-        };
+        let mut found = Uncommitted::new(group);
         // The brokers keep a share group's positions.
         if described.is_share() {
             return Ok(found);
@@ -168,6 +219,11 @@ impl Inspector {
         if topics.is_empty() {
             topics.extend(committed.keys().map(|id| &id.topic));
         }
+
+        let committed_topics = BTreeSet::from_iter(committed.keys().map(|id| &id.topic));
+        found
+            .topics_without_commit
+            .extend(topics.difference(&committed_topics).map(|topic| (*topic).clone()));
 
         let hidden = assigned.iter().filter(|id| !self.metadata.topics.contains_key(&id.topic));
         found.forbidden.extend(hidden.map(|id| (*id).clone()));
@@ -259,6 +315,36 @@ mod tests {
             let since = unread_since(&running(rebalanced_at, committed_at, waiting));
             assert_eq!(since, expected.map(Timestamp::new), "{rebalanced_at:?} {waiting:?}");
         }
+    }
+
+    /// The group commits in `orders`, and never has in `notices`. Each has an empty partition.
+    fn with_two_empty_partitions() -> Uncommitted {
+        let mut found = Uncommitted::new(&"a group".into());
+        found.topics_without_commit.insert("notices".into());
+        for topic in ["notices", "orders"] {
+            found.empty.insert(TopicPartition::new(topic, PartitionId::new(1)), Offset::ZERO);
+        }
+        found
+    }
+
+    #[test]
+    fn a_first_commit_in_a_topic_comes_with_the_command_that_removes_it() {
+        let [committed, removal] = &with_two_empty_partitions().notes()[..] else { panic!("two notes") };
+        assert!(committed.contains("notices-1") && committed.contains("orders-1"), "{committed}");
+        assert!(removal.contains("`loggos group delete 'a group' --topic notices`"), "{removal}");
+    }
+
+    #[test]
+    fn accepting_a_loss_commits_nothing_only_in_a_topic_without_any_commit() {
+        let mut found = with_two_empty_partitions();
+        found.allow_data_loss();
+        assert_eq!(Vec::from_iter(found.empty.keys().map(ToString::to_string)), ["orders-1"]);
+        assert!(found.notes()[1].contains("commits nothing in topic notices"));
+        assert!(found.warnings()[0].contains("no valid commit in notices-1"));
+
+        found.exclude(&[(TopicPartition::new("notices", PartitionId::new(1)), Offset::ZERO)].into());
+        assert!(found.notes()[1].contains("group delete"));
+        assert!(found.warnings().is_empty());
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
-use loggos_client::admin::Admin;
+use loggos_client::admin::{Admin, GroupPause};
 use loggos_inspect::model::pause::until_text;
 use loggos_inspect::pause::{self, Pause, PauseError};
 use loggos_inspect::{Inspector, Uncommitted};
@@ -44,12 +44,27 @@ pub struct Pausing {
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "60s")]
     pub timeout: Duration,
 
-    /// Pause even if a partition has records and no commit, where consumers may skip what arrives meanwhile
+    /// Pause even where consumers may skip what arrives meanwhile, for lack of a commit, and commit nothing
+    /// in a topic without any commit
     #[arg(long)]
     allow_data_loss: bool,
 }
 
 impl Pausing {
+    /// Finds out what a pause has to commit first, and what it could lose.
+    pub async fn uncommitted(
+        &self,
+        admin: &Admin,
+        group: &GroupId,
+        status: &GroupPause,
+    ) -> Result<Uncommitted, Failure> {
+        let mut uncommitted = preview::inspector(admin).await?.uncommitted(group, status).await?;
+        if self.allow_data_loss {
+            uncommitted.allow_data_loss();
+        }
+        Ok(uncommitted)
+    }
+
     /// Fails if a pause could lose records, unless the user accepts that.
     pub fn check(&self, uncommitted: &Uncommitted) -> Result<(), Failure> {
         match uncommitted.risk() {
@@ -85,11 +100,11 @@ pub async fn pause(admin: &Admin, group: &GroupId, options: Options) -> Result<(
     pause::check_pausable(group, &status)?;
 
     // In a group that is paused already, the consumers have no positions left to lose.
-    let uncommitted = preview::inspector(admin).await?.uncommitted(group, &status).await?;
+    let uncommitted = options.pausing.uncommitted(admin, group, &status).await?;
     if status.until.is_none() {
         options.pausing.check(&uncommitted)?;
     }
-    warn(&uncommitted);
+    announce(&uncommitted);
 
     let mut pause = Pause::existing(admin, group);
     pause.commit_starts(&uncommitted.empty).await?;
@@ -120,8 +135,11 @@ pub async fn pause(admin: &Admin, group: &GroupId, options: Options) -> Result<(
     Ok(writeln!(terminal::stdout(), "group {group} is paused {}", until_text(until, status.now))?)
 }
 
-/// Says what a pause that is about to begin may lose.
-pub fn warn(uncommitted: &Uncommitted) {
+/// Says what a pause that is about to begin commits, and what it may lose.
+pub fn announce(uncommitted: &Uncommitted) {
+    for note in uncommitted.notes() {
+        complain(&note);
+    }
     for warning in uncommitted.warnings() {
         complain(&format!("warning: {warning}"));
     }

@@ -22,6 +22,7 @@ use loggos_inspect::reset::{Offsets, ResetPlan, ResetTarget};
 use loggos_protocol::facts::NextRecord;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::group_pause::UPTAKE_TIMEOUT;
 use loggos_runtime::instant::duration;
 use loggos_runtime::options::{now, partition, topic_name};
 use loggos_runtime::signals::Shutdown;
@@ -41,8 +42,6 @@ pub const EXAMPLES: &str = "Examples:
   Let a new group begin where another one stands:
     loggos group reset-offsets billing-v2 --to-group billing --execute";
 
-/// How long the command waits for resumed consumers to fetch their new offsets: a few heartbeats.
-const UPTAKE_TIMEOUT: Duration = Duration::from_secs(15);
 const UPTAKE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Which offsets are reset, and to where.
@@ -236,10 +235,10 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     let is_running = has_members && status.until.is_none();
     let mut starts = Offsets::new();
     if pauses && is_running {
-        let mut uncommitted = preview::inspector(admin).await?.uncommitted(group, &status).await?;
+        let mut uncommitted = options.pausing.uncommitted(admin, group, &status).await?;
         uncommitted.exclude(&plan.after);
         options.pausing.check(&uncommitted)?;
-        group_pause::warn(&uncommitted);
+        group_pause::announce(&uncommitted);
         starts = uncommitted.empty;
     }
 

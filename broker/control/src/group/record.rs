@@ -59,6 +59,10 @@ pub struct HeadRecord {
     pub empty_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "PauseStage::is_running")]
     pub pause: PauseStage,
+    /// When the last pause has ended or is to end, as far as a coordinator has seen. No offset expires until
+    /// a retention period after that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_end: Option<Timestamp>,
     /// Whether a classic group's last assignments have data of the assignor beside the partitions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_user_data: bool,
@@ -77,6 +81,7 @@ impl HeadRecord {
             leader: None,
             empty_since: None,
             pause: PauseStage::Running,
+            pause_end: None,
             has_user_data: false,
         }
     }

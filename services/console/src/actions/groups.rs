@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use loggos_client::OffsetSpec;
+use loggos_client::admin::GroupPause;
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::humanize::{self, count, some_of};
 use loggos_inspect::model::pause::until_text;
@@ -29,6 +30,20 @@ fn active_members_obstacle(group: &Group) -> Option<String> {
     let members = count(group.members.len(), "member");
     (!group.members.is_empty())
         .then(|| format!("The group still has {members}. Stop its consumers, and then confirm."))
+}
+
+/// Finds out what a pause has to commit first, and what it could lose.
+async fn find_uncommitted(
+    request: &Request,
+    inspector: &Inspector,
+    id: &GroupId,
+    status: &GroupPause,
+) -> Result<Uncommitted> {
+    let mut uncommitted = inspector.uncommitted(id, status).await?;
+    if request.flag("allow_data_loss")? {
+        uncommitted.allow_data_loss();
+    }
+    Ok(uncommitted)
 }
 
 /// Why a pause is refused that could lose records, unless the user accepts that.
@@ -90,10 +105,10 @@ async fn commit(request: &Request, inspector: &Inspector, group: &Group, change:
                 warning += " The group is running, so it is paused for the change, and then resumed.";
                 pause = Some(Pause::temporary(&admin, &id));
 
-                let mut uncommitted = inspector.uncommitted(&id, &status).await?;
+                let mut uncommitted = find_uncommitted(request, inspector, &id, &status).await?;
                 uncommitted.exclude(&offsets);
                 obstacle = data_loss_obstacle(request, &uncommitted)?;
-                for sentence in uncommitted.warnings() {
+                for sentence in [uncommitted.notes(), uncommitted.warnings()].concat() {
                     warning += &format!(" {sentence}");
                 }
                 starts = uncommitted.empty;
@@ -268,7 +283,7 @@ pub async fn pause(request: &Request, id: GroupId) -> Result<Plan> {
     let inspector = request.inspect().await?;
     let mut group = inspector.group(&id).await?;
     let status = admin.group_pause(&id).await?;
-    let uncommitted = inspector.uncommitted(&id, &status).await?;
+    let uncommitted = find_uncommitted(request, &inspector, &id, &status).await?;
     let mut obstacle = check_pausable(&id, &status).err().map(|error| error.to_string());
     // In a group that is paused already, the consumers have no positions left to lose.
     if obstacle.is_none() && status.until.is_none() {
@@ -280,6 +295,7 @@ pub async fn pause(request: &Request, id: GroupId) -> Result<Plan> {
     if let Some(earlier) = status.until {
         sentences.push(format!("This replaces the pause {}.", until_text(earlier, status.now)));
     }
+    sentences.extend(uncommitted.notes());
     sentences.extend(uncommitted.warnings());
     sentences.extend(inspector.preview_pause(&mut group, until).await);
 

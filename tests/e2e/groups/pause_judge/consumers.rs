@@ -44,6 +44,10 @@ pub enum Habit {
     CommitSync,
     /// One map of offsets that is never cleared, and is committed after each poll and at each revocation.
     OffsetMap,
+    /// Slow workers finish the fetched records, and commit them also after their partitions are revoked.
+    Workers,
+    /// Positions come from a database, and are committed only for monitoring. So a reset has no effect.
+    Seeks,
 }
 
 /// The `auto.offset.reset`. `Latest` sets nothing, since it is the default.

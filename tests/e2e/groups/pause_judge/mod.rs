@@ -3,7 +3,7 @@
 //!
 //! Each consumer must live, and get every record that it would have got without the pauses, apart from what
 //! a reset has named. A command may refuse only where a partition has records and no commit, and the remedy
-//! that it prints must work.
+//! that it prints must work. A consumer that seeks must be warned of, and have its commits stored again.
 //!
 //! | file | job |
 //! |---|---|
@@ -19,7 +19,7 @@ use loggos_harness::{STEADY, Server};
 use loggos_seeds::Seeds;
 
 use self::consumers::Client::{FranzGo, Java, Kafkajs, Librdkafka, Loggos};
-use self::consumers::Habit::{AutoCommit, CommitSync, OffsetMap};
+use self::consumers::Habit::{AutoCommit, CommitSync, OffsetMap, Seeks, Workers};
 use self::consumers::Protocol::{Consumer, Cooperative, Eager};
 use self::consumers::{Application, Consumers};
 use self::trial::Trial;
@@ -33,7 +33,12 @@ const OF_GATE: [Application; 4] = [
     Application(Java, Consumer, OffsetMap),
 ];
 
-const OTHERS: [Application; 13] = [
+const OTHERS: [Application; 18] = [
+    Application(Java, Eager, Workers),
+    Application(Java, Cooperative, Workers),
+    Application(Java, Consumer, Workers),
+    Application(Java, Eager, Seeks),
+    Application(Java, Consumer, Seeks),
     Application(Librdkafka, Cooperative, AutoCommit),
     Application(Java, Cooperative, OffsetMap),
     Application(Java, Eager, AutoCommit),
@@ -75,7 +80,7 @@ mod with_peers {
 }
 
 #[test]
-#[ignore = "runs 17 applications for minutes: make interop"]
+#[ignore = "runs 22 applications for minutes: make interop"]
 fn interop_a_pause_changes_only_what_was_asked_with_every_client() {
     judge(&[&OF_GATE[..], &OTHERS].concat(), &Seeds::first(10));
 }

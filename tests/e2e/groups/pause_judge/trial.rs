@@ -19,6 +19,8 @@ use tokio::runtime::Runtime;
 use super::consumers::{Application, Client, Consumers, Habit, Policy, Position};
 
 const PARTITIONS: i32 = 4;
+/// The records in each partition that keep slow workers busy throughout a rewind.
+const BACKLOG: usize = 200;
 /// A JVM starts slowly on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -63,9 +65,15 @@ impl<'a> Trial<'a> {
         let mut rng = SmallRng::seed_from_u64(seed ^ (u64::from(crc32fast::hash(name.as_bytes())) << 32));
 
         // With the policy latest, the rebalance for a second member would lose records by itself.
-        let is_earliest = client == Client::FranzGo || rng.random_bool(0.3);
+        let has_own_positions = matches!(habit, Habit::Workers | Habit::Seeks);
+        let is_earliest = client == Client::FranzGo || has_own_positions || rng.random_bool(0.3);
         let policy = if is_earliest { Policy::Earliest } else { Policy::Latest };
-        let count = if is_earliest { rng.random_range(1..=2) } else { 1 };
+        let count = match habit {
+            // Partitions can change hands in a pause only among several members.
+            Habit::Workers => 2,
+            _ if is_earliest => rng.random_range(1..=2),
+            _ => 1,
+        };
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let admin = runtime.block_on(async { Admin::new(Cluster::new(ClusterConfig::new(bootstrap))) });
@@ -97,6 +105,9 @@ impl<'a> Trial<'a> {
             self.story.push(format!("{step:?}"));
             self.take(step);
             self.await_owed();
+            if self.habit() == Habit::Seeks {
+                self.wait("the consumers' commits are stored", Self::has_committed_all);
+            }
         }
 
         // A record in each partition shows that the group reads on, and has passed all that is forbidden.
@@ -132,13 +143,24 @@ impl<'a> Trial<'a> {
     }
 
     fn take(&mut self, step: Step) {
+        if self.habit() == Habit::Workers && matches!(step, Step::Rewind | Step::RewindInPause) {
+            self.fill_queues();
+        }
+
         if let Step::Rewind = step {
             let (partition, offset) = self.draw_rewind();
             let line = self.reset_line(partition, offset) + " --pause";
             // Refusals come first, so that no remedy replays a part of the records by chance.
             self.pause_with(&line.replace("--execute", "--dry-run"));
             self.expect_replay(partition, offset);
-            return self.pause_with(&line);
+            self.pause_with(&line);
+
+            let has_warned = self.story.last().is_some_and(|said| said.contains("no consumer has fetched"));
+            self.check(
+                has_warned || self.habit() != Habit::Seeks,
+                "it did not warn of a consumer that seeks",
+            );
+            return;
         }
 
         self.pause_with(&format!("group pause {}", self.name));
@@ -156,18 +178,29 @@ impl<'a> Trial<'a> {
         self.must(&format!("group resume {}", self.name));
     }
 
+    /// Gives the workers a backlog in each partition, and waits until it is fetched.
+    fn fill_queues(&mut self) {
+        for partition in 0..self.ends.len() as i32 {
+            self.produce_batch(partition, BACKLOG);
+        }
+        self.await_owed();
+    }
+
     /// Skips a partition's waiting records. It then stays quiet, so that old positions stay in use.
     fn skip_one(&mut self) {
         let partition = self.rng.random_range(0..PARTITIONS);
         self.produce(partition);
         self.must(&self.reset_line(partition, self.ends[partition as usize]));
+        if self.habit() == Habit::Seeks {
+            return;
+        }
 
         // Only the last record has surely arrived after the members gave up their partitions.
         self.owed.retain(|position| position.0 != partition);
         let skipped = (partition, self.ends[partition as usize] - 1);
 
-        // Several such maps overwrite each other's commits at any time.
-        let may_return = self.application.2 == Habit::OffsetMap && self.members.len() > 1;
+        // Several such members overwrite each other's commits at any time.
+        let may_return = matches!(self.habit(), Habit::OffsetMap | Habit::Workers) && self.members.len() > 1;
         if !may_return {
             self.forbidden.insert(skipped);
         }
@@ -198,6 +231,10 @@ impl<'a> Trial<'a> {
     }
 
     fn expect_replay(&mut self, partition: i32, from: i64) {
+        if self.habit() == Habit::Seeks {
+            return;
+        }
+
         self.collect();
         for offset in from..self.ends[partition as usize] {
             self.forbidden.remove(&(partition, offset));
@@ -270,10 +307,20 @@ impl<'a> Trial<'a> {
     }
 
     fn produce(&mut self, partition: i32) {
-        let offset = self.brokers.produce(&self.name, partition, &batch_of(["record"]));
-        self.ends[partition as usize] = offset + 1;
-        self.owed.insert((partition, offset));
-        self.story.push(format!("produced {:?}", (partition, offset)));
+        self.produce_batch(partition, 1);
+    }
+
+    fn produce_batch(&mut self, partition: i32, count: usize) {
+        let first = self.brokers.produce(&self.name, partition, &batch_of(vec!["record"; count]));
+        let end = first + count as i64;
+        self.ends[partition as usize] = end;
+        self.owed.extend((first..end).map(|offset| (partition, offset)));
+        self.story.push(format!("produced {:?} in partition {partition}", first..end));
+    }
+
+    fn has_committed_all(&mut self) -> bool {
+        let committed = self.runtime.block_on(self.admin.group_offsets(&self.group())).expect("offsets");
+        committed.values().map(|offset| offset.raw()).eq(self.ends.iter().copied())
     }
 
     /// Whether all members have partitions, and have found their positions in them.
@@ -334,6 +381,10 @@ impl<'a> Trial<'a> {
     #[track_caller]
     fn check(&self, holds: bool, failure: &str) {
         assert!(holds, "{}: {failure}, after:\n  {}", self.name, self.story.join("\n  "));
+    }
+
+    fn habit(&self) -> Habit {
+        self.application.2
     }
 
     fn group(&self) -> GroupId {

@@ -5,8 +5,10 @@
 //! stays: each record before it was committed by the partition's owner, or was named by the reset.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
-use loggos_protocol::ids::{MemberId, Offset};
+use loggos_protocol::ids::Offset;
+use loggos_protocol::kafka::group_pause::UPTAKE_TIMEOUT;
 
 use crate::group::TopicNamePartition;
 
@@ -17,10 +19,14 @@ pub(crate) struct Resets(BTreeMap<TopicNamePartition, PartitionReset>);
 /// Whether the partition's next owner has taken up the new offset.
 #[derive(Debug, PartialEq, Eq)]
 enum Uptake {
-    /// It has not fetched it yet. This is the last commit of a member that has its assignment again.
-    Awaited(Option<(MemberId, Offset)>),
+    /// No owner has fetched the offset yet.
+    Awaited {
+        /// When the partition first had an owner after the reset. A later owner gets no time of its own, or a
+        /// job that joins for each run would never have a commit stored.
+        first_owned_at: Option<Instant>,
+    },
     Fetched,
-    /// It reads on without having fetched it, from a position of its own.
+    /// An owner has committed after [`UPTAKE_TIMEOUT`] without a fetch, so it keeps its own positions.
     Ignored,
 }
 
@@ -33,14 +39,24 @@ struct PartitionReset {
     dropped: Option<Offset>,
 }
 
+/// What a committing member is to the partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// The member still has the empty assignment of a pause.
+    Withheld,
+    Owner,
+    /// The member has its assignment again, and the partition is not in it.
+    OtherMember,
+}
+
 /// A member's plain commit in one partition, which has a committed offset.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MemberCommit<'a> {
-    pub member: &'a MemberId,
-    /// Whether the member still has the empty assignment of a pause.
-    pub is_withheld: bool,
+pub(crate) struct MemberCommit {
+    /// `Owner` and `OtherMember` differ only while the partition [awaits a fetch](Resets::awaits_fetch).
+    pub sender: Sender,
     pub offset: Offset,
     pub stored: Offset,
+    pub at: Instant,
 }
 
 impl PartitionReset {
@@ -48,21 +64,25 @@ impl PartitionReset {
         self.former == Some(offset) || self.dropped == Some(offset)
     }
 
-    fn is_undone_by(&mut self, commit: MemberCommit<'_>) -> bool {
-        if commit.is_withheld {
+    fn awaits_fetch(&self) -> bool {
+        matches!(self.uptake, Uptake::Awaited { .. })
+    }
+
+    /// Whether the commit is the owner's, and the time for fetching the new offset is over.
+    fn is_ignored_by(&self, commit: MemberCommit) -> bool {
+        let Uptake::Awaited { first_owned_at: Some(first_owned_at) } = self.uptake else { return false };
+        commit.sender == Sender::Owner && commit.at >= first_owned_at + UPTAKE_TIMEOUT
+    }
+
+    fn is_undone_by(&self, commit: MemberCommit) -> bool {
+        if commit.offset == commit.stored {
+            return false;
+        }
+        if commit.sender == Sender::Withheld {
             return true;
         }
-
-        if let Uptake::Awaited(last) = &mut self.uptake {
-            // An application that seeks to its own positions never fetches the offset. It shows by moving.
-            let has_moved = last
-                .as_ref()
-                .is_some_and(|(member, offset)| member == commit.member && *offset != commit.offset);
-            if !has_moved {
-                *last = Some((commit.member.clone(), commit.offset));
-                return true;
-            }
-            self.uptake = Uptake::Ignored;
+        if self.awaits_fetch() && !self.is_ignored_by(commit) {
+            return true;
         }
 
         // After a skip, an application repeats its old position until it gets a record. After a rewind, the
@@ -80,7 +100,17 @@ impl Resets {
     pub(crate) fn note_reset(&mut self, partition: TopicNamePartition, former: Option<Offset>) {
         // A member may still repeat its position from before an earlier reset.
         let dropped = self.0.get(&partition).and_then(|earlier| earlier.dropped.or(earlier.former));
-        self.0.insert(partition, PartitionReset { uptake: Uptake::Awaited(None), former, dropped });
+        let uptake = Uptake::Awaited { first_owned_at: None };
+        self.0.insert(partition, PartitionReset { uptake, former, dropped });
+    }
+
+    /// Notes that a partition has an owner at `now`.
+    pub(crate) fn note_owner(&mut self, partition: &TopicNamePartition, now: Instant) {
+        if let Some(reset) = self.0.get_mut(partition)
+            && let Uptake::Awaited { first_owned_at } = &mut reset.uptake
+        {
+            first_owned_at.get_or_insert(now);
+        }
     }
 
     /// Notes that a partition's owner has fetched its offset.
@@ -90,21 +120,28 @@ impl Resets {
         }
     }
 
-    /// Whether a commit is to be dropped, because it would undo a reset.
-    pub(crate) fn drops(&mut self, partition: &TopicNamePartition, commit: MemberCommit<'_>) -> bool {
-        let Some(reset) = self.0.get_mut(partition) else { return false };
-        if commit.offset == commit.stored {
-            return false;
-        }
+    /// Whether the partition's commits are dropped until its owner fetches the new offset.
+    pub(crate) fn awaits_fetch(&self, partition: &TopicNamePartition) -> bool {
+        self.0.get(partition).is_some_and(PartitionReset::awaits_fetch)
+    }
 
+    /// Whether a commit is to be dropped, because it would undo a reset.
+    pub(crate) fn drops(&mut self, partition: &TopicNamePartition, commit: MemberCommit) -> bool {
+        let Some(reset) = self.0.get_mut(partition) else { return false };
         if reset.is_undone_by(commit) {
             reset.dropped = Some(commit.offset);
             return true;
         }
 
+        if reset.is_ignored_by(commit) {
+            reset.uptake = Uptake::Ignored;
+        }
+
         // The group has moved on, so a later commit of an old position is the application's own rewind.
-        reset.former = None;
-        reset.dropped = None;
+        if commit.offset != commit.stored {
+            reset.former = None;
+            reset.dropped = None;
+        }
         false
     }
 
@@ -131,14 +168,19 @@ impl Resets {
 
 #[cfg(test)]
 mod tests {
-    use loggos_protocol::ids::{PartitionId, TopicName};
+    use std::time::Duration;
 
+    use loggos_protocol::ids::{PartitionId, TopicName};
+    use proptest::prelude::*;
+
+    use super::Sender::{OtherMember, Owner, Withheld};
     use super::*;
 
     /// One partition, with its stored offset.
     struct Partition {
         resets: Resets,
         stored: i64,
+        now: Instant,
     }
 
     fn id() -> TopicNamePartition {
@@ -146,8 +188,12 @@ mod tests {
     }
 
     impl Partition {
+        fn at_10() -> Self {
+            Self { resets: Resets::default(), stored: 10, now: Instant::now() }
+        }
+
         fn reset_from_10_to(offset: i64) -> Self {
-            let mut partition = Self { resets: Resets::default(), stored: 10 };
+            let mut partition = Self::at_10();
             partition.reset_to(offset);
             partition
         }
@@ -157,11 +203,18 @@ mod tests {
             self.stored = offset;
         }
 
+        fn assign(&mut self) {
+            self.resets.note_owner(&id(), self.now);
+        }
+
+        fn wait(&mut self, seconds: u64) {
+            self.now += Duration::from_secs(seconds);
+        }
+
         /// Returns the stored offset afterwards.
-        fn commit(&mut self, member: &str, is_withheld: bool, offset: i64) -> i64 {
-            let member = &MemberId::from(member);
+        fn commit(&mut self, sender: Sender, offset: i64) -> i64 {
             let stored = Offset::new(self.stored);
-            let commit = MemberCommit { member, is_withheld, offset: Offset::new(offset), stored };
+            let commit = MemberCommit { sender, offset: Offset::new(offset), stored, at: self.now };
             if !self.resets.drops(&id(), commit) {
                 self.stored = offset;
             }
@@ -172,47 +225,101 @@ mod tests {
     #[test]
     fn a_rewind_holds_until_it_is_fetched_and_then_its_replay_is_committed() {
         let mut partition = Partition::reset_from_10_to(0);
-        for (member, is_withheld, offset) in
-            [("a", true, 10), ("a", true, 11), ("a", false, 10), ("b", false, 7), ("a", false, 10)]
+        partition.assign();
+        for (sender, offset) in
+            [(Withheld, 10), (Withheld, 11), (OtherMember, 12), (OtherMember, 13), (Owner, 7), (Owner, 10)]
         {
-            assert_eq!(partition.commit(member, is_withheld, offset), 0);
+            assert_eq!(partition.commit(sender, offset), 0);
         }
 
         partition.resets.note_fetch(&id());
-        assert_eq!(partition.commit("a", false, 10), 10);
-        assert_eq!(partition.commit("b", true, 7), 10);
+        assert_eq!(partition.commit(Owner, 10), 10);
+        assert_eq!(partition.commit(Withheld, 7), 10);
     }
 
     #[test]
     fn skips_hold_until_the_application_has_read_on() {
         let mut partition = Partition::reset_from_10_to(11);
         partition.resets.note_fetch(&id());
-        assert_eq!(partition.commit("a", false, 10), 11);
+        assert_eq!(partition.commit(Owner, 10), 11);
 
         partition.reset_to(12);
         partition.resets.note_fetch(&id());
         partition.resets.forget_if_settled(&id());
-        assert_eq!(partition.commit("a", false, 10), 12);
+        assert_eq!(partition.commit(Owner, 10), 12);
 
-        assert_eq!(partition.commit("a", false, 13), 13);
+        assert_eq!(partition.commit(Owner, 13), 13);
         partition.resets.forget_if_settled(&id());
         assert!(partition.resets.is_empty());
-        assert_eq!(partition.commit("a", false, 10), 10);
+        assert_eq!(partition.commit(Owner, 10), 10);
     }
 
     #[test]
-    fn an_application_that_never_fetches_is_heard_once_it_moves() {
+    fn an_owner_that_never_fetches_has_its_commit_stored_after_the_timeout() {
         let mut partition = Partition::reset_from_10_to(0);
-        assert_eq!(partition.commit("a", false, 11), 0);
-        assert_eq!(partition.commit("a", false, 12), 12);
-        assert_eq!(partition.commit("a", false, 13), 13);
+        partition.wait(60);
+        partition.assign();
+        partition.wait(14);
+        assert_eq!(partition.commit(Owner, 11), 0);
+
+        // The next run of a job is a new owner.
+        partition.assign();
+        partition.wait(1);
+        assert_eq!(partition.commit(OtherMember, 12), 0);
+        assert_eq!(partition.commit(Owner, 11), 11);
+        assert_eq!(partition.commit(OtherMember, 12), 12);
         assert_eq!(partition.resets.unfetched().count(), 1);
     }
 
     #[test]
+    fn each_reset_begins_the_timeout_anew() {
+        let mut partition = Partition::reset_from_10_to(0);
+        partition.assign();
+        partition.wait(60);
+
+        partition.reset_to(1);
+        partition.assign();
+        assert_eq!(partition.commit(Owner, 11), 1);
+    }
+
+    #[test]
+    fn the_old_position_of_a_skip_is_dropped_also_after_the_timeout() {
+        let mut partition = Partition::reset_from_10_to(11);
+        partition.assign();
+        partition.wait(60);
+        assert_eq!(partition.commit(Owner, 10), 11);
+        assert_eq!(partition.commit(Owner, 11), 11);
+        assert!(!partition.resets.awaits_fetch(&id()));
+        assert_eq!(partition.commit(Owner, 10), 11);
+    }
+
+    #[test]
     fn without_a_reset_no_commit_is_dropped() {
-        let mut partition = Partition { resets: Resets::default(), stored: 10 };
-        assert_eq!(partition.commit("a", true, 7), 7);
-        assert_eq!(partition.commit("a", true, 12), 12);
+        let mut partition = Partition::at_10();
+        assert_eq!(partition.commit(Withheld, 7), 7);
+        assert_eq!(partition.commit(Withheld, 12), 12);
+    }
+
+    proptest! {
+        #[test]
+        fn only_an_owner_after_the_timeout_moves_an_unfetched_offset(
+            commits in prop::collection::vec((prop::sample::select(vec![Withheld, Owner, OtherMember]), 1..20_i64, 0..4_u64), 0..30),
+        ) {
+            let mut partition = Partition::reset_from_10_to(0);
+            partition.assign();
+
+            let mut seconds = 0;
+            for (sender, offset, pause) in commits {
+                partition.wait(pause);
+                seconds += pause;
+
+                let stored = partition.commit(sender, offset);
+                if sender == Owner && seconds >= 15 {
+                    prop_assert_eq!(stored, offset);
+                    break;
+                }
+                prop_assert_eq!(stored, 0);
+            }
+        }
     }
 }

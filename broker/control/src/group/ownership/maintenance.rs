@@ -178,11 +178,15 @@ impl Groups {
 
     /// Removes expired offsets and unused groups.
     async fn expire(&self) {
+        let mut paused = BTreeSet::new();
         loop {
             tokio::time::sleep((self.configs)().offsets_retention_check_interval).await;
             let Some(oldest) = self.retention_start() else { continue };
 
-            let mut ids = self.inventory.lock().expired(oldest);
+            // The groups that were paused at the last check may have been resumed since.
+            let mut ids = std::mem::replace(&mut paused, self.paused_ids());
+            ids.extend(paused.iter().cloned());
+            ids.extend(self.inventory.lock().expired(oldest));
             ids.extend(self.slots.lock().keys().cloned());
             let expire = |id| async move {
                 // After a panic, the next pass tries again.
@@ -193,13 +197,18 @@ impl Groups {
     }
 
     async fn expire_group(&self, id: &GroupId, oldest: Timestamp) {
-        let Ok(group) = self.lock_group(id).await else { return };
+        let Ok(mut group) = self.lock_group(id).await else { return };
+        if self.store_pause_end(id, &mut group).await.is_err() {
+            return;
+        }
+
         // Whether a share group expires depends on its lag, which the broker measures.
         if group.machine.kind() == Kind::Share {
             return;
         }
 
-        let obsolete = expired(&group, oldest);
+        let obsolete =
+            if self.was_paused_after(id, &group, oldest) { BTreeSet::new() } else { expired(&group, oldest) };
         if !obsolete.is_empty() {
             tracing::info!(group = %id, offsets = obsolete.len(), "removing expired committed offsets");
             former::log_records(id, Cause::Expiry, group.committed.latest_of(obsolete.iter()));

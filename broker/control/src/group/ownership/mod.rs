@@ -9,6 +9,7 @@
 //! | `offset_requests` | commit, fetch, deletion and expiry of their offsets |
 //! | `pending_offsets` | the offsets of transactions that have not ended |
 //! | `pauses` | the status of a pause, and the commits and resets that it admits |
+//! | `pause_retention` | keeps offsets from expiring during a pause, and after it |
 //! | `liveness` | whether this broker may still act as their coordinator |
 //! | `facts` | what the console shows about them |
 //! | `maintenance` | takeovers, changes of topics, expiry |
@@ -25,6 +26,7 @@ pub mod listing;
 mod liveness;
 mod maintenance;
 mod offset_requests;
+mod pause_retention;
 mod pauses;
 pub(super) mod pending_offsets;
 mod persistence;

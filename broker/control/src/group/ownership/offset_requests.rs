@@ -132,7 +132,7 @@ impl Groups {
                 let reassigned =
                     offsets.extract_if(.., |partition, _| !group.machine.has_held(caller, partition));
                 for (partition, record) in reassigned {
-                    if !self.is_repeat_in_pause(&group, &partition, record.offset) {
+                    if !self.drops_repeat_in_pause(&group, &partition, record.offset) {
                         rejected.insert(partition, ErrorCode::STALE_MEMBER_EPOCH);
                     }
                 }

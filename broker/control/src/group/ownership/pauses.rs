@@ -1,5 +1,8 @@
 //! Pauses at the coordinator (decision 0085): their status, and the commits and resets that they admit.
 
+use std::collections::BTreeMap;
+use std::time::Instant;
+
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, MemberId, Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
@@ -15,9 +18,14 @@ use crate::features::Feature;
 use crate::group::TopicNamePartition;
 use crate::group::event::{Caller, Event};
 use crate::group::offsets::committed::{Offsets, is_current};
-use crate::group::offsets::resets::MemberCommit;
+use crate::group::offsets::resets::{MemberCommit, Sender};
 use crate::group::pause::Obstacle;
 use crate::group::record::HeadRecord;
+
+loggos_metrics::declare! {
+    GROUP_COMMITS_DROPPED_TOTAL: Counter(Count) = "loggos_group_commits_dropped_total",
+        "Offsets that were acknowledged and not stored after a pause, because they could undo a reset";
+}
 
 /// The most members, and the most transactions, that a status names.
 const HOLDERS_MAX: usize = 100;
@@ -97,12 +105,29 @@ impl Groups {
 
         let member = &caller.member;
         let is_withheld = group.machine.is_withheld(member);
+        // Finding the owners parses the assignments of a classic group, so only a guarded commit pays for it.
+        let is_guarded = offsets.keys().any(|partition| group.resets.awaits_fetch(partition));
+        let owned =
+            if is_guarded { group.machine.owners_among([member].into_iter()) } else { BTreeMap::new() };
+
+        let at = Instant::now();
         offsets.retain(|partition, record| {
             // A partition's first commit is always stored.
             let Some(stored) = self.stored_offset(group, partition) else { return true };
 
-            let commit = MemberCommit { member, is_withheld, offset: record.offset, stored };
+            let sender = if is_withheld {
+                Sender::Withheld
+            } else if owned.contains_key(partition) {
+                Sender::Owner
+            } else {
+                Sender::OtherMember
+            };
+            let commit = MemberCommit { sender, offset: record.offset, stored, at };
             let is_dropped = group.resets.drops(partition, commit);
+            if is_dropped {
+                GROUP_COMMITS_DROPPED_TOTAL.increment(1);
+            }
+
             if !group.machine.may_withhold() {
                 group.resets.forget_if_settled(partition);
             }
@@ -110,17 +135,22 @@ impl Groups {
         });
     }
 
-    /// Whether a commit only repeats a position from before a pause. The pause and its end each change a
-    /// member's epoch, and a commit that races with that needs no error if it has no effect.
-    pub(super) fn is_repeat_in_pause(
+    /// Whether a commit with a stale epoch is acknowledged and left out, because it only repeats a position
+    /// from before a pause. The pause and its end each change a member's epoch, and a commit that races with
+    /// that needs no error if it has no effect.
+    pub(super) fn drops_repeat_in_pause(
         &self,
         group: &Group,
         partition: &TopicNamePartition,
         offset: Offset,
     ) -> bool {
-        let repeats_stored =
-            group.machine.may_withhold() && self.stored_offset(group, partition) == Some(offset);
-        repeats_stored || group.resets.is_outdated(partition, offset)
+        let is_stored = self.stored_offset(group, partition) == Some(offset);
+        let is_outdated = group.resets.is_outdated(partition, offset);
+        if is_outdated && !is_stored {
+            GROUP_COMMITS_DROPPED_TOTAL.increment(1);
+        }
+
+        is_outdated || (is_stored && group.machine.may_withhold())
     }
 
     /// Notes that an OffsetFetch has named these partitions. Only a fetch by a partition's owner counts. The

@@ -43,6 +43,7 @@ impl Groups {
     pub(crate) async fn persist(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
         let is_empty = group.machine.is_empty();
         change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
+        change.head.pause_end = group.head.pause_end;
         // A rebalancing group has no assignments yet. Its owners are written together with them.
         let owners = if change.head.rebalancing { BTreeMap::new() } else { new_owners(group, &change) };
         let members =
@@ -76,6 +77,14 @@ impl Groups {
         }
         unconfirmed.confirm();
 
+        // Members learn of their partitions only after this write.
+        let now = Instant::now();
+        for (partition, owner) in &change_of_nodes.owners {
+            if owner.is_some() {
+                group.resets.note_owner(partition, now);
+            }
+        }
+
         if change.head.generation != group.head.generation {
             group.activity.rebalanced(clock::now());
         }
@@ -86,7 +95,7 @@ impl Groups {
         let grace = if may_restart { RESTART_GRACE } else { Duration::ZERO };
         group.head = change.head;
         group.is_empty_since_assumed = false;
-        group.in_use_until = group.in_use_until.max(Instant::now() + grace);
+        group.in_use_until = group.in_use_until.max(now + grace);
         Ok(())
     }
 

@@ -139,7 +139,9 @@ impl Groups {
     ) -> Result<bool, Rejection> {
         let mut group = require_empty(self.lock_share_group(id, false).await?)?;
         let nodes = self.take_nodes(id, &mut group).await?;
-        let is_due = group.head.empty_since.is_some_and(|since| since <= oldest) && nodes.paths() == paths;
+        let is_due = group.head.empty_since.is_some_and(|since| since <= oldest)
+            && !self.was_paused_after(id, &group, oldest)
+            && nodes.paths() == paths;
         let topics = match &nodes.synced_with {
             Some(topics) if is_due => Arc::clone(topics),
             _ => {

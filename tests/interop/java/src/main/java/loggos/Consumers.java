@@ -5,10 +5,13 @@ import java.io.IOException;
 import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.util.ArrayDeque;
 import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentHashMap;
 
 import org.apache.kafka.clients.consumer.CommitFailedException;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
@@ -23,6 +26,9 @@ import org.apache.kafka.common.serialization.StringDeserializer;
 
 /** Consumers with the usual loops, for tests/e2e/groups/pause_judge/consumers.rs, which describes its input and output. */
 public final class Consumers {
+    /** The database in which the consumers of the habit Seeks keep their positions. */
+    private static final Map<TopicPartition, Long> POSITIONS = new ConcurrentHashMap<>();
+
     private final String name;
     private final String topic;
     private final String habit;
@@ -73,7 +79,11 @@ public final class Consumers {
     private void run() {
         try (KafkaConsumer<String, String> client =
                 new KafkaConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
-            consume(client);
+            switch (habit) {
+                case "Workers" -> consumeWithWorkers(client);
+                case "Seeks" -> consumeFromOwnPositions(client);
+                default -> consume(client);
+            }
         } catch (RuntimeException error) {
             System.out.println(name + " died " + error);
         }
@@ -97,7 +107,7 @@ public final class Consumers {
         while (runs) {
             ConsumerRecords<String, String> records = client.poll(Duration.ofMillis(200));
             for (ConsumerRecord<String, String> record : records) {
-                System.out.println(name + " " + record.partition() + " " + record.offset());
+                report(record);
                 done.put(new TopicPartition(topic, record.partition()), new OffsetAndMetadata(record.offset() + 1));
             }
 
@@ -107,6 +117,61 @@ public final class Consumers {
                 commitSync(client);
             }
         }
+    }
+
+    /** Each turn finishes one record of each partition's queue and commits it, also after a revocation. */
+    private void consumeWithWorkers(KafkaConsumer<String, String> client) {
+        Map<TopicPartition, Queue<Long>> queues = new HashMap<>();
+        client.subscribe(List.of(topic));
+
+        while (runs) {
+            for (ConsumerRecord<String, String> record : client.poll(Duration.ofMillis(50))) {
+                report(record);
+                TopicPartition partition = new TopicPartition(topic, record.partition());
+                queues.computeIfAbsent(partition, key -> new ArrayDeque<>()).add(record.offset());
+            }
+
+            Map<TopicPartition, OffsetAndMetadata> finished = new HashMap<>();
+            queues.forEach((partition, queue) -> {
+                if (!queue.isEmpty()) {
+                    finished.put(partition, new OffsetAndMetadata(queue.remove() + 1));
+                }
+            });
+            if (!finished.isEmpty()) {
+                // A rebalance refuses some of these commits, and the next one makes up for that.
+                client.commitAsync(finished, (offsets, error) -> {});
+            }
+        }
+    }
+
+    /** Never fetches the group's offsets, and commits its positions only for monitoring. */
+    private void consumeFromOwnPositions(KafkaConsumer<String, String> client) {
+        client.subscribe(List.of(topic), new ConsumerRebalanceListener() {
+            @Override
+            public void onPartitionsAssigned(Collection<TopicPartition> assigned) {
+                assigned.forEach(partition -> client.seek(partition, POSITIONS.getOrDefault(partition, 0L)));
+            }
+
+            @Override
+            public void onPartitionsRevoked(Collection<TopicPartition> revoked) {}
+        });
+
+        while (runs) {
+            for (ConsumerRecord<String, String> record : client.poll(Duration.ofMillis(200))) {
+                report(record);
+                POSITIONS.put(new TopicPartition(topic, record.partition()), record.offset() + 1);
+            }
+
+            Map<TopicPartition, OffsetAndMetadata> positions = new HashMap<>();
+            for (TopicPartition partition : client.assignment()) {
+                positions.put(partition, new OffsetAndMetadata(POSITIONS.getOrDefault(partition, 0L)));
+            }
+            client.commitAsync(positions, (offsets, error) -> {});
+        }
+    }
+
+    private void report(ConsumerRecord<String, String> record) {
+        System.out.println(name + " " + record.partition() + " " + record.offset());
     }
 
     private static void commitSync(KafkaConsumer<String, String> client) {

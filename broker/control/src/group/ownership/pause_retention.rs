@@ -1,0 +1,83 @@
+//! The retention of a group's offsets counts from the end of its last pause, since consumers that are stopped
+//! for a pause must find their offsets afterwards.
+//!
+//! Resuming deletes the pause's config, and leaves no time. So each check for expired offsets stores in the
+//! group's record what it sees of the pause.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_protocol::ids::{GroupId, Timestamp};
+use loggos_registry::{RegistryError, clock};
+
+use super::table::{Group, Groups};
+use crate::group::classic::state::Phase;
+use crate::group::pause::Obstacle;
+use crate::group::record::Change;
+
+/// When a group's last pause has ended, or is to end. `stored` is the last result, and `configured` the value
+/// of `loggos.group.paused.until`.
+fn pause_end(stored: Option<Timestamp>, configured: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
+    // A stored end that lies ahead, and is no longer configured, was cut short at some time before `now`.
+    let stored = stored.map(|end| end.min(now));
+    stored.max(configured)
+}
+
+impl Groups {
+    /// Whether the group has been paused at some time after `oldest`.
+    pub(crate) fn was_paused_after(&self, id: &GroupId, group: &Group, oldest: Timestamp) -> bool {
+        self.pause_end(id, group).is_some_and(|end| end > oldest)
+    }
+
+    /// The paused groups that this broker coordinates.
+    pub(super) fn paused_ids(&self) -> BTreeSet<GroupId> {
+        let view = self.metadata.view();
+        let paused = view.group_configs.keys().filter(|id| view.group_paused_until(id, clock::now).is_some());
+        paused.filter(|id| self.coordinates(id)).cloned().collect()
+    }
+
+    /// Stores the end of the group's pause if that has changed, so that the next coordinator knows it too.
+    pub(super) async fn store_pause_end(&self, id: &GroupId, group: &mut Group) -> Result<(), RegistryError> {
+        let end = self.pause_end(id, group);
+        // In a rebalance, the machine's record is ahead of the stored members.
+        let is_settled = group.machine.is_empty() || group.machine.phase() == Phase::Stable.name();
+        if end == group.head.pause_end || !is_settled || !group.nodes.exist() {
+            return Ok(());
+        }
+
+        // If the write fails, the group is loaded again, with the end that is stored.
+        group.head.pause_end = end;
+        let change = Change { head: group.machine.head(), members: BTreeMap::new() };
+        Box::pin(self.persist(group, change)).await
+    }
+
+    fn pause_end(&self, id: &GroupId, group: &Group) -> Option<Timestamp> {
+        let configured = match Obstacle::of(&group.head) {
+            Some(_) => None,
+            // Also an end that has passed.
+            None => self.metadata.view().group_paused_until(id, || Timestamp::new(0)),
+        };
+        pause_end(group.head.pause_end, configured, clock::now())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_ends_at_its_time_or_when_its_config_is_seen_to_be_gone() {
+        for (stored, configured, expected) in [
+            (None, None, None),
+            (None, Some(i64::MAX), Some(i64::MAX)),
+            (Some(i64::MAX), Some(70), Some(70)),
+            (Some(i64::MAX), None, Some(50)),
+            (Some(i64::MAX), Some(1), Some(50)),
+            (None, Some(40), Some(40)),
+            (Some(40), None, Some(40)),
+        ] {
+            let end =
+                pause_end(stored.map(Timestamp::new), configured.map(Timestamp::new), Timestamp::new(50));
+            assert_eq!(end, expected.map(Timestamp::new), "{stored:?} {configured:?}");
+        }
+    }
+}
