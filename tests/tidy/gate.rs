@@ -5,8 +5,13 @@ use std::process::Command;
 use crate::sources::root;
 use crate::test_names;
 
-/// The end-to-end tests of the gate. Don't raise this: to add one, move another to tests/broad-tests.txt.
-const END_TO_END_TESTS: usize = 649;
+/// The gate's end-to-end tests of the servers, and those of the tools. Don't raise either number: to add a
+/// test, move another of its kind to tests/broad-tests.txt. So no tool's test can displace a server's.
+const SERVER_TESTS: usize = 578;
+const TOOL_TESTS: usize = 87;
+
+/// The directories of tests/e2e that test the tools. All others test the servers.
+const TOOL_MODULES: [&str; 4] = ["console::", "moving::", "shipping::", "tools::"];
 
 const TABLE: &str = include_str!("../broad-tests.txt");
 
@@ -28,26 +33,33 @@ fn end_to_end_tests() -> Vec<String> {
     tests.map(|test| test.name).collect()
 }
 
+fn begins_with(name: &str, prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|prefix| name.starts_with(prefix))
+}
+
 #[test]
-fn a_new_end_to_end_test_displaces_an_old_one() {
+fn a_new_end_to_end_test_displaces_an_old_one_of_its_kind() {
     let broad = end_to_end_prefixes("broad");
     let kept = end_to_end_prefixes("gate");
-    let begins_with = |name: &str, prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-
     let mut tests = end_to_end_tests();
     tests.retain(|name| !begins_with(name, &broad) || begins_with(name, &kept));
-    assert!(
-        tests.len() <= END_TO_END_TESTS,
-        "the gate has {} end-to-end tests, but room for {END_TO_END_TESTS}; list some in tests/broad-tests.txt",
-        tests.len()
-    );
 
-    // A renamed test, or a misspelt line of the table, would otherwise leave the gate unnoticed.
-    assert!(
-        tests.len() == END_TO_END_TESTS,
-        "the gate has only {} of its {END_TO_END_TESTS} end-to-end tests; if that is intended, lower the number",
-        tests.len()
-    );
+    let of_tools = tests.iter().filter(|name| begins_with(name, &TOOL_MODULES)).count();
+    let of_servers = tests.len() - of_tools;
+    for (kind, count, cap) in [("servers", of_servers, SERVER_TESTS), ("tools", of_tools, TOOL_TESTS)] {
+        assert!(
+            count <= cap,
+            "the gate has {count} end-to-end tests of the {kind}, but room for {cap}; list some of that kind in \
+             tests/broad-tests.txt"
+        );
+
+        // A renamed test, or a misspelt line of the table, would otherwise leave the gate unnoticed.
+        assert!(
+            count == cap,
+            "the gate has only {count} of its {cap} end-to-end tests of the {kind}; if that is intended, lower the \
+             number"
+        );
+    }
 }
 
 /// Otherwise a renamed test would leave the gate unnoticed, and a moved directory would lose its suite.
