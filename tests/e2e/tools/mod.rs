@@ -1,6 +1,7 @@
 //! The command line, the HTTP port, and Kafka's own tools.
 
 mod administration;
+mod alerts_with_peers;
 mod apply;
 mod balance;
 mod cluster_choice;
