@@ -258,6 +258,13 @@ older-clients: $(if $(LOGGOS_BINARY),,build)
 	tests/setup --older-clients
 	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/interop/older/run.py $(subst $(COMMA), ,$(ONLY))
 
+# Healthy applications and a rolling restart raise no alert, finding or warning. ONLY names some applications, and
+# ARGUMENTS=--help lists them and the options. With LOGGOS_BINARY, nothing is built.
+.PHONY: quiet-day
+quiet-day: $(if $(LOGGOS_BINARY),,build)
+	tests/setup --quiet-day
+	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/quiet-day/run.py $(ARGUMENTS) $(subst $(COMMA), ,$(ONLY))
+
 # Apache Kafka's own integration tests. TESTS selects some by a regular expression.
 .PHONY: conformance
 conformance: build

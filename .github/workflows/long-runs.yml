@@ -29,6 +29,7 @@ jobs:
           - older-clients
           - interop
           - packages
+          - quiet-day
           - planted
           - soak-with-release
           - chaos

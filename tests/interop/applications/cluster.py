@@ -10,9 +10,14 @@ from machine import DEADLINE_SECONDS, TARGET, Machine, http
 
 BINARY = Path(os.environ.get("LOGGOS_BINARY", TARGET / "release/loggos")).resolve()
 
+# Takes the address of a server's first Kafka listener, and returns the flags that give the server further ones.
+ListenerFlags = Callable[[str], Sequence[str]]
+
 
 class Server:
-    def __init__(self, machine: Machine, name: str, broker_id: int, peer_address: str, flags: list[str]) -> None:
+    def __init__(
+        self, machine: Machine, name: str, broker_id: int, peer_address: str, flags: list[str], listener_flags: ListenerFlags
+    ) -> None:
         self.name = name
         self.broker_id = broker_id
         self.data_directory = machine.directory / name
@@ -29,6 +34,7 @@ class Server:
             "--peer-listen": peer_address,
             "--bulk-listen": machine.free_address(),
         }
+        flags = [*flags, *listener_flags(self.kafka_address)]
         self.process = machine.start(name, [BINARY, "serve", *(f"{flag}={value}" for flag, value in options.items()), *flags])
 
     def is_ready(self) -> bool:
@@ -37,7 +43,13 @@ class Server:
 
 class Cluster:
     def __init__(
-        self, machine: Machine, name: str = "server", size: int = 3, is_secure: bool = False, flags: Sequence[str] = ()
+        self,
+        machine: Machine,
+        name: str = "server",
+        size: int = 3,
+        is_secure: bool = False,
+        flags: Sequence[str] = (),
+        listener_flags: ListenerFlags = lambda _: (),
     ) -> None:
         self.machine = machine
         peer_addresses = [machine.free_address() for _ in range(size)]
@@ -46,7 +58,7 @@ class Cluster:
             flags.append("--secure")
 
         self.servers = [
-            Server(machine, f"{name}{broker_id}", broker_id, address, flags)
+            Server(machine, f"{name}{broker_id}", broker_id, address, flags, listener_flags)
             for broker_id, address in enumerate(peer_addresses, start=1)
         ]
         self.bootstrap = ",".join(server.kafka_address for server in self.servers)
@@ -55,8 +67,8 @@ class Cluster:
         machine.wait_until(f"{name}1 to {name}{size} are ready", lambda: all(server.is_ready() for server in self.servers))
 
         if is_secure:
-            self.create_user("tester", "--admin", "--for", "librdkafka")
-            lines = (machine.directory / "tester.conf").read_text().splitlines()
+            self.create_user(f"{name}-tester", "--admin", "--for", "librdkafka")
+            lines = (machine.directory / f"{name}-tester.conf").read_text().splitlines()
             login = dict(line.split("=", 1) for line in lines if line and not line.startswith("#"))
             self.client_config = login | self.client_config
         self.admin = AdminClient(self.client_config)

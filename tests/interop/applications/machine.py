@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 import urllib.error
 import urllib.request
@@ -50,6 +51,13 @@ class Process:
             os.killpg(self.child.pid, signal.SIGKILL)
             self.child.wait()
 
+    def stop(self) -> None:
+        """Ends the program with SIGTERM, as an operator would. It must exit with 0."""
+        self.should_run = False
+        self.child.terminate()
+        code = self.child.wait(DEADLINE_SECONDS)
+        assert code == 0, f"{self.log.stem} exited with {code}"
+
     def output(self) -> str:
         return self.log.read_text(errors="replace")
 
@@ -59,13 +67,15 @@ class Machine:
         self.directory = directory
         self.processes: list[Process] = []
         self.began = time.monotonic()
+        self.ports_lock = threading.Lock()
 
     def close(self) -> None:
         for process in reversed(self.processes):
             process.kill()
 
     def free_port(self) -> int:
-        return free_port()
+        with self.ports_lock:
+            return free_port()
 
     def free_address(self) -> str:
         return f"127.0.0.1:{self.free_port()}"
@@ -95,15 +105,22 @@ class Machine:
             file.writelines(f"{key}={value}\n" for key, value in properties.items())
         return path
 
+    def say(self, what: str) -> None:
+        # One write keeps the lines of several threads apart.
+        print(f"{time.monotonic() - self.began:5.0f} s  {what}\n", end="", flush=True)
+
+    def check_running(self) -> None:
+        for process in self.processes:
+            assert not process.should_run or process.child.poll() is None, f"{process.log.stem} has ended"
+
     def wait_until(self, what: str, condition: Callable[[], object]) -> None:
         """Fails at the deadline, or as soon as a process has ended by itself."""
         deadline = time.monotonic() + DEADLINE_SECONDS
         while not condition():
-            for process in self.processes:
-                assert not process.should_run or process.child.poll() is None, f"{process.log.stem} has ended"
+            self.check_running()
             assert time.monotonic() < deadline, f"timeout: {what}"
             time.sleep(0.5)
-        print(f"{time.monotonic() - self.began:5.0f} s  {what}", flush=True)
+        self.say(what)
 
 
 def http(address: str, path: str, method: str = "GET", body: str | None = None) -> tuple[int | None, str]:

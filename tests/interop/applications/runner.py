@@ -33,6 +33,12 @@ def passes(name: str, check: Check) -> bool:
     return True
 
 
+def exit_on_signals() -> None:
+    """The servers are in process groups of their own, so only an orderly exit ends them."""
+    for ending in signal.SIGTERM, signal.SIGHUP:
+        signal.signal(ending, lambda *_: sys.exit("terminated"))
+
+
 def main(description: str, checks: Mapping[str, Check], defaults: list[str]) -> None:
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"any of {', '.join(checks)}; by default {', '.join(defaults)}")
@@ -41,10 +47,7 @@ def main(description: str, checks: Mapping[str, Check], defaults: list[str]) -> 
         if name not in checks:
             parser.error(f"there is no check '{name}'; there are: {', '.join(checks)}")
 
-    # The servers are in process groups of their own, so only an orderly exit ends them.
-    for ending in signal.SIGTERM, signal.SIGHUP:
-        signal.signal(ending, lambda *_: sys.exit("terminated"))
-
+    exit_on_signals()
     failed = [name for name in names if not passes(name, checks[name])]
     if failed:
         sys.exit(f"failed: {', '.join(failed)}")
