@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use loggos_client::{Admin, ClientError, Cluster};
 use loggos_dial::timeout;
-use loggos_protocol::acl::AclFilter;
+use loggos_protocol::acl::{AclFilter, Operation};
 use loggos_protocol::internal::ORIGINS_GROUP;
 use loggos_protocol::kafka::ErrorCode;
 
 use crate::groups::Groups;
+use crate::permissions::if_permitted;
 use crate::spec::Spec;
 
 /// The mirror's exit waits for this, so it is short.
@@ -24,9 +25,9 @@ pub async fn warn(source: &str, spec: &Spec) {
         // The session reports a source that can't be reached.
         cluster.refresh_all().await.ok()?;
         Some(tokio::join!(
-            admin.describe_acls(&all),
-            admin.list_users(),
-            admin.describe_quotas(),
+            if_permitted(&cluster, Operation::Describe, admin.describe_acls(&all)),
+            if_permitted(&cluster, Operation::Describe, admin.list_users()),
+            if_permitted(&cluster, Operation::DescribeConfigs, admin.describe_quotas()),
             groups.list()
         ))
     };

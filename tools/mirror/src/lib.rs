@@ -11,6 +11,7 @@
 //! | `partition`, `compare` | where a partition resumes, and the checks of its copy |
 //! | `copier`, `shape` (pure), `writer` | fetches batches, fits them to the target, and writes them |
 //! | `groups`, `left_behind` | offsets of consumer groups; what no mirror copies |
+//! | `permissions` | requests that the mirror's user may lack the permission for |
 //! | `reconcile`, `group_plan` (pure) | which side has changed a copied value; a group's commits |
 //! | `report` (pure), `status`, `error` | progress and trouble |
 //!
@@ -25,6 +26,7 @@ mod left_behind;
 mod offsets;
 mod origin;
 mod partition;
+mod permissions;
 mod plan;
 mod reconcile;
 mod recreated;

@@ -8,7 +8,10 @@ use std::time::Duration;
 use loggos_client::Admin;
 use loggos_client::admin::Reassignment;
 use loggos_client::cluster::{Metadata, TopicMetadata};
+use loggos_protocol::acl::Operation;
 use loggos_protocol::ids::{PartitionId, TopicName, TopicPartition};
+
+use crate::permissions::if_permitted;
 
 /// A controller that hangs holds up the caller for so long.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,7 +28,8 @@ impl Reassignments {
     /// Empty if the cluster lists no reassignments, as for a user who may not describe it.
     pub async fn read(admin: &Admin, topics: &[TopicName]) -> Self {
         let reading = async {
-            let listed = admin.reassignments().await.ok()?;
+            let listed =
+                if_permitted(admin.cluster(), Operation::Describe, admin.reassignments()).await.ok()?;
             Some(Self { listed, later: admin.cluster().refresh_now(topics).await.ok() })
         };
         loggos_dial::timeout(TIMEOUT, reading).await.ok().flatten().unwrap_or_default()
