@@ -49,11 +49,13 @@ fn a_stopped_consumer_with_unread_records_fires_its_alerts() {
         scratch.produce(&format!("{topic} --json --keep-partitions {at}"), format!("{record}\n"));
     };
 
-    // Each group has a topic of its name, commits in partition 0 alone, and stops.
+    // Each group has a topic of its name, commits in partition 0, and stops. Partition 1 comes later, since
+    // the consumer would commit there too.
     for group in ["caught-up", "behind-its-commit", "without-a-commit"] {
-        scratch.ok(&format!("topic create {group} --partitions 2 {at}"));
+        scratch.ok(&format!("topic create {group} {at}"));
         produce(group, 0);
         scratch.ok(&format!("consume {group} --group {group} --from beginning --max 1 {at}"));
+        scratch.ok(&format!("topic alter {group} --partitions 2 {at}"));
     }
     produce("behind-its-commit", 0);
     produce("without-a-commit", 1);
