@@ -32,6 +32,8 @@ pub(crate) enum Reason {
     Tls,
     /// The client's TLS handshake has failed, with the cause and the remedy.
     Handshake(String),
+    /// The client closed its connection during the TLS handshake, with a possible cause and its remedy.
+    HungUp(String),
     /// The client doesn't use TLS in mode `required`.
     Plaintext,
     /// The client hasn't logged in as a registry user.
@@ -102,7 +104,7 @@ impl Reason {
 
     /// Whether it happens in a healthy cluster too.
     const fn is_expected(&self) -> bool {
-        matches!(self, Self::SessionGone { .. } | Self::Ahead { .. } | Self::Revoked)
+        matches!(self, Self::SessionGone { .. } | Self::Ahead { .. } | Self::Revoked | Self::HungUp(_))
     }
 }
 
@@ -118,7 +120,7 @@ impl fmt::Display for Reason {
                 "it speaks HTTP, and this port speaks ZooKeeper's protocol: pages and health checks are at --http-listen",
             ),
             Self::Tls => f.write_str("it speaks TLS, and this server has no cluster secret: connect without TLS, or see --secure"),
-            Self::Handshake(advice) => f.write_str(advice),
+            Self::Handshake(advice) | Self::HungUp(advice) => f.write_str(advice),
             Self::Plaintext => f.write_str(
                 "it doesn't use TLS, which this cluster requires: a broker needs --secret FILE, a Java client \
                  zookeeper.client.secure=true and <data-dir>/ca.pem",

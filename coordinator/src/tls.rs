@@ -1,6 +1,6 @@
 //! Accepts plain and TLS connections on one port, and notices when the policy stops allowing one.
 
-use loggos_trust::stream::{Stream, handshake_advice, starts_with_tls};
+use loggos_trust::stream::{Stream, handshake_advice, has_hung_up, starts_with_tls};
 use loggos_trust::{Credentials, Subject, Trust};
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ pub(crate) async fn accept(tcp: TcpStream, credentials: Option<Arc<Credentials>>
     let stream =
         Stream::accept(tcp, credentials.ok_or(Reason::Tls)?.server_config()).await.map_err(|error| {
             let (what, remedy) = handshake_advice(&error);
-            Reason::Handshake(format!("{what}: {remedy}"))
+            let advice = format!("{what}: {remedy}");
+            if has_hung_up(&error) { Reason::HungUp(advice) } else { Reason::Handshake(advice) }
         })?;
 
     // A client with Nagle's algorithm holds its first request back until the end of its handshake is

@@ -31,6 +31,9 @@ const CLIENT_ID_MAX: usize = 100;
 pub enum Kind {
     /// The client's TLS handshake failed, or the listener has no TLS.
     Tls,
+    /// The client closed its connection during the TLS handshake. Some do so if they don't trust the server,
+    /// but so do healthy ones, so this is no warning.
+    HungUp,
     /// The client speaks without TLS where that is required.
     Plaintext,
     /// The client and the listener disagree on SASL or its mechanism.
@@ -57,7 +60,7 @@ impl Kind {
     /// The metrics' label.
     fn name(self) -> &'static str {
         match self {
-            Self::Tls => "tls",
+            Self::Tls | Self::HungUp => "tls",
             Self::Plaintext => "plaintext",
             Self::Sasl => "sasl",
             Self::Login => "login",
@@ -100,7 +103,11 @@ pub fn report(client: SocketAddr, client_id: Option<&str>, reason: &Reason) {
     let client_id = client_id.map(|id| client_text::truncate(id, CLIENT_ID_MAX));
     let client_id = client_id.as_ref().map(tracing::field::debug);
     let left_out = (suppressed.same_key > 0).then_some(suppressed.same_key);
-    tracing::warn!(%client, client_id, left_out, "refused a client: {}", reason.text);
+    if reason.kind == Kind::HungUp {
+        tracing::info!(%client, client_id, left_out, "refused a client: {}", reason.text);
+    } else {
+        tracing::warn!(%client, client_id, left_out, "refused a client: {}", reason.text);
+    }
 }
 
 /// Logs once a minute how many lines were suppressed. Never returns.
@@ -110,6 +117,9 @@ pub async fn report_suppressed() {
         let due = LIMITER.lock().sweep(Instant::now());
         for (key, left_out) in due {
             match key {
+                Some((Kind::HungUp, client)) => {
+                    tracing::info!(%client, left_out, "a client gave up further TLS handshakes");
+                }
                 Some((kind, client)) => {
                     tracing::warn!(%client, left_out, "refused a client again and again: {}", kind.name());
                 }

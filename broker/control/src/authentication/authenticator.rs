@@ -11,7 +11,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use loggos_trust::password::Password;
 use loggos_trust::sasl::{Mechanism, SaslError};
-use loggos_trust::stream::{Stream, handshake_advice};
+use loggos_trust::stream::{Stream, handshake_advice, has_hung_up};
 use loggos_trust::{Backoff, Mode, SERVER_ALPN, Subject, Trust, principal};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
@@ -318,7 +318,8 @@ impl Authenticator {
 
 fn handshake_failure(error: &std::io::Error) -> Reason {
     let (what, remedy) = handshake_advice(error);
-    Reason::new(Kind::Tls, what, remedy)
+    let kind = if has_hung_up(error) { Kind::HungUp } else { Kind::Tls };
+    Reason::new(kind, what, remedy)
 }
 
 /// Logs a TLS handshake that failed where there is no [`Authenticator`].

@@ -16,6 +16,14 @@ pub fn tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
+/// Whether the client closed its connection during the handshake, without a complaint. Healthy clients do so
+/// when they exit, and librdkafka also when it no longer needs a bootstrap server.
+#[doc(hidden)]
+pub fn has_hung_up(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe)
+}
+
 /// What the client of a failed handshake did, and the remedy.
 pub fn handshake_advice(error: &io::Error) -> (String, &'static str) {
     if let Some(rejection) = tls_error(error).and_then(CertificateRejection::of) {

@@ -22,7 +22,7 @@ use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
-pub use failure::{handshake_advice, tls_error};
+pub use failure::{handshake_advice, has_hung_up, tls_error};
 use session::{Session, invalid, read_hello, unless_blocked};
 
 /// How long a TLS handshake may take.
@@ -371,6 +371,9 @@ mod tests {
     async fn the_server_learns_that_it_is_not_trusted() {
         let (client, server) = handshake(false).await;
         assert!(matches!(tls_error(&client.unwrap_err()), Some(rustls::Error::InvalidCertificate(_))));
-        assert!(handshake_advice(&server.unwrap_err()).0.contains("doesn't trust"));
+
+        let error = server.unwrap_err();
+        assert!(handshake_advice(&error).0.contains("doesn't trust"));
+        assert!(!has_hung_up(&error));
     }
 }
