@@ -1,7 +1,9 @@
 //! Many abandoned groups: they are unloaded, and evicted at the limit of offsets.
 
+use loggos_harness::brokers::Brokers;
 use loggos_harness::wire::Client;
 use loggos_harness::{STEADY, Server, eventually, http_get, loggos_ok};
+use loggos_protocol::kafka::group_pause;
 use loggos_protocol::kafka::messages::*;
 
 use super::error_codes::{code, commit_of, committed, group, member};
@@ -96,24 +98,25 @@ fn a_mirrors_records_take_only_spare_room() {
 
 #[test]
 fn the_longest_empty_groups_make_room_and_those_in_use_stay() {
-    let (server, mut client) = start(&["loggos.group.offsets.max=7", "loggos.facts.interval.ms=2000000000"]);
+    let (server, mut client) = start(&["loggos.group.offsets.max=8", "loggos.facts.interval.ms=2000000000"]);
     let (id, generation) = member(&mut client, "live");
     assert_eq!(code(&client.call(9, &commit_of("live", (&id, generation), (1, ""), "shared"))), 0);
-    for id in ["__loggos_mirror", "standalone", "standalone"] {
+    for id in ["paused", "__loggos_mirror", "standalone", "standalone"] {
         assert_eq!(client.commit(id, &[0]), [0]);
     }
+    Brokers::new(&server.bootstrap()).configure_group("paused", &[(group_pause::CONFIG, "9000000000000")]);
     for id in ["job-1", "job-2"] {
         assert_eq!(client.commit(id, &[0, 1]), [0, 0]);
     }
     let mut codes = |id, partitions: &[i32]| commit(&mut client, id, partitions);
     assert_eq!(codes("standalone", &[0, 1, 2, 3, 4, 5, 6, 7])[..2], [0, 28], "no eviction would be enough");
     assert_eq!(codes("standalone", &[0, 1]), [0, 0]);
-    assert_eq!(listed(&mut client), ["__loggos_mirror", "job-2", "live", "standalone"]);
+    assert_eq!(listed(&mut client), ["__loggos_mirror", "job-2", "live", "paused", "standalone"]);
     server.logs(&["evicting", "job-1", "loggos.group.offsets.max"]);
     server.logs(&["former offsets", r#"cause="eviction""#, r#"offsets="shared,0,5"#, r#"group="job-1""#]);
 
     let near = Doctor::of(&server).finds(Kind::GroupOffsets);
-    assert!(near.finding.contains("have 6 offsets; at 7"), "{}", near.finding);
+    assert!(near.finding.contains("have 7 offsets; at 8"), "{}", near.finding);
     loggos_ok(&["group", "delete", "job-2", "--bootstrap", &server.bootstrap()]);
     near.goes();
 }

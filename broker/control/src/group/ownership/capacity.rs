@@ -127,8 +127,14 @@ impl Groups {
             };
 
             // The inventory may be stale, so decide again under the victim's lock. It is deleted only if it
-            // is still empty, has no pending offsets, and wasn't used since it was ranked.
-            match group.usage(&victim) {
+            // is still empty, has no pending offsets, isn't paused, and wasn't used since it was ranked.
+            let mut usage = group.usage(&victim);
+            if let Some(usage) = &mut usage
+                && self.was_paused_after(&victim, &group, clock::now())
+            {
+                usage.evictable = 0;
+            }
+            match usage {
                 Some(Usage { last_used, evictable }) if evictable > 0 && last_used <= expected.last_used => {
                     self.evict(&victim, group, last_used).await.or(Err(retry))?;
                     needed = needed.saturating_sub(evictable);
