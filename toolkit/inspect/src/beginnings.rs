@@ -31,10 +31,21 @@ impl Evidence {
             return first_fetch.map_or(Beginning::Unknown, |offset| Beginning::Fetched(*offset));
         }
 
-        // In a rebalance, a partition is only between two members.
-        let has_no_reader = group.is_stable() || self.stopped.contains(&group.summary.group);
+        let has_no_reader = self.stopped.contains(&group.summary.group) || is_left_unassigned(group, row);
         if has_no_reader { Beginning::LogStart } else { Beginning::Unknown }
     }
+}
+
+/// Whether a group with members should read a partition that none of them has.
+fn is_left_unassigned(group: &Group, row: &PartitionLag) -> bool {
+    // In a rebalance, a partition is only between two members.
+    if !group.is_stable() {
+        return false;
+    }
+
+    // Members that have only other topics may have left this topic for good.
+    let is_paused = group.members.iter().all(|member| member.partitions == 0);
+    is_paused || group.partitions.iter().any(|other| other.id.topic == row.id.topic && other.member.is_some())
 }
 
 impl Inspector {
@@ -99,8 +110,13 @@ impl Inspector {
                 continue;
             }
 
-            let extra = self.extra_facts(coordinator, &query).await.unwrap_or_default();
-            stopped.extend(query.groups.into_iter().filter(|id| !extra.standalone_groups.contains(id)));
+            let standalone = match self.extra_facts(coordinator, &query).await {
+                Some(extra) => extra.standalone_groups,
+                None if self.extra.contains_key(&coordinator) => continue,
+                // Apache Kafka reports no such consumers.
+                None => BTreeSet::new(),
+            };
+            stopped.extend(query.groups.into_iter().filter(|id| !standalone.contains(id)));
         }
         stopped
     }
@@ -181,5 +197,10 @@ mod tests {
         assert_eq!(lag(&none, &empty), None);
         assert_eq!(lag(&none, &group("PreparingRebalance", Some(&[]))), None);
         assert_eq!(lag(&none, &group("Stable", Some(&[0]))), Some(10));
+        assert_eq!(lag(&none, &group("Stable", Some(&[]))), Some(10));
+
+        let mut in_another_topic = group("Stable", Some(&[]));
+        in_another_topic.members[0].partitions = 1;
+        assert_eq!(lag(&none, &in_another_topic), None);
     }
 }

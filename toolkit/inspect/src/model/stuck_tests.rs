@@ -94,7 +94,7 @@ fn a_partition_without_a_commit_lags_from_where_its_consumer_began() {
         group(|group, row, _| {
             let mut other = PartitionLag { committed: None, commit: None, ..sibling(row, 1) };
             other.set_beginning(beginning);
-            if other.lag == Some(0) {
+            if other.probe().is_none() {
                 other.next = NextRecord::None;
             }
 
