@@ -201,6 +201,7 @@ fn a_lag_monitor_s_fetch_lets_no_old_position_undo_a_rewind() {
     let monitor = crate::support::librdkafka::consumer(&server.bootstrap(), "g", "client.id=monitor");
     monitor.committed_offsets(watched, DEADLINE).expect("the offsets");
 
+    assert_eq!(metric(&server, "loggos_group_commits_dropped_total"), Some(0));
     let commit = commit_of("g", (joined.member_id.as_str(), joined.generation_id), (10, ""), TOPIC);
     assert_eq!(code(&owner.call(9, &commit)), 0);
     assert_eq!(committed(&mut owner, "g"), 0);

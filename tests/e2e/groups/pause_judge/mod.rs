@@ -33,12 +33,16 @@ const OF_GATE: [Application; 4] = [
     Application(Java, Consumer, OffsetMap),
 ];
 
-const OTHERS: [Application; 18] = [
+/// A trial of a consumer that seeks waits several times for the coordinator to store its commits again.
+const WITH_OWN_POSITIONS: [Application; 5] = [
     Application(Java, Eager, Workers),
     Application(Java, Cooperative, Workers),
     Application(Java, Consumer, Workers),
     Application(Java, Eager, Seeks),
     Application(Java, Consumer, Seeks),
+];
+
+const OTHERS: [Application; 13] = [
     Application(Librdkafka, Cooperative, AutoCommit),
     Application(Java, Cooperative, OffsetMap),
     Application(Java, Eager, AutoCommit),
@@ -80,7 +84,13 @@ mod with_peers {
 }
 
 #[test]
-#[ignore = "runs 22 applications for minutes: make interop"]
+#[ignore = "runs 17 applications for minutes: make interop"]
 fn interop_a_pause_changes_only_what_was_asked_with_every_client() {
     judge(&[&OF_GATE[..], &OTHERS].concat(), &Seeds::first(10));
+}
+
+#[test]
+#[ignore = "runs 5 applications for minutes: make interop"]
+fn interop_a_pause_changes_only_what_was_asked_with_workers_and_consumers_that_seek() {
+    judge(&WITH_OWN_POSITIONS, &Seeds::first(5));
 }

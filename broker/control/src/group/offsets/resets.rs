@@ -87,7 +87,14 @@ impl PartitionReset {
 
         // After a skip, an application repeats its old position until it gets a record. After a rewind, the
         // same commit may be the end of the replay, and must be stored.
-        commit.offset < commit.stored && self.is_outdated(commit.offset)
+        if commit.offset > commit.stored {
+            return false;
+        }
+        match self.uptake {
+            Uptake::Fetched => self.is_outdated(commit.offset),
+            // An owner with its own positions has read on, so its dropped commits are no old positions.
+            Uptake::Awaited { .. } | Uptake::Ignored => self.former == Some(commit.offset),
+        }
     }
 }
 
@@ -158,6 +165,12 @@ impl Resets {
         if self.0.get(partition).is_some_and(is_settled) {
             self.0.remove(partition);
         }
+    }
+
+    /// Forgets the resets that their owners have overridden. These stay until the next pause begins, because
+    /// the command that has made them warns of every [unfetched](Self::unfetched) one.
+    pub(crate) fn forget_overridden(&mut self) {
+        self.0.retain(|_, reset| reset.uptake != Uptake::Ignored || reset.former.is_some());
     }
 
     /// The partitions whose new offsets no owner has fetched.
@@ -269,6 +282,20 @@ mod tests {
         assert_eq!(partition.commit(Owner, 11), 11);
         assert_eq!(partition.commit(OtherMember, 12), 12);
         assert_eq!(partition.resets.unfetched().count(), 1);
+
+        // The next pause has no reset.
+        partition.resets.forget_overridden();
+        assert_eq!(partition.commit(Withheld, 13), 13);
+    }
+
+    #[test]
+    fn a_position_that_an_owner_has_reached_after_a_skip_is_stored_after_the_timeout() {
+        let mut partition = Partition::reset_from_10_to(20);
+        partition.assign();
+        assert_eq!(partition.commit(Owner, 12), 20);
+
+        partition.wait(15);
+        assert_eq!(partition.commit(Owner, 12), 12);
     }
 
     #[test]

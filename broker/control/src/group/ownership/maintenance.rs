@@ -12,6 +12,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 
 use super::offset_requests::expired;
+use super::pauses::GROUP_COMMITS_DROPPED_TOTAL;
 use super::table::{Group, Groups, LockedGroup};
 use super::timer::{CONCURRENT_GROUPS, RETRY_BACKOFF};
 use crate::group::TopicNamePartition;
@@ -32,6 +33,9 @@ impl Groups {
     /// Runs the background work until the task is cancelled.
     #[boxed]
     pub async fn run(self: Arc<Self>) {
+        // Commits are dropped in one short burst, which Prometheus sees only in a series that exists before.
+        GROUP_COMMITS_DROPPED_TOTAL.increment(0);
+
         futures::join!(Arc::clone(&self.committer).run(), self.run_timer(), self.follow(), self.expire());
     }
 

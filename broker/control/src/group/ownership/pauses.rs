@@ -23,7 +23,7 @@ use crate::group::pause::Obstacle;
 use crate::group::record::HeadRecord;
 
 loggos_metrics::declare! {
-    GROUP_COMMITS_DROPPED_TOTAL: Counter(Count) = "loggos_group_commits_dropped_total",
+    pub(super) GROUP_COMMITS_DROPPED_TOTAL: Counter(Count) = "loggos_group_commits_dropped_total",
         "Offsets that were acknowledged and not stored after a pause, because they could undo a reset";
 }
 

@@ -15,7 +15,7 @@ use crate::group::TopicNamePartition;
 use crate::group::machine::Machine;
 use crate::group::offsets::committed::Committed;
 use crate::group::offsets::outsiders::Outsiders;
-use crate::group::record::{Change, Kind};
+use crate::group::record::{Change, Kind, PauseStage};
 
 /// How long the members of a group that has run for longer than [`IN_USE`] may take to restart.
 const RESTART_GRACE: Duration = Duration::from_secs(600);
@@ -76,6 +76,10 @@ impl Groups {
             written => written?,
         }
         unconfirmed.confirm();
+
+        if group.head.pause == PauseStage::Running && change.head.pause != PauseStage::Running {
+            group.resets.forget_overridden();
+        }
 
         // Members learn of their partitions only after this write.
         let now = Instant::now();
