@@ -265,6 +265,12 @@ quiet-day: $(if $(LOGGOS_BINARY),,build)
 	tests/setup --quiet-day
 	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/quiet-day/run.py $(ARGUMENTS) $(subst $(COMMA), ,$(ONLY))
 
+# The order by key as Java, confluent-kafka and franz-go see it, on twenty fresh seeds or on SEEDS='7 8'.
+# With LOGGOS_BINARY, nothing is built.
+.PHONY: ordered-jobs
+ordered-jobs: setup $(if $(LOGGOS_BINARY),,build)
+	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/interop/ordered-jobs/run.py $(SEEDS)
+
 # Apache Kafka's own integration tests. TESTS selects some by a regular expression.
 .PHONY: conformance
 conformance: build

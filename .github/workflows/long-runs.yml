@@ -27,6 +27,7 @@ jobs:
           - semver
           - conformance
           - older-clients
+          - ordered-jobs
           - interop
           - packages
           - quiet-day

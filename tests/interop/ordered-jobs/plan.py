@@ -1,0 +1,80 @@
+"""What a seed draws: the cluster, the jobs, and what happens while they run."""
+
+import itertools
+import random
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import Enum
+
+CLIENTS = ("java", "python", "go")
+WORKERS = 4
+# A job with a key of its own survives compaction, and so keeps its batch in the log.
+SHARE_OF_UNIQUE_KEYS = 0.1
+
+
+class Event(Enum):
+    WORKER_CRASH = "a worker crashes"
+    SERVER_CRASH = "a leader crashes"
+    RESTART = "a leader is restarted"
+    MOVE = "the partitions move"
+    COMPACTION = "compaction begins"
+
+
+@dataclass(frozen=True)
+class Job:
+    number: int
+    key: str
+    milliseconds: int
+
+
+@dataclass(frozen=True)
+class Plan:
+    seed: int
+    servers: int
+    partitions: int
+    keys: int
+    lock_seconds: int
+    longest_job_ms: int
+    # The first worker begins alone, as in a deployment.
+    clients: tuple[str, ...]
+    events: tuple[Event, ...]
+
+    def jobs(self) -> Iterator[Job]:
+        dice = random.Random(f"jobs of {self.seed}")
+        for number in itertools.count():
+            is_unique = dice.random() < SHARE_OF_UNIQUE_KEYS
+            key = f"unique-{number}" if is_unique else f"key-{dice.randrange(self.keys)}"
+            yield Job(number, key, dice.randint(0, self.longest_job_ms))
+
+    def jobs_per_second(self) -> int:
+        """About half of what the workers can do."""
+        return min(WORKERS * 1000 // self.longest_job_ms, 50)
+
+    def backlog(self) -> int:
+        """The jobs that wait for the first worker."""
+        return 25 * self.jobs_per_second()
+
+
+def draw(seed: int) -> Plan:
+    dice = random.Random(seed)
+    servers = dice.choice((1, 3, 3))
+
+    # A crash excuses a warning, so half of the seeds have none.
+    events = [Event.RESTART, Event.COMPACTION]
+    if servers > 1:
+        events += [Event.MOVE, Event.RESTART]
+    if dice.random() < 0.5:
+        events += [Event.WORKER_CRASH, Event.WORKER_CRASH, Event.SERVER_CRASH]
+
+    clients = [*CLIENTS, *dice.choices(CLIENTS[1:], k=WORKERS - len(CLIENTS))]
+    dice.shuffle(clients)
+    return Plan(
+        seed=seed,
+        servers=servers,
+        partitions=dice.choice((1, 1, 3)),
+        keys=dice.choice((10, 40, 150)),
+        lock_seconds=dice.choice((15, 30)),
+        longest_job_ms=dice.choice((50, 50, 500, 2000)),
+        clients=tuple(clients),
+        events=tuple(dice.sample(events, k=min(len(events), dice.randint(1, 3)))),
+    )
