@@ -12,13 +12,16 @@ use loggos_harness::brokers::keyed_batch_of;
 use loggos_harness::share::{Acks, Consumer, Limits};
 use loggos_protocol::batch::{Compression, Record};
 
-use crate::queue::{BATCHES, Bench, ONE_RECORD, RECORD_BYTES, SMALL_BATCH, accept};
+use crate::queue::{BATCHES, Bench, ONE_RECORD, RECORD_BYTES, SMALL_BATCH, Work, accept};
 
 const TOPIC: &str = "keyed";
 const KEYS: u32 = 1000;
 const WORKERS: usize = 32;
 const JOB: Duration = Duration::from_millis(50);
 const ORDER: (&str, &str) = ("loggos.share.delivery.order", "key");
+const FETCH_MAX: &str = "loggos.share.order.max.fetch.records";
+const QUICK_JOBS: usize = 90_000;
+const QUICK_WORKERS: usize = 8;
 
 /// What some workers have done.
 #[derive(Default)]
@@ -48,7 +51,8 @@ impl Done {
 
 /// Kafka has no order by key.
 pub fn jobs(bench: &Bench, has_order: bool, figures: &mut Figures) {
-    fill(bench);
+    // Twice the jobs that the workers could finish, and enough to keep the reading ahead busy.
+    fill(bench, 20_000 + 2 * WORKERS * bench.length.div_duration_f64(JOB) as usize);
 
     let one_consumer = consumer_group_rate(bench);
     figures.note("consumer group: jobs/s", one_consumer);
@@ -71,10 +75,25 @@ pub fn jobs(bench: &Bench, has_order: bool, figures: &mut Figures) {
     }
 }
 
-/// Writes twice the jobs that the workers could finish, and enough to keep the reading ahead busy.
-fn fill(bench: &Bench) {
+/// What the limit of an ordered fetch costs when the broker is all that workers wait for. Only Loggos has it.
+pub fn quick_jobs(bench: &Bench, figures: &mut Figures) {
+    fill(bench, QUICK_JOBS);
+
+    for limit in ["10", "100", "500"] {
+        let mut work = Work::default();
+        while work.elapsed < bench.length {
+            let group = bench.group(&[ORDER, (FETCH_MAX, limit)]);
+            let members = bench.members(&group, TOPIC, QUICK_WORKERS, BATCHES);
+            bench.drain(members, QUICK_JOBS, bench.length - work.elapsed, &mut work);
+        }
+
+        figures.note(format!("{limit} records a fetch: jobs/s"), work.rate());
+        figures.note(format!("{limit} records a fetch: broker CPU µs per job"), work.cpu_micros());
+    }
+}
+
+fn fill(bench: &Bench, records: usize) {
     bench.create(TOPIC, 1);
-    let records = 20_000 + 2 * WORKERS * bench.length.div_duration_f64(JOB) as usize;
     let record = |_| {
         let value = Vec::from_iter((0..RECORD_BYTES).map(|_| rand::random::<u8>()));
         (Some((rand::random::<u32>() % KEYS).to_string()), value)

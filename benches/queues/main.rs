@@ -33,6 +33,8 @@ enum Scenario {
     Spread,
     /// Jobs of 50 ms on 1,000 keys in one partition: 32 workers with and without order; a consumer group
     KeyOrder,
+    /// Jobs that take no time on 1,000 keys: eight workers with order, and 10 to 500 records a fetch
+    QuickJobs,
     /// One of four members dies
     MemberKilled,
     /// One of three servers is killed
@@ -86,6 +88,7 @@ fn measure(kind: &Kind, options: &Options, figures: &mut Figures) -> Result<(), 
         Scenario::Idle => rates::idle(&bench, figures),
         Scenario::Spread => rates::spread(&bench, !kind.is_kafka(), figures),
         Scenario::KeyOrder => key_order::jobs(&bench, !kind.is_kafka(), figures),
+        Scenario::QuickJobs => key_order::quick_jobs(&bench, figures),
         Scenario::MemberKilled => faults::member_killed(&bench, figures),
         Scenario::LeaderKilled => faults::leader_killed(&mut bench, figures),
         Scenario::WriteBudget => faults::write_budget(&bench, figures),

@@ -72,6 +72,13 @@ groups:
           summary: 'Records of {{ $labels.topic }} were deleted before group {{ $labels.group }} had finished them.'
           console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
           runbook_url: 'file:///usr/share/doc/loggos/guides/queues.md#hold-the-retention'
+      - alert: LoggosQueueLocksExpired
+        expr: sum by (job, group, topic) (increase(loggos_share_ordered_locks_expired_total[10m]) > 0 or (loggos_share_ordered_locks_expired_total > 0 unless loggos_share_ordered_locks_expired_total == last_over_time(loggos_share_ordered_locks_expired_total[1h] offset 10m)))
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Locks of group {{ $labels.group }} expired, so jobs of {{ $labels.topic }} may have run out of order.'
+          console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/queues.md#keep-jobs-within-their-lock'
       - alert: LoggosQueueHasDeadLetters
         expr: max by (job, group) (loggos_share_dead_letters) > 0
         for: 15m

@@ -266,6 +266,11 @@ pub struct ShareFacts {
     /// The records that wait for another record of their key. `None` in a group without order.
     #[doc(hidden)]
     pub blocked: Option<u64>,
+    /// The records that further members could get, with those whose keys may still be read. `None` in a group
+    /// without order.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub free: Option<u64>,
     /// The records whose dead letter is not written yet.
     pub archiving: u64,
     /// The first record that was delivered and is not finished.
@@ -296,6 +301,12 @@ pub struct QueueFacts {
     pub dead_letter_topic: Option<TopicName>,
     /// Whether it gets only committed transactions.
     pub read_committed: bool,
+    /// Whether it keeps each key's order.
+    #[doc(hidden)]
+    pub is_ordered: bool,
+    /// The locks that have lately expired although it keeps each key's order.
+    #[doc(hidden)]
+    pub expired_locks: Vec<(TopicPartition, u64)>,
 }
 
 /// A record of a share group that was delivered and is not finished.

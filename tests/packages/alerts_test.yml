@@ -372,6 +372,24 @@ tests:
               summary: a has set aside records that may be the only copy. loggos doctor says how to get them back; loggos broker drop-strays deletes them.
               console: http://127.0.0.1:9644/ui/brokers
               runbook_url: file:///usr/share/doc/loggos/guides/monitoring.md#records-that-are-set-aside
+  # Locks expire in a group with order, and in one without, where that breaks no promise.
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_share_ordered_locks_expired_total{group="mail",topic="jobs",job="loggos",instance="a"}', values: 0x19 3x60}
+      - {series: 'loggos_share_ordered_locks_expired_total{group="any",topic="jobs",job="loggos",instance="a"}', values: 0x80}
+      - {series: 'loggos_share_records_timed_out_total{group="any",topic="jobs",job="loggos",instance="a"}', values: 0+1x80}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 15m, exp_samples: []}
+      - {expr: ALERTS, eval_time: 60m, exp_samples: []}
+    alert_rule_test:
+      - alertname: LoggosQueueLocksExpired
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, group: mail, topic: jobs}
+            exp_annotations:
+              summary: Locks of group mail expired, so jobs of jobs may have run out of order.
+              console: http://127.0.0.1:9644/ui/groups/mail
+              runbook_url: file:///usr/share/doc/loggos/guides/queues.md#keep-jobs-within-their-lock
   # Records of a queue are lost: one counter grows, and the other is above 0 in its first sample.
   - interval: 1m
     input_series:

@@ -5,7 +5,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `partition` | the state machine: acquire, release, expire, dead-letter, redrive |
+//! | `partition` | the state machine: acquire, release, expire, dead-letter, redrive; in `order`, the order by key |
 //! | `acknowledgement` | what members send, and its validation |
 //! | `policy` | a group's limits, the back-off, and the size of one fetch |
 //! | `runs` | the unfinished records, indexed by what they wait for |
@@ -28,9 +28,9 @@ use loggos_protocol::ids::Offset;
 pub use acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
 pub use keys::KeyHash;
 pub use partition::{
-    Acquired, KeyedBatch, Letters, LogBatch, OpenRecord, SessionEnd, SharePartition, Status,
+    Acquired, KeyedBatch, Letters, LogBatch, OpenRecord, OrderStatus, SessionEnd, SharePartition, Status,
 };
-pub use policy::{AT_ONCE, Now, Policy, Portion, Turn, Uptime, WAITING_MAX};
+pub use policy::{AT_ONCE, Now, Policy, Portion, Suspect, Turn, Uptime, WAITING_MAX};
 pub use stored::{Cause, Next, OpenRun, PendingLetters, Stored, StoredError};
 pub use tally::{Fate, Tally};
 pub use writer::{BaseChange, NodeStat, Outcome, Write};

@@ -66,6 +66,8 @@ pub struct Policy {
     pub turn: Turn,
     /// Whether a record waits until the earlier ones of its key are finished.
     pub is_ordered: bool,
+    /// The most records of one fetch, with order.
+    pub ordered_fetch_max: i64,
 }
 
 impl Policy {
@@ -153,11 +155,31 @@ pub struct Portion {
     pub session_age_ms: i64,
     /// What is left of its [share](crate::SharePartition::share_of) of the current partition.
     pub share: i64,
+    /// Whether the member may hold records from earlier fetches. It then gets no suspect.
+    pub may_hold_records: bool,
+    /// Set if the fetch has come to a suspect, until the caller takes it.
+    pub suspect: Option<Suspect>,
+}
+
+/// How a fetch has met a record that has failed so often that it may be what crashes its members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Suspect {
+    /// The suspect is next, but the member may hold other records.
+    Next,
+    Taken,
 }
 
 impl Portion {
     pub const fn new(max_records: i64, is_strict: bool) -> Self {
-        Self { left: max_records, is_strict, is_empty: true, session_age_ms: 0, share: i64::MAX }
+        Self {
+            left: max_records,
+            is_strict,
+            is_empty: true,
+            session_age_ms: 0,
+            share: i64::MAX,
+            may_hold_records: false,
+            suspect: None,
+        }
     }
 
     pub const fn is_full(&self) -> bool {

@@ -22,6 +22,10 @@ pub struct Tally {
     pub released: u64,
     pub rejected: u64,
     pub timed_out: u64,
+    /// The locks that have expired in a group with order, also after their holder's connection has ended.
+    pub ordered_locks_expired: u64,
+    /// The locks of such a group that members have held through a change of leader.
+    pub former_leaders_locks: u64,
     pub dead_lettered: u64,
     pub discarded: u64,
     pub dropped: u64,
@@ -53,6 +57,8 @@ impl Tally {
         self.released += other.released;
         self.rejected += other.rejected;
         self.timed_out += other.timed_out;
+        self.ordered_locks_expired += other.ordered_locks_expired;
+        self.former_leaders_locks += other.former_leaders_locks;
         self.dead_lettered += other.dead_lettered;
         self.discarded += other.discarded;
         self.dropped += other.dropped;

@@ -31,6 +31,8 @@ const RECORD_LIMIT: i8 = 1;
 const PENDING_WAIT_MIN: Duration = Duration::from_secs(1);
 /// Partitions that are pending or have an error are tried again this often.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// A fetch waits at most this long while the broker awaits acknowledgements, which may queue behind it.
+const WAIT_BEFORE_ACKNOWLEDGEMENTS: Duration = Duration::from_millis(100);
 
 type Fetched = BTreeMap<PartitionKey, Result<Delivery, ErrorCode>>;
 
@@ -120,7 +122,7 @@ async fn fetch(
     context: &RequestContext,
     session: &Session,
     request: &ShareFetchRequest,
-    deadline: Instant,
+    mut deadline: Instant,
 ) -> Fetched {
     let allowance = throttling::fetch_allowance(&context.throttle).await.unwrap_or(0);
     let max_bytes = usize::try_from(request.max_bytes)
@@ -139,6 +141,7 @@ async fn fetch(
         session.watch.take_moved();
         // This drops only errors: a round that acquires records is the last.
         fetched.clear();
+        budget.begin_round();
         let mut is_pending = false;
         let mut has_new_error = false;
         for &key in &partitions {
@@ -160,6 +163,9 @@ async fn fetch(
         }
 
         let now = Instant::now();
+        if budget.awaits_acknowledgements {
+            deadline = deadline.min(now + WAIT_BEFORE_ACKNOWLEDGEMENTS);
+        }
         let deadline = if is_pending { pending_deadline } else { deadline };
         let is_enough = budget.bytes > 0 || budget.is_spent() || request.min_bytes <= 0 && !is_pending;
         if is_enough || has_new_error || partitions.is_empty() || now >= deadline {

@@ -36,7 +36,7 @@ impl BrokerHandle {
         }
 
         if is_current {
-            controlled_shutdown::run(*me, admin, metadata, table, || self.controlling.abort()).await;
+            controlled_shutdown::run(*me, admin, metadata, table, shares, || self.controlling.abort()).await;
         }
         self.controlling.abort();
 
@@ -56,7 +56,7 @@ impl BrokerHandle {
         } else {
             ending.await;
         }
-        shares.report();
+        shares.report_at_shutdown();
 
         // Taken while the view still shows the registration.
         let clean_stop = CleanStop::of(&metadata.view(), *me, table.epoch());

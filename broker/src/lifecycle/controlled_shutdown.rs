@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::controller::{Admin, AdminError};
 use crate::metadata::{Metadata, PartitionView, View};
 use crate::partition::Table;
+use crate::share_delivery::Shares;
 
 /// How long the followers get to fetch the records that were acknowledged without them.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,21 +31,23 @@ const TAKEOVER_PAUSE: Duration = Duration::from_millis(100);
 const REDIRECT_TIME: Duration = Duration::from_millis(200);
 
 /// Returns when the broker may close its connections. As the controller, it goes on electing while it waits
-/// for its followers, and then calls `stop_controlling`.
+/// for its followers and for the members of share groups with order, and then calls `stop_controlling`.
 pub async fn run(
     me: BrokerId,
     admin: &Admin,
     metadata: &Metadata,
     table: &Table,
+    shares: &Shares,
     stop_controlling: impl FnOnce(),
 ) {
     if metadata.view().brokers.keys().all(|broker| *broker == me) {
+        shares.drain().await;
         return;
     }
 
     table.begin_shutdown();
     let catch_up_deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    let behind = await_successors(table, catch_up_deadline).await;
+    let (behind, ()) = tokio::join!(await_successors(table, catch_up_deadline), shares.drain());
     if behind > 0 {
         tracing::warn!(partitions = behind, "no follower has caught up in time; acks=1 records may be lost");
     }

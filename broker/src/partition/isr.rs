@@ -236,7 +236,9 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64, verdicts: &Verdicts)
         }
         view.is_online(broker, partition.topic_id(), partition.id()).then_some(live.epoch)
     };
-    let mut change = partition.leader.isr_change(lag_ms, verdicts, broker_epoch_of)?;
+    // Behind a bad link, producers may be waiting for the handover.
+    let is_urgent = view.is_demoted(partition.replica.replication().role().leader);
+    let mut change = partition.leader.isr_change(lag_ms, verdicts, is_urgent, broker_epoch_of)?;
     if view.lacks(change.leader, features::ELR) || Bug::ForgetsEligibleReplicas.is_planted() {
         // An older leader would advance the high watermark past the eligible replicas.
         change.elr = Elr::NONE;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
@@ -26,11 +26,33 @@ pub struct Leader {
     remote: Arc<RemoteLog>,
     /// The leader epoch since which no other replica can have led.
     led_since: AtomicI32,
+    /// The number of [`HandoverHold`]s.
+    handover_holds: AtomicUsize,
+}
+
+/// While one exists, a handover of the partition waits, for a limited time.
+pub(crate) struct HandoverHold(Arc<Leader>);
+
+impl Drop for HandoverHold {
+    fn drop(&mut self) {
+        self.0.handover_holds.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 impl Leader {
     pub(super) fn new(replica: Arc<Replica>, remote: Arc<RemoteLog>) -> Self {
-        Self { replica, remote, led_since: AtomicI32::new(i32::MAX) }
+        Self { replica, remote, led_since: AtomicI32::new(i32::MAX), handover_holds: AtomicUsize::new(0) }
+    }
+
+    /// Makes a handover wait. One that is [announced](Self::has_successor) already may not notice.
+    pub(crate) fn hold_handover(self: &Arc<Self>) -> HandoverHold {
+        self.handover_holds.fetch_add(1, Ordering::SeqCst);
+        HandoverHold(Arc::clone(self))
+    }
+
+    /// Whether a handover is announced.
+    pub(crate) fn has_successor(&self) -> bool {
+        self.replica.replication().role().successor.is_some()
     }
 
     /// Notes that another replica may have led before `epoch`.
@@ -177,10 +199,12 @@ impl Leader {
     }
 
     /// The ISR change that is due, if any; or an earlier one whose outcome in the registry is unknown.
+    /// A handover that `is_urgent` ignores its holds.
     pub fn isr_change(
         &self,
         lag_ms: i64,
         verdicts: &Verdicts,
+        is_urgent: bool,
         broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) -> Option<IsrChange> {
         // A proposal never advances the high watermark, so no waiter needs waking.
@@ -188,6 +212,9 @@ impl Leader {
         if !replication.leads() {
             return None;
         }
+
+        let is_held = self.handover_holds.load(Ordering::SeqCst) > 0;
+        replication.set_awaits_acknowledgements(is_held && !is_urgent);
 
         let requested = replication.pending_change().cloned();
         requested.or_else(|| replication.isr_change(clock::moment(), lag_ms, verdicts, broker_epoch_of))

@@ -95,6 +95,7 @@ pub use appender::{Acks, Appender, RETRY_BATCH, Ticket, TransactionalBatch, Veri
 pub use compaction::Cleaner;
 pub use errors::{AppendError, code_of};
 pub use follower_log::FollowerLog;
+pub(crate) use leader::HandoverHold;
 pub use leader::Leader;
 pub use producer_order::{PartitionOrder, ProducerOrder};
 pub use read::{FetchOrigin, Read, ReadRequest};

@@ -14,7 +14,7 @@ use loggos_share::Tally;
 use parking_lot::Mutex;
 
 use super::{Shares, states};
-use crate::config::{GroupConfig, IsolationLevel};
+use crate::config::{DeliveryOrder, GroupConfig, IsolationLevel};
 use crate::partition::{Partition, Table};
 
 loggos_metrics::declare! {
@@ -23,6 +23,8 @@ loggos_metrics::declare! {
         "Records that a member released, or held when its session ended";
     REJECTED: Counter(Count) = "loggos_share_records_rejected_total", "Records that a share group rejected";
     TIMED_OUT: Counter(Count) = "loggos_share_records_timed_out_total", "Records whose lock expired";
+    ORDERED_LOCKS_EXPIRED: Counter(Count) = "loggos_share_ordered_locks_expired_total",
+        "Locks that expired in a share group with order by key, so that a key may have run out of order";
     DEAD_LETTERED: Counter(Count) = "loggos_share_records_dead_lettered_total",
         "Records whose dead letter was written whole";
     DISCARDED: Counter(Count) = "loggos_share_records_discarded_total",
@@ -33,16 +35,19 @@ loggos_metrics::declare! {
         "Records that were deleted from the log before a share group had finished them";
 }
 
-/// How long the diagnosis names a partition's expired records.
+/// How long the diagnosis names a partition's expired records and locks.
 const EXPIRED_TIME: Duration = Duration::from_secs(600);
+/// The least time between two equal warnings of a group's locks.
+const LOCK_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A tally as metrics. They are not in the recorder, which can't remove the series of a deleted group.
-pub fn counters(tally: &Tally) -> [(&'static Metric<Counter>, u64); 8] {
+pub fn counters(tally: &Tally) -> [(&'static Metric<Counter>, u64); 9] {
     [
         (&ACCEPTED, tally.accepted),
         (&RELEASED, tally.released),
         (&REJECTED, tally.rejected),
         (&TIMED_OUT, tally.timed_out),
+        (&ORDERED_LOCKS_EXPIRED, tally.ordered_locks_expired),
         (&DEAD_LETTERED, tally.dead_lettered),
         (&DISCARDED, tally.discarded),
         (&DROPPED, tally.dropped),
@@ -59,6 +64,27 @@ pub(super) struct Account {
     totals: Mutex<BTreeMap<TopicName, Tally>>,
     /// The recently expired records, and when the last did.
     expired: Mutex<BTreeMap<TopicPartition, (u64, Instant)>>,
+    locks: Mutex<ExpiredLocks>,
+    /// Bounds the warnings of all groups.
+    lines: Arc<Mutex<LineBudget>>,
+}
+
+/// The locks that have lately expired in a group with order by key.
+#[derive(Default)]
+struct ExpiredLocks {
+    /// Each partition's count, and when its last lock expired.
+    by_partition: BTreeMap<TopicPartition, (u64, Instant)>,
+    warned_of_expiry_at: Option<Instant>,
+    warned_of_former_leader_at: Option<Instant>,
+}
+
+/// The configs that decide whether a group's locks expire and break its order.
+fn lock_configs(config: &GroupConfig) -> (DeliveryOrder, Duration, u32) {
+    (
+        config.loggos_share_delivery_order,
+        config.share_record_lock_duration,
+        config.loggos_share_order_max_fetch_records,
+    )
 }
 
 /// The memory of all states.
@@ -100,13 +126,24 @@ impl Account {
     pub fn config(&self, table: &Table) -> Arc<GroupConfig> {
         let view = table.view();
         let mut known = self.config.lock();
-        known.take_if(|(version, _)| *version != view.version);
+        let outdated = known.take_if(|(version, _)| *version != view.version);
         let parse = || (view.version, view.group_config(&self.group, &table.configs()));
-        Arc::clone(&known.get_or_insert_with(parse).1)
+        let config = Arc::clone(&known.get_or_insert_with(parse).1);
+        drop(known);
+
+        // Locks that expired under other configs say nothing about the present ones.
+        if outdated.is_some_and(|(_, outdated)| lock_configs(&outdated) != lock_configs(&config)) {
+            *self.locks.lock() = ExpiredLocks::default();
+        }
+        config
     }
 
     /// Counts records, and logs those that ended without being processed.
     pub fn record(&self, partition: &Partition, tally: &Tally) {
+        if tally.ordered_locks_expired + tally.former_leaders_locks > 0 {
+            self.record_expired_locks(partition, tally);
+        }
+
         let group = &self.group;
         let topic = partition.topic();
         let partition = partition.id();
@@ -126,6 +163,41 @@ impl Account {
             expired.insert(id, (before + tally.expired, Instant::now()));
         }
     }
+
+    /// Warns that keys may have run out of order. A former leader's locks make no finding, since no config
+    /// and no worker is at fault.
+    fn record_expired_locks(&self, partition: &Partition, tally: &Tally) {
+        let group = &self.group;
+        let topic = partition.topic();
+        let partition = partition.id();
+        let lock = self.config.lock().as_ref().map(|(_, config)| config.share_record_lock_duration);
+        let lock_ms = lock.unwrap_or_default().as_millis();
+
+        let now = Instant::now();
+        let may_warn = |warned_at: &mut Option<Instant>| {
+            let is_due = warned_at.is_none_or(|at| now.duration_since(at) >= LOCK_WARNING_INTERVAL);
+            let may_warn = is_due && self.lines.lock().take(now);
+            if may_warn {
+                *warned_at = Some(now);
+            }
+            may_warn
+        };
+
+        let mut locks = self.locks.lock();
+        if tally.ordered_locks_expired > 0 {
+            let id = TopicPartition::new(topic.clone(), partition);
+            let before = locks.by_partition.get(&id).map_or(0, |(count, _)| *count);
+            locks.by_partition.insert(id, (before + tally.ordered_locks_expired, now));
+
+            if may_warn(&mut locks.warned_of_expiry_at) {
+                tracing::warn!(%group, %topic, %partition, records = tally.ordered_locks_expired, lock_ms, "locks expired in a share group with order by key, so a key's jobs may have run out of order; unless a worker has crashed, raise share.record.lock.duration.ms, or lower loggos.share.order.max.fetch.records");
+            }
+        }
+
+        if tally.former_leaders_locks > 0 && may_warn(&mut locks.warned_of_former_leader_at) {
+            tracing::warn!(%group, %topic, %partition, records = tally.former_leaders_locks, lock_ms, "workers of a share group with order by key held locks through a change of leader, and can't acknowledge or renew those; a job that outlasts its expired lock runs out of order, so keep share.record.lock.duration.ms above the longest job");
+        }
+    }
 }
 
 impl Shares {
@@ -138,6 +210,8 @@ impl Shares {
                 memory: AtomicUsize::new(0),
                 totals: Mutex::default(),
                 expired: Mutex::default(),
+                locks: Mutex::default(),
+                lines: Arc::clone(&self.lines),
             })
         };
         Arc::clone(self.accounts.lock().entry(group.clone()).or_insert_with(new))
@@ -162,12 +236,16 @@ impl Shares {
         facts.hold_ms = held.map(|topic| (topic, config.loggos_share_retention_hold_ms)).collect();
         facts.dead_letter_topic = visible(&config.errors_deadletterqueue_topic_name);
         facts.read_committed = config.share_isolation_level == IsolationLevel::ReadCommitted;
+        facts.is_ordered = config.loggos_share_delivery_order == DeliveryOrder::Key;
 
         if let Some(account) = self.accounts.lock().get(group) {
             facts
                 .expired
                 .extend(account.expired.lock().iter().map(|(id, (records, _))| (id.clone(), *records)));
+            let locks = &account.locks.lock().by_partition;
+            facts.expired_locks.extend(locks.iter().map(|(id, (count, _))| (id.clone(), *count)));
         }
+        facts.expired_locks.retain(|(id, _)| is_visible(id.topic.as_str()));
         facts.expired.retain(|(id, _)| is_visible(id.topic.as_str()));
         facts
     }
@@ -185,6 +263,7 @@ impl Shares {
                 let exists = existing.contains(group) || groups.binary_search(group).is_err();
                 account.totals.lock().retain(|topic, _| exists && view.topics.contains_key(topic));
                 account.expired.lock().retain(|_, (_, at)| exists && at.elapsed() < EXPIRED_TIME);
+                account.locks.lock().by_partition.retain(|_, (_, at)| exists && at.elapsed() < EXPIRED_TIME);
                 exists || Arc::strong_count(account) > 1
             });
         }

@@ -36,6 +36,10 @@ pub struct Budget {
     /// The bytes of the records so far.
     pub bytes: usize,
     reads: usize,
+    /// Whether the member gets nothing more in this response, for the sake of a suspect.
+    pub(super) is_withheld: bool,
+    /// Whether the broker waits for acknowledgements, which clients don't send while their fetch waits.
+    pub awaits_acknowledgements: bool,
 }
 
 impl Budget {
@@ -47,7 +51,19 @@ impl Budget {
             max_bytes,
             bytes: 0,
             reads: 0,
+            is_withheld: false,
+            awaits_acknowledgements: false,
         }
+    }
+
+    pub(super) const fn withhold(&mut self) {
+        self.is_withheld = true;
+        self.awaits_acknowledgements = true;
+    }
+
+    /// Begins another pass over the session's partitions. The member may have acknowledged since the last.
+    pub const fn begin_round(&mut self) {
+        self.is_withheld = false;
     }
 
     pub const fn is_spent(&self) -> bool {
@@ -119,10 +135,15 @@ impl Shares {
         budget.portion.session_age_ms = now.ms_since(session.opened_at);
 
         let mut delivery = Delivery::default();
+        if self.is_draining(&claim) {
+            budget.awaits_acknowledgements = true;
+            return Ok(delivery);
+        }
+
         let bytes_before = budget.bytes;
         // Records that are free are delivered even if further keys can't be read.
         let prepared = self.prepare(&claim, budget).await;
-        let filled = self.fill(session, &claim, budget, &mut delivery).await;
+        let filled = self.fill_isolating_suspects(session, &claim, budget, &mut delivery).await;
         if delivery.acquired.is_empty() {
             return match filled.and(prepared) {
                 // This broker still leads, so the fetch tries again, with a new claim if this one has ended.
@@ -131,9 +152,10 @@ impl Shares {
             };
         }
 
+        // During this call, a drain may have begun, or the session may have ended and released its records.
+        let is_too_late = self.is_draining(&claim) || session.has_ended();
         delivery.claim = Some(claim);
-        if session.has_ended() {
-            // It has ended during this call, after it released its records.
+        if is_too_late {
             delivery.take_back(session);
             return Ok(delivery);
         }
@@ -156,7 +178,7 @@ impl Shares {
         read
     }
 
-    async fn fill(
+    pub(super) async fn fill(
         &self,
         session: &Session,
         claim: &Arc<Claim>,
@@ -169,7 +191,8 @@ impl Shares {
             && let Some(window) = self.window(claim, budget, |state| state.next_offset(at_least)).await?
         {
             let mut pieces = Vec::new();
-            let walked = walk(&window, session, claim, budget, &mut delivery.acquired, &mut pieces);
+            let walked =
+                self.walk(&window, session, claim, budget, &mut delivery.acquired, &mut pieces).await;
             for Piece { bytes, excerpt } in pieces {
                 let slice = window.slice.narrow(bytes);
                 let excerpt = match excerpt {
@@ -232,72 +255,87 @@ impl Shares {
         }
         Ok(Some(Window { offset, slice, aborted }))
     }
-}
 
-/// Acquires from a window's batches. Returns the offset at which the fetch may go on.
-fn walk(
-    window: &Window,
-    session: &Session,
-    claim: &Arc<Claim>,
-    budget: &mut Budget,
-    acquired: &mut Vec<Acquired>,
-    pieces: &mut Vec<Piece>,
-) -> Result<Option<Offset>, ErrorCode> {
-    let mut position = window.offset;
-    let now = now();
-    for batch in window.slice.batches() {
-        let (header, bytes) = batch.map_err(|_| window.invalidate())?;
-        if budget.bytes > 0 && budget.bytes + bytes.len() > budget.max_bytes {
-            return Ok(None);
-        }
-
-        let offsets = header.base_offset..header.next_offset();
-        let leader_epoch = header.leader_epoch;
-        let is_deliverable = window.is_deliverable(&header);
-        // No member will acknowledge gaps, markers or aborted records, so they are finished here.
-        let skipped = position..if is_deliverable { offsets.start } else { offsets.end };
-        let batch = LogBatch { offsets: offsets.clone(), leader_epoch };
-        let mut taken = Vec::new();
-        let (next, is_ordered) = claim.change(|state| {
-            if !skipped.is_empty() {
-                state.skip(&LogBatch { offsets: skipped, leader_epoch });
+    /// Acquires from a window's batches. Returns the offset at which the fetch may go on.
+    async fn walk(
+        &self,
+        window: &Window,
+        session: &Session,
+        claim: &Arc<Claim>,
+        budget: &mut Budget,
+        acquired: &mut Vec<Acquired>,
+        pieces: &mut Vec<Piece>,
+    ) -> Result<Option<Offset>, ErrorCode> {
+        let mut position = window.offset;
+        let mut now = now();
+        for batch in window.slice.batches() {
+            let (header, bytes) = batch.map_err(|_| window.invalidate())?;
+            if budget.bytes > 0 && budget.bytes + bytes.len() > budget.max_bytes {
+                return Ok(None);
             }
-            let goes_on = if is_deliverable {
-                state.acquire(&session.member, &batch, &mut budget.portion, &mut taken, now)
-            } else {
-                true
-            };
-            let next = if goes_on { state.next_offset(offsets.end) } else { None };
-            (next, state.policy().is_ordered)
-        })?;
 
-        if !taken.is_empty() {
-            let is_sparse = is_ordered && !Bug::SendsWholeBatches.is_planted();
-            let excerpt = Excerpt::of(header, taken.iter().map(|taken| taken.offsets.clone()), is_sparse);
-            budget.bytes += excerpt.as_ref().map_or(bytes.len(), Excerpt::estimated_len);
-            match pieces.last_mut() {
-                Some(last)
-                    if last.bytes.end == bytes.start && last.excerpt.is_none() && excerpt.is_none() =>
-                {
-                    last.bytes.end = bytes.end;
+            let offsets = header.base_offset..header.next_offset();
+            let leader_epoch = header.leader_epoch;
+            let is_deliverable = window.is_deliverable(&header);
+            // No member will acknowledge gaps, markers or aborted records, so they are finished here.
+            let skipped = position..if is_deliverable { offsets.start } else { offsets.end };
+            let batch = LogBatch { offsets: offsets.clone(), leader_epoch };
+
+            // librdkafka doesn't acknowledge an offset that its batch lacks, which would stop its key.
+            let mut decoded = None;
+            if is_deliverable && i64::from(header.record_count) < len(&offsets) && claim.is_ordered() {
+                let slice = window.slice.narrow(bytes.clone());
+                decoded = self.excerpts.decode_gaps(&claim.partition, &slice, &header).await;
+                now = super::now();
+            }
+            let gaps = decoded.as_ref().map_or(&[][..], |decoded| decoded.gaps());
+
+            let mut taken = Vec::new();
+            let (next, is_ordered) = claim.change(|state| {
+                let is_ordered = state.policy().is_ordered;
+                if is_ordered {
+                    state.finish_removed(skipped);
+                } else if !skipped.is_empty() {
+                    state.skip(&LogBatch { offsets: skipped, leader_epoch });
                 }
-                _ => pieces.push(Piece { bytes, excerpt }),
+
+                let goes_on = if is_deliverable {
+                    state.acquire(&session.member, &batch, gaps, &mut budget.portion, &mut taken, now)
+                } else {
+                    true
+                };
+                let next = if goes_on { state.next_offset(offsets.end) } else { None };
+                (next, is_ordered)
+            })?;
+
+            if !taken.is_empty() {
+                let is_sparse = is_ordered && !Bug::SendsWholeBatches.is_planted();
+                let excerpt = Excerpt::of(header, taken.iter().map(|taken| taken.offsets.clone()), is_sparse);
+                budget.bytes += excerpt.as_ref().map_or(bytes.len(), Excerpt::estimated_len);
+                match pieces.last_mut() {
+                    Some(last)
+                        if last.bytes.end == bytes.start && last.excerpt.is_none() && excerpt.is_none() =>
+                    {
+                        last.bytes.end = bytes.end;
+                    }
+                    _ => pieces.push(Piece { bytes, excerpt }),
+                }
+            }
+
+            for range in taken {
+                match acquired.last() {
+                    Some(last) if len(&last.offsets) >= budget.batch_size => acquired.push(range),
+                    _ => range.append_to(acquired),
+                }
+            }
+
+            position = offsets.end;
+            if next != Some(position) {
+                return Ok(next);
             }
         }
-
-        for range in taken {
-            match acquired.last() {
-                Some(last) if len(&last.offsets) >= budget.batch_size => acquired.push(range),
-                _ => range.append_to(acquired),
-            }
-        }
-
-        position = offsets.end;
-        if next != Some(position) {
-            return Ok(next);
-        }
+        Ok(Some(position))
     }
-    Ok(Some(position))
 }
 
 impl Window {

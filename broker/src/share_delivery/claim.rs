@@ -28,8 +28,8 @@ use tokio::time::{Instant, timeout_at};
 use super::account::{Account, Memory};
 use super::{ClaimKey, REPORT_INTERVAL, TICK, now};
 
-use crate::partition::Partition;
 use crate::partition::waiters::FetchWatch;
+use crate::partition::{HandoverHold, Partition};
 
 /// How long an acknowledgement waits for the registry; less than the request timeout of clients.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -121,6 +121,8 @@ struct Inner {
     /// Sessions wait for the writes up to this one.
     awaited: u64,
     watches: Vec<Weak<FetchWatch>>,
+    /// Exists while the state awaits acknowledgements that a change of leader would lose.
+    handover_hold: Option<HandoverHold>,
 }
 
 pub struct Claim {
@@ -225,6 +227,12 @@ impl Claim {
             inner.is_queued = true;
             // The receiver is gone only at shutdown.
             let _ = self.queues.writes.send(Arc::clone(self));
+        }
+
+        if !state.awaits_acknowledgements() {
+            inner.handover_hold = None;
+        } else if inner.handover_hold.is_none() {
+            inner.handover_hold = Some(self.partition.leader.hold_handover());
         }
 
         // Only unfinished records take memory. The timer expires their locks, and reports the tally.
@@ -416,6 +424,9 @@ impl Claim {
 
     /// Drops the state, and fails the acknowledgements that wait.
     pub fn end(self: &Arc<Self>, code: ErrorCode) {
+        if !self.is_current() {
+            self.count_locks_left_behind();
+        }
         self.report();
         self.drop_state(&mut self.inner.lock(), code);
     }
@@ -423,9 +434,16 @@ impl Claim {
     fn drop_state(&self, inner: &mut Inner, code: ErrorCode) {
         let _ = self.durable.send_replace(Err(code));
         inner.loaded = None;
+        inner.handover_hold = None;
         inner.wake();
         self.queues.memory.resize(&self.account, std::mem::take(&mut inner.memory), 0);
         self.schedule(TICK);
+    }
+
+    /// Counts the locks that the next leader can't report. This broker has stopped leading.
+    pub(super) fn count_locks_left_behind(self: &Arc<Self>) {
+        // A claim without a state has no locks.
+        let _ = self.change(SharePartition::count_locks_left_behind);
     }
 
     /// Reports what the state has counted since the last call.
@@ -436,6 +454,19 @@ impl Claim {
             self.inner.lock().reported_at = Some(Instant::now());
             self.account.record(&self.partition, &tally);
         }
+    }
+
+    /// Whether its state is loaded, and keeps each key's order.
+    pub(super) fn is_ordered(&self) -> bool {
+        self.inner.lock().loaded.as_ref().is_some_and(|(state, _)| state.policy().is_ordered)
+    }
+
+    pub(super) fn awaits_acknowledgements(&self) -> bool {
+        self.inner.lock().handover_hold.is_some()
+    }
+
+    pub(super) fn wake_fetches(&self) {
+        self.inner.lock().wake();
     }
 
     pub(super) fn has_ended(&self) -> bool {

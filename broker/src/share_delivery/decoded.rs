@@ -31,12 +31,25 @@ pub(super) struct Source {
     next_offset: Offset,
     crc: u32,
     decompressed_max: usize,
+    /// Whether the batch is decoded only for its gaps, into one window.
+    is_only_gaps: bool,
 }
 
 impl Source {
     pub fn new(partition: PartitionKey, header: &BatchHeader, decompressed_max: usize) -> Self {
         let BatchHeader { base_offset, crc, .. } = *header;
-        Self { partition, base_offset, next_offset: header.next_offset(), crc, decompressed_max }
+        Self {
+            partition,
+            base_offset,
+            next_offset: header.next_offset(),
+            crc,
+            decompressed_max,
+            is_only_gaps: false,
+        }
+    }
+
+    pub const fn only_gaps(self) -> Self {
+        Self { is_only_gaps: true, ..self }
     }
 }
 
@@ -67,12 +80,16 @@ impl Window {
         // The new checksum must not hide a corruption.
         batch.check_crc().ok()?;
 
-        let mut stream = RecordStream::new(&batch, source.decompressed_max).ok()?;
+        let open = if source.is_only_gaps { RecordStream::keys } else { RecordStream::new };
+        let mut stream = open(&batch, source.decompressed_max).ok()?;
         let mut window = Self::empty(source.base_offset..source.next_offset);
         let mut next = source.base_offset;
         while let Some(raw) = stream.next_record().ok()? {
             window.add_gap(next..raw.offset);
             next = raw.offset.next();
+            if source.is_only_gaps {
+                continue;
+            }
 
             if window.bytes >= WINDOW_BYTES {
                 if raw.offset > offset {
@@ -107,6 +124,11 @@ impl Window {
         let records = self.records.as_ref()?;
         let position = |offset| records.partition_point(|record| record.offset < offset);
         records.get(position(range.start)..position(range.end))
+    }
+
+    /// The offsets that the window lacks, in ascending order. A decoding with an error has found none.
+    pub fn gaps(&self) -> &[Offsets] {
+        &self.gaps
     }
 
     /// The gaps that overlap `range`.

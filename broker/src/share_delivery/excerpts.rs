@@ -141,6 +141,17 @@ impl Excerpts {
         Some(batch.to_bytes())
     }
 
+    /// A window with all gaps of a batch, `slice`, and none of its records.
+    pub async fn decode_gaps(
+        &self,
+        partition: &Partition,
+        slice: &LogSlice,
+        header: &BatchHeader,
+    ) -> Option<Arc<Window>> {
+        let source = Source::new((partition.topic_id(), partition.id()), header, DEFAULT_RECORDS_LIMIT);
+        self.window(source.only_gaps(), slice, header.base_offset).await
+    }
+
     /// The window that has `offset`.
     async fn window(&self, source: Source, slice: &LogSlice, offset: Offset) -> Option<Arc<Window>> {
         let cached = || self.cache.lock().get(source, offset);

@@ -9,6 +9,8 @@
 //! | `acquire` | Reading batches and acquiring their records |
 //! | `excerpts`, `decoded` | Sending only the acquired records of a batch; the cache for that |
 //! | `read_ahead`, `lock_write` | For the order by key: reading keys; storing locks before a response |
+//! | `drain` | For the order by key: awaiting acknowledgements before a handover or a stop |
+//! | `suspects` | Giving a record that may crash its members a member of its own |
 //! | `loader`, `store`, `states` | Claiming and writing states in the registry; reading them without a claim |
 //! | `letter`, `dead_letters` | Building and writing dead letters |
 //! | `account` | A group's configs, memory, counters and log lines |
@@ -22,6 +24,7 @@ mod acquire;
 mod claim;
 mod dead_letters;
 mod decoded;
+mod drain;
 mod excerpts;
 pub mod holds;
 pub mod letter;
@@ -32,6 +35,7 @@ mod session;
 pub(crate) mod states;
 mod store;
 mod survey;
+mod suspects;
 mod sweep;
 
 use std::collections::BTreeMap;
@@ -87,6 +91,19 @@ pub struct ShareStatus {
     pub idle_ms: i64,
 }
 
+impl ShareStatus {
+    /// The records of the log that were neither delivered nor read ahead.
+    pub fn unread(&self) -> i64 {
+        loggos_share::len(&(self.status.end.max(self.partition.log_start())..self.partition.high_watermark()))
+    }
+
+    /// With order by key, the records that further members could get, as far as their keys are known.
+    pub fn free(&self) -> Option<i64> {
+        let order = self.status.order?;
+        Some(order.free + if order.can_read_ahead { self.unread() } else { 0 })
+    }
+}
+
 /// The claims whose states are to be read from the registry, and written to it.
 pub struct Inbox {
     pub loads: mpsc::UnboundedReceiver<Arc<Claim>>,
@@ -104,6 +121,8 @@ pub(crate) struct Services {
 pub struct Shares {
     table: Arc<Table>,
     cold: Arc<ColdReads>,
+    /// Whether the wait for acknowledgements before a stop has begun.
+    drains_all: AtomicBool,
     is_stopping: AtomicBool,
     accounts: Mutex<BTreeMap<GroupId, Arc<Account>>>,
     claims: Mutex<BTreeMap<ClaimKey, Arc<Claim>>>,
@@ -113,7 +132,7 @@ pub struct Shares {
     sessions: session::Sessions,
     excerpts: excerpts::Excerpts,
     /// For the warnings of the order by key.
-    lines: Mutex<LineBudget>,
+    lines: Arc<Mutex<LineBudget>>,
 }
 
 fn now() -> Now {
@@ -127,6 +146,7 @@ impl Shares {
         let shares = Arc::new(Self {
             table,
             cold,
+            drains_all: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             accounts: Mutex::default(),
             claims: Mutex::default(),
@@ -139,7 +159,7 @@ impl Shares {
             }),
             sessions: Mutex::default(),
             excerpts: excerpts::Excerpts::default(),
-            lines: Mutex::default(),
+            lines: Arc::default(),
         });
         (shares, Inbox { loads: to_load, writes: to_write })
     }
@@ -156,7 +176,7 @@ impl Shares {
             tokio::join!(
                 sweep::run(&shares, &own),
                 shares.close_accounts(&own.registry),
-                survey::run(&shares.table, &own)
+                survey::run(&shares, &own)
             );
         }));
 
@@ -173,10 +193,13 @@ impl Shares {
         self.is_stopping.store(true, Ordering::Release);
     }
 
-    /// Counts and logs what the timer has not reported yet.
-    pub fn report(&self) {
+    /// Counts and logs what the timer has not reported yet, and the locks that this broker leaves behind.
+    pub(crate) fn report_at_shutdown(&self) {
         let claims = Vec::from_iter(self.claims.lock().values().cloned());
-        claims.iter().for_each(Claim::report);
+        for claim in claims {
+            claim.count_locks_left_behind();
+            claim.report();
+        }
     }
 
     /// The partitions that this broker delivers to `group`.
@@ -286,6 +309,7 @@ impl Shares {
                 brokers: view.brokers.len() as u16,
             },
             is_ordered,
+            ordered_fetch_max: i64::from(config.loggos_share_order_max_fetch_records),
         }
     }
 
@@ -320,6 +344,7 @@ impl Shares {
             let claims = Vec::from_iter(self.claims.lock().values().cloned());
             for claim in claims.into_iter().filter(|claim| !claim.is_current() || !claim.is_idle()) {
                 claim.schedule(Duration::ZERO);
+                self.wake_if_draining(&claim);
             }
             tokio::time::sleep(TICK).await;
         }

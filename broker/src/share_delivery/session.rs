@@ -12,7 +12,7 @@ use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::disk_health::DiskState;
 use loggos_registry::clock;
-use loggos_share::{MemberId, SessionEnd, Uptime};
+use loggos_share::{MemberId, SessionEnd, Suspect, Uptime};
 use parking_lot::Mutex;
 
 use super::claim::{Attachment, Claim, Failure, LOST};
@@ -45,6 +45,8 @@ struct SessionState {
     entries: BTreeMap<PartitionKey, Entry>,
     /// Counts the fetches, each of which begins with another partition.
     turn: usize,
+    /// The partition in which the member has last taken a suspect, or has found one next.
+    suspect: Option<(PartitionKey, Suspect)>,
 }
 
 pub struct Session {
@@ -88,9 +90,11 @@ impl Shares {
         }
 
         // The new session fetches only what it names, but must release the old one's records when it ends.
-        let mut entries = sessions.get(&key).map(|replaced| replaced.end()).unwrap_or_default();
+        let replaced = sessions.get(&key);
+        let suspect = replaced.and_then(|replaced| replaced.state.lock().suspect);
+        let mut entries = replaced.map(|replaced| replaced.end()).unwrap_or_default();
         entries.values_mut().for_each(|entry| entry.is_forgotten = true);
-        let state = Mutex::new(SessionState { entries, ..SessionState::default() });
+        let state = Mutex::new(SessionState { entries, suspect, ..SessionState::default() });
         let session =
             Arc::new(Session { group, member, watch: Arc::default(), opened_at: now().monotonic, state });
         sessions.insert(key, Arc::clone(&session));
@@ -212,7 +216,41 @@ impl Session {
         state.turn = state.turn.wrapping_add(1);
         let first = state.turn.checked_rem(keys.len()).unwrap_or(0);
         keys.rotate_left(first);
+
+        // A member that got records of another partition first would never be free for the suspect.
+        if let Some((suspects_key, Suspect::Next)) = state.suspect {
+            keys.sort_by_key(|key| *key != suspects_key);
+        }
         keys
+    }
+
+    /// Notes how a fetch from `claim` has met a suspect, if it has.
+    pub(super) fn note_suspect(&self, claim: &Claim, suspect: Option<Suspect>) {
+        let key = (claim.partition.topic_id(), claim.partition.id());
+        let mut state = self.state.lock();
+        match suspect {
+            Some(suspect) => state.suspect = Some((key, suspect)),
+            None => _ = state.suspect.take_if(|(noted, _)| *noted == key),
+        }
+    }
+
+    /// Whether the member still holds the suspect that it has taken.
+    pub(super) fn holds_suspect(&self) -> bool {
+        let Some((_, Suspect::Taken)) = self.state.lock().suspect else { return false };
+
+        // The member held nothing before, and has got nothing since.
+        let holds_suspect = self.holds_records();
+        if !holds_suspect {
+            self.state.lock().suspect = None;
+        }
+        holds_suspect
+    }
+
+    /// Whether the member holds a record of any partition of this broker.
+    pub(super) fn holds_records(&self) -> bool {
+        let claim_of = |entry: &Entry| entry.claim.as_ref().map(|attached| Arc::clone(&attached.claim));
+        let claims = Vec::from_iter(self.state.lock().entries.values().filter_map(claim_of));
+        claims.iter().any(|claim| claim.change(|state| state.is_holder(&self.member)) == Ok(true))
     }
 
     /// Notes a partition's error or its absence, and returns whether that is an error that it didn't have.

@@ -4,15 +4,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::join_all;
 use loggos_control::features::Feature;
-use loggos_protocol::ids::{GroupId, Timestamp};
+use loggos_protocol::facts::{self, ExtraFacts, Query};
+use loggos_protocol::ids::{BrokerId, GroupId, Timestamp};
+use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::kafka::redrive;
 use loggos_registry::clock;
 use loggos_share::Offsets;
 
-use super::{PartitionKey, Services, states};
+use super::{PartitionKey, Services, Shares, states};
+use crate::config::DeliveryOrder;
 use crate::group::share_membership::Backlogs;
 use crate::partition::Table;
+use crate::transaction::Peers;
 
 /// Records are a backlog once they have waited from one survey to the next.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -20,7 +25,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const INTERVAL_PER_PARTITION: Duration = Duration::from_millis(1);
 const EXPIRIES_PER_PRUNING: usize = 1000;
 
-pub(super) async fn run(table: &Table, services: &Services) {
+pub(super) async fn run(shares: &Shares, services: &Services) {
+    let table = &*shares.table;
+
     // The assignor lends partitions with a backlog to further members of their group.
     let lend = async {
         let mut logs = BTreeMap::new();
@@ -28,7 +35,7 @@ pub(super) async fn run(table: &Table, services: &Services) {
         loop {
             tokio::time::sleep(INTERVAL + INTERVAL_PER_PARTITION * partitions).await;
             // A group that panics again is quarantined, so it can't cut every survey short.
-            let survey = find_backlogs(table, services, &mut logs);
+            let survey = find_backlogs(shares, services, &mut logs);
             partitions = services.groups.quarantine.catch_async(survey).await.unwrap_or(0);
         }
     };
@@ -56,7 +63,7 @@ pub(super) async fn run(table: &Table, services: &Services) {
 
 /// Compares the states with the `logs` of the last survey, and renews those. Returns the number of states.
 async fn find_backlogs(
-    table: &Table,
+    shares: &Shares,
     services: &Services,
     logs: &mut BTreeMap<PartitionKey, Offsets>,
 ) -> u32 {
@@ -74,13 +81,58 @@ async fn find_backlogs(
             let records = state.ok()??.backlog(logs.get(&key)?.clone(), clock::now());
             (records > 0).then_some((key, records))
         };
-        let backlogs: Backlogs = states.into_iter().filter_map(backlog).collect();
+        let mut backlogs: Backlogs = states.into_iter().filter_map(backlog).collect();
+        if shares.group_config(&group).loggos_share_delivery_order == DeliveryOrder::Key {
+            keep_free_records(shares, &services.peers, &group, &mut backlogs).await;
+        }
+
         // The next survey tries again.
         let _ = services.groups.set_backlogs(&group, backlogs).await;
     }
 
-    *logs = states::log_offsets(table, &services.peers, &Vec::from_iter(partitions)).await;
+    *logs = states::log_offsets(&shares.table, &services.peers, &Vec::from_iter(partitions)).await;
     count
+}
+
+/// Takes the records that wait for their key out of the backlogs. Keys aren't stored, so only the leaders
+/// know those. A backlog stays whole if its leader doesn't report on it.
+async fn keep_free_records(shares: &Shares, peers: &Peers, group: &GroupId, backlogs: &mut Backlogs) {
+    let view = shares.table.view();
+    let leader_of = |(topic, id): &PartitionKey| Some(view.topic_by_id(*topic)?.partitions.get(id)?.leader);
+    let leaders = BTreeSet::from_iter(backlogs.keys().filter_map(leader_of));
+
+    let reports = leaders.into_iter().map(|leader| free_records(shares, peers, group, leader));
+    for (key, free) in join_all(reports).await.into_iter().flatten().flatten() {
+        backlogs.entry(key).and_modify(|records| *records = free.min(*records));
+    }
+    backlogs.retain(|_, records| *records > 0);
+}
+
+/// The records that further members could get, in each partition that `leader` delivers to `group`.
+async fn free_records(
+    shares: &Shares,
+    peers: &Peers,
+    group: &GroupId,
+    leader: BrokerId,
+) -> Option<Vec<(PartitionKey, i64)>> {
+    if leader == shares.table.me() {
+        let statuses = shares.statuses(group).into_iter();
+        let free =
+            statuses.filter_map(|one| Some(((one.partition.topic_id(), one.partition.id()), one.free()?)));
+        return Some(free.collect());
+    }
+
+    let query = Query { groups: vec![group.clone()], ..Query::default() };
+    let request =
+        DescribeClusterRequest::default().with_unknown_tagged_field(facts::EXTRA_TAG, query.to_bytes());
+    let response = peers.call(leader, &request, 0).await?;
+    let mut extra = ExtraFacts::from_bytes(response.unknown_tagged_fields.get(&facts::EXTRA_TAG)?)?;
+
+    let view = shares.table.view();
+    let free = extra.shares.remove(group)?.into_iter().filter_map(|(id, facts)| {
+        Some(((view.topics.get(&id.topic)?.id, id.partition), i64::try_from(facts.free?).ok()?))
+    });
+    Some(free.collect())
 }
 
 /// A group with configs of its own or with an unfinished record stays.

@@ -16,6 +16,7 @@ use crate::support::metadata_check::in_sync_at;
 use crate::tiering::fixture::{Tiered, value};
 
 pub const ORDER: (&str, &str) = ("loggos.share.delivery.order", "key");
+pub const FETCH_MAX: &str = "loggos.share.order.max.fetch.records";
 
 /// Produces one batch. Each letter is a record's key, and `-` stands for a null key.
 pub fn produce_keys(queue: &Queue, keys: &str) {
@@ -138,7 +139,7 @@ fn the_order_applies_to_a_running_group_and_ends_with_its_config() {
 
 #[test]
 fn members_with_the_default_limits_divide_the_keys() {
-    let queue = Queue::new("ordered-shares", &[ORDER]);
+    let queue = Queue::new("ordered-shares", &[ORDER, (FETCH_MAX, "500")]);
     let mut members = [(); 4].map(|()| queue.join());
     for member in &mut members {
         member.limits.strict = false;
@@ -194,6 +195,57 @@ fn a_waiting_record_that_compaction_removes_is_finished() {
 }
 
 #[test]
+fn removed_records_of_a_surviving_batch_are_never_acquired() {
+    let queue = Queue::new("ordered-gaps", &[ORDER]);
+    produce_keys(&queue, "a");
+    let mut member = queue.join();
+    assert_eq!(member.fetch(10).offsets(), [0]);
+    produce_keys(&queue, "abaca");
+    assert_eq!(member.fetch(10).offsets(), [2, 4]);
+
+    queue.cli("topic alter ordered-gaps --config cleanup.policy=compact --config max.compaction.lag.ms=1");
+    eventually("the old values are removed", || queue.brokers.read(&queue.name, 0).len() == 3);
+    member.acknowledge(&[ack(0..=0, ACCEPT), ack(2..=2, ACCEPT), ack(4..=4, ACCEPT)]);
+    assert_eq!(member.fetch(10).deliveries(), [(5, 1)]);
+}
+
+#[test]
+fn members_whose_partition_has_only_blocked_records_borrow_one_with_free_keys() {
+    let queue = Queue::with_topic("ordered-lending", 2, &[], &[ORDER]);
+    produce_keys(&queue, &"a".repeat(50));
+    let many_keys = keyed_batch_of(Compression::None, (0..50).map(|key| (Some(key.to_string()), "job")));
+    queue.brokers.produce(&queue.name, 1, &many_keys);
+
+    let mut members = [(); 4].map(|()| queue.join());
+    members[1].partition = 1;
+    for member in &mut members[..2] {
+        assert_eq!(member.fetch(1).offsets(), [0]);
+    }
+    eventually("all members have the second partition", || {
+        members.iter_mut().for_each(|member| member.membership.join());
+        members.iter().all(|member| member.membership.assigned.contains(&1))
+    });
+}
+
+#[test]
+fn a_description_names_the_order_and_a_copy_names_the_configs_that_it_lacks() {
+    let queue = Queue::new("ordered-old", &[ORDER]);
+    queue.cli("group reset-offsets ordered-old --share -t ordered-old --to-earliest --execute");
+    assert!(queue.cli("group describe ordered-old").contains("\norder key\n"));
+
+    let copy = "group reset-offsets ordered-new --to-group ordered-old --share";
+    let copied = queue.cli(copy);
+    queue.cli(&format!("{copy} --execute"));
+    assert!(!queue.cli("group describe ordered-new").contains("\norder "));
+    let (_, remedy) = copied.split_once("run `loggos ").unwrap_or_else(|| panic!("{copied}"));
+    let (remedy, _) = remedy.split_once('`').expect("the command's end");
+
+    queue.cli(remedy);
+    eventually("the copy has order", || queue.cli("group describe ordered-new").contains("\norder key\n"));
+    assert!(!queue.cli(copy).contains("not copied"));
+}
+
+#[test]
 fn a_stuck_key_is_shown_with_what_waits_behind_it_and_stops_the_reading_ahead() {
     let queue = Queue::alone("stuck-key", &["loggos.group.stall.ms=200"], &[ORDER]);
     produce_keys(&queue, &"a".repeat(30_000));
@@ -245,7 +297,7 @@ fn a_group_over_its_memory_still_passes_a_slow_key_and_takes_a_redrive() {
 
 #[test]
 fn the_first_jobs_of_a_backlog_of_large_records_come_before_all_its_keys_are_read() {
-    let queue = Queue::new("ordered-large", &[ORDER]);
+    let queue = Queue::new("ordered-large", &[ORDER, (FETCH_MAX, "500")]);
     for key in 0..30 {
         let batch = keyed_batch_of(Compression::None, [(Some(key.to_string()), vec![0; 600_000])]);
         queue.brokers.produce(&queue.name, 0, &batch);

@@ -13,11 +13,13 @@ mod key_order;
 #[cfg(feature = "librdkafka-tests")]
 mod logs;
 pub mod membership;
+mod ordered_locks;
 mod real_clients_with_peers;
 mod retries;
 mod secured;
 mod sessions;
 mod share_consumer;
+mod suspects;
 mod tools;
 mod unattended;
 pub mod upgrade;

@@ -42,6 +42,10 @@ impl Inspector {
         let mut by_leader: BTreeMap<BrokerId, BTreeSet<GroupId>> = BTreeMap::new();
         let mut lagging = BTreeSet::new();
         for group in &groups {
+            if group.partitions.is_empty() {
+                // Any broker knows the group's configs.
+                by_leader.entry(group.summary.broker).or_default().insert(group.summary.group.clone());
+            }
             for row in &group.partitions {
                 let leader = self.metadata.leader(&row.id.topic, row.id.partition).unwrap_or(BrokerId::NONE);
                 by_leader.entry(leader).or_default().insert(group.summary.group.clone());
@@ -73,6 +77,18 @@ impl Inspector {
             let queues = queues.remove(&group.summary.group).unwrap_or_default();
             let expired =
                 BTreeMap::from_iter(queues.values().flat_map(|queue| queue.expired.iter().cloned()));
+            let mut expired_locks: BTreeMap<&TopicPartition, u64> = BTreeMap::new();
+            for (id, locks) in queues.values().flat_map(|queue| &queue.expired_locks) {
+                *expired_locks.entry(id).or_default() += locks;
+            }
+
+            // A broker before 0.8.0 shows the order only by its blocked records.
+            if queues.values().any(|queue| queue.is_ordered)
+                || facts.values().any(|one| one.blocked.is_some())
+            {
+                group.order = Some("key");
+            }
+
             // Members that hold records are at work, and one that fetches anywhere comes to all partitions.
             let idle_ms = facts.values().map(|one| if one.acquired > 0 { 0 } else { one.idle_ms }).min();
 
@@ -84,6 +100,7 @@ impl Inspector {
             for row in &mut group.partitions {
                 row.share = facts.remove(&row.id);
                 row.expired = expired.get(&row.id).copied().unwrap_or(0);
+                row.expired_locks = expired_locks.get(&row.id).copied().unwrap_or(0);
 
                 let queue =
                     self.metadata.leader(&row.id.topic, row.id.partition).and_then(|id| queues.get(&id));

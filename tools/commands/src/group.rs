@@ -151,6 +151,9 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     writeln!(out, "protocol {}{assignor}", summary.protocol)?;
     writeln!(out, "broker {}", summary.broker)?;
     writeln!(out, "members {}{without}", group.members.len())?;
+    if let Some(order) = group.order {
+        writeln!(out, "order {order}")?;
+    }
 
     for finding in &summary.findings {
         writeln!(out, "{}: {}", finding.kind, finding.message)?;

@@ -6,7 +6,8 @@ use clap::Args;
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_inspect::model::config::{DEAD_LETTER_TOPIC, DELIVERY_ORDER};
 use loggos_protocol::ids::{GroupId, TopicName};
-use loggos_protocol::kafka::{ErrorCode, redrive};
+use loggos_protocol::kafka::{ErrorCode, group_pause, redrive};
+use loggos_protocol::printable::shell_word;
 use loggos_runtime::instant::duration;
 use loggos_runtime::options::{pair, topic_name};
 
@@ -93,6 +94,37 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         [one.name, value, if one.is_own { "group" } else { "default" }.to_owned()]
     });
     table::show(["config", "value", "source"], rows)
+}
+
+/// Names the configs that are set on `source`, and that `target` lacks although it gets that group's offsets.
+pub async fn note_on_uncopied(admin: &Admin, source: &GroupId, target: &GroupId) -> Option<String> {
+    let both = tokio::try_join!(admin.describe_group_configs(source), admin.describe_group_configs(target));
+    let (mut uncopied, present) = match both {
+        Ok(both) => both,
+        Err(error) => {
+            return Some(format!(
+                "The configs of group '{source}' are not copied, and can't be listed: {error}"
+            ));
+        }
+    };
+
+    uncopied.retain(|config| {
+        let is_present = present.iter().any(|other| other.name == config.name && other.value == config.value);
+        // A pause is a state of its group, and no setting that another group should get.
+        config.is_own && config.name != group_pause::CONFIG && !is_present
+    });
+    if uncopied.is_empty() {
+        return None;
+    }
+
+    uncopied.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut command = format!("loggos group configure {}", shell_word(target.as_str()));
+    for config in uncopied {
+        command += &format!(" {}={}", config.name, shell_word(&config.value.unwrap_or_default()));
+    }
+    Some(format!(
+        "The configs of group '{source}' are not copied. To set those that differ, run `{command}`."
+    ))
 }
 
 /// Creates the dead-letter topic, or lets an existing one take letters. Returns whether it is new.

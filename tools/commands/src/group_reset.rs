@@ -30,7 +30,7 @@ use loggos_runtime::telemetry::complain;
 use loggos_runtime::typed_time::{TypedPosition, TypedTime};
 
 use crate::group_pause::{self, Pausing};
-use crate::{Failure, ends, group_offsets_file, preview, table};
+use crate::{Failure, ends, group_configure, group_offsets_file, preview, table};
 
 pub const EXAMPLES: &str = "Examples:
   Show what a replay of the last six hours would read:
@@ -273,6 +273,10 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
         plan.notes.push(format!("Group '{group}' stays paused {}.", until_text(until, status.now)));
     }
     plan.notes.extend(pause::standalone_warning(group, &status));
+    if let Some(source) = &options.target.to_group {
+        let source = GroupId::new(source.as_str());
+        plan.notes.extend(group_configure::note_on_uncopied(admin, &source, group).await);
+    }
     reset.print(&plan)?;
 
     if options.execution.execute && pauses && is_running && released.is_ok() {

@@ -43,6 +43,9 @@ configs! {
             .requires(Feature::ShareOrder);
         /// Attempts beyond the limit for a record whose member may have crashed over another record.
         loggos_share_extra_attempts: u32 = ("loggos.share.extra.attempts", Int(between(0, 10)), "2");
+        /// The most records of one fetch, with order by key. A worker must finish them within their lock.
+        loggos_share_order_max_fetch_records: u32 =
+            ("loggos.share.order.max.fetch.records", Int(POSITIVE), "10");
         /// The most bytes of a partition that are held beyond its retention.
         loggos_share_retention_hold_bytes: u64 =
             ("loggos.share.retention.hold.bytes", Long(at_least(0)), "1073741824");

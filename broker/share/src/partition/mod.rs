@@ -9,23 +9,24 @@
 //! Changes apply in memory at once and are never rolled back. A method that returns a sequence may be
 //! confirmed once that is [durable](SharePartition::durable); a leader that is fenced drops the whole state.
 
-mod key_order;
 mod letters;
+mod order;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
 use crate::acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgements};
 use crate::keys::Key;
-use crate::policy::{AT_ONCE, Now, Policy, Portion, Uptime};
+use crate::policy::{AT_ONCE, Now, Policy, Portion, Suspect, Uptime};
 use crate::runs::{Queue, RecordState, Run, Runs};
 use crate::stored::{Cause, Next, OpenRun, PendingLetters, Stored};
 use crate::tally::{Fate, Tally};
 use crate::writer::{NodeStat, Write, Writer};
 use crate::{MemberId, Offsets, len};
 use letters::are_archiving;
+use order::KeptLocks;
 
-pub use key_order::KeyedBatch;
 pub use letters::Letters;
+pub use order::{KeyedBatch, OrderStatus};
 
 /// The memory of a run and its index entry, roughly.
 const RUN_BYTES: usize = 160;
@@ -88,12 +89,10 @@ pub struct Status {
     pub acquired: i64,
     /// The records that wait for another delivery, or that were read ahead and wait only for a member.
     pub waiting: i64,
-    /// The records that wait for another record of their key.
-    pub blocked: i64,
     pub archiving: i64,
     pub oldest: Option<OpenRecord>,
-    /// Whether the group keeps each key's order.
-    pub is_ordered: bool,
+    /// `None` unless the group keeps each key's order.
+    pub order: Option<OrderStatus>,
     /// Whether the limit of locks stops all delivery.
     pub is_window_full: bool,
     /// Whether the limit of waiting records stops the delivery of new ones.
@@ -109,6 +108,7 @@ pub struct SharePartition {
     end: Offset,
     end_epoch: LeaderEpoch,
     runs: Runs,
+    kept_locks: KeptLocks,
     /// The batch of dead letters that its target may have already. All its records are archiving.
     pending: Option<PendingLetters>,
     stores_pending: bool,
@@ -120,7 +120,6 @@ impl SharePartition {
     /// nothing may be acquired before that is durable.
     pub fn new(stored: Stored, node: NodeStat, leader_epoch: LeaderEpoch, policy: Policy, now: Now) -> Self {
         let mut runs = Runs::default();
-        runs.set_ordered(policy.is_ordered);
         for OpenRun { offsets, count, next } in stored.runs {
             let state = match next {
                 Next::Deliver { due } => RecordState::Available { due },
@@ -133,17 +132,22 @@ impl SharePartition {
         let tally = Tally::default();
         // A truncation may have removed some of its records.
         let pending = stored.pending.filter(|pending| are_archiving(&runs, pending, 0));
-        Self {
+        let mut state = Self {
             policy,
             tally,
             leader_epoch,
             end: stored.end,
             end_epoch: stored.end_epoch,
             runs,
+            kept_locks: KeptLocks::default(),
             pending,
             stores_pending: true,
             writer,
-        }
+        };
+
+        state.apply_order_policy();
+        state.inherit_locks(now);
+        state
     }
 
     pub const fn policy(&self) -> &Policy {
@@ -152,7 +156,7 @@ impl SharePartition {
 
     pub fn set_policy(&mut self, policy: Policy) {
         self.policy = policy;
-        self.runs.set_ordered(policy.is_ordered);
+        self.apply_order_policy();
     }
 
     /// The first offset from `from` on that can be acquired, if the log has it.
@@ -164,8 +168,7 @@ impl SharePartition {
 
         // This queue is ordered by end offset, so this is the first run that reaches beyond `from`.
         let free = self.runs.queue(Queue::Fetch, from.raw().saturating_add(1)).next();
-        // With order, a new record is admitted first.
-        let takes_new = !self.policy.is_ordered && self.end >= from && !self.is_waiting_full();
+        let takes_new = !self.admits_before_delivery() && self.end >= from && !self.is_waiting_full();
         free.map(|run| run.offsets.start.max(from)).or(takes_new.then_some(self.end))
     }
 
@@ -176,10 +179,13 @@ impl SharePartition {
 
     /// Acquires what is available in a batch, and appends it to `acquired`. Returns whether the fetch may go
     /// on to the next batch.
+    ///
+    /// `gaps` are ascending offsets that the batch is known to lack. They are finished instead of acquired.
     pub fn acquire(
         &mut self,
         member: &MemberId,
         batch: &LogBatch,
+        gaps: &[Offsets],
         portion: &mut Portion,
         acquired: &mut Vec<Acquired>,
         now: Now,
@@ -188,9 +194,17 @@ impl SharePartition {
             return false;
         }
 
-        let is_strict = portion.is_strict || self.policy.is_ordered;
+        self.limit_ordered_fetch(portion);
+        let is_strict = portion.is_strict;
         let mut next = self.next_offset(batch.offsets.start);
         while let Some(start) = next.filter(|start| *start < batch.offsets.end) {
+            let gap = order::next_gap(gaps, start);
+            if let Some(gap) = gap.filter(|gap| gap.contains(&start)) {
+                self.finish_removed(gap.clone());
+                next = self.next_offset(gap.end);
+                continue;
+            }
+
             let free = self.policy.max_locks - self.runs.acquired;
             // To end at a batch's boundary, a fetch that isn't strict may hold up to twice the limit of
             // locks.
@@ -201,6 +215,7 @@ impl SharePartition {
             };
             let retry = self.runs.overlapping(start..start.next()).next();
             let end = retry.map_or(batch.offsets.end, |run| run.offsets.end.min(batch.offsets.end));
+            let end = gap.map_or(end, |gap| end.min(gap.start));
 
             // An attempt beyond the delivery limit waits for this broker's turn.
             if let Some(run) = retry.filter(|run| run.count >= self.policy.delivery_limit)
@@ -211,12 +226,14 @@ impl SharePartition {
                 continue;
             }
 
-            // Records that have failed often get a fetch of their own.
+            // Records that have failed often get a member of their own.
             let suspects = retry.and_then(|run| self.policy.suspects(run.count, len(&(start..end))));
             if let Some(suspects) = suspects {
-                if !portion.is_empty {
+                if !portion.is_empty || portion.may_hold_records {
+                    portion.suspect = Some(Suspect::Next);
                     return false;
                 }
+                portion.suspect = Some(Suspect::Taken);
                 most = most.min(suspects);
                 portion.left = 0;
             }
@@ -272,11 +289,7 @@ impl SharePartition {
 
     /// Restarts a lock. With order, the next write stores its deadline.
     fn renew(&mut self, run: Run, member: &MemberId, now: Now) {
-        let mut stored_due = AT_ONCE;
-        if self.policy.is_ordered {
-            stored_due = now.wall_after(self.policy.lock_ms);
-            self.writer.change(run.offsets.clone());
-        }
+        let stored_due = self.store_deadline(&run, now);
 
         // The run keeps its sequence, since a lock expires whether or not it is stored.
         self.runs.insert(Run { state: self.lock(member, stored_due, now), ..run });
@@ -396,24 +409,14 @@ impl SharePartition {
         let records: i64 = held.iter().map(|run| len(&run.offsets)).sum();
         let extra = if records > 1 || self.policy.turn.brokers > 1 { self.policy.extra_attempts } else { 0 };
 
-        // With order, a key must not go on while the member may still work on its record.
-        let keeps_locks = self.policy.is_ordered && end != SessionEnd::Closed;
         for run in held {
-            let not_before = match run.state {
-                RecordState::Acquired { deadline, .. } if keeps_locks => {
-                    now.wall_after(-now.ms_since(deadline))
-                }
-                _ => AT_ONCE,
-            };
-
-            if end == SessionEnd::Revoked {
-                self.revoke(run, not_before);
-            } else if keeps_locks && self.is_last_attempt(&run, extra) {
-                // Giving the record up would free its key, so that waits until the lock expires.
-                self.runs.insert(run);
+            if self.keeps_locks_after(end) {
+                self.keep_lock(run, end, extra, now);
+            } else if end == SessionEnd::Revoked {
+                self.revoke(run, AT_ONCE);
             } else {
                 self.tally.released += len(&run.offsets) as u64;
-                self.release(run, extra, not_before, now);
+                self.release(run, extra, AT_ONCE, now);
             }
         }
     }
@@ -430,13 +433,19 @@ impl SharePartition {
 
     /// Ends a delivery without counting it.
     fn revoke(&mut self, run: Run, due: Timestamp) {
+        let is_stored_alike =
+            matches!(run.state, RecordState::Acquired { stored_due, .. } if stored_due == due);
         let run = Run { count: run.count - 1, state: RecordState::Available { due }, ..run };
-        if self.policy.is_ordered {
-            self.store(run);
-        } else {
-            // The stored form stays the same.
+        if is_stored_alike {
             self.runs.insert(run);
+        } else {
+            self.store(run);
         }
+    }
+
+    /// Whether a member holds any record.
+    pub fn is_holder(&self, member: &MemberId) -> bool {
+        self.runs.queue(Queue::Acknowledgement, i64::MIN).any(|run| run.holder() == Some(member))
     }
 
     fn take_held(&mut self, member: &MemberId) -> Vec<Run> {
@@ -450,10 +459,13 @@ impl SharePartition {
     pub fn advance(&mut self, now: Now) {
         while let Some(offsets) = self.runs.due(Queue::Acknowledgement, now.monotonic.0) {
             self.tally.timed_out += len(&offsets) as u64;
+            self.count_expired_locks(len(&offsets) as u64);
             for run in self.runs.take(offsets, |_| true) {
                 self.release(run, 0, AT_ONCE, now);
             }
         }
+
+        self.expire_kept_locks(now);
 
         // A clock that was set back, or a lower maximum, must not keep records waiting.
         let latest = now.wall_after(self.policy.delay_max_ms());
@@ -463,17 +475,22 @@ impl SharePartition {
         }
 
         while let Some(offsets) = self.runs.due(Queue::Retry, now.wall.raw()) {
+            // Without a failed delivery, the due time was a lock. The next leader must not report it again.
+            if self.runs.overlapping(offsets.clone()).any(|run| run.count == 0) {
+                self.writer.change(offsets.clone());
+            }
             self.set_due(offsets, AT_ONCE);
         }
     }
 
     /// The milliseconds until the next lock or back-off expires.
     pub fn next_expiry_ms(&self, now: Now) -> Option<i64> {
-        let left = |queue, now| Some(self.runs.first_rank(queue)?.saturating_sub(now).max(0));
-        left(Queue::Acknowledgement, now.monotonic.0)
-            .into_iter()
-            .chain(left(Queue::Retry, now.wall.raw()))
-            .min()
+        let deadlines = [
+            (self.runs.first_rank(Queue::Acknowledgement), now.monotonic.0),
+            (self.kept_locks.first_deadline(), now.monotonic.0),
+            (self.runs.first_rank(Queue::Retry), now.wall.raw()),
+        ];
+        deadlines.into_iter().filter_map(|(deadline, now)| Some(deadline?.saturating_sub(now).max(0))).min()
     }
 
     fn set_due(&mut self, offsets: Offsets, due: Timestamp) {
@@ -551,8 +568,10 @@ impl SharePartition {
     }
 
     /// Whether dropping this state would lose or delay nothing.
-    pub const fn is_idle(&self) -> bool {
-        self.runs.acquired + self.runs.archiving == 0 && self.writer.latest() == self.writer.durable()
+    pub fn is_idle(&self) -> bool {
+        self.runs.acquired + self.runs.archiving == 0
+            && self.kept_locks.is_empty()
+            && self.writer.latest() == self.writer.durable()
     }
 
     /// The bytes that this state takes, roughly.
@@ -561,10 +580,7 @@ impl SharePartition {
     }
 
     pub fn status(&self) -> Status {
-        let is_read_ahead = |run: &Run| {
-            self.policy.is_ordered && run.count == 0 && run.state == RecordState::Available { due: AT_ONCE }
-        };
-        let oldest = self.runs.iter().find(|run| !is_read_ahead(run)).map(|run| OpenRecord {
+        let oldest = self.runs.iter().find(|run| !self.is_read_ahead(run)).map(|run| OpenRecord {
             offset: run.offsets.start,
             holder: run.holder().cloned(),
             delivery_count: run.count,
@@ -572,16 +588,16 @@ impl SharePartition {
         });
 
         // With order, a healthy backlog reaches the limit too. That stops nothing while records are free.
-        let has_free_keys = self.policy.is_ordered && self.runs.free > 0;
+        let order = self.order_status();
+        let has_free_keys = order.is_some_and(|order| order.free > 0);
         Status {
             start: self.start(),
             end: self.end,
             acquired: self.runs.acquired,
             waiting: self.runs.available - self.runs.blocked,
-            blocked: self.runs.blocked,
             archiving: self.runs.archiving,
             oldest,
-            is_ordered: self.policy.is_ordered,
+            order,
             is_window_full: self.is_window_full(),
             is_waiting_full: self.is_waiting_full() && !has_free_keys,
         }

@@ -39,6 +39,7 @@ fn any_policy(rng: &mut SmallRng) -> Policy {
         extra_attempts: pick(rng, &[0, 2, u16::MAX]),
         turn: Turn { position: pick(rng, &[0, 3]), brokers: pick(rng, &[0, 1, 3]) },
         is_ordered: rng.random(),
+        ordered_fetch_max: pick(rng, &[1, 10, CONFIG_MAX]),
     }
 }
 
@@ -104,7 +105,7 @@ impl World {
             self.state.admit(&KeyedBatch { batch: batch.clone(), records }, self.now);
         }
         for batch in &batches {
-            if !self.state.acquire(member, batch, &mut portion, &mut acquired, self.now) {
+            if !self.state.acquire(member, batch, &[], &mut portion, &mut acquired, self.now) {
                 break;
             }
         }

@@ -27,6 +27,7 @@ pub const POLICY: Policy = Policy {
     extra_attempts: 2,
     turn: Turn { position: 0, brokers: 1 },
     is_ordered: false,
+    ordered_fetch_max: 500,
 };
 
 /// A leader whose writes succeed at once, and an endless log of equal batches.
@@ -86,7 +87,7 @@ impl Queue {
             let start = offset - offset % self.batch_len;
             from = start + self.batch_len;
             let batch = LogBatch { offsets: range(start..from), leader_epoch: LeaderEpoch::new(0) };
-            if !self.state.acquire(&member.into(), &batch, &mut portion, &mut acquired, self.now) {
+            if !self.state.acquire(&member.into(), &batch, &[], &mut portion, &mut acquired, self.now) {
                 break;
             }
         }

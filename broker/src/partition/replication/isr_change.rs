@@ -6,7 +6,7 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::registry::record::Elr;
 use loggos_registry::lease::Moment;
 
-use super::{IsrChange, Replication};
+use super::{ACKNOWLEDGEMENT_WAIT_MS, IsrChange, Replication};
 use crate::partition::silence::Verdicts;
 
 /// How long a new leader without enough replicas waits for an eligible one, before it commits its log without
@@ -38,8 +38,10 @@ impl Replication {
         );
 
         // An announced successor that does not catch up leaves the ISR, which ends the handover.
+        let is_held =
+            self.awaits_acknowledgements && now.since(self.handover_since) < ACKNOWLEDGEMENT_WAIT_MS;
         let leader = match self.role.successor {
-            Some(successor) if isr == self.role.isr && self.is_caught_up(successor) => successor,
+            Some(successor) if !is_held && isr == self.role.isr && self.is_caught_up(successor) => successor,
             _ => self.me,
         };
 
@@ -58,6 +60,11 @@ impl Replication {
         self.assert_safe(&change);
         self.pending = Some(change.clone());
         Some(change)
+    }
+
+    /// Sets whether a handover waits for share groups, which it does for a limited time.
+    pub const fn set_awaits_acknowledgements(&mut self, awaits_acknowledgements: bool) {
+        self.awaits_acknowledgements = awaits_acknowledgements;
     }
 
     /// Whether a follower lacks records, and has not caught up for more than `lag_ms`.

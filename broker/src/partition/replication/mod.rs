@@ -26,6 +26,9 @@ pub use leader_acks::LeaderAck;
 /// The leader epoch of a new partition. No earlier leader exists, and a restart of its leader ends it.
 pub(super) const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(0);
 
+/// How long a handover or a stop waits for the acknowledgements of share groups with order by key.
+pub const ACKNOWLEDGEMENT_WAIT_MS: i64 = 5_000;
+
 /// The role that the registry gives a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Role {
@@ -148,6 +151,10 @@ pub struct Replication {
     epoch_start: Offset,
     /// When our leadership began.
     led_since: Moment,
+    /// When the handover that is under way was announced.
+    handover_since: Moment,
+    /// Whether a share group with order by key waits for its members' acknowledgements.
+    awaits_acknowledgements: bool,
     /// Where our log ended when we took over from another leader, which may have committed all of it.
     inherited_end: Offset,
     /// The end of the last batch that a producer sent us with `acks=1`.
@@ -190,6 +197,8 @@ impl Replication {
             high_watermark: Offset::ZERO,
             epoch_start: Offset::ZERO,
             led_since: Moment::new(0),
+            handover_since: Moment::new(0),
+            awaits_acknowledgements: false,
             inherited_end: Offset::ZERO,
             leader_acknowledged: Offset::ZERO,
             ever_acknowledged: Offset::ZERO,
@@ -332,6 +341,10 @@ impl Replication {
                     self.comparison = Comparison::Awaited;
                 }
             }
+        }
+
+        if self.role.successor.is_none() {
+            self.handover_since = now;
         }
 
         // A late view from before our change says nothing about it.

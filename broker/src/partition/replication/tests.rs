@@ -284,6 +284,21 @@ fn a_successor_is_elected_once_it_has_what_was_acknowledged_alone_even_if_nothin
 }
 
 #[test]
+fn a_handover_waits_for_acknowledgements_until_they_come_or_its_time_is_up() {
+    let successor_after = |waited_ms: i64, awaits_acknowledgements: bool| {
+        let mut replica = handing_over(&[1, 2], 1);
+        fetched(&mut replica, TWO, 12, 1000);
+        replica.set_awaits_acknowledgements(awaits_acknowledgements);
+
+        let now = Moment::new(1000 + waited_ms);
+        replica.isr_change(now, i64::MAX, &Verdicts::default(), broker_epochs).map(|change| change.leader)
+    };
+    assert_eq!(successor_after(0, false), Some(TWO));
+    assert_eq!(successor_after(ACKNOWLEDGEMENT_WAIT_MS - 1, true), None);
+    assert_eq!(successor_after(ACKNOWLEDGEMENT_WAIT_MS, true), Some(TWO));
+}
+
+#[test]
 fn a_successor_that_lags_leaves_the_isr_and_is_not_elected() {
     let mut replica = handing_over(&[1, 2], 1);
     let change =

@@ -177,7 +177,7 @@ fn a_queue_keeps_the_order_of_each_key() {
 fn every_deliberate_bug_of_the_order_is_found() {
     let bugs = [
         (Bug::IgnoresKeys, Invariant::OneJobOfAKey, 0),
-        (Bug::SendsUnstoredLocks, Invariant::OneJobOfAKey, 0),
+        (Bug::SendsUnstoredLocks, Invariant::OneJobOfAKey, 4),
         (Bug::SendsWholeBatches, Invariant::OnlyAcquiredRecordsAreSent, 0),
         (Bug::SendsWrongExcerpts, Invariant::AcquiredRecordsAreSent, 0),
     ];
@@ -205,7 +205,7 @@ fn every_deliberate_bug_of_queues_is_found() {
         (Bug::NeverSweeps, Invariant::QueueSettles, 1),
         (Bug::IgnoresHolds, Invariant::HeldRecordsStay, 0),
         (Bug::ConfirmsUnsentLetters, Invariant::LossesAreCounted, 3),
-        (Bug::ForgetsPendingLetters, Invariant::LettersAreUnique, 8),
+        (Bug::ForgetsPendingLetters, Invariant::LettersAreUnique, 3),
     ];
     assert_bugs_are_caught(
         &bugs,

@@ -13,7 +13,7 @@ use super::humanize;
 pub use loggos_config::Source;
 
 /// The configs that operators look for first, in that order: of topics, of brokers, and of share groups.
-const MAIN: [&str; 27] = [
+const MAIN: [&str; 28] = [
     "retention.ms",
     "retention.bytes",
     "cleanup.policy",
@@ -39,6 +39,7 @@ const MAIN: [&str; 27] = [
     "loggos.share.retention.hold.topics",
     "loggos.share.acquire.mode",
     DELIVERY_ORDER,
+    "loggos.share.order.max.fetch.records",
     "share.auto.offset.reset",
     "share.isolation.level",
 ];

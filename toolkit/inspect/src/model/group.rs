@@ -46,6 +46,9 @@ pub struct Group {
     pub partitions: Vec<PartitionLag>,
     pub rebalances: Option<u64>,
     pub departures: Vec<Departure>,
+    /// `key` for a share group that keeps each key's order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub order: Option<&'static str>,
     /// Where a share group's rejected and exhausted records go.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter_topic: Option<TopicName>,
@@ -97,6 +100,9 @@ pub struct PartitionLag {
     /// A share group's records that were lately deleted unfinished.
     #[serde(skip)]
     pub expired: u64,
+    /// The locks that have lately expired in a share group with order by key.
+    #[serde(skip)]
+    pub expired_locks: u64,
     /// Whether it is assigned in a share group, where `member` names nobody.
     #[serde(skip)]
     pub is_shared: bool,
@@ -238,6 +244,7 @@ impl Group {
             partitions,
             rebalances: None,
             departures: Vec::new(),
+            order: None,
             dead_letter_topic: None,
             dead_letters: None,
             facts: None,
@@ -345,6 +352,7 @@ impl PartitionLag {
             share: None,
             beginning: Beginning::LogStart,
             expired: 0,
+            expired_locks: 0,
             is_shared: false,
             retention_ms: None,
             client: None,

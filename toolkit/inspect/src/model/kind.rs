@@ -100,6 +100,7 @@ kinds! {
     DeadLetters = "dead_letters",
     DeadLettersFailing = "dead_letters_failing",
     KeyBlocks = "key_blocks",
+    LocksExpired = "locks_expired",
     RetentionNear = "retention_near",
     TooManyWaiting = "too_many_waiting",
     WindowFull = "window_full",

@@ -34,7 +34,24 @@ pub fn holder(group: &Group, row: &PartitionLag) -> Option<String> {
 }
 
 pub(super) fn findings(group: &Group, row: &PartitionLag, now: Timestamp) -> impl Iterator<Item = Finding> {
-    [target_failing(row), retention_near(row), bound_reached(group, row, now)].into_iter().flatten()
+    [target_failing(row), retention_near(row), bound_reached(group, row, now), locks_expired(row)]
+        .into_iter()
+        .flatten()
+}
+
+fn locks_expired(row: &PartitionLag) -> Option<Finding> {
+    if row.expired_locks == 0 {
+        return None;
+    }
+
+    let message = format!(
+        "{} of {} expired lately, so a key's jobs may have run out of order.",
+        count(row.expired_locks, "lock"),
+        row.id
+    );
+    let remedy = "Unless a worker has crashed, raise the group config share.record.lock.duration.ms, or lower \
+                  loggos.share.order.max.fetch.records, so that workers finish all that they fetch in time.";
+    Some(Finding::new(Warning, Kind::LocksExpired, message, remedy))
 }
 
 fn target_failing(row: &PartitionLag) -> Option<Finding> {
@@ -128,9 +145,9 @@ fn over_budget(group: &Group, facts: &ShareFacts) -> String {
     format!(" Group {} has used up its part of loggos.share.state.max.bytes.", group.summary.group)
 }
 
-/// Whether a leader has reported that it keeps each key's order for this group.
-pub fn is_ordered(group: &Group) -> bool {
-    group.partitions.iter().filter_map(|row| row.share.as_ref()).any(|facts| facts.blocked.is_some())
+/// Whether a broker has reported that this group keeps each key's order.
+pub const fn is_ordered(group: &Group) -> bool {
+    group.order.is_some()
 }
 
 /// The group whose redrives this one keeps the progress of. It never has members.
@@ -225,6 +242,15 @@ mod tests {
             facts.oldest.as_mut().unwrap().timestamp = Some(Timestamp::new(0));
         });
         assert!(stuck::reasons(&still).into_iter().eq(["key_blocks"]));
+    }
+
+    #[test]
+    fn expired_locks_are_a_warning_but_no_reason_to_be_stuck() {
+        let group = diagnosed(|row, _| row.expired_locks = 3);
+        let [finding] = &group.summary.findings[..] else { panic!("{:?}", group.summary.findings) };
+        assert_eq!((finding.kind, finding.severity), (Kind::LocksExpired, Warning));
+        assert!(finding.message.starts_with("3 locks of jobs-0 expired"), "{}", finding.message);
+        assert!(stuck::reasons(&group).is_empty());
     }
 
     #[test]

@@ -125,10 +125,12 @@ pub fn diagnose(group: &mut Group, now: Timestamp) {
     }
 }
 
-/// The reasons for which a diagnosed group is stuck. One that is merely slow isn't.
+/// The reasons for which a diagnosed group is stuck. One that is merely slow isn't, nor is one whose keys
+/// went on too early.
 pub fn reasons(group: &Group) -> BTreeSet<&'static str> {
     let serious = group.summary.findings.iter().filter(|finding| finding.severity != Info);
-    serious.map(|finding| finding.kind).filter(|kind| *kind != Kind::FallingBehind).map(Kind::name).collect()
+    let stops_group = |kind: &Kind| !matches!(kind, Kind::FallingBehind | Kind::LocksExpired);
+    serious.map(|finding| finding.kind).filter(stops_group).map(Kind::name).collect()
 }
 
 fn explain(

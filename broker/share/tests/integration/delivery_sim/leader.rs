@@ -201,7 +201,8 @@ impl Leader {
                 continue;
             }
             let mut acquired = Vec::new();
-            let goes_on = self.state.acquire(&name(member), &batch, &mut portion, &mut acquired, now(world));
+            let goes_on =
+                self.state.acquire(&name(member), &batch, &[], &mut portion, &mut acquired, now(world));
             response.extend(acquired.clone());
             for Acquired { offsets, delivery_count } in acquired {
                 world.check(found.kind == Kind::Committed, Invariant::OnlyCommitted, || format!("{found:?}"));
@@ -213,6 +214,7 @@ impl Leader {
             }
         }
         assert!(!is_strict || total <= max_records, "a strict fetch is exact");
+        assert!(!world.policy.is_ordered || total <= world.policy.ordered_fetch_max, "order limits a fetch");
         assert!(self.state.status().acquired <= 2 * world.policy.max_locks, "locks are bounded");
 
         if world.policy.is_ordered {

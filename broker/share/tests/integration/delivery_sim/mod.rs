@@ -134,7 +134,7 @@ fn each_deliberate_bug_of_the_order_breaks_its_invariant() {
     let bugs = [
         (Bug::ClaimRereadsNoKeys, Invariant::KeyOrder, 0),
         (Bug::ClaimForgetsDueTimes, Invariant::OneJobOfAKey, 0),
-        (Bug::SendsBeforeLocksAreStored, Invariant::OneJobOfAKey, 0),
+        (Bug::SendsBeforeLocksAreStored, Invariant::OneJobOfAKey, 2),
         (Bug::LostConnectionEndsLocks, Invariant::OneJobOfAKey, 0),
         (Bug::OneMemberTakesAllKeys, Invariant::KeysAreShared, 0),
         (Bug::ReadsAheadWithoutLimit, Invariant::BoundedMemory, 0),

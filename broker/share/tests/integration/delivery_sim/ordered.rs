@@ -51,11 +51,12 @@ impl Leader {
 
             let status = self.state.status();
             let admitted = std::mem::replace(&mut self.model.end, status.end.raw())..status.end.raw();
-            let waiting = status.waiting + status.blocked + status.archiving;
+            let blocked = status.order.map_or(0, |order| order.blocked);
+            let waiting = status.waiting + blocked + status.archiving;
             let is_bounded = admitted.is_empty() || 10 * waiting <= 11 * world.policy.waiting_max;
             world.check(is_bounded, Invariant::BoundedMemory, || format!("{waiting} records wait"));
             world.seen.extend(admitted.is_empty().then_some("keys reread"));
-            world.seen.extend((status.blocked > 0).then_some("blocked"));
+            world.seen.extend((blocked > 0).then_some("blocked"));
             self.model.open.extend(admitted.map(|offset| (offset, (0, State::Available { not_before: 0 }))));
         }
 

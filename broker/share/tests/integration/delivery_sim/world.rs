@@ -138,6 +138,7 @@ impl World {
             has_dead_letters: rng.random_bool(0.7),
             waiting_max: if is_large { 1000 } else { 20 },
             is_ordered: false,
+            ordered_fetch_max: if is_large { 500 } else { 10 },
         };
         Self {
             is_clock_steady: rng.random(),

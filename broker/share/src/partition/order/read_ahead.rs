@@ -1,12 +1,9 @@
-//! What the order by key adds to a fetch: keys are read ahead, divided among the members, and their locks are
-//! stored before a member gets them (decision 0090).
+//! Keys aren't stored, so they are read ahead of the fetches, and divided among the members.
 
 use loggos_protocol::ids::Offset;
 
-use super::{Acquired, LogBatch, SharePartition};
-use crate::MemberId;
-use crate::acknowledgement::AcknowledgeError;
 use crate::keys::{Key, KeyHash};
+use crate::partition::{LogBatch, SharePartition};
 use crate::policy::{AT_ONCE, Now, Portion};
 use crate::runs::{RecordState, Run};
 
@@ -25,14 +22,15 @@ impl SharePartition {
             return None;
         }
 
-        let wanted = portion.left.min(self.policy.max_locks - self.runs.acquired);
+        let wanted =
+            portion.left.min(self.policy.ordered_fetch_max).min(self.policy.max_locks - self.runs.acquired);
         let has_enough = self.runs.free.min(self.share_of(sessions)) >= wanted;
         let reads_ahead = !has_enough && !self.is_waiting_full();
         self.runs.first_unread().or(reads_ahead.then_some(self.end))
     }
 
-    /// The most records that a fetch of one of `sessions` may take. A client asks for 500 by default, so
-    /// without this limit one member after the other would hold all keys.
+    /// The most records that a fetch of one of `sessions` may take. Without this limit, one member
+    /// after the other would hold all of a few keys.
     pub fn share_of(&self, sessions: usize) -> i64 {
         if !self.policy.is_ordered {
             return i64::MAX;
@@ -74,31 +72,5 @@ impl SharePartition {
         if position < batch.offsets.end {
             self.skip(&LogBatch { offsets: position..batch.offsets.end, leader_epoch });
         }
-    }
-
-    /// Restarts the locks of what a fetch has acquired. Returns the sequence that must be durable before the
-    /// member gets these records, or `None` in a group without order.
-    ///
-    /// That write makes a new leader respect the locks. It also has the ends of the records' predecessors,
-    /// and it fails if this leader was replaced.
-    pub fn store_locks(
-        &mut self,
-        member: &MemberId,
-        acquired: &[Acquired],
-        now: Now,
-    ) -> Result<Option<u64>, AcknowledgeError> {
-        if !self.policy.is_ordered {
-            return Ok(None);
-        }
-
-        for range in acquired {
-            self.check_held(member, range.offsets.clone())?;
-        }
-        for range in acquired {
-            for run in self.runs.take(range.offsets.clone(), |_| true) {
-                self.renew(run, member, now);
-            }
-        }
-        Ok(Some(self.writer.latest()))
     }
 }

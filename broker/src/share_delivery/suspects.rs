@@ -1,0 +1,47 @@
+//! A *suspect* is a record that has failed so often that it may be what crashes its members. A crash uses an
+//! attempt of each record that the member holds, also of those that its client has only fetched ahead. So a
+//! suspect has its member to itself, over all partitions of this broker.
+//!
+//! Other brokers may still give that member records. Against that, brokers take turns at the extra attempts.
+
+use std::sync::Arc;
+
+use loggos_share::Suspect;
+
+use super::Shares;
+use super::acquire::{Budget, Delivery};
+use super::claim::Claim;
+use super::session::Session;
+use crate::partition::remote_log::cold::Unready;
+
+impl Shares {
+    /// Fills a delivery, unless the member holds a suspect, or must first finish its records to get one.
+    pub(super) async fn fill_isolating_suspects(
+        &self,
+        session: &Session,
+        claim: &Arc<Claim>,
+        budget: &mut Budget,
+        delivery: &mut Delivery,
+    ) -> Result<(), Unready> {
+        if budget.is_withheld || session.holds_suspect() {
+            budget.withhold();
+            return Ok(());
+        }
+
+        // Finding out what a member holds takes a scan of all locks, so that is left until a suspect is next.
+        budget.portion.may_hold_records = true;
+        let mut filled = self.fill(session, claim, budget, delivery).await;
+        if budget.portion.suspect == Some(Suspect::Next) && !session.holds_records() {
+            budget.portion.may_hold_records = false;
+            budget.portion.suspect = None;
+            filled = self.fill(session, claim, budget, delivery).await;
+        }
+
+        let suspect = budget.portion.suspect.take();
+        session.note_suspect(claim, suspect);
+        if suspect == Some(Suspect::Next) {
+            budget.withhold();
+        }
+        filled
+    }
+}
