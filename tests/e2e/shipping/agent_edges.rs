@@ -19,6 +19,8 @@ const LEFT_BEHIND: &str = "the stop has left";
 const JOURNALCTL: &str = r#"#!/bin/sh
 case "$*" in
 *--lines=0*) cat hint >&2;;
+*--field=_MACHINE_ID*) cat hosts;;
+*--field=*) echo nginx.service;;
 *--follow*) exec sleep 600;;
 *--cursor=*) awk -F'i=|"' -v from="$(echo "$*" | sed 's/.*;i=//')" '$5 >= from' entries;;
 *) cat entries;;
@@ -174,6 +176,25 @@ mod on_linux {
             Vec::from_iter(values(&found).into_iter().map(message)),
             ["entry 1", "entry 3", "entry 5", "entry 9"]
         );
+    }
+
+    #[test]
+    fn a_misspelt_unit_gets_one_warning_and_several_hosts_get_one_at_each_start() {
+        let server = Server::start(&STEADY);
+        let dir = with_journalctl("");
+        configure(&dir, &server.bootstrap(), "[[journal]]\ndirectory = '.'\nunits = ['nginx', 'ngnix']");
+        set_journal(&dir, 1..=2);
+
+        for (hosts, unit_warnings, host_warnings) in [("a\n", 1, 0), ("a\nb\n", 0, 1)] {
+            dir.write("hosts", hosts);
+            let mut agent = dir.start(&format!("{AGENT} --once"));
+            assert_eq!(agent.wait(), Some(0));
+
+            let log = agent.log();
+            let warnings =
+                ["nginx", "ngnix.service", "several hosts"].map(|words| log.matches(words).count());
+            assert_eq!(warnings, [0, unit_warnings, host_warnings], "{log}");
+        }
     }
 
     #[test]

@@ -106,6 +106,8 @@ pub struct Restored {
     pub has_scanned: bool,
     /// The patterns of those runs. Releases up to 0.5.0 saved none.
     pub patterns: Option<BTreeSet<Patterns>>,
+    /// The agent has seen the files that were written before this time. Releases up to 0.7.0 saved none.
+    pub scanned_until: Option<u64>,
     pub version: u64,
 }
 
@@ -147,6 +149,9 @@ impl Checkpoints {
                 match decode::<ReadProgress>(line).ok_or_else(unknown)? {
                     (_, path, ReadProgress::Archive(archive)) => {
                         restored.logs.entry(path).or_default().archive = archive
+                    }
+                    (_, path, ReadProgress::Cursor(cursor)) if path.is_empty() => {
+                        restored.scanned_until = cursor.and_then(|cursor| cursor.scan_time())
                     }
                     (_, path, ReadProgress::Cursor(cursor)) => {
                         restored.logs.entry(path).or_default().cursor = cursor.unwrap_or_default().shrink()

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirEntryExt, MetadataExt};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
@@ -41,6 +41,8 @@ pub struct Directories {
     /// Links can give one directory several paths.
     watches: BTreeMap<Watch, Vec<Arc<str>>>,
     changed: BTreeSet<Arc<str>>,
+    /// The entries of some directories by inode number, kept for one poll.
+    inodes: BTreeMap<String, BTreeMap<u64, Arc<str>>>,
     /// The directory and path at which the sweeps of unwatched and of watched directories have stopped.
     sweeps: [Option<(Arc<str>, Arc<str>)>; 2],
     polled: Instant,
@@ -54,6 +56,7 @@ impl Directories {
             listings: BTreeMap::new(),
             watches: BTreeMap::new(),
             changed: BTreeSet::new(),
+            inodes: BTreeMap::new(),
             sweeps: [None, None],
             polled: Instant::now(),
             has_warned: false,
@@ -103,6 +106,23 @@ impl Directories {
             }
             _ => Vec::new(),
         }
+    }
+
+    /// The entry of a directory that had this inode number when the directory was first searched in this
+    /// poll.
+    pub fn path_of(&mut self, directory: &str, inode: u64) -> Option<Arc<str>> {
+        let inodes = self.inodes.entry(directory.to_owned()).or_insert_with(|| {
+            let entries = fs::read_dir(or_dot(directory)).into_iter().flatten().flatten();
+            entries
+                .map(|entry| (entry.ino(), join(directory, &entry.file_name().to_string_lossy()).into()))
+                .collect()
+        });
+        inodes.get(&inode).cloned()
+    }
+
+    /// Drops what `path_of` has kept.
+    pub fn forget_inodes(&mut self) {
+        self.inodes.clear();
     }
 
     /// A directory's listing at this moment, unless it can't be read.

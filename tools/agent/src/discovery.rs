@@ -13,10 +13,18 @@ use crate::pattern::{Pattern, split};
 use crate::status::Status;
 use crate::unread::Reason;
 
+/// A pattern of an input.
+struct Search {
+    pattern: Pattern,
+    /// The index of its input.
+    input: usize,
+    /// A path that it matches.
+    example: Option<Arc<str>>,
+}
+
 /// The patterns of all inputs.
 pub struct Discovery {
-    /// Each pattern, and a path that it matches.
-    patterns: Vec<(Pattern, Option<Arc<str>>)>,
+    searches: Vec<Search>,
     /// The directories where the search begins.
     roots: BTreeSet<String>,
     /// The paths of the patterns without wildcards. They can be read even if their directory can't be listed.
@@ -29,8 +37,16 @@ impl Discovery {
     /// Wildcards never lead into `state_dir`: the agent would ship its own positions without end.
     pub fn new(inputs: &[Arc<Input>], state_dir: &Path, status: Arc<Status>) -> Self {
         let patterns = || inputs.iter().flat_map(|input| &input.selector.patterns);
+        let searches =
+            inputs.iter().map(Arc::as_ref).enumerate().flat_map(|(input, Input { selector, .. })| {
+                selector.patterns.iter().map(move |pattern| Search {
+                    pattern: pattern.clone(),
+                    input,
+                    example: None,
+                })
+            });
         Self {
-            patterns: patterns().map(|pattern| (pattern.clone(), None)).collect(),
+            searches: searches.collect(),
             roots: patterns().filter(|pattern| !pattern.is_literal()).map(Pattern::prefix).collect(),
             literals: patterns()
                 .filter(|pattern| pattern.is_literal())
@@ -65,14 +81,19 @@ impl Discovery {
             }
         }
 
-        self.check_patterns(&all, directories);
+        self.find_examples(&all, directories);
+        self.report_unmatched(directories);
         all.retain(|path| !self.has_invalid_name(path, directories));
         all
     }
 
+    fn patterns(&self) -> impl Iterator<Item = &Pattern> {
+        self.searches.iter().map(|search| &search.pattern)
+    }
+
     /// Whether to list a path. One that can't be examined is tried, so that `enter` reports the reason.
     fn leads_into(&self, path: &str, directories: &Directories) -> bool {
-        if !self.patterns.iter().any(|(pattern, _)| !pattern.is_literal() && pattern.reaches_into(path)) {
+        if !self.patterns().any(|pattern| !pattern.is_literal() && pattern.reaches_into(path)) {
             return false;
         }
         fs::metadata(path).map_or(true, |metadata| {
@@ -91,10 +112,10 @@ impl Discovery {
         }
     }
 
-    /// Reports the patterns without a match. All listings are searched only when a known match has gone,
-    /// since a first match must be among the `changed` paths.
-    fn check_patterns(&mut self, changed: &BTreeSet<Arc<str>>, directories: &Directories) {
-        for (pattern, example) in &mut self.patterns {
+    /// Finds a match of each pattern. All listings are searched only when a known match has gone, since a
+    /// first match must be among the `changed` paths.
+    fn find_examples(&mut self, changed: &BTreeSet<Arc<str>>, directories: &Directories) {
+        for Search { pattern, example, .. } in &mut self.searches {
             let is_match = |path: &&Arc<str>| {
                 pattern.matches(path)
                     && fs::metadata(&***path).map_or_else(
@@ -111,9 +132,18 @@ impl Discovery {
             };
 
             if example.is_some() {
-                self.status.unread.resolve_pattern(pattern.text());
-                continue;
+                self.status.unread.resolve_pattern(pattern.text(), None);
             }
+        }
+    }
+
+    /// Reports the patterns without a match.
+    fn report_unmatched(&self, directories: &Directories) {
+        for Search { pattern, input, .. } in self.searches.iter().filter(|search| search.example.is_none()) {
+            let has_directory = !pattern.is_literal() && directories.contains(&pattern.prefix());
+            let has_other_input =
+                self.searches.iter().any(|other| other.input != *input && other.example.is_some());
+            let reason = if has_directory && has_other_input { Reason::NoMatchHere } else { Reason::NoMatch };
 
             let is_directory = pattern.is_literal() && Path::new(pattern.text()).is_dir();
             let detail = if is_directory {
@@ -121,7 +151,8 @@ impl Discovery {
             } else {
                 "there is no such file"
             };
-            self.status.unread.report(&pattern.text().into(), Reason::NoMatch, detail);
+            self.status.unread.resolve_pattern(pattern.text(), Some(reason));
+            self.status.unread.report(&pattern.text().into(), reason, detail);
         }
     }
 
@@ -129,7 +160,7 @@ impl Discovery {
     fn has_invalid_name(&self, path: &Arc<str>, directories: &mut Directories) -> bool {
         let (directory, name) = split(path);
         let is_invalid = name.contains(char::REPLACEMENT_CHARACTER)
-            && self.patterns.iter().any(|(pattern, _)| pattern.matches(path) || pattern.reaches_into(path))
+            && self.patterns().any(|pattern| pattern.matches(path) || pattern.reaches_into(path))
             && fs::symlink_metadata(&**path).is_err()
             && !directories.names(directory, &[name.to_owned()]).is_empty();
         if is_invalid {

@@ -14,6 +14,8 @@ pub const HEAD_LIMIT: usize = 4_096;
 pub const MARK_LIMIT: usize = 1_024;
 /// Two files that agree over this many bytes are copies. Shorter ones may only share a banner.
 pub const DISTINCTIVE: u64 = 4_096;
+/// The unit of the times of files.
+pub const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Extensions of compressed files that the agent reads when rotation has made them.
 const COMPRESSED: [&str; 4] = [".gz", ".zst", ".xz", ".bz2"];
 /// Extensions of compressed files that it can't read.
@@ -86,9 +88,14 @@ pub fn uncompressed_name(name: &str) -> Option<&str> {
     COMPRESSED.iter().find_map(|extension| name.strip_suffix(extension))
 }
 
+/// The name that a compressed file of any format had before; `None` for other files.
+pub fn name_before_compression(name: &str) -> Option<&str> {
+    COMPRESSED.iter().chain(&UNSUPPORTED).find_map(|extension| name.strip_suffix(extension))
+}
+
 /// Whether a name is that of a compressed file in any format.
 pub fn has_compressed_name(name: &str) -> bool {
-    COMPRESSED.iter().chain(&UNSUPPORTED).any(|extension| name.ends_with(extension))
+    name_before_compression(name).is_some()
 }
 
 /// A file system. Methods that take a [`FileStat`] reach that very file, through a descriptor that is still

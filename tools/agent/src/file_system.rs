@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufReader, Read, Seek};
-use std::os::unix::fs::{DirEntryExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,18 +29,9 @@ pub struct FileSystem {
     open: BTreeMap<FileId, Open>,
     limit: usize,
     uses: u64,
-    /// The directories that were searched, kept for one poll.
-    trees: BTreeMap<String, Tree>,
     /// The listings of the subdirectories that were searched, and when they were last used. They are apart
     /// from `directories`, since no pattern leads to them.
     below: Option<(Directories, Instant)>,
-}
-
-/// The files in a directory and in its subdirectories, by inode number.
-#[derive(Default)]
-struct Tree {
-    own: BTreeMap<u64, Arc<str>>,
-    below: BTreeMap<u64, Arc<str>>,
 }
 
 struct Open {
@@ -61,14 +52,7 @@ pub fn descriptor_budget() -> usize {
 
 impl FileSystem {
     pub fn new(limit: usize) -> Self {
-        Self {
-            directories: Directories::new(),
-            open: BTreeMap::new(),
-            limit,
-            uses: 0,
-            trees: BTreeMap::new(),
-            below: None,
-        }
+        Self { directories: Directories::new(), open: BTreeMap::new(), limit, uses: 0, below: None }
     }
 
     pub fn open_count(&self) -> usize {
@@ -87,26 +71,13 @@ impl FileSystem {
 
     /// Drops what was kept for one poll.
     pub fn next_poll(&mut self) {
-        self.trees.clear();
+        self.directories.forget_inodes();
 
         self.below.take_if(|(_, used)| used.elapsed() > BELOW_RETENTION);
         if let Some((below, _)) = &mut self.below {
             // Nobody follows these changes, and they would pile up.
             below.take_changed();
         }
-    }
-
-    fn tree(&mut self, directory: &str) -> &Tree {
-        self.trees.entry(directory.to_owned()).or_insert_with(|| {
-            let mut tree = Tree::default();
-            let subdirectories = list_inodes(directory, &mut tree.own);
-            if subdirectories.len() <= SUBDIRECTORY_LIMIT {
-                for subdirectory in &subdirectories {
-                    list_inodes(subdirectory, &mut tree.below);
-                }
-            }
-            tree
-        })
     }
 
     fn open(&mut self, at: &FileStat) -> io::Result<&mut Open> {
@@ -218,8 +189,9 @@ impl Disk for FileSystem {
             return None;
         }
 
-        let tree = self.tree(directory);
-        let listed = tree.below.get(&id.ino).or_else(|| tree.own.get(&id.ino)).cloned();
+        let subdirectories = self.directories.subdirectories(directory, SUBDIRECTORY_LIMIT);
+        let mut searched = subdirectories.iter().map(|path| &**path).chain([directory]);
+        let listed = searched.find_map(|directory| self.directories.path_of(directory, id.ino));
         let found = listed.and_then(|path| self.stat(&path).ok()).filter(|at| at.id.is(id));
         if found.is_some() {
             return found;
@@ -301,20 +273,6 @@ fn fill(
 
 fn corrupt(error: io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("it can't be decompressed: {error}"))
-}
-
-/// Adds the files of a directory to `inodes`. Returns its subdirectories.
-fn list_inodes(directory: &str, inodes: &mut BTreeMap<u64, Arc<str>>) -> Vec<String> {
-    let mut below = Vec::new();
-    for entry in fs::read_dir(or_dot(directory)).into_iter().flatten().flatten() {
-        let path = join(directory, &entry.file_name().to_string_lossy());
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            below.push(path);
-        } else {
-            inodes.insert(entry.ino(), path.into());
-        }
-    }
-    below
 }
 
 fn file_stat(path: &Arc<str>, metadata: &Metadata) -> FileStat {

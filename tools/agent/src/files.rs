@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::directories::nanoseconds;
 use crate::discovery::Discovery;
 use crate::error::AgentError;
+use crate::file_identity::has_compressed_name;
 use crate::file_system::FileSystem;
 use crate::handover::{Giver, Taker};
 use crate::input::{self, Input, Patterns};
@@ -22,7 +23,7 @@ use crate::leftover::Leftover;
 use crate::loss::log_loss;
 use crate::outbox::{Outbox, PAUSE_AFTER, Stopped};
 use crate::status::{Status, add, set};
-use crate::tail::{Output, Save, Tail};
+use crate::tail::{Cause, Cursor, Loss, Output, Save, Tail};
 use crate::text::{AttributeMasker, LongLines, Record, Records};
 use crate::unread::Reason;
 
@@ -85,6 +86,7 @@ pub struct Follower {
     /// Changed paths that the tail has not seen yet.
     changed: VecDeque<Arc<str>>,
     discovered_at: Instant,
+    scans: Scans,
     /// The patterns of this run and all earlier ones, unless they are saved already.
     unsaved_patterns: Option<BTreeSet<Patterns>>,
     outbox: Outbox,
@@ -99,6 +101,16 @@ pub struct Follower {
     cleanups: Interval,
     truncation_log: Interval,
     long_line_log: Interval,
+}
+
+/// Times of day before which the agent has seen all files, in nanoseconds.
+struct Scans {
+    /// When the last search for changed paths began.
+    latest: u64,
+    /// What the state directory has, or gets at this start.
+    saved: u64,
+    /// The version of the checkpoint with that time, unless there is none.
+    version: Option<u64>,
 }
 
 /// Something that is due at once, and then again after each period.
@@ -122,6 +134,11 @@ impl Interval {
     }
 }
 
+/// The time of day in nanoseconds, as files have it.
+fn time_of_day() -> u64 {
+    nanoseconds(Ok(SystemTime::now()))
+}
+
 impl Follower {
     /// Compiles the patterns and restores the saved logs.
     pub fn new(
@@ -138,6 +155,8 @@ impl Follower {
         let mut tail = Tail::new(FileSystem::new(run.descriptors), inputs, rotated_wait, restored.logs);
         tail.unseen_since =
             nanoseconds(Ok(last_written(&config.state_dir).unwrap_or_else(|_| SystemTime::now())));
+        let scanned_until = restored.scanned_until.unwrap_or(tail.unseen_since).min(time_of_day());
+        tail.set_scanned_until(scanned_until);
         tail.follows_crash = run.follows_crash;
         // The agent sees a write up to one poll late.
         tail.idle_after += Duration::from_millis(config.poll_ms);
@@ -159,6 +178,11 @@ impl Follower {
             discovery,
             changed: VecDeque::new(),
             discovered_at: Instant::now(),
+            scans: Scans {
+                latest: scanned_until,
+                saved: scanned_until,
+                version: restored.scanned_until.map(|_| restored.version),
+            },
             unsaved_patterns,
             outbox,
             version: restored.version,
@@ -185,7 +209,7 @@ impl Follower {
         let (Ok(()) | Err(Stopped)) = self.follow();
         successor.give(&self.tail);
 
-        let unchecked_paths = self.changed.len() + self.tail.unlocated_count();
+        let unchecked_paths = self.changed.len() + self.tail.unlocated().count();
         Leftover {
             source_bytes: self.tail.unread_bytes() + self.outbox.unsent_bytes(),
             unfinished_bytes: self.tail.held_bytes(self.caught_up_at.unwrap_or(Duration::MAX)),
@@ -195,6 +219,11 @@ impl Follower {
     }
 
     fn follow(&mut self) -> Result<(), Stopped> {
+        // The time of the last checkpoint has stood in for it, and the next checkpoint changes that.
+        if self.scans.version.is_none() {
+            self.save_scan();
+        }
+
         self.collect_output()?;
         // Saved logs find their files first, so that no moved file is taken for a new one.
         for _ in 0..self.tail.log_count() {
@@ -225,6 +254,7 @@ impl Follower {
                     self.tail.flush_records();
                     self.collect_output()?;
                 }
+                self.save_scan();
                 return self.send_rest();
             }
 
@@ -279,11 +309,29 @@ impl Follower {
     /// before that, `from = "end"` still applies to the files without a cursor.
     fn end_first_scan(&mut self) {
         self.tail.first_scan = None;
+        self.tail.queue_succeeded();
         if let Some(patterns) = self.unsaved_patterns.take() {
             self.checkpoint(Arc::default(), &ReadProgress::Patterns(patterns), Save::AtOnce);
             // Releases up to 0.5.0 know only this mark.
             self.checkpoint(Arc::default(), &ReadProgress::Scanned, Save::AtOnce);
         }
+    }
+
+    /// Saves the time of the last search, after the cursors of the logs that it has started. The next run
+    /// reads no archive from before that time, so call it only when the tail has seen all changed paths.
+    fn save_scan(&mut self) {
+        // A path that is held or failing may hide an archive.
+        let (failing, _) = self.status.unread.counts();
+        if failing > 0 || !self.tail.held().is_empty() {
+            return;
+        }
+
+        // The tail stays one step behind, since the sweep of a directory without inotify takes time.
+        self.tail.set_scanned_until(self.scans.saved);
+        self.scans.saved = self.scans.latest;
+        let cursor = Some(Cursor::of_scan(self.scans.saved));
+        self.checkpoint(Arc::default(), &ReadProgress::Cursor(cursor), Save::AtOnce);
+        self.scans.version = Some(self.version);
     }
 
     /// Waits until every topic has taken its last batch.
@@ -308,6 +356,10 @@ impl Follower {
         self.tail.disk.next_poll();
         if self.mode == Mode::Follow {
             if self.cleanups.tick() {
+                // An idle agent writes nothing.
+                if self.scans.version != Some(self.version) {
+                    self.save_scan();
+                }
                 self.tail.expire_deleted();
             }
             let directories = &mut self.tail.disk.directories;
@@ -322,15 +374,17 @@ impl Follower {
     }
 
     /// Collects the changed paths. Those of known logs come first, since new paths may hold their files.
+    /// Archives come last, since they may be rotated files of new logs.
     fn discover(&mut self) {
         if self.discovered_at.elapsed() > Duration::from_millis(self.poll_ms) + STALL_AFTER {
             self.tail.stalled_until = Some(self.started.elapsed());
         }
 
+        self.scans.latest = time_of_day();
         let changed = self.discovery.changed(&mut self.tail.disk.directories);
-        let (known, new): (VecDeque<_>, _) = changed.into_iter().partition(|path| self.tail.follows(path));
-        self.changed.extend(known);
-        self.changed.extend(new);
+        let (known, new): (Vec<_>, _) = changed.into_iter().partition(|path| self.tail.follows(path));
+        let (archives, plain): (Vec<_>, _) = new.into_iter().partition(|path| has_compressed_name(path));
+        self.changed.extend(known.into_iter().chain(plain).chain(archives));
         self.discovered_at = Instant::now();
     }
 
@@ -364,20 +418,7 @@ impl Follower {
                         );
                     }
                 }
-                Output::Lost { path, id, position } => {
-                    if !self.status.count_lost_file(id) {
-                        continue;
-                    }
-                    let file = id.map_or_else(|| "it".to_owned(), |id| format!("file-id {id}"));
-                    let detail = format!("{file} was read up to byte {position}");
-                    self.status.unread.report_loss(&path, Reason::Lost, &detail);
-                }
-                Output::Skipped { path, id, file } => {
-                    if self.status.count_lost_file(Some(id)) {
-                        let detail = format!("{} has {} bytes", file.path, file.len);
-                        self.status.unread.report_loss(&path, Reason::Skipped, &detail);
-                    }
-                }
+                Output::Lost(path, loss) => self.report_loss(&path, loss),
                 Output::Shortened(path) => tracing::info!(
                     path = &*path,
                     "the file lacks its end after an unclean stop; it is sent again under the same file-id"
@@ -390,6 +431,25 @@ impl Follower {
         }
         self.tail.set_time(self.started.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default());
         if self.run.signals.stop.load(Ordering::Acquire) { Err(Stopped) } else { Ok(()) }
+    }
+
+    /// Counts and logs a lost file, unless this process has done so before.
+    fn report_loss(&self, path: &Arc<str>, Loss { id, cause }: Loss) {
+        if !self.status.count_lost_file(id) {
+            return;
+        }
+
+        let (reason, detail) = match cause {
+            Cause::Gone(position) => {
+                let file = id.map_or_else(|| "it".to_owned(), |id| format!("file-id {id}"));
+                (Reason::Lost, format!("{file} was read up to byte {position}"))
+            }
+            Cause::NeverReadable(file) => {
+                (Reason::Lost, format!("{} had {} bytes, and could never be read", file.path, file.len))
+            }
+            Cause::Skipped(file) => (Reason::Skipped, format!("{} has {} bytes", file.path, file.len)),
+        };
+        self.status.unread.report_loss(path, reason, &detail);
     }
 
     fn add_records(&mut self, path: &str, input: &Input, records: Records, bytes: u64, waited: Duration) {

@@ -4,16 +4,21 @@
 //! Recent versions of `journalctl --follow` show only the current boot, and skip its first entry after a
 //! cursor of an earlier boot. So each round first reads to the end without `--follow`.
 //!
-//! journald deletes its oldest files, read or not, and `journalctl` skips what has gone without a word. So
-//! each run begins at the last entry that was read: if that is still there, so are the later ones.
+//! | file | job |
+//! |---|---|
+//! | `cursor` | what the cursor of an entry tells |
+//! | `gaps` | finds the entries that journald has deleted unread |
+//! | `checks` | warns of what would cost entries without an error |
 
+mod checks;
 mod cursor;
+mod gaps;
 
 use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
 use loggos_protocol::ids::{Timestamp, TopicName};
@@ -23,6 +28,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{ChildStderr, ChildStdout, Command};
 use tokio::sync::{mpsc, watch};
 
+use self::gaps::{Gaps, Missing, Step};
 use crate::config::{Journal, Key};
 use crate::filter::Filter;
 use crate::item::{FileBatch, Item, Origin, Stamp};
@@ -46,12 +52,6 @@ const STDERR_LIMIT: usize = 1_024;
 const STDERR_QUIET: Duration = Duration::from_millis(500);
 /// The end of the error with which some versions of `journalctl` refuse `--follow --merge`.
 const MERGE_REFUSED: &str = "with --merge is not supported";
-/// A part of the hint that `journalctl` gives to a user who may not read all files.
-const PARTIAL_ACCESS: &str = "not seeing messages from";
-const ACCESS_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// After a jump in the entries' numbers has proved harmless, further ones are trusted for this long. A part
-/// of a journal, such as one of its files, has many.
-const JUMPS_TRUSTED_FOR: Duration = Duration::from_secs(60);
 
 /// How one run of `journalctl` reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,16 +67,7 @@ enum Mode {
 struct Position {
     /// The last entry that was handed to the sender.
     cursor: Option<Arc<str>>,
-    /// When a jump in the entries' numbers was last checked, unless entries were missing.
-    jump_checked_at: Option<Instant>,
-}
-
-impl Position {
-    /// Whether numbers are missing between two entries in a row, and that must be checked.
-    fn distrusts_jump(&self, previous: &str, next: &str) -> bool {
-        cursor::entries_between(previous, next).is_some_and(|entries| entries > 0)
-            && self.jump_checked_at.is_none_or(|at| at.elapsed() >= JUMPS_TRUSTED_FOR)
-    }
+    gaps: Gaps,
 }
 
 /// Why a run of `journalctl` is given up.
@@ -103,6 +94,10 @@ pub struct Follower {
     pub input: Arc<str>,
     /// The key of its saved position.
     pub cursor_key: Arc<str>,
+    /// The time of day of the section's first start.
+    pub since: Duration,
+    /// Whether no earlier run has checked the section's units.
+    pub is_new: bool,
     pub topic: TopicName,
     pub host: String,
     /// Where records go: a journal can be read again, as files can.
@@ -118,8 +113,10 @@ impl Follower {
     /// Follows from after `cursor` until `finishing` is set, and then reads to the end. With `once` it does
     /// only the latter.
     pub async fn run(self, cursor: Option<Arc<str>>, once: bool, mut finishing: watch::Receiver<bool>) {
-        let mut position = Position { cursor, jump_checked_at: None };
+        let mut finishing_check = finishing.clone();
         let reading = async {
+            let is_whole = self.check_access().await && !self.has_path();
+            let mut position = Position { cursor, gaps: Gaps::new(is_whole.then_some(self.since)) };
             if !once {
                 tokio::select! {
                     () = self.follow(&mut position) => return,
@@ -132,27 +129,19 @@ impl Follower {
                 Err(error) => self.status.faults.report(&self.input, format!("journalctl failed: {error}")),
             }
         };
-        tokio::join!(self.check_access(), reading);
-    }
 
-    /// Warns if this user may read only a part of the journal. With JSON output, `journalctl` doesn't say so.
-    /// It is no fault, since a user may want to ship only their own entries.
-    async fn check_access(&self) {
-        let mut command = self.journalctl();
-        command.arg("--lines=0");
-
-        // The runs that read the journal report their own failures.
-        let Ok(Ok(output)) = tokio::time::timeout(ACCESS_CHECK_TIMEOUT, command.output()).await else {
-            return;
+        let checking = async {
+            if self.is_new {
+                self.check_units().await;
+            }
+            if self.has_path() && !self.check_hosts().await && !once {
+                tokio::select! {
+                    () = self.watch_hosts() => {}
+                    _ = async { finishing_check.wait_for(|is_set| *is_set).await.is_ok() } => {}
+                }
+            }
         };
-        if String::from_utf8_lossy(&output.stderr).contains(PARTIAL_ACCESS) {
-            log_loss!(
-                WARN,
-                input = %self.input,
-                "this user may read only a part of the journal, and the other entries will be missing; add the \
-                 user to the group systemd-journal"
-            );
-        }
+        tokio::join!(checking, reading);
     }
 
     /// Follows until the sender stops. If this is cancelled, `position` is after the last sent batch.
@@ -221,7 +210,7 @@ impl Follower {
             match self.run_journalctl(position, mode).await {
                 Ok(()) => return Ok(()),
                 Err(Abort::Failed(error)) => return Err(error),
-                Err(Abort::Jump) => position.jump_checked_at = Some(Instant::now()),
+                Err(Abort::Jump) => {}
             }
         }
     }
@@ -230,7 +219,7 @@ impl Follower {
         let mut child = self.command(position.cursor.as_deref(), mode).spawn()?;
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
         let message = tokio::select! {
-            outcome = async { tokio::try_join!(self.entries(stdout, position), self.warnings(stderr)) } => outcome?.1,
+            outcome = async { tokio::try_join!(self.entries(stdout, position, mode), self.warnings(stderr)) } => outcome?.1,
             () = self.batches.closed() => return Ok(()),
         };
 
@@ -251,7 +240,7 @@ impl Follower {
         Err(io::Error::other(format!("{message} ({exit})").trim_start().to_owned()).into())
     }
 
-    async fn entries(&self, stdout: ChildStdout, position: &mut Position) -> Result<(), Abort> {
+    async fn entries(&self, stdout: ChildStdout, position: &mut Position, mode: Mode) -> Result<(), Abort> {
         let mut stdout = BufReader::with_capacity(CHUNK, stdout);
         let mut has_recovered = false;
         let mut previous: Option<Arc<str>> = None;
@@ -265,14 +254,15 @@ impl Follower {
             let Some(line) = self.next_line(&mut stdout).await? else { return Ok(()) };
             let mut has_jumped = false;
             if let Some((entry, cursor)) = parse(&line) {
-                let is_new = match &previous {
-                    None => self.check_first_entry(position, &cursor),
+                let step = match &previous {
+                    None => position.gaps.first(position.cursor.as_deref(), &cursor),
                     Some(previous) => {
-                        has_jumped = position.distrusts_jump(previous, &cursor);
-                        true
+                        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+                        position.gaps.next(previous, &cursor, now, mode == Mode::Follow)
                     }
                 };
-                if is_new && !has_jumped {
+                has_jumped = step == Step::Restart;
+                if step == Step::Take {
                     self.take(line, entry, Arc::clone(&cursor), &mut items);
                 }
                 if !has_jumped {
@@ -284,6 +274,7 @@ impl Follower {
             if !items.is_empty() && (has_jumped || !stdout.buffer().contains(&b'\n')) {
                 self.status.faults.clear(&self.input);
                 has_recovered = true;
+                self.report_missing(position.gaps.take_missing());
 
                 let batch = FileBatch { items: std::mem::take(&mut items), waiting_since: Instant::now() };
                 if self.batches.send(batch).await.is_err() {
@@ -314,27 +305,20 @@ impl Follower {
         Ok(Some(line))
     }
 
-    /// Reports the entries that have gone before the first one of a run. Returns whether that one is new.
-    fn check_first_entry(&self, position: &mut Position, first: &str) -> bool {
-        let Some(last_read) = position.cursor.as_deref() else { return true };
-        if cursor::is_same_entry(last_read, first) {
-            return false;
+    /// Reports deleted entries. Call it before the entries after them are sent, whose cursor passes the gap.
+    fn report_missing(&self, missing: Missing) {
+        if missing == Missing::default() {
+            return;
         }
 
-        // `None` stays out of the log. The number is unknown then, as after a boot with a journal in memory.
-        let entries = cursor::entries_between(last_read, first);
-        if entries != Some(0) {
-            add(&self.status.records_dropped, entries.unwrap_or(1));
-            log_loss!(
-                WARN,
-                input = %self.input,
-                entries,
-                "the journal no longer has the last entry that was read, so later ones may be lost; raise \
-                 SystemMaxUse or RuntimeMaxUse in journald.conf, and set Storage=persistent"
-            );
-        }
-        position.jump_checked_at = None;
-        true
+        add(&self.status.records_dropped, missing.entries.saturating_add(u64::from(missing.has_unknown)));
+        log_loss!(
+            WARN,
+            input = %self.input,
+            entries = Some(missing.entries).filter(|entries| *entries > 0),
+            "the journal no longer has entries that were not read, or may not have been; raise SystemMaxUse or \
+             RuntimeMaxUse in journald.conf, and set Storage=persistent"
+        );
     }
 
     /// Reports what a running `journalctl` writes to stderr. Returns what it wrote just before it ended.

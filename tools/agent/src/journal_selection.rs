@@ -9,6 +9,9 @@ use serde_json::Value;
 
 /// The names of the priorities from 0 on.
 const PRIORITIES: [&str; 8] = ["emerg", "alert", "crit", "err", "warning", "notice", "info", "debug"];
+/// The fields in which `Selection::selects` looks for a unit.
+pub const UNIT_FIELDS: [&str; 5] =
+    ["_SYSTEMD_UNIT", "_SYSTEMD_SLICE", "UNIT", "OBJECT_SYSTEMD_UNIT", "COREDUMP_UNIT"];
 const UNIT_TYPES: [&str; 11] = [
     "service",
     "socket",
@@ -51,6 +54,10 @@ impl Selection {
     pub fn new(units: &[String], priority: Option<Priority>) -> Result<Self, PatternError> {
         let units = units.iter().map(|unit| Pattern::new(&full_name(unit))).collect::<Result<_, _>>()?;
         Ok(Self { units, priority })
+    }
+
+    pub fn units(&self) -> &[Pattern] {
+        &self.units
     }
 
     pub fn selects(&self, entry: &Value) -> bool {

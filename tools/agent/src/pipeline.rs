@@ -5,7 +5,7 @@ use std::io::PipeWriter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use loggos_client::{Producer, Security};
 use loggos_protocol::ids::TopicName;
@@ -119,9 +119,10 @@ impl Pipeline {
             .map_err(|error| AgentError::OpenPositions(config.state_dir.clone(), error))?;
         positions.import_numbered_journals(&config.journal);
         // A reload saves no clean shutdown, so only the first pipeline can tell.
+        let was_synced = clean || kept.follows_crash.is_some();
         let follows_crash = *kept.follows_crash.get_or_insert(!clean);
         status::set(&status.unclean_start, u64::from(follows_crash));
-        let Spools { spools, budget } = Spools::open(&config, &positions)
+        let Spools { spools, budget } = Spools::open(&config, &positions, was_synced)
             .map_err(|error| AgentError::OpenSpool(config.state_dir.clone(), error))?;
 
         let mut topics = Vec::new();
@@ -159,7 +160,7 @@ impl Pipeline {
             )?);
         }
 
-        inputs.journals(&positions)?;
+        inputs.journals(&mut positions)?;
         inputs.live(&mut kept.sockets)?;
         let mut running = inputs.running;
         let producer = Producer::with_security(config.producer()?, security);
@@ -264,10 +265,12 @@ impl InputStarter<'_> {
         }
     }
 
-    fn journals(&mut self, positions: &Positions) -> Result<(), AgentError> {
+    fn journals(&mut self, positions: &mut Positions) -> Result<(), AgentError> {
         for (index, options) in self.config.journal.iter().enumerate() {
             let cursor_key = options.cursor_key();
             let cursor = positions.journal(&cursor_key).map(Arc::from);
+            let (since, is_new) =
+                positions.journal_start(&cursor_key, UNIX_EPOCH.elapsed().unwrap_or_default());
             let topic = self.config.topic_of(options.topic.as_ref());
             let follower = journal::Follower {
                 options: options.clone(),
@@ -276,6 +279,8 @@ impl InputStarter<'_> {
                 headers: headers::merge(&self.config.headers, &options.headers),
                 input: format!("journal-{index}").into(),
                 cursor_key: cursor_key.into(),
+                since,
+                is_new,
                 batches: self.inlets[&topic].files.clone(),
                 topic,
                 host: self.host.to_owned(),

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fs, io};
 
 use loggos_protocol::ids::TopicName;
@@ -105,6 +106,20 @@ impl Positions {
 
     pub fn journal(&self, input: &str) -> Option<&str> {
         self.journals.get(input).map(String::as_str)
+    }
+
+    /// The time of day of a journal section's first start, and whether no earlier run has saved it. It is 0
+    /// for a section that an earlier release has started.
+    pub fn journal_start(&mut self, input: &str, now: Duration) -> (Duration, bool) {
+        let key = format!("since {input}");
+        if let Some(micros) = self.journals.get(&key).and_then(|text| text.parse().ok()) {
+            return (Duration::from_micros(micros), false);
+        }
+
+        let since = if self.journals.contains_key(input) { Duration::ZERO } else { now };
+        self.journals.insert(key, since.as_micros().to_string());
+        self.dirty = true;
+        (since, true)
     }
 
     /// How far the records in a topic's spool are delivered.

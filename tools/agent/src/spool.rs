@@ -60,8 +60,10 @@ pub struct Spool {
     /// Whether a sync of them has failed. Linux then marks their pages clean, so they must be written again.
     sync_failed: bool,
     dropped: u64,
-    /// How often reading has skipped corruption since `take_corruptions`.
+    /// The fewest records that corruption has cost since `take_corruptions`.
     corruptions: u64,
+    /// Whether `open` has cut undelivered bytes off the newest segment.
+    was_cut: bool,
     is_evicting: bool,
     /// The frames of dropped segments that were read and aren't delivered: the end of each, and the number of
     /// its records. Only the sender's memory has them.
@@ -93,6 +95,7 @@ impl Spool {
             sync_failed: false,
             dropped: 0,
             corruptions: 0,
+            was_cut: false,
             is_evicting: false,
             evicted: Vec::new(),
             refused_bytes: [0; 2],
@@ -103,11 +106,15 @@ impl Spool {
         let newest = numbers.last().copied();
         for number in numbers {
             let file = OpenOptions::new().read(true).append(true).open(spool.path(number))?;
-            let len = if Some(number) == newest {
-                truncate_to_intact(&file, number)?
-            } else {
-                file.metadata()?.len()
-            };
+            let mut len = file.metadata()?.len();
+            let start = delivered.max(Cursor { file: number, at: 0 });
+            // Corruption among the delivered frames costs nothing, since no read begins before the cursor.
+            if Some(number) == newest && start.file == number && start.at < len {
+                let cut = truncate_to_intact(&file, number, start.at)?;
+                len -= cut.bytes;
+                spool.corruptions += cut.records;
+                spool.was_cut = cut.bytes > 0;
+            }
             spool.segments.push_back(Segment { number, len, file });
         }
         spool.release(delivered)?;
@@ -117,6 +124,12 @@ impl Spool {
             spool.roll()?;
         }
         Ok(spool)
+    }
+
+    /// Counts the frame at which `open` has cut the spool. Call it only after a clean stop: a crash tears a
+    /// frame that was never synced, and whose lines are read again if they are of files.
+    pub fn count_cut(&mut self) {
+        self.corruptions += u64::from(std::mem::take(&mut self.was_cut));
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -209,7 +222,7 @@ impl Spool {
         self.dropped
     }
 
-    /// How often reading has skipped corruption since the last call. Each time loses at least one record.
+    /// The fewest records that corruption has cost since the last call. A corrupt frame counts as one.
     pub fn take_corruptions(&mut self) -> u64 {
         std::mem::take(&mut self.corruptions)
     }

@@ -8,16 +8,21 @@
 //! | `names`, `survey` | where rotated files may be |
 //! | `locating`, `rotation` | which file is which after a change |
 //! | `sightings` | the id of each generation |
-//! | `unlisted` | rotated files in other directories or under other names |
+//! | `census` | what each file is to a log, and which files are lost |
+//! | `compressed` | archives whose plain files were never seen |
+//! | `unreadable` | rotated files that can't be read yet |
+//! | `succession` | which files are finished, and so are no loss when they go |
 //! | `shortened` | files whose end a power cut has removed |
 //! | `inherited` | the files that stay open over a reload |
 //! | `ownership` | which log reads a file that has several names |
-//! | `reading` | reads in order, and archives finished files |
+//! | `turns`, `reading` | reads in order, and archives finished files |
 //! | `ending` | what the end of a run waits for, and what it leaves |
 //!
 //! The caller says which paths may have changed; other logs cost no time. The file system is reached through
 //! [`Disk`] and the time is passed in, so the tests run all of this on a simulation.
 
+mod census;
+mod compressed;
 mod ending;
 mod inherited;
 mod locating;
@@ -28,8 +33,10 @@ mod reading;
 mod rotation;
 mod shortened;
 mod sightings;
+mod succession;
 mod survey;
-mod unlisted;
+mod turns;
+mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -38,10 +45,13 @@ use std::time::Duration;
 
 use loggos_protocol::ids::TopicName;
 
+use self::census::Census;
+pub use self::census::{Cause, Loss};
+use self::log::Log;
 pub use self::log::{Archived, Cursor, Inherited, Saved, Sighting};
-use self::log::{FileState, Log};
-use self::reading::{Outcome, Turn};
-use crate::file_identity::{Disk, FileStat, GenerationId, Span, has_compressed_name};
+use self::names::Family;
+use self::unreadable::Unreadable;
+use crate::file_identity::{Disk, FileStat, Span, has_compressed_name};
 use crate::input::{Input, Selection, Selector, select};
 use crate::text::Records;
 use crate::unread::Reason;
@@ -85,10 +95,8 @@ pub enum Output {
     Resolved(Arc<str>),
     /// The file at this path was truncated.
     Truncated(Arc<str>),
-    /// A file of this log has gone, and may have had lines after `position`.
-    Lost { path: Arc<str>, id: Option<GenerationId>, position: u64 },
-    /// A file of this log was rotated unseen, and isn't read. `id` is the same whenever it is found.
-    Skipped { path: Arc<str>, id: GenerationId, file: FileStat },
+    /// Lines of a file of this log may be missing.
+    Lost(Arc<str>, Loss),
     /// A power cut has shortened a file of this log, which is read again.
     Shortened(Arc<str>),
 }
@@ -115,6 +123,8 @@ pub struct Tail<D> {
     pub idle_after: Duration,
     /// When the caller last came late to look for changes. It has seen no file be idle before that.
     pub stalled_until: Option<Duration>,
+    /// The agent has seen the files that were written before this time, so older archives aren't read.
+    scanned_until: u64,
     inputs: Vec<Arc<Input>>,
     rotated_wait: Duration,
     logs: BTreeMap<Arc<str>, Box<Log>>,
@@ -130,8 +140,14 @@ pub struct Tail<D> {
     paused: BTreeMap<TopicName, Vec<Arc<str>>>,
     /// Logs that get a turn at the next poll.
     polled: BTreeSet<Arc<str>>,
-    /// Paths that may hold a copy of a log, and since when.
+    /// Paths that may hold a copy of a log or an incomplete archive, and since when.
     held: BTreeMap<Arc<str>, Duration>,
+    /// When the newest file of each family was begun.
+    families: BTreeMap<Family, u64>,
+    /// The siblings that logs need and can't read.
+    unreadable: BTreeMap<Arc<str>, Unreadable>,
+    /// The archives from since `scanned_until` that have had their census.
+    counted_archives: BTreeMap<Arc<str>, FileStat>,
     changes: BTreeMap<Arc<str>, Change>,
     output: Vec<Output>,
     buffer: Vec<u8>,
@@ -154,6 +170,7 @@ impl<D: Disk> Tail<D> {
             follows_crash: false,
             idle_after: IDLE_AFTER,
             stalled_until: None,
+            scanned_until: u64::MAX,
             inputs,
             rotated_wait,
             logs: BTreeMap::new(),
@@ -164,6 +181,9 @@ impl<D: Disk> Tail<D> {
             paused: BTreeMap::new(),
             polled: BTreeSet::new(),
             held: BTreeMap::new(),
+            families: BTreeMap::new(),
+            unreadable: BTreeMap::new(),
+            counted_archives: BTreeMap::new(),
             changes: BTreeMap::new(),
             output: Vec::new(),
             buffer: vec![0; CHUNK],
@@ -176,6 +196,7 @@ impl<D: Disk> Tail<D> {
             let log = Log { is_restored: true, ..Log::new(Arc::clone(&path), input, saved) };
             tail.logs.insert(Arc::clone(&path), Box::new(log));
             tail.index(&path, true);
+            tail.join_family(&path);
             tail.enqueue(&path);
         }
         tail
@@ -205,7 +226,19 @@ impl<D: Disk> Tail<D> {
             return;
         }
 
-        match (select(&self.inputs, path), self.disk.stat(path)) {
+        if self.retry_unreadable(path) {
+            return;
+        }
+
+        let seen = self.disk.stat(path);
+        if let Ok(at) = &seen {
+            self.notice_archive(at);
+            if self.unreadable.contains_key(path) {
+                return;
+            }
+        }
+
+        match (select(&self.inputs, path), seen) {
             (Selection::By(_), Ok(_)) if has_compressed_name(path) => {
                 self.report(path, Reason::Compressed, String::new())
             }
@@ -216,7 +249,7 @@ impl<D: Disk> Tail<D> {
                 }
             }
             (selection, Ok(at)) => {
-                if let Some((owner, _)) = self.owner(&at, path)
+                if let Some((owner, _)) = self.census().owner(&at, path)
                     && links.is_empty()
                 {
                     self.update_rotated_path(&owner, &at);
@@ -242,12 +275,14 @@ impl<D: Disk> Tail<D> {
     fn revisit(&mut self, path: &Arc<str>) {
         if self.logs.get(path).is_some_and(|log| !log.is_queued) {
             self.enqueue(path);
-        } else if let Some(input) = self.locate_if_moved(path) {
+        } else if let Some(input) = self.input_of(path) {
+            let seen = self.disk.stat(path).ok();
+            self.locate_if_moved(path, seen);
             self.archive_missing(path, input);
         }
     }
 
-    /// The paths that may hold a copy of a log. They must be noticed again at each poll.
+    /// The paths that can't be judged yet. They must be noticed again at each poll.
     pub fn held(&mut self) -> Vec<Arc<str>> {
         self.held.retain(|path, _| self.disk.stat(path).is_ok());
         self.held.keys().cloned().collect()
@@ -321,167 +356,6 @@ impl<D: Disk> Tail<D> {
         self.output.push(Output::Cursor(path, log.map(|log| log.cursor.clone()), save));
     }
 
-    /// Locates a log's files if they may have moved, and reads one chunk.
-    fn turn(&mut self, path: &Arc<str>) {
-        if let Some(input) = self.locate_if_moved(path) {
-            self.read_on(path, input);
-        }
-    }
-
-    /// Returns the log's input, unless there is no such log or no input selects it.
-    fn locate_if_moved(&mut self, path: &Arc<str>) -> Option<Arc<Input>> {
-        let log = self.logs.get_mut(path)?;
-        let Some(input) = log.input.clone() else {
-            self.polled.remove(path);
-            return None;
-        };
-
-        let is_unmoved = match (self.disk.stat(path), log.cursor.files.last_mut()) {
-            (Ok(at), Some(file)) if file.state == FileState::Live && file.at.id == at.id => {
-                // A short file can be truncated and written again without a trace in its fingerprint.
-                let may_have_grown = file.print.is_distinctive() && at.len >= file.at.len;
-                // The time of a file that has grown again after a truncation would hide the copies before it.
-                let is_sure = file.at == at || (may_have_grown && file.print.matches(&at, &mut self.disk));
-                if !is_sure {
-                    file.grown = self.now;
-                } else if !log.is_restored {
-                    // The first search needs the saved time, to tell which files were rotated since.
-                    file.move_to(&at, FileState::Live, self.now);
-                }
-                is_sure
-            }
-            _ => false,
-        };
-
-        if !is_unmoved || log.is_searching() || log.has_failed {
-            self.locate(path);
-        }
-        Some(input)
-    }
-
-    /// Reads one chunk of a log whose files are located, unless its topic is paused.
-    fn read_on(&mut self, path: &Arc<str>, input: Arc<Input>) {
-        if let Some(waiting) = self.paused.get_mut(&input.topic) {
-            // A queued log gets no further turn, so a pause costs time only when files change.
-            if let Some(log) = self.logs.get_mut(path).filter(|log| !log.is_queued) {
-                log.is_queued = true;
-                waiting.push(Arc::clone(&log.path));
-            }
-            self.archive_missing(path, input);
-            return;
-        }
-
-        if self.logs.get(path).is_some_and(|log| !log.is_stale && !log.has_failed) {
-            self.read(path, input);
-        }
-        if self.logs.get(path).is_some_and(|log| log.needs_polling()) {
-            self.polled.insert(Arc::clone(path));
-        }
-    }
-
-    /// Gives up the missing files of a log that isn't being read, so that their loss is reported without
-    /// delay.
-    fn archive_missing(&mut self, path: &Arc<str>, input: Arc<Input>) {
-        let Some(log) = self.logs.get_mut(path).filter(|log| log.is_searching()) else { return };
-        self.polled.insert(Arc::clone(path));
-        if log.is_stale || log.has_failed {
-            return;
-        }
-
-        let cursor = &mut log.cursor;
-        let disk = &mut self.disk;
-        let records = Records::default();
-        let mut turn = Turn { cursor, input: &input, disk, now: self.now, records, bytes: 0 };
-        let finished = Vec::from_iter(std::iter::from_fn(|| turn.take_finished(None, &log.archive)));
-        let records = turn.records;
-
-        self.archive(path, finished);
-        self.output_records(path, input, records, 0, Duration::ZERO);
-    }
-
-    fn read(&mut self, path: &Arc<str>, input: Arc<Input>) {
-        let Some(log) = self.logs.get_mut(path) else { return };
-        let waited =
-            log.unread_rotated().next().map_or(Duration::ZERO, |file| self.now.saturating_sub(file.moved));
-        let cursor = &mut log.cursor;
-        let disk = &mut self.disk;
-        let records = Records::default();
-        let mut turn = Turn { cursor, input: &input, disk, now: self.now, records, bytes: 0 };
-        let outcome = turn.read(&mut self.buffer);
-
-        // After an error or a change, what is known of the files is outdated, and can't show that one is
-        // finished.
-        let may_archive = matches!(outcome, Ok(Outcome::CaughtUp | Outcome::Blocked | Outcome::More));
-        let mut finished = Vec::new();
-        if may_archive {
-            while let Some(file) = turn.take_finished(Some(self.rotated_wait), &log.archive) {
-                finished.push(file);
-            }
-        }
-        let Turn { records, bytes, .. } = turn;
-
-        if bytes > 0 {
-            log.cursor.too_old = false;
-            log.cursor.gone_since = None;
-        }
-
-        match outcome {
-            Ok(Outcome::Changed) => log.is_stale = true,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => log.is_stale = true,
-            Err(error) => {
-                log.has_failed = true;
-                self.report_error(path, &error);
-            }
-            Ok(_) if log.cursor.too_old && log.cursor.live().is_some() => {
-                self.report(path, Reason::TooOld, String::new())
-            }
-            Ok(outcome) => {
-                if log.cursor.live().is_some() {
-                    self.output.push(Output::Resolved(Arc::clone(path)));
-                }
-                if outcome == Outcome::More || !finished.is_empty() {
-                    self.enqueue(path);
-                }
-            }
-        }
-
-        self.archive(path, finished);
-        self.output_records(path, input, records, bytes, waited);
-    }
-
-    /// Moves finished files to their log's archive, and reports those whose lines may be lost.
-    fn archive(&mut self, path: &Arc<str>, finished: Vec<(Archived, bool)>) {
-        for (old, is_lost) in finished {
-            if is_lost {
-                let id = old.print.generation;
-                self.output.push(Output::Lost { path: Arc::clone(path), id, position: old.print.position() });
-            }
-
-            let Some(log) = self.logs.get_mut(path) else { return };
-            if !log.reads(old.at.id) {
-                self.disk.close(old.at.id);
-            }
-            log.archive.reserve_exact(1);
-            log.archive.push(old);
-            log.cursor.files.shrink_to_fit();
-            self.note(path, Change::Archive);
-        }
-    }
-
-    fn output_records(
-        &mut self,
-        path: &Arc<str>,
-        input: Arc<Input>,
-        records: Records,
-        bytes: u64,
-        waited: Duration,
-    ) {
-        if bytes > 0 || !records.list.is_empty() || records.too_long > 0 || records.filtered > 0 {
-            self.note(path, Change::Cursor);
-            self.output.push(Output::Records { path: Arc::clone(path), input, records, bytes, waited });
-        }
-    }
-
     fn enqueue(&mut self, path: &str) {
         let Some(log) = self.logs.get_mut(path).filter(|log| !log.is_queued) else { return };
         log.is_queued = true;
@@ -497,6 +371,15 @@ impl<D: Disk> Tail<D> {
     fn note(&mut self, path: &Arc<str>, change: Change) {
         let noted = self.changes.entry(Arc::clone(path)).or_insert(change);
         *noted = change.max(*noted);
+    }
+
+    fn census(&mut self) -> Census<'_> {
+        let Self { logs, owners, inputs, scanned_until, disk, .. } = self;
+        Census { logs, owners, inputs, scanned_until: *scanned_until, disk }
+    }
+
+    fn report_losses(&mut self, path: &Arc<str>, losses: impl IntoIterator<Item = Loss>) {
+        self.output.extend(losses.into_iter().map(|loss| Output::Lost(Arc::clone(path), loss)));
     }
 
     fn report(&mut self, path: &Arc<str>, reason: Reason, detail: String) {

@@ -27,6 +27,10 @@ pub enum Reason {
     /// A pattern matches no file.
     #[serde(rename = "absent")]
     NoMatch,
+    /// A wildcard matches no file in a directory that exists, and another input has a file. One config often
+    /// serves machines that run different programs.
+    #[serde(rename = "absent")]
+    NoMatchHere,
     /// A file or directory can't be opened or read.
     Unreadable,
     /// It is a pipe, socket or device.
@@ -49,7 +53,9 @@ impl Reason {
     const fn message(self) -> &'static str {
         match self {
             Self::Absent => "the file is absent; it will be read when it appears",
-            Self::NoMatch => "no file matches the pattern; absent files will be read when they appear",
+            Self::NoMatch | Self::NoMatchHere => {
+                "no file matches the pattern; absent files will be read when they appear"
+            }
             Self::Unreadable => "the path is unreadable; the agent will try again",
             Self::NotAFile => "the path is not read because it is not a regular file",
             Self::Excluded => "the file is not read because it is excluded",
@@ -70,6 +76,11 @@ impl Reason {
     /// Whether it tells of an event in the past, and not of a path's present state.
     const fn is_loss(self) -> bool {
         matches!(self, Self::Lost | Self::Skipped)
+    }
+
+    /// Whether it is about a pattern, and not about a path.
+    const fn is_of_pattern(self) -> bool {
+        matches!(self, Self::NoMatch | Self::NoMatchHere)
     }
 
     /// Whether the file should have been read.
@@ -111,7 +122,7 @@ impl Unread {
 
         let path = &**path;
         let detail = Some(detail).filter(|detail| !detail.is_empty());
-        if reason.is_failure() {
+        if reason.is_failure() || reason.is_of_pattern() {
             tracing::warn!(path, detail, "{}{more}", reason.message());
         } else {
             tracing::info!(path, detail, "{}{more}", reason.message());
@@ -136,26 +147,31 @@ impl Unread {
     /// Removes what was reported about the present state of a path, except for one reason.
     pub fn resolve(&self, path: &str, except: Option<Reason>) {
         for (reason, group) in self.0.lock().iter_mut() {
-            if !reason.is_loss() && *reason != Reason::NoMatch && Some(*reason) != except {
+            if !reason.is_loss() && !reason.is_of_pattern() && Some(*reason) != except {
                 group.details.remove(path);
             }
         }
     }
 
-    /// Removes the report that a pattern matches nothing.
-    pub fn resolve_pattern(&self, pattern: &str) {
-        self.0.lock().entry(Reason::NoMatch).or_default().details.remove(pattern);
+    /// Removes the report that a pattern matches nothing, except for one reason.
+    pub fn resolve_pattern(&self, pattern: &str, except: Option<Reason>) {
+        for (reason, group) in self.0.lock().iter_mut() {
+            if reason.is_of_pattern() && Some(*reason) != except {
+                group.details.remove(pattern);
+            }
+        }
     }
 
     /// How many paths aren't read because of a failure, and how many on purpose.
     pub fn counts(&self) -> (u64, u64) {
         let groups = self.0.lock();
-        let count = |is_failure| {
-            let chosen =
-                groups.iter().filter(|(reason, _)| !reason.is_loss() && reason.is_failure() == is_failure);
+        let count = |is_counted: fn(Reason) -> bool| {
+            let chosen = groups.iter().filter(|(reason, _)| is_counted(**reason));
             chosen.map(|(_, group)| group.details.len() as u64).sum()
         };
-        (count(true), count(false))
+        let is_on_purpose =
+            |reason: Reason| !(reason.is_failure() || reason.is_loss() || reason.is_of_pattern());
+        (count(Reason::is_failure), count(is_on_purpose))
     }
 
     pub fn to_json(&self) -> Value {

@@ -48,3 +48,27 @@ fn files_that_are_left_out_on_purpose_are_listed_and_fail_nothing() {
     site.sh("echo 2 >>c; rm a.tmp b.gz").gets("c", [2]).lists(&[]).stop();
     site.sh("touch d; rm c").start().lists(&["c lost"]).until("files_lost", 1);
 }
+
+#[test]
+fn a_wildcard_without_a_match_fails_only_without_its_directory_or_another_input() {
+    let mut site = Site::with("[[files]]\npaths = ['*.log']\n[[files]]\npaths = ['shop/*.log']", &[]);
+    assert!(!site.sh("mkdir shop").try_once().0);
+
+    let (is_ok, log) = site.sh("echo 1 >a.log").try_once();
+    assert!(is_ok && log.contains("no file matches"), "{log}");
+    site.start().lists(&["shop/*.log absent"]).until("files_failing", 0);
+    site.sh("rmdir shop").until("files_failing", 1);
+}
+
+#[test]
+fn an_archive_from_since_the_last_run_is_read_by_the_input_of_its_plain_name() {
+    let mut site = Site::with("[[files]]\npaths = ['*.log']\nexclude = ['audit*']\nmask = ['secret']", &[]);
+    site.sh("echo old | gzip >day-0.log.gz; echo 1 >day-1.log").once();
+    site.sh("echo secret | tee audit-2.log day-2.txt >day-2.log; gzip *-[12].*; echo 3 >day-3.log")
+        .once()
+        .once();
+    site.add("day-1.log", [1]).add("day-2.log", ["******"]).gets("day-3.log", [3]);
+
+    let (is_ok, log) = site.sh("rm *.gz").try_once();
+    assert!(is_ok && !log.contains("WARN"), "{log}");
+}

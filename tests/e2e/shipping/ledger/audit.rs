@@ -10,13 +10,15 @@ use parquet::record::{Field, RowAccessor};
 use parquet::schema::types::Type;
 
 use super::Tick;
-use super::host::{Host, LOST_FILE, SKIPPED_FILE, Spool};
+use super::host::{Host, LOST_FILE, READ_TICKS, SKIPPED_FILE, Spool};
 use super::logs::{Generation, Log, Rotation};
 use super::sites::PARTITIONS;
 use crate::support::load::visible;
 
 /// The words of the agent's log for each segment that a full spool drops.
 const DROPPED_RECORDS: &str = "its oldest records are dropped";
+/// Its words for a lost file that had a wrong mode, or was incomplete.
+const NEVER_READ: &str = "could never be read";
 
 pub struct Row {
     pub partition: i32,
@@ -80,18 +82,29 @@ fn without_duplicates(rows: &[Row]) -> Vec<&Row> {
     kept
 }
 
-/// Returns the violations.
-pub fn check(hosts: &[Host], rows: &[Row]) -> Vec<String> {
+/// The rotation of the log that a row is from.
+fn rotation_of(row: &Row) -> Rotation {
+    let path = &row.headers["path"];
+    let is_of = |rotation: &Rotation| match rotation {
+        Rotation::Numbered => path.starts_with(rotation.path()),
+        _ => path == rotation.path(),
+    };
+    Rotation::ALL.into_iter().find(is_of).unwrap_or_else(|| panic!("no log has the path {path}"))
+}
+
+/// Returns the violations. `end` is the last tick.
+pub fn check(hosts: &[Host], rows: &[Row], end: Tick) -> Vec<String> {
     let mut by_log: BTreeMap<(&str, &str), Vec<&Row>> = BTreeMap::new();
     let distinct = without_duplicates(rows);
     for row in &distinct {
-        by_log.entry((row.headers["host"].as_str(), row.headers["path"].as_str())).or_default().push(row);
+        by_log.entry((row.headers["host"].as_str(), rotation_of(row).path())).or_default().push(row);
     }
     assert_eq!(by_log.len(), hosts.len() * Rotation::ALL.len(), "the hosts and paths: {:?}", by_log.keys());
 
     let mut violations = Vec::new();
-    let partitions = BTreeSet::from_iter(rows.iter().map(|row| row.partition));
-    if partitions.len() <= Rotation::ALL.len() {
+    let of_fixed_paths = rows.iter().filter(|row| rotation_of(row) != Rotation::Numbered);
+    let partitions = BTreeSet::from_iter(of_fixed_paths.map(|row| row.partition));
+    if partitions.len() < Rotation::ALL.len() {
         violations.push(format!("all hosts write to the partitions {partitions:?}"));
     }
 
@@ -104,12 +117,28 @@ pub fn check(hosts: &[Host], rows: &[Row]) -> Vec<String> {
             let ids = file_ids(host, log, rows, &mut violations);
             let mut losses = losses(host, log, rows, &mut violations);
 
+            let reported = reported_files(&agent_log, log);
+            let unnamed =
+                reports(&agent_log, SKIPPED_FILE, log).count() + reports(&agent_log, NEVER_READ, log).count();
+            let mut other_ids = reported.iter().filter(|id| !ids.values().any(|known| known == *id)).count();
+            for file in &log.generations {
+                let is_reported = ids.get(&file.created).is_some_and(|id| reported.contains(id));
+                let lacks_lines = losses.iter().any(|(_, lost)| lost.created == file.created);
+                if is_reported && !lacks_lines && !may_seem_lost(host, log, file, end) {
+                    violations.push(format!("{} {:?} has lost nothing of {file:?}", host.name, log.rotation));
+                }
+            }
+
+            // After a kill the agent may report a file again, and under another name.
+            let unshipped = log.generations.iter().filter(|file| !ids.contains_key(&file.created)).count();
+            if other_ids.max(unnamed.min(1)) > unshipped {
+                violations.push(format!("{} {:?} reports files that it never had", host.name, log.rotation));
+            }
+
             // A file of which lines have arrived must be reported by its own id. Each other id stands for one
             // of the files of which none has, the greatest first.
-            let reported = reported_files(&agent_log, log);
             losses.retain(|(_, file)| !ids.get(&file.created).is_some_and(|id| reported.contains(id)));
-            let mut other_ids = reported.iter().filter(|id| !ids.values().any(|known| known == *id)).count();
-            other_ids += reports(&agent_log, SKIPPED_FILE, log).count();
+            other_ids += unnamed;
             losses.sort_by_key(|(lines, _)| Reverse(*lines));
             for (lines, file) in losses {
                 if other_ids > 0 && !ids.contains_key(&file.created) {
@@ -146,6 +175,21 @@ pub fn check(hosts: &[Host], rows: &[Row]) -> Vec<String> {
         written.saturating_sub(distinct.len())
     );
     violations
+}
+
+/// Whether the agent can't know that a file had no further lines: the file has gone or was cut, and the agent
+/// has had no time to see its end after its rotation.
+fn may_seem_lost(host: &Host, log: &Log, file: &Generation, end: Tick) -> bool {
+    if log.cut_lines.range(file.lines.clone()).next().is_some() {
+        return true;
+    }
+    let Some(deleted) = file.deleted else { return false };
+    let Some(settled) = file.settled else { return true };
+
+    // A full spool holds up the saving of positions.
+    let has_had_time =
+        host.uptimes(end).any(|up| up.start < deleted && up.start.max(settled) + READ_TICKS <= up.end);
+    !has_had_time || host.spool != Spool::Ample
 }
 
 /// The index of the line that a row has, if it was written.
@@ -210,7 +254,7 @@ fn losses<'a>(
         violations
             .push(format!("{name}: the rule leaves {} lines repeated, from {first} on", repeated.len()));
     }
-    if rows.iter().any(|row| row.partition != rows[0].partition) {
+    if log.rotation != Rotation::Numbered && rows.iter().any(|row| row.partition != rows[0].partition) {
         violations.push(format!("{name} is in several partitions"));
     }
 

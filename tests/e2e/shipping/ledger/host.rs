@@ -4,9 +4,9 @@
 use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use loggos_harness::{Process, binary, eventually, http_get};
+use loggos_harness::{Process, eventually, http_get, wrapped};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ use super::logs::{Log, Rotation};
 use crate::support::agent::Addresses;
 
 /// A running agent has this long to read a rotated file: ten times its `spool.after-ms`.
-const READ_TICKS: Tick = 30;
+pub const READ_TICKS: Tick = 30;
 /// It has this long to save that it has seen a new file: ten times its `commit-ms`.
 const CHECKPOINT_TICKS: Tick = 10;
 /// The words of the agent's log for each file that is lost.
@@ -41,7 +41,7 @@ pub struct Host {
     agent: Option<Process>,
     pub name: String,
     pub spool: Spool,
-    pub logs: [Log; 5],
+    pub logs: [Log; Rotation::ALL.len()],
     /// The ticks at which the agent was down.
     pub downtimes: Vec<Range<Tick>>,
     /// Whether `files_lost` of its last run agreed with its log in the end.
@@ -181,7 +181,7 @@ impl Host {
             return;
         }
 
-        let rotated_by = if self.is_stopping {
+        let settled_by = if self.is_stopping {
             self.had_caught_up.then_some(tick)
         } else {
             tick.checked_sub(READ_TICKS).filter(|earlier| *earlier >= self.started)
@@ -193,8 +193,8 @@ impl Host {
             if !is_doomed {
                 log.rotate_if_due(tick);
             }
-            if let Some(rotated_by) = rotated_by {
-                log.delete_old(rotated_by, tick);
+            if let Some(settled_by) = settled_by {
+                log.delete_old(settled_by, tick);
             }
             log.write(3, if fills_spool { 2_700 } else { LINE_BYTES });
         }
@@ -215,13 +215,15 @@ impl Host {
         });
     }
 
-    pub fn write_last_lines(&mut self) -> Vec<String> {
+    pub fn write_last_lines(&mut self, tick: Tick) -> Vec<String> {
+        self.logs.iter_mut().for_each(|log| log.settle_all(tick));
         self.logs.iter_mut().for_each(|log| log.write(1, 0));
         self.logs.iter().filter_map(|log| log.lines.last().cloned()).collect()
     }
 
     /// Stops the agent for good once no record is in flight, right after a last line in each log.
     pub fn finish(&mut self, tick: Tick) {
+        eventually("no file is failing", || self.status()["files_failing"] == 0);
         eventually("no record is in flight", || self.status()["in_flight_records"] == 0);
 
         let log = self.agent_log().split_off(self.earlier_log_bytes);
@@ -233,6 +235,13 @@ impl Host {
         self.note_final_stop(tick);
     }
 
+    /// The spans of ticks in which the agent ran.
+    pub fn uptimes(&self, end: Tick) -> impl Iterator<Item = Range<Tick>> {
+        let starts = [0].into_iter().chain(self.downtimes.iter().map(|down| down.end));
+        let ends = self.downtimes.iter().map(|down| down.start).chain([end]);
+        starts.zip(ends).map(|(start, end)| start..end)
+    }
+
     /// The log of all its runs.
     pub fn agent_log(&self) -> String {
         fs::read_to_string(self.dir.join("agent.err")).unwrap_or_default()
@@ -240,7 +249,8 @@ impl Host {
 
     /// Writes the config for these faults. Returns whether it has changed.
     fn configure(&mut self, faults: &[Fault]) -> bool {
-        let mut inputs = ["log/*.log", "containers/*.log"];
+        // One pattern is for a program that runs on other machines.
+        let mut inputs = ["log/*.log", "containers/elsewhere-*.log", "containers/*.log"];
         let mut compression = "lz4";
         if faults.contains(&Fault::Reconfigured(self.index)) {
             inputs.reverse();
@@ -278,7 +288,9 @@ impl Host {
         let path = self.dir.join("agent.err");
         let log = File::options().create(true).append(true).open(&path).expect("writable");
 
-        let mut command = Command::new(binary());
+        // Without these capabilities, a file's mode keeps out root too.
+        let unprivileged = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"].map(String::from);
+        let mut command = wrapped(if rustix::process::geteuid().is_root() { &unprivileged } else { &[] });
         command
             .args(["agent", "--config", "agent.toml"])
             .current_dir(&self.dir)

@@ -1,10 +1,11 @@
-//! Writes numbered lines into a log, rotates it as logrotate or the kubelet does, and keeps the ledger of its
-//! files.
+//! Writes numbered lines into a log, rotates it as logrotate, the kubelet or a logging library does, and
+//! keeps the ledger of its files.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::ops::Range;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
@@ -20,6 +21,10 @@ use crate::support::random::seeded;
 /// The rotated files that a log keeps.
 const KEPT: usize = 2;
 const ROTATION_TICKS: Range<Tick> = 6..14;
+/// How long an archive grows under its final name.
+const GROWTH_TICKS: Tick = 3;
+/// How long after its rotation a file keeps a wrong mode. The next file has lines by then.
+const WRONG_MODE_TICKS: Tick = 4;
 /// A power cut leaves at least this much of a file, by which the agent recognises it.
 const SYNCED_BYTES: u64 = 4_096;
 
@@ -35,18 +40,33 @@ pub enum Rotation {
     CreateInOldDir,
     /// logrotate with `copytruncate` and such an `olddir`.
     CopyToOldDir,
+    /// Log4j without a fixed name: each file has the next number, and the last one is compressed.
+    Numbered,
+    /// Logback with a fixed name: the file gets a temporary name, and is compressed under its final one.
+    Logback,
+    /// logrotate with `create`, and every other time with a mode that keeps the agent out.
+    WrongMode,
 }
 
 impl Rotation {
-    pub const ALL: [Self; 5] =
-        [Self::Create, Self::CopyTruncate, Self::Kubelet, Self::CreateInOldDir, Self::CopyToOldDir];
+    pub const ALL: [Self; 8] = [
+        Self::Create,
+        Self::CopyTruncate,
+        Self::Kubelet,
+        Self::CreateInOldDir,
+        Self::CopyToOldDir,
+        Self::Numbered,
+        Self::Logback,
+        Self::WrongMode,
+    ];
 
     /// Whether the agent is not told where the rotated files are.
     pub const fn is_out_of_sight(self) -> bool {
         matches!(self, Self::CreateInOldDir | Self::CopyToOldDir)
     }
 
-    /// The path that the agent follows, relative to its host's directory.
+    /// The path that the agent follows, relative to its host's directory. For `Numbered` it is what the paths
+    /// begin with.
     pub const fn path(self) -> &'static str {
         match self {
             Self::Create => "log/app.log",
@@ -54,6 +74,9 @@ impl Rotation {
             Self::Kubelet => "containers/shop.log",
             Self::CreateInOldDir => "log/moved.log",
             Self::CopyToOldDir => "log/copied.log",
+            Self::Numbered => "log/hour-",
+            Self::Logback => "log/spring.log",
+            Self::WrongMode => "log/private.log",
         }
     }
 }
@@ -66,7 +89,25 @@ pub struct Generation {
     pub created: Tick,
     pub rotated: Option<Tick>,
     pub deleted: Option<Tick>,
+    /// Since when it is rotated, complete and readable.
+    pub settled: Option<Tick>,
     file: PathBuf,
+}
+
+/// An archive that has only its first half.
+struct Growing {
+    original: PathBuf,
+    rest: Vec<u8>,
+}
+
+fn gzip(path: &Path) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::none());
+    encoder.write_all(&fs::read(path).expect("readable")).expect("written");
+    encoder.finish().expect("written")
+}
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, Permissions::from_mode(mode)).expect("our file");
 }
 
 pub struct Log {
@@ -84,6 +125,8 @@ pub struct Log {
     live_lines: Vec<(usize, u64)>,
     /// The path to which rotation adds its suffixes.
     rotated_base: PathBuf,
+    /// The archive of the last rotated file, while that is incomplete.
+    growing: Option<Growing>,
     next_rotation: Tick,
     random: SmallRng,
 }
@@ -95,9 +138,15 @@ fn suffixed(path: &Path, suffix: &str) -> PathBuf {
 impl Log {
     pub fn create(dir: &Path, host: &str, rotation: Rotation) -> Self {
         let followed = dir.join(rotation.path());
-        let live = if rotation == Rotation::Kubelet { dir.join("pods/shop/0.log") } else { followed.clone() };
+        let live = match rotation {
+            Rotation::Kubelet => dir.join("pods/shop/0.log"),
+            Rotation::Numbered => suffixed(&followed, "0.log"),
+            _ => followed.clone(),
+        };
         let rotated_base = if rotation.is_out_of_sight() {
             dir.join(rotation.path().replace('/', "/old/"))
+        } else if rotation == Rotation::Numbered {
+            followed.clone()
         } else {
             live.clone()
         };
@@ -105,11 +154,18 @@ impl Log {
             fs::create_dir_all(path.parent().expect("a directory")).expect("writable");
         }
         File::create(&live).expect("writable");
-        if live != followed {
+        if rotation == Rotation::Kubelet {
             std::os::unix::fs::symlink(&live, followed).expect("a link");
         }
 
-        let first = Generation { lines: 0..0, created: 0, rotated: None, deleted: None, file: live.clone() };
+        let first = Generation {
+            lines: 0..0,
+            created: 0,
+            rotated: None,
+            deleted: None,
+            settled: None,
+            file: live.clone(),
+        };
         Self {
             rotation,
             lines: Vec::new(),
@@ -119,6 +175,7 @@ impl Log {
             live,
             live_lines: Vec::new(),
             rotated_base,
+            growing: None,
             next_rotation: ROTATION_TICKS.end,
             random: seeded((host, rotation)),
         }
@@ -167,6 +224,7 @@ impl Log {
 
     /// Deletes all files, and begins an empty one.
     pub fn wipe(&mut self, tick: Tick) {
+        self.settle(tick);
         for generation in self.generations.iter_mut().filter(|generation| generation.deleted.is_none()) {
             fs::remove_file(&generation.file).expect("deleted");
             generation.deleted = Some(tick);
@@ -175,10 +233,70 @@ impl Log {
     }
 
     pub fn rotate_if_due(&mut self, tick: Tick) {
+        let wait = if self.growing.is_some() { GROWTH_TICKS } else { WRONG_MODE_TICKS };
+        if self.generations.last().is_some_and(|live| tick >= live.created + wait) {
+            self.settle(tick);
+        }
         if tick < self.next_rotation {
             return;
         }
 
+        let count = self.generations.len();
+        let rotated = match self.rotation {
+            Rotation::Numbered => self.begin_archive(self.live.clone(), suffixed(&self.live, ".gz")),
+            Rotation::Logback => {
+                let temporary = suffixed(&self.live, &format!(".2025-06-01.{count}123456.tmp"));
+                fs::rename(&self.live, &temporary).expect("renamed");
+                self.begin_archive(temporary, suffixed(&self.live, &format!(".2025-06-01.{count}.gz")))
+            }
+            _ => self.rename_or_copy(),
+        };
+
+        let is_settled = self.growing.is_none() && self.rotation != Rotation::WrongMode;
+        let old = &mut self.generations[count - 1];
+        old.rotated = Some(tick);
+        old.settled = is_settled.then_some(tick);
+        old.file = rotated;
+
+        self.begin_generation(tick);
+        if self.rotation == Rotation::WrongMode && count % 2 == 1 {
+            set_mode(&self.live, 0o200);
+        }
+    }
+
+    /// Completes the archive of the last rotated file, or corrects that file's mode.
+    fn settle(&mut self, tick: Tick) {
+        let [.., last, _] = &mut self.generations[..] else { return };
+        if last.settled.is_some() || last.deleted.is_some() {
+            return;
+        }
+
+        if let Some(Growing { original, rest }) = self.growing.take() {
+            let mut archive = File::options().append(true).open(&last.file).expect("writable");
+            archive.write_all(&rest).expect("written");
+            fs::remove_file(original).expect("deleted");
+        }
+        set_mode(&last.file, 0o644);
+        last.settled = Some(tick);
+    }
+
+    /// Ends all that keeps the agent from reading a file.
+    pub fn settle_all(&mut self, tick: Tick) {
+        self.settle(tick);
+        set_mode(&self.live, 0o644);
+    }
+
+    /// Writes the first half of `archive`, and returns its path.
+    fn begin_archive(&mut self, original: PathBuf, archive: PathBuf) -> PathBuf {
+        let mut bytes = gzip(&original);
+        let rest = bytes.split_off(bytes.len() / 2);
+        fs::write(&archive, bytes).expect("written");
+        self.growing = Some(Growing { original, rest });
+        archive
+    }
+
+    /// Rotates as logrotate or the kubelet does. Returns the rotated file's path.
+    fn rename_or_copy(&mut self) -> PathBuf {
         let count = self.generations.len();
         let rotated = if self.rotation == Rotation::Kubelet {
             self.compress_last_rotated();
@@ -196,14 +314,13 @@ impl Log {
         } else {
             fs::rename(&self.live, &rotated).expect("renamed");
         }
-
-        let old = &mut self.generations[count - 1];
-        old.rotated = Some(tick);
-        old.file = rotated;
-        self.begin_generation(tick);
+        rotated
     }
 
     fn begin_generation(&mut self, tick: Tick) {
+        if self.rotation == Rotation::Numbered {
+            self.live = suffixed(&self.rotated_base, &format!("{}.log", self.generations.len()));
+        }
         File::create(&self.live).expect("writable");
         self.live_lines.clear();
         self.next_rotation = tick + self.random.random_range(ROTATION_TICKS);
@@ -214,15 +331,16 @@ impl Log {
             created: tick,
             rotated: None,
             deleted: None,
+            settled: None,
             file: self.live.clone(),
         });
     }
 
-    /// Deletes the files beyond those that are kept, as far as they were rotated by the tick `rotated_by`.
-    pub fn delete_old(&mut self, rotated_by: Tick, tick: Tick) {
+    /// Deletes the files beyond those that are kept, as far as they had settled by the tick `settled_by`.
+    pub fn delete_old(&mut self, settled_by: Tick, tick: Tick) {
         let surplus = self.generations.len().saturating_sub(1 + KEPT);
         for generation in &mut self.generations[..surplus] {
-            if generation.deleted.is_none() && generation.rotated <= Some(rotated_by) {
+            if generation.deleted.is_none() && generation.settled <= Some(settled_by) {
                 fs::remove_file(&generation.file).expect("deleted");
                 generation.deleted = Some(tick);
             }
@@ -254,9 +372,8 @@ impl Log {
         let is_kubelet = self.rotation == Rotation::Kubelet;
         let written = if is_kubelet { suffixed(&generation.file, ".tmp") } else { compressed.clone() };
 
-        let mut encoder = GzEncoder::new(File::create(&written).expect("writable"), Compression::none());
-        encoder.write_all(&fs::read(&generation.file).expect("readable")).expect("written");
-        let file = encoder.finish().expect("written");
+        let mut file = File::create(&written).expect("writable");
+        file.write_all(&gzip(&generation.file)).expect("written");
         if is_kubelet {
             fs::rename(&written, &compressed).expect("renamed");
         } else {

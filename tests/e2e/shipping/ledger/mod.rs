@@ -3,8 +3,8 @@
 //! Agents with different host names ship the same paths to three servers. A group consumes, a mirror copies
 //! to a second cluster, and `load` writes Parquet there. Meanwhile the logs rotate, and `PROPTEST_RNG_SEED`
 //! draws outages, quotas, reloads, kills, power cuts and machines that go. After the guide's rule for
-//! duplicates, each line must be in the files once, or its loss must have been counted and reported. At last
-//! a part is replayed by time.
+//! duplicates, each line must be in the files once, or its loss must have been counted and reported. No
+//! loss may be reported that didn't happen, and no file may stay failing. At last a part is replayed by time.
 //!
 //! | file | job |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! | `logs` | writes and rotates a log, and keeps its ledger |
 //! | `host` | a machine with its logs and its agent |
 //! | `sites` | the two clusters, the group, the mirror and the load |
-//! | `runs` | single runs that retention overtakes, or that are interrupted |
+//! | `runs` | single runs: from cron, overtaken by retention, or interrupted |
 //! | `audit` | compares the files with the ledger |
 //! | `replay` | reads a time range, and rewinds the group |
 //!
@@ -76,17 +76,18 @@ fn run(host_count: usize, rounds: Tick) {
     // A log's lines keep their order, so all that will arrive has arrived before its last line.
     sites.await_recovery();
     hosts.iter_mut().for_each(|host| host.await_brokers(faults.end()));
-    let last_lines = Vec::from_iter(hosts.iter_mut().flat_map(Host::write_last_lines));
+    let last_lines = Vec::from_iter(hosts.iter_mut().flat_map(|host| host.write_last_lines(faults.end())));
     sites.await_consumed(&last_lines);
     hosts.iter_mut().for_each(|host| host.finish(faults.end()));
     let mut violations = runs::check_gaps(&sites);
     violations.extend(runs::check_interrupted_agent(&sites));
+    violations.extend(runs::check_cron(&sites));
     sites.await_throttled_requests();
 
     let rows = audit::read(&sites.finish_load());
     sites.await_consumed_offsets(&rows);
     violations.extend(runs::check_interrupted_load(&sites, rows.len()));
-    violations.extend(audit::check(&hosts, &rows));
+    violations.extend(audit::check(&hosts, &rows, faults.end()));
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     replay::check(&mut sites);
 }

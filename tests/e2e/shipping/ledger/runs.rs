@@ -1,9 +1,10 @@
 //! Single runs, after which a script goes on if they exit with 0. Each check returns its violations.
 
-use loggos_harness::eventually;
+use loggos_harness::{eventually, loggos_ok};
 use rand::RngExt;
 use rustix::process::Signal;
 
+use super::logs::{Log, Rotation};
 use super::sites::Sites;
 use crate::support::random::seeded;
 use crate::support::scratch::Scratch;
@@ -12,6 +13,52 @@ use crate::support::scratch::Scratch;
 const TRIMMED: usize = 0;
 const EMPTY: usize = 1;
 const ADDED: usize = 2;
+
+/// `agent --once` runs from cron. Between its runs the logs rotate several times, and a cleanup deletes the
+/// files that the last run has found rotated. Each line must arrive once, and no run may warn.
+pub fn check_cron(sites: &Sites) -> Vec<String> {
+    let dir = Scratch::new();
+    let bootstrap = sites.target_bootstrap();
+    dir.ok(&format!("topic create cron --partitions 1 --bootstrap {bootstrap}"));
+    dir.write("agent.toml", "topic = 'cron'\nstate-dir = 'state'\nhttp-listen = '127.0.0.1:0'");
+    let rotations = [Rotation::Create, Rotation::CopyTruncate, Rotation::Numbered, Rotation::Logback];
+    let mut logs = rotations.map(|rotation| Log::create(&dir.path(""), "cron", rotation));
+
+    let mut random = seeded("cron");
+    let mut violations = Vec::new();
+    let mut last_run = 0;
+    for run in 0..4 {
+        // The first run comes before any rotation, since it reads no older archive.
+        let now = last_run + if run == 0 { 3 } else { random.random_range(15..40) };
+        for log in &mut logs {
+            for tick in last_run + 1..=now {
+                log.rotate_if_due(tick);
+                log.delete_old(last_run, tick);
+                log.write(3, 300);
+            }
+            log.settle_all(now);
+        }
+        last_run = now;
+
+        let mut agent =
+            dir.start(&format!("agent --once --config agent.toml --bootstrap {bootstrap} log/*.log"));
+        let code = agent.wait();
+        if code != Some(0) || agent.log().contains("WARN") {
+            violations.push(format!("run {run} from cron ends with {code:?}: {}", agent.log()));
+        }
+    }
+
+    let shipped =
+        loggos_ok(&["consume", "cron", "--from", "beginning", "--stop-at-end", "--bootstrap", &bootstrap]);
+    let mut shipped = Vec::from_iter(shipped.lines());
+    let mut written = Vec::from_iter(logs.iter().flat_map(|log| &log.lines).map(String::as_str));
+    shipped.sort_unstable();
+    written.sort_unstable();
+    if shipped != written {
+        violations.push(format!("cron has shipped {} lines for {}", shipped.len(), written.len()));
+    }
+    violations
+}
 
 /// Retention overtakes a mirror and a load in partitions that were empty or didn't exist at their first runs.
 pub fn check_gaps(sites: &Sites) -> Vec<String> {

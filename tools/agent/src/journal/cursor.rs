@@ -3,6 +3,8 @@
 //! A cursor is `s=SEQUENCE;i=NUMBER;b=BOOT;m=TIME_SINCE_BOOT;t=TIME;x=HASH`. journald numbers the entries of
 //! all its files in one sequence.
 
+use std::time::Duration;
+
 fn field<'a>(cursor: &'a str, prefix: &str) -> Option<&'a str> {
     cursor.split(';').find_map(|part| part.strip_prefix(prefix))
 }
@@ -12,17 +14,30 @@ pub fn sequence_number(cursor: &str) -> Option<u64> {
     u64::from_str_radix(field(cursor, "i=")?, 16).ok()
 }
 
-/// Whether both name one entry. It may get another number when journald moves it from memory to disk.
-pub fn is_same_entry(one: &str, other: &str) -> bool {
-    let agrees = |prefix: &str| field(one, prefix).is_some_and(|value| field(other, prefix) == Some(value));
-    one == other || ["b=", "m=", "t=", "x="].into_iter().all(agrees)
+/// The time of day at which the entry was written.
+pub fn time(cursor: &str) -> Option<Duration> {
+    u64::from_str_radix(field(cursor, "t=")?, 16).ok().map(Duration::from_micros)
 }
 
-/// How many numbers lie between two entries; `None` unless the second follows the first in one sequence.
-pub fn entries_between(earlier: &str, later: &str) -> Option<u64> {
-    if field(earlier, "s=")? != field(later, "s=")? {
-        return None;
-    }
+fn agree(one: &str, other: &str, prefix: &str) -> bool {
+    field(one, prefix).is_some_and(|value| field(other, prefix) == Some(value))
+}
+
+/// Whether both name one entry. It may get another number when journald moves it from memory to disk.
+pub fn is_same_entry(one: &str, other: &str) -> bool {
+    one == other || ["b=", "m=", "t=", "x="].into_iter().all(|prefix| agree(one, other, prefix))
+}
+
+pub fn is_same_sequence(one: &str, other: &str) -> bool {
+    agree(one, other, "s=")
+}
+
+pub fn is_same_boot(one: &str, other: &str) -> bool {
+    agree(one, other, "b=")
+}
+
+/// How many numbers lie between two entries; `None` unless the second has the higher one.
+pub fn numbers_between(earlier: &str, later: &str) -> Option<u64> {
     sequence_number(later)?.checked_sub(sequence_number(earlier)?)?.checked_sub(1)
 }
 
@@ -51,8 +66,8 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_counted_only_within_a_sequence() {
-        let later = ["s=739ad4;i=20", "s=739ad4;i=2a", "s=739ad4;i=1f", "s=55;i=2a"];
-        assert_eq!(later.map(|later| entries_between(CURSOR, later)), [Some(0), Some(10), None, None]);
+    fn numbers_are_counted_only_forwards() {
+        let later = ["i=20", "i=2a", "i=1f"];
+        assert_eq!(later.map(|later| numbers_between(CURSOR, later)), [Some(0), Some(10), None]);
     }
 }

@@ -68,12 +68,20 @@ fn read_body(file: &File, at: u64) -> io::Result<Option<Bytes>> {
     Ok(Some(body.into()))
 }
 
-/// Truncates a file after its last intact frame. Returns the new length.
+/// What `truncate_to_intact` has cut off.
+#[derive(Debug, Default)]
+pub struct Cut {
+    pub bytes: u64,
+    /// The records of the frames among those bytes that were still whole.
+    pub records: u64,
+}
+
+/// Truncates a file after the last intact frame that can be reached from the frame at `from`.
 ///
 /// That deletes nothing that could be delivered: reading follows the same lengths, and finds no frame there.
-pub fn truncate_to_intact(file: &File, number: u64) -> io::Result<u64> {
-    let mut at = 0;
-    let mut intact_end = 0;
+pub fn truncate_to_intact(file: &File, number: u64, from: u64) -> io::Result<Cut> {
+    let mut at = from;
+    let mut intact_end = from;
     while let Some(body) = read_body(file, at)? {
         at += PREFIX + body.len() as u64;
         if frame::is_intact(&body) {
@@ -82,9 +90,33 @@ pub fn truncate_to_intact(file: &File, number: u64) -> io::Result<u64> {
     }
 
     let bytes = file.metadata()?.len().saturating_sub(intact_end);
-    if bytes > 0 {
-        log_loss!(WARN, file = number, bytes, "truncating the torn or corrupt end of a spool file");
-        file.set_len(intact_end)?;
+    if bytes == 0 {
+        return Ok(Cut::default());
     }
-    Ok(intact_end)
+
+    // The count is only a lower bound, so it may leave out an end that is too long or can't be read.
+    let mut end = vec![0; bytes.min(FRAME_LIMIT as u64) as usize];
+    let records = file.read_exact_at(&mut end, intact_end).map_or(0, |()| count_records(&end.into()));
+    log_loss!(WARN, file = number, bytes, records, "truncating the torn or corrupt end of a spool file");
+    file.set_len(intact_end)?;
+    Ok(Cut { bytes, records })
+}
+
+/// The records of the whole frames that lie anywhere in `bytes`. They are not sent, since a record's content
+/// can look like a frame.
+fn count_records(bytes: &Bytes) -> u64 {
+    let mut records = 0;
+    let mut at = 0;
+    while let Some(prefix) = bytes[at..].first_chunk() {
+        let start = at + PREFIX as usize;
+        let end = start.saturating_add(u32::from_be_bytes(*prefix) as usize);
+        match (end <= bytes.len()).then(|| frame::decode(&bytes.slice(start..end))).flatten() {
+            Some(frame) => {
+                records += frame.messages.len() as u64;
+                at = end;
+            }
+            None => at += 1,
+        }
+    }
+    records
 }

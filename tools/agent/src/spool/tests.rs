@@ -107,6 +107,26 @@ fn a_torn_frame_is_dropped_and_the_next_one_follows() {
     assert_eq!(drain(&mut spool), expected);
 }
 
+#[test]
+fn the_undelivered_records_behind_a_zeroed_block_are_counted() {
+    for (delivered_frames, kept, counted) in [(0, 3, 7), (5, 5, 0)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = |delivered| Spool::open(dir.path(), 1 << 20, WhenFull::Block, delivered).expect("a spool");
+        let mut spool = open(Cursor::default());
+        let mut starts = Vec::new();
+        for number in 0..10 {
+            starts.push(spool.end());
+            fill(&mut spool, number..number + 1);
+        }
+
+        let file = OpenOptions::new().write(true).open(spool.path(starts[3].file)).expect("there");
+        file.write_all_at(&[0; 16], starts[3].at).expect("writable");
+        let mut spool = open(starts[delivered_frames]);
+        spool.count_cut();
+        assert_eq!((drain(&mut spool).len(), spool.take_corruptions()), (kept, counted));
+    }
+}
+
 /// Inverts the last byte of the frame that ends at `end`.
 fn corrupt(spool: &Spool, end: Cursor) {
     let path = spool.path(end.file);

@@ -58,7 +58,8 @@ pub struct Spools {
 }
 
 impl Spools {
-    pub fn open(config: &Config, positions: &Positions) -> io::Result<Self> {
+    /// `was_synced` says that the last pipeline has ended in order, so that no frame can be torn.
+    pub fn open(config: &Config, positions: &Positions, was_synced: bool) -> io::Result<Self> {
         let mut spools = BTreeMap::new();
         for topic in config.topics() {
             spools.insert(topic.clone(), open(config, positions, &topic)?);
@@ -83,6 +84,9 @@ impl Spools {
         let budget = Budget::new(config.spool.max_bytes, spools.len());
         for spool in spools.values_mut() {
             spool.file_bytes = spool.file_bytes.min(budget.reserve / 2).max(FILE_BYTES.0);
+            if was_synced {
+                spool.count_cut();
+            }
         }
         Ok(Self { spools, budget })
     }
@@ -115,6 +119,10 @@ fn open_without_input(
     let mut spool = open(config, positions, topic)?;
     let start = spool.read;
     let Some((Frame { topic: owner, .. }, _)) = spool.next()? else {
+        // The sender counts what was lost.
+        if spool.was_cut || spool.corruptions > 0 {
+            return Ok(Some(spool));
+        }
         remove(spool)?;
         return Ok(None);
     };
@@ -207,7 +215,7 @@ mod tests {
         let files = vec![Files::with_paths(Vec::new())];
         let config = Config { state_dir: directory.into(), topic: topic.into(), files, ..Config::default() };
         let (positions, _) = Positions::open(directory).unwrap();
-        (Spools::open(&config, &positions).unwrap().spools, positions)
+        (Spools::open(&config, &positions, true).unwrap().spools, positions)
     }
 
     fn drain(spool: &mut Spool) -> Vec<String> {

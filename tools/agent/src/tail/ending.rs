@@ -1,5 +1,6 @@
 //! What the end of a run waits for, and what it leaves. Pure.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Tail;
@@ -10,10 +11,8 @@ use crate::unread::Reason;
 impl<D: Disk> Tail<D> {
     /// Whether lines that exist now will be read only once their file, or an older one, is identified.
     pub fn awaits_files(&self) -> bool {
-        !self.held.is_empty()
-            || self
-                .polled_logs()
-                .any(|log| log.is_searching() || log.cursor.files.iter().any(|file| !file.at_end))
+        self.unlocated().next().is_some()
+            || self.polled_logs().any(|log| log.cursor.files.iter().any(|file| !file.at_end))
     }
 
     /// Whether a line that hasn't grown since `grown_by` will be sent without its end after a wait.
@@ -34,12 +33,13 @@ impl<D: Disk> Tail<D> {
     pub fn unread_bytes(&self) -> u64 {
         let files = self.followed_logs().flat_map(|log| &log.cursor.files);
         let unread = files.filter(|file| file.state != FileState::Missing && !file.at_end);
-        unread
-            .map(|file| {
-                let read = if file.at.is_compressed() { 0 } else { file.print.position() };
-                file.at.len.saturating_sub(read)
-            })
-            .sum()
+        let rests = unread.map(|file| {
+            let read = if file.at.is_compressed() { 0 } else { file.print.position() };
+            file.at.len.saturating_sub(read)
+        });
+
+        let awaited = self.followed_logs().flat_map(|log| &log.archive).filter(|old| old.is_awaited);
+        rests.chain(awaited.map(|old| old.at.len)).sum()
     }
 
     /// The length of the unfinished lines, and of the unfinished records that had begun at `begun_by`.
@@ -51,15 +51,16 @@ impl<D: Disk> Tail<D> {
         held.sum()
     }
 
-    /// How many paths may have unread lines in files that aren't identified yet.
-    pub fn unlocated_count(&self) -> usize {
-        self.held.len() + self.followed_logs().filter(|log| log.is_searching()).count()
+    /// The paths that may have unread lines in files that aren't identified yet. A log that has failed is
+    /// reported as such.
+    pub fn unlocated(&self) -> impl Iterator<Item = &Arc<str>> {
+        let searching = self.followed_logs().filter(|log| log.is_searching() && !log.has_failed);
+        self.held.keys().chain(searching.map(|log| &log.path))
     }
 
     /// Reports the paths whose files are still not identified, so that a run which gives up on them fails.
     pub fn report_unlocated(&mut self) {
-        let searching = self.polled_logs().filter(|log| log.is_searching()).map(|log| &log.path);
-        let paths = Vec::from_iter(searching.chain(self.held.keys()).cloned());
+        let paths = Vec::from_iter(self.unlocated().cloned());
         for path in &paths {
             self.report(path, Reason::Unreadable, "it kept changing, or being rotated".to_owned());
         }

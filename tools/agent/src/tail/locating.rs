@@ -9,12 +9,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::census::{self, Loss};
 use super::log::{Cursor, FileState, Log, Saved, Sighting};
 use super::names::Stamp;
 use super::ownership::Claim;
 use super::rotation::{Findings, Search};
-use super::{Change, Output, Save, Tail, inherited, shortened, sightings, survey, unlisted};
-use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, GenerationId, uncompressed_name};
+use super::survey::{Survey, has_rotated_name};
+use super::{Change, Output, Save, Tail, inherited, shortened, sightings};
+use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
 use crate::input::Input;
 use crate::pattern::split;
 use crate::unread::Reason;
@@ -60,12 +62,13 @@ impl<D: Disk> Tail<D> {
             }
         }
 
-        let mut log = Log::new(Arc::clone(&at.path), Some(input), Saved { cursor, ..Saved::default() });
+        let mut log =
+            Log::new(Arc::clone(&at.path), Some(Arc::clone(&input)), Saved { cursor, ..Saved::default() });
         log.is_from_first_scan = self.first_scan.is_some();
         self.logs.insert(Arc::clone(&at.path), Box::new(log));
         self.index(&at.path, true);
         self.note(&at.path, Change::Cursor);
-        let Some(input) = self.locate_if_moved(&at.path) else { return Ok(()) };
+        self.locate(&at.path);
 
         // Where a log begins must not wait for its topic. A later run would take the log for a new one, and
         // skip what was written or rotated in between.
@@ -78,7 +81,7 @@ impl<D: Disk> Tail<D> {
     }
 
     /// Whether this run's first scan is finding a path that no earlier run would have followed.
-    fn is_newly_selected(&self, path: &str) -> bool {
+    pub(super) fn is_newly_selected(&self, path: &str) -> bool {
         self.first_scan.as_ref().is_some_and(|earlier| !earlier.iter().any(|selector| selector.selects(path)))
     }
 
@@ -87,7 +90,9 @@ impl<D: Disk> Tail<D> {
     pub(super) fn locate(&mut self, path: &Arc<str>) {
         let Some(input) = self.logs.get(path).and_then(|log| log.input.clone()) else { return };
         let seen = self.disk.stat(path);
-        let seen_id = seen.as_ref().ok().map(|at| at.id);
+        let at_path = seen.as_ref().ok().cloned();
+        let seen_id = at_path.as_ref().map(|at| at.id);
+        let mut denied = None;
         let live = match seen.and_then(|at| self.claim_live(at, &input)) {
             Ok(live) => live,
             Err(error) => {
@@ -106,6 +111,7 @@ impl<D: Disk> Tail<D> {
                     log.has_failed = true;
                     return;
                 }
+                denied = at_path.filter(|at| !is_gone && !log.reads(at.id));
                 None
             }
         };
@@ -117,8 +123,8 @@ impl<D: Disk> Tail<D> {
         let mut touched: Vec<FileId> = log.owned().map(|(at, _)| at.id).collect();
         touched.extend(live.as_ref().map(|(at, _)| at.id));
         touched.extend(log.inherited.iter().map(|file| file.at.id));
-        if let Some((findings, sightings)) = self.search(&mut log, live.as_ref(), seen_id, &mut touched)
-            && let Some(skipped) = self.find_skipped(&log)
+        if let Some((findings, sightings, losses)) =
+            self.search(&mut log, live.as_ref(), denied.as_ref(), seen_id, &mut touched)
         {
             if findings.truncated {
                 self.output.push(Output::Truncated(Arc::clone(path)));
@@ -126,19 +132,14 @@ impl<D: Disk> Tail<D> {
             if findings.shortened {
                 self.output.push(Output::Shortened(Arc::clone(path)));
             }
-            for (path, error) in &findings.unreadable {
-                self.report_error(path, error);
-            }
+            self.set_unreadable(path, &findings.unreadable);
             for sighting in sightings {
                 self.output.push(Output::Sighting(Arc::clone(path), sighting));
             }
-            for file in skipped {
-                let id = GenerationId::new(None, path, &file, Default::default());
-                self.output.push(Output::Skipped { path: Arc::clone(path), id, file });
-            }
-            self.report_vanished_blank(&log);
-            for gone in std::mem::take(&mut log.sightings) {
-                self.output.push(Output::Lost { path: Arc::clone(path), id: Some(gone.id), position: 0 });
+            self.report_losses(path, losses);
+
+            // A newer cursor ends the saved sightings, so that their loss is not reported again.
+            if !std::mem::take(&mut log.sightings).is_empty() {
                 self.note(path, Change::Cursor);
             }
             log.is_restored = false;
@@ -177,21 +178,21 @@ impl<D: Disk> Tail<D> {
         Ok(Some((at, whole)))
     }
 
-    /// Runs a search on a copy of a log, and identifies the new generations. Returns `None` if files were
-    /// rotated meanwhile.
+    /// Runs a search on a copy of a log, identifies the new generations, and takes the census. Returns `None`
+    /// if files were rotated meanwhile.
     fn search(
         &mut self,
         log: &mut Log,
         live: Option<&(FileStat, Fingerprint)>,
+        denied: Option<&FileStat>,
         seen: Option<FileId>,
         touched: &mut Vec<FileId>,
-    ) -> Option<(Findings, Vec<Sighting>)> {
+    ) -> Option<(Findings, Vec<Sighting>, Vec<Loss>)> {
         let target = self.disk.link_target(&log.path);
-        let locations = survey::locations(log, target.as_deref());
         let scheme = log.cursor.scheme;
-        let mut siblings = survey::siblings(&log.path, scheme, &locations, &self.inputs, &mut self.disk);
+        let mut survey = Survey::take(log, target.as_deref(), &self.inputs, &mut self.disk);
         let is_new = log.cursor.cutoff.is_some() && log.cursor.live().is_some();
-        for sibling in &mut siblings {
+        for sibling in &mut survey.siblings {
             // If `app.log.2` is followed too, `app.log.2.gz` may hold any file of `app.log`.
             if uncompressed_name(&sibling.at.path) == Some(&log.path)
                 && !self.origins_of(&log.path).is_empty()
@@ -201,7 +202,7 @@ impl<D: Disk> Tail<D> {
 
             // A new log leaves a sibling that an input selects to be followed as a log of its own.
             sibling.is_foreign =
-                (is_new && sibling.is_selected) || self.owner(&sibling.at, &log.path).is_some();
+                (is_new && sibling.is_selected) || self.census().is_of_other_log(&sibling.at, &log.path);
             if !sibling.is_foreign {
                 touched.push(sibling.at.id);
             }
@@ -218,37 +219,57 @@ impl<D: Disk> Tail<D> {
             now: self.now,
             idle_after: if was_stalled { Duration::MAX } else { self.idle_after },
             follows_crash,
-            locations: &locations,
+            locations: &survey.locations,
             live,
+            denied,
             findings: Findings::default(),
         };
-        let mut findings = search.run(&siblings).ok()?;
+        let mut findings = search.run(&survey.siblings).ok()?;
         if target.is_some() || seen.is_some() {
             log.cursor.target = target.map(Arc::from);
         }
 
-        touched.extend(unlisted::resume_in_copies(log, &locations, &self.inputs, disk, self.now));
+        // Only the first search can give a shortened file its former id, and a growing archive may hold it.
+        let is_missing = log.cursor.files.iter().any(|file| file.state == FileState::Missing);
+        if follows_crash
+            && is_missing
+            && findings.unreadable.iter().any(|(at, error)| self.may_grow(at, error))
+        {
+            return None;
+        }
+
+        let disk = &mut self.disk;
+        let before = self.logs.get(&log.path)?;
+        if census::needs_distant(before, log, &survey.locations) {
+            survey.extend(&log.path, census::last_file_now(before, log), &self.inputs, disk);
+            touched.extend(resume_in_copies(log, &survey, disk, self.now));
+        }
+
         let mut sightings = shortened::keep_ids(log, &restored, follows_crash, disk);
         findings.shortened = !sightings.is_empty();
         sightings.extend(sightings::identify(log, disk));
         inherited::resume(log, &saved_order, disk, self.now);
 
-        // The findings count only if no sibling was renamed, and the live file was neither replaced nor
+        // The findings count only if no file was renamed, and the live file was neither replaced nor
         // truncated. A blank file has no fingerprint to show that, so it must be unchanged.
-        let is_stable =
-            survey::agree(&siblings, &survey::siblings(&log.path, scheme, &locations, &self.inputs, disk))
-                && disk.stat(&log.path).ok().map(|at| at.id) == seen
-                && live.is_none_or(|(at, whole)| match whole.is_blank() {
-                    true => disk.restat(at).is_ok_and(|now| now == *at),
-                    false => whole.position() == at.len && whole.matches(at, disk),
-                });
+        let is_stable = survey.is_confirmed(&log.path, &self.inputs, disk)
+            && disk.stat(&log.path).ok().map(|at| at.id) == seen
+            && live.is_none_or(|(at, whole)| match whole.is_blank() {
+                true => disk.restat(at).is_ok_and(|now| now == *at),
+                false => whole.position() == at.len && whole.matches(at, disk),
+            });
         // This scheme makes more names count as siblings.
         log.is_stale =
             log.cursor.scheme != scheme && log.cursor.scheme.is_some_and(|new| new.stamp == Stamp::Instance);
-        is_stable.then_some((findings, sightings))
+        if !is_stable {
+            return None;
+        }
+
+        let losses = self.census().losses(log, &survey, &findings.vanished);
+        Some((findings, sightings, losses))
     }
 
-    fn replace(&mut self, mut log: Box<Log>) {
+    pub(super) fn replace(&mut self, mut log: Box<Log>) {
         log.archive.shrink_to_fit();
         let path = Arc::clone(&log.path);
         match self.logs.get(&path) {
@@ -259,10 +280,12 @@ impl<D: Disk> Tail<D> {
         self.index(&path, false);
         self.logs.insert(Arc::clone(&path), log);
         self.index(&path, true);
+        self.join_family(&path);
     }
 
     /// Removes the logs whose files have been gone for long enough.
     pub fn expire_deleted(&mut self) {
+        let log_count = self.logs.len();
         let idle = self.logs.values().filter(|log| log.cursor.files.is_empty() || log.input.is_none());
         let paths: Vec<_> = idle.map(|log| Arc::clone(&log.path)).collect();
         for path in paths {
@@ -299,5 +322,34 @@ impl<D: Disk> Tail<D> {
             }
         }
         self.departed.retain(|(_, path)| self.logs.contains_key(path));
+        if self.logs.len() < log_count {
+            self.prune_families();
+        }
     }
+}
+
+/// Lets the missing generations go on in their copies among the distant files. Returns the files that it may
+/// have opened.
+fn resume_in_copies(log: &mut Log, survey: &Survey, disk: &mut dyn Disk, now: Duration) -> Vec<FileId> {
+    if log.cursor.files.iter().all(|file| file.state != FileState::Missing) {
+        return Vec::new();
+    }
+
+    let is_rotated = |file: &FileStat| {
+        survey.locations.iter().any(|(_, base)| has_rotated_name(base, split(&file.path).1))
+    };
+    let mut copies =
+        Vec::from_iter(survey.distant.iter().filter(|file| is_rotated(file) && !log.reads(file.id)));
+    let opened = copies.iter().map(|copy| copy.id).collect();
+
+    for file in log.cursor.files.iter_mut().filter(|file| file.state == FileState::Missing) {
+        // A short fingerprint may be of a banner. The oldest file that was written since is the copy then.
+        let is_copy = |copy: &&FileStat| {
+            (file.print.is_distinctive() || copy.mtime >= file.at.mtime) && file.print.matches(copy, disk)
+        };
+        if let Some(index) = copies.iter().position(is_copy) {
+            file.move_to(copies.remove(index), FileState::Rotated, now);
+        }
+    }
+    opened
 }

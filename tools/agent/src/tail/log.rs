@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::names::Scheme;
+use super::names::{Family, Scheme};
 use crate::file_identity::{FileId, FileStat, Fingerprint, GenerationId, Span};
 use crate::input::Input;
 use crate::text::{Assembler, Framer};
@@ -18,6 +18,8 @@ const NO_INODE: u64 = u64::MAX;
 pub struct Log {
     /// The path that its records carry.
     pub path: Arc<str>,
+    /// The family of that path.
+    pub family: Family,
     /// The input that found it; `None` for a saved log that no input selects any more.
     pub input: Option<Arc<Input>>,
     pub cursor: Cursor,
@@ -92,6 +94,9 @@ pub struct Generation {
     /// A file that followed it was lost.
     #[serde(default, rename = "precedes-gap", skip_serializing_if = "std::ops::Not::not")]
     pub precedes_gap: bool,
+    /// The agent has seen its end after it was rotated, deleted or succeeded, and it hasn't changed since.
+    #[serde(default, rename = "finished", skip_serializing_if = "std::ops::Not::not")]
+    pub is_finished: bool,
     /// When its `state` last changed.
     #[serde(skip)]
     pub moved: Duration,
@@ -116,6 +121,20 @@ pub struct Archived {
     pub(super) role: Role,
     /// The last search didn't find it.
     pub(super) absent: bool,
+    /// It does need reading, and can't be read yet. Releases up to 0.7.0 see only its role, which is
+    /// `Foreign`.
+    #[serde(default, rename = "awaited", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_awaited: bool,
+}
+
+impl Archived {
+    pub(super) const fn new(at: FileStat, print: Fingerprint, role: Role) -> Self {
+        Self { at, print, role, absent: false, is_awaited: false }
+    }
+
+    pub(super) fn awaited(at: FileStat) -> Self {
+        Self { is_awaited: true, ..Self::new(at, Fingerprint::default(), Role::Foreign) }
+    }
 }
 
 /// Why a file needs no reading.
@@ -166,7 +185,7 @@ impl Saved {
             self.cursor.cutoff = Some(at.mtime);
         }
         if is_done {
-            self.archive.push(Archived { at, print, role: Role::Read, absent: false });
+            self.archive.push(Archived::new(at, print, Role::Read));
         } else {
             self.cursor.add(at, print, FileState::Rotated, Duration::ZERO);
         }
@@ -177,6 +196,17 @@ impl Cursor {
     /// Frees the spare capacity that deserializing leaves, which adds up over many logs.
     pub fn shrink(self) -> Self {
         Self { files: self.files.clone(), ..self }
+    }
+
+    /// A cursor that holds only the time before which the agent has seen all files. It is saved for the empty
+    /// path, where releases up to 0.7.0 take it for a log that has gone.
+    pub fn of_scan(time: u64) -> Self {
+        Self { cutoff: Some(time), ..Self::default() }
+    }
+
+    /// The time of [`Self::of_scan`].
+    pub const fn scan_time(&self) -> Option<u64> {
+        self.cutoff
     }
 
     /// The file at the log's path.
@@ -206,6 +236,7 @@ impl Cursor {
                 state,
                 framer,
                 precedes_gap: false,
+                is_finished: false,
                 moved: now,
                 grown: now,
                 at_end: false,
@@ -241,7 +272,9 @@ impl Generation {
     }
 
     pub fn move_to(&mut self, at: &FileStat, state: FileState, now: Duration) {
-        self.at_end &= self.at.id == at.id && self.at.len == at.len && self.at.mtime == at.mtime;
+        let is_unchanged = self.at.id == at.id && self.at.len == at.len && self.at.mtime == at.mtime;
+        self.at_end &= is_unchanged;
+        self.is_finished &= is_unchanged;
         self.at.clone_from(at);
         if self.state != state {
             self.state = state;
@@ -253,8 +286,14 @@ impl Generation {
 impl Log {
     /// A log whose files are yet to be located.
     pub fn new(path: Arc<str>, input: Option<Arc<Input>>, saved: Saved) -> Self {
-        let Saved { cursor, archive, sightings } = saved;
+        let Saved { mut cursor, archive, sightings } = saved;
+        // A compressed file can't grow, and finding its end again would mean decompressing it.
+        for file in &mut cursor.files {
+            file.at_end |= file.is_finished && file.at.is_compressed();
+        }
+
         Self {
+            family: Family::of(&path),
             path,
             input,
             cursor,
@@ -283,6 +322,22 @@ impl Log {
     /// Whether it is reading a file.
     pub fn reads(&self, id: FileId) -> bool {
         self.cursor.files.iter().any(|file| file.state != FileState::Missing && file.at.id.is(id))
+    }
+
+    /// Whether it is reading a file, or is missing it.
+    pub fn has_generation(&self, id: FileId) -> bool {
+        self.cursor.files.iter().any(|file| file.at.id == id)
+    }
+
+    /// Whether it will read a file once that can be read.
+    pub fn awaits(&self, id: FileId) -> bool {
+        self.archive.iter().any(|old| old.is_awaited && old.at.id.is(id))
+    }
+
+    /// Whether it has read a file as it is now, or knows it to be a copy.
+    pub fn has_archived(&self, file: &FileStat) -> bool {
+        let mut own = self.archive.iter().filter(|old| old.role != Role::Foreign);
+        own.any(|old| old.at.id.is(file.id) && old.at.len == file.len && old.at.mtime == file.mtime)
     }
 
     /// Whether a line waits for its end, and will be sent without it after a time.

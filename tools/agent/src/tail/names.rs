@@ -1,9 +1,12 @@
 //! The names that rotation gives to files. A name says where to look for a log's files and in which order
 //! they were written; it never identifies a file. Pure.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
 use serde::{Deserialize, Serialize};
 
 use crate::file_identity::{has_compressed_name, uncompressed_name};
+use crate::pattern::split;
 
 const SEPARATORS: [char; 4] = ['.', '-', '_', '~'];
 const BACKUP_WORDS: [&str; 8] = ["", "old", "bak", "backup", "prev", "previous", "last", "save"];
@@ -13,6 +16,8 @@ const DATE_WORDS: [&str; 22] = [
 ];
 /// A stamp with this many digits is a date and no counter.
 const DATE_DIGITS: usize = 6;
+/// A word of this many hexadecimal digits is a number.
+const HEX_DIGITS: usize = 8;
 /// The most letters of an extension.
 const EXTENSION_LIMIT: usize = 5;
 
@@ -113,6 +118,29 @@ impl RotatedName {
     }
 }
 
+/// The files of one directory whose names are equal without their compression, numbers and dates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Family(u64);
+
+impl Family {
+    pub fn of(path: &str) -> Self {
+        let (directory, name) = split(uncompressed_name(path).unwrap_or(path));
+        let is_number = |word: &str| word.len() >= HEX_DIGITS && word.chars().all(|c| c.is_ascii_hexdigit());
+        let is_of_date = |letters: &str| DATE_WORDS.iter().any(|word| word.eq_ignore_ascii_case(letters));
+
+        let mut hasher = DefaultHasher::new();
+        directory.hash(&mut hasher);
+        for word in name.split(|c: char| !c.is_alphanumeric()).filter(|word| !is_number(word)) {
+            for letters in word.split(|c: char| c.is_ascii_digit()) {
+                if !letters.is_empty() && !is_of_date(letters) {
+                    letters.hash(&mut hasher);
+                }
+            }
+        }
+        Self(hasher.finish())
+    }
+}
+
 /// The prefixes of all names that are derived from `log`.
 pub fn prefixes(log: &str) -> impl Iterator<Item = String> {
     let stem = split_extension(log).0;
@@ -135,6 +163,23 @@ pub fn split_extension(name: &str) -> (&str, &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_family_has_names_that_differ_only_in_compression_numbers_and_dates() {
+        for (one, other, is_same) in [
+            ("app-2027-01-04.log", "app-2027-01-05.log.2.gz", true),
+            ("app.2027-01-04T10Z.log", "app.Feb-01.log", true),
+            ("@400000005f.s", "@40000000a1.s", true),
+            ("cdr15", "cdr16", true),
+            ("app.INFO.20250601-101010.7", "app.ERROR.20250601-101010.7", false),
+            ("app.1", "app.1.lock", false),
+            ("a1.log", "b1.log", false),
+            ("web-x2x4z_shop.log", "web-k7m9p_shop.log", false),
+            ("one/app-1.log", "other/app-2.log", false),
+        ] {
+            assert_eq!(Family::of(one) == Family::of(other), is_same, "{one} {other}");
+        }
+    }
 
     #[test]
     fn rotated_names_are_recognized() {

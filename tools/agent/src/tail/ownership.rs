@@ -34,7 +34,7 @@ impl<D: Disk> Tail<D> {
     /// Decides which log owns the file `at`, which `input` has found.
     pub(super) fn claim(&mut self, at: &FileStat, input: &Arc<Input>) -> Claim {
         let held_since = self.held.remove(&at.path);
-        let owner = self.owner(at, &at.path);
+        let owner = self.census().owner(at, &at.path);
         if owner.is_none() && self.is_rotated_copy(at, held_since) {
             return Claim::Taken;
         }
@@ -77,27 +77,6 @@ impl<D: Disk> Tail<D> {
         self.note(&path, Change::Archive);
         self.polled.insert(path);
         claim
-    }
-
-    /// The log, other than `except`, that reads or has read this very file, and the identity it has recorded.
-    pub(super) fn owner(&mut self, at: &FileStat, except: &str) -> Option<(Arc<str>, FileId)> {
-        let entries =
-            self.owners.range((at.id.ino, Arc::default())..).take_while(|(ino, _)| *ino == at.id.ino);
-        let mut logs =
-            entries.filter(|(_, path)| **path != *except).filter_map(|(_, path)| self.logs.get(path));
-        logs.find_map(|log| {
-            let (known, print) = log
-                .owned()
-                .find(|(known, _)| known.id.is(at.id) && known.is_compressed() == at.is_compressed())?;
-            // Inodes are reused, so the identity needs a second sign.
-            let is_confirmed = (known.len == at.len && known.mtime == at.mtime)
-                || self.disk.stat(&log.path).is_ok_and(|there| there.id == at.id)
-                || print.matches(at, &mut self.disk);
-            if !log.reads(at.id) {
-                self.disk.close(at.id);
-            }
-            is_confirmed.then(|| (Arc::clone(&log.path), known.id))
-        })
     }
 
     /// Updates the path of one of a log's rotated files, and queues the log if anything changed.
@@ -144,7 +123,7 @@ impl<D: Disk> Tail<D> {
             }
 
             let Some(log) = self.logs.get(&path) else { continue };
-            if log.reads(at.id) || role(log) == Some(Role::Read) {
+            if log.reads(at.id) || log.awaits(at.id) || role(log) == Some(Role::Read) {
                 return true;
             }
             // Under a name such as `app.log.1`, a copy is one for good. Under another it may be a log of its
@@ -170,6 +149,16 @@ impl<D: Disk> Tail<D> {
 
     /// The logs for which `path` is the path of a rotated file.
     pub(super) fn origins_of(&self, path: &str) -> Vec<(Arc<str>, RotatedName)> {
+        let mut origins = self.namesakes_of(path);
+        // `app-1.log` may be the log of another instance, until `app.log` is seen to rotate that way.
+        origins.retain(|(log, name)| {
+            name.scheme.stamp != Stamp::Instance || self.logs[log].cursor.scheme == Some(name.scheme)
+        });
+        origins
+    }
+
+    /// The logs from whose names `path` may be derived.
+    pub(super) fn namesakes_of(&self, path: &str) -> Vec<(Arc<str>, RotatedName)> {
         let (directory, name) = split(path);
         let mut logs: Vec<_> =
             origins(name).filter_map(|origin| self.logs.get(&*join(directory, &origin))).collect();
@@ -179,11 +168,8 @@ impl<D: Disk> Tail<D> {
         }
 
         let followed = logs.into_iter().filter(|log| log.input.is_some() && split(&log.path).1 != name);
-        let named = followed.filter_map(|log| {
-            let name = RotatedName::parse(split(&log.path).1, name)?;
-            let is_instance = name.scheme.stamp == Stamp::Instance && log.cursor.scheme != Some(name.scheme);
-            (!is_instance).then(|| (Arc::clone(&log.path), name))
-        });
+        let named = followed
+            .filter_map(|log| Some((Arc::clone(&log.path), RotatedName::parse(split(&log.path).1, name)?)));
         named.collect()
     }
 

@@ -11,6 +11,7 @@
 use std::io;
 use std::time::Duration;
 
+use super::census::Loss;
 use super::log::{Archived, Cursor, FileState, Generation, Role};
 use crate::file_identity::{self, Disk, HEAD_LIMIT, Span, trim_zeros};
 use crate::input::Input;
@@ -200,13 +201,13 @@ impl Turn<'_> {
         }
     }
 
-    /// Removes a file that is finished or can't be found. Returns its archive entry, and whether lines may be
-    /// lost. Without `rotated_wait`, only a missing file is removed.
+    /// Removes a file that is finished or can't be found. Returns its archive entry, and its loss if lines
+    /// may be missing. Without `rotated_wait`, only a missing file is removed.
     pub fn take_finished(
         &mut self,
         rotated_wait: Option<Duration>,
         archive: &[Archived],
-    ) -> Option<(Archived, bool)> {
+    ) -> Option<(Archived, Option<Loss>)> {
         let mut files = self.cursor.files.iter();
         let index = files.position(|file| match file.state {
             FileState::Live => false,
@@ -231,12 +232,13 @@ impl Turn<'_> {
 
         self.flush_line(index);
         let file = &self.cursor.files[index];
-        if !file.at_end || file.precedes_gap {
+        let loss = Loss::of_generation(file);
+        if !(file.at_end || file.is_finished) || file.precedes_gap {
             self.note_gap(index);
         }
 
         let was_compressed = self.cursor.files[index].has_compressed_copy(archive);
-        let Generation { at, print, state, at_end, is_superseded, .. } = self.cursor.files.remove(index);
+        let Generation { at, print, state, .. } = self.cursor.files.remove(index);
         if self.cursor.files.is_empty() && self.input.rules.newline_wait.is_none() {
             self.cursor.assembler.expire(&self.input.rules, Duration::MAX, &mut self.records);
         }
@@ -244,7 +246,7 @@ impl Turn<'_> {
         // Compression deletes a file, which frees its inode. Until a search has seen the copy, the entry must
         // not be absent: the copy of a short file would be taken for a new generation.
         let absent = state == FileState::Missing || (was_compressed && !at.is_compressed());
-        Some((Archived { at, print, role: Role::Read, absent }, !at_end && !is_superseded))
+        Some((Archived { absent, ..Archived::new(at, print, Role::Read) }, loss))
     }
 }
 

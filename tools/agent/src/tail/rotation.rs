@@ -22,15 +22,14 @@
 //! which every file begins. For a shorter one, names, lengths and times decide, and they can mislead.
 
 mod archive;
+mod awaited;
 
-use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::log::{Archived, FileState, Generation, Log, Role};
 use super::names::{RotatedName, Stamp};
-use super::survey::{Sibling, sort_oldest_first};
+use super::survey::{Locations, Sibling, sort_oldest_first};
 use crate::file_identity::{Disk, FileStat, Fingerprint, HEAD_LIMIT, Span};
 
 /// Archive entries that are kept although their files weren't found, in case they come back.
@@ -54,7 +53,10 @@ pub struct Findings {
     known: Vec<u32>,
     /// A power cut has shortened one of its files.
     pub shortened: bool,
-    pub unreadable: Vec<(Arc<str>, io::Error)>,
+    /// The siblings that the log needs and can't read.
+    pub unreadable: Vec<(FileStat, io::Error)>,
+    /// The awaited files that have gone.
+    pub vanished: Vec<FileStat>,
 }
 
 /// One search for the files of a log.
@@ -66,9 +68,11 @@ pub struct Search<'a> {
     pub idle_after: Duration,
     /// This is the log's first search after an unclean stop.
     pub follows_crash: bool,
-    pub locations: &'a BTreeSet<(String, String)>,
+    pub locations: &'a Locations,
     /// The file at the log's path, with its fingerprint at its end.
     pub live: Option<&'a (FileStat, Fingerprint)>,
+    /// The file at the log's path, if it can't be read.
+    pub denied: Option<&'a FileStat>,
     pub findings: Findings,
 }
 
@@ -85,6 +89,7 @@ impl Search<'_> {
         siblings.retain(|sibling| {
             sibling.at.len > 0 && !self.is_at_path(&sibling.at) && !self.log.reads(sibling.at.id)
         });
+        self.find_awaited(&mut siblings);
         let mut vanished = self.match_archive(&mut siblings);
         let mut candidates = self.examine(siblings, &mut vanished);
         self.sort(&mut candidates, all);
@@ -166,8 +171,8 @@ impl Search<'_> {
             };
             let (at, state) = found.unwrap_or_else(|| (file.at.clone(), FileState::Missing));
             file.move_to(&at, state, self.now);
-            if file.print.is_blank() && state == FileState::Rotated {
-                file.print = Fingerprint::take(&at, 0, self.disk).unwrap_or_default();
+            if file.print.is_blank() && state != FileState::Live {
+                self.settle_blank(file);
             }
         }
 
@@ -488,18 +493,28 @@ impl Search<'_> {
             return;
         }
 
-        // A file created after the one that is being read at the path can't have been there.
-        let has_rotated = self.log.cursor.live().is_none_or(|file| {
-            file.print.position() == 0
-                || (sibling.at.id.birth < file.at.id.birth && sibling.at.mtime >= file.at.id.birth)
-        });
-        let is_old = self.log.cursor.cutoff.is_some_and(|cutoff| sibling.at.mtime < cutoff);
-        if has_rotated && !is_old && self.has_rotated_name(&sibling) {
+        if self.is_unseen_generation(&sibling) {
             let print = Fingerprint { mark: Span::default(), ..whole };
             self.log.cursor.add(sibling.at, print, FileState::Rotated, self.now);
         } else {
             self.archive(sibling.at, whole, Role::Foreign);
         }
+    }
+
+    /// Whether a sibling that is no copy has been at the log's path.
+    fn is_unseen_generation(&self, sibling: &Sibling) -> bool {
+        // A file created after the one that is being read at the path can't have been there.
+        let has_rotated = self.log.cursor.live().is_none_or(|file| {
+            file.print.position() == 0
+                || (sibling.at.id.birth < file.at.id.birth && sibling.at.mtime >= file.at.id.birth)
+        });
+        sibling.is_awaited || (has_rotated && self.is_new_rotated(sibling))
+    }
+
+    /// Whether a sibling has a rotated name, and is not from before the log was followed.
+    fn is_new_rotated(&self, sibling: &Sibling) -> bool {
+        let is_old = self.log.cursor.cutoff.is_some_and(|cutoff| sibling.at.mtime < cutoff);
+        !is_old && self.has_rotated_name(sibling)
     }
 
     /// The index of the generation that a candidate is a copy of, by preference one of the same length.
@@ -543,6 +558,6 @@ impl Search<'_> {
     }
 
     fn archive(&mut self, at: FileStat, print: Fingerprint, role: Role) {
-        self.log.archive.push(Archived { at, print, role, absent: false });
+        self.log.archive.push(Archived::new(at, print, role));
     }
 }

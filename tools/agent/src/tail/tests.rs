@@ -1,5 +1,6 @@
 //! The tail on a simulated file system.
 
+mod accounting;
 mod agent;
 mod edges;
 mod histories;

@@ -14,14 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use super::{Candidate, Search};
-use crate::file_identity::{FileStat, Fingerprint};
+use crate::file_identity::{FileStat, Fingerprint, NANOS_PER_SECOND};
 use crate::tail::log::{Archived, FileState, Role};
 use crate::tail::survey::Sibling;
 
 /// From this size on, a compressed file is recognised by its first bytes and its time, without decompressing
 /// it all.
 const LARGE: u64 = 16 << 20;
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 impl Search<'_> {
     /// Removes the siblings that the archive knows by identity. Returns the entries that weren't found.
@@ -94,7 +93,7 @@ impl Search<'_> {
     }
 
     /// Keeps an archive entry whose file is now `at`, or reads on if it has grown.
-    fn keep(&mut self, mut old: Archived, at: FileStat) {
+    pub(super) fn keep(&mut self, mut old: Archived, at: FileStat) {
         let has_grown =
             !at.is_compressed() && at.len > old.print.position() && (old.absent || at.len != old.at.len);
         if has_grown && old.role == Role::Read {
@@ -111,12 +110,12 @@ impl Search<'_> {
     pub(super) fn examine(&mut self, siblings: Vec<Sibling>, vanished: &mut Vec<Archived>) -> Vec<Candidate> {
         let mut candidates = Vec::new();
         for sibling in siblings {
-            let at = sibling.at.clone();
-            match self.examine_one(sibling, vanished) {
+            let id = sibling.at.id;
+            match self.examine_one(sibling.clone(), vanished) {
                 Ok(candidate) => candidates.extend(candidate),
-                Err(error) => self.findings.unreadable.push((at.path, error)),
+                Err(error) => self.defer(sibling, error, vanished),
             }
-            self.disk.close(at.id);
+            self.disk.close(id);
         }
         candidates
     }
@@ -128,8 +127,8 @@ impl Search<'_> {
     ) -> io::Result<Option<Candidate>> {
         let at = sibling.at.clone();
         // Some compressors round the time down to the second.
-        let is_old =
-            self.log.cursor.cutoff.is_some_and(|cutoff| at.mtime < cutoff - cutoff % NANOS_PER_SECOND);
+        let is_old = !sibling.is_awaited
+            && self.log.cursor.cutoff.is_some_and(|cutoff| at.mtime < cutoff - cutoff % NANOS_PER_SECOND);
         if sibling.is_foreign || (is_old && (at.is_compressed() || vanished.is_empty())) {
             let end = if at.is_compressed() { 0 } else { at.len };
             let print = Fingerprint::take(&at, end, self.disk).unwrap_or_default();

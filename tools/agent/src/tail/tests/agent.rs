@@ -6,13 +6,20 @@ use std::time::Duration;
 
 use super::simulation::{LOG, Mode, Setup, Simulation, Step};
 use crate::config::{Config, Files};
-use crate::tail::{Output, Saved, Tail};
+use crate::tail::{Cause, Loss, Output, Saved, Tail};
+use crate::unread::Reason;
 
 /// The agent around the tail.
 pub struct Agent {
     pub tail: Tail<Simulation>,
     pub state: BTreeMap<Arc<str>, Saved>,
     pub delivered: Vec<String>,
+    /// The paths that are reported as unreadable.
+    pub failing: BTreeSet<Arc<str>>,
+    /// The paths of the last poll, so that the next one notices their removal.
+    listed: BTreeSet<Arc<str>>,
+    /// The disk's clock at the last poll, and when that had last moved.
+    last_step: (u64, Duration),
 }
 
 impl Agent {
@@ -24,7 +31,14 @@ impl Agent {
         let inputs = crate::input::compile(&config).unwrap();
         let mut tail = Tail::new(disk, inputs, Duration::from_secs(10), state.clone());
         tail.buffer.truncate(2_000);
-        Self { tail, state, delivered }
+        Self {
+            tail,
+            state,
+            delivered,
+            failing: BTreeSet::new(),
+            listed: BTreeSet::new(),
+            last_step: Default::default(),
+        }
     }
 
     /// Saves the state. Returns it with the number of lines that it has passed.
@@ -62,12 +76,21 @@ impl Agent {
 
     pub fn poll(&mut self, after_ms: u64, turns: usize) {
         self.tail.disk.trace.push(format!("poll after {after_ms} ms"));
+        if self.last_step.0 != self.tail.disk.clock {
+            self.last_step = (self.tail.disk.clock, self.tail.now);
+        }
         self.tail.now += Duration::from_millis(after_ms);
+        self.tail.time_of_day = Duration::from_nanos(self.last_step.0) + (self.tail.now - self.last_step.1);
+
         self.tail.poll();
         self.tail.held();
         let paths: BTreeSet<Arc<str>> =
             self.tail.disk.names.keys().map(String::as_str).chain([LOG]).map(Arc::from).collect();
-        paths.iter().for_each(|path| self.tail.notice(path));
+        let removed = std::mem::replace(&mut self.listed, paths.clone());
+        let removed = removed.iter().filter(|path| !paths.contains(*path));
+        let removed =
+            Vec::from_iter(removed.filter(|path| self.tail.follows(path) || self.failing.contains(*path)));
+        removed.into_iter().chain(&paths).for_each(|path| self.tail.notice(path));
         (0..turns).all(|_| self.tail.step());
         for output in self.tail.take_output() {
             match output {
@@ -95,13 +118,15 @@ impl Agent {
                     self.tail.disk.trace.push(format!("  {sighting:?}"));
                     self.tail.disk.sightings.push((path, sighting));
                 }
-                Output::Lost { .. } => self.tail.disk.lost_files += 1,
-                // As in the agent's status, a file that several searches find counts once.
-                Output::Skipped { id, .. } => {
+                // As in the agent's status, a skipped file that several searches find counts once.
+                Output::Lost(_, Loss { id: Some(id), cause: Cause::Skipped(_) }) => {
                     let is_new = self.tail.disk.skipped.insert(id.to_string());
                     self.tail.disk.lost_files += usize::from(is_new);
                 }
+                Output::Lost(..) => self.tail.disk.lost_files += 1,
                 Output::Archive(path, archive, _) => self.state.entry(path).or_default().archive = archive,
+                Output::Unread(path, Reason::Unreadable, _) => _ = self.failing.insert(path),
+                Output::Unread(path, ..) | Output::Resolved(path) => _ = self.failing.remove(&path),
                 _ => {}
             }
         }

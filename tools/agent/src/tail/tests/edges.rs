@@ -161,7 +161,7 @@ fn the_skipped_files_of_a_new_log_are_counted_also_if_its_first_search_is_repeat
             continue;
         }
 
-        repeated += agent.tail.unlocated_count();
+        repeated += agent.tail.unlocated().count();
         agent.tail.disk.advance(usize::MAX);
         settle(&mut agent);
         let disk = &agent.tail.disk;
@@ -274,6 +274,28 @@ fn a_shortened_file_keeps_its_id_if_it_is_rotated_before_the_agent_starts() {
         });
         assert_eq!((agent.tail.disk.identities.len(), agent.tail.disk.lost_files), (11, 0));
     }
+}
+
+#[test]
+fn a_shortened_file_keeps_its_id_if_it_is_being_compressed_when_the_agent_starts() {
+    const TEMPORARY: &str = "/log/app.log.1234.tmp";
+    const ARCHIVE: &str = "/log/app.log.1.gz";
+    let mut agent = agent_after(10);
+    let mut committed = agent.commit();
+    let disk = &mut agent.tail.disk;
+    disk.perform(Step::Shorten(7 * LINE));
+    rename(disk, TEMPORARY);
+    disk.perform(Step::Create(ARCHIVE.into()));
+    disk.perform(Step::Copy(TEMPORARY.into(), ARCHIVE.into(), 2));
+    disk.incomplete.insert(disk.names[ARCHIVE]);
+
+    let mut agent = agent.restart(&mut committed);
+    agent.tail.follows_crash = true;
+    agent.poll(10, 100);
+    agent.tail.disk.incomplete.clear();
+    agent.tail.disk.perform(Step::Remove(TEMPORARY.into()));
+    settle(&mut agent);
+    assert_eq!((id_count(&agent), agent.tail.disk.lost_files), (1, 0));
 }
 
 #[test]

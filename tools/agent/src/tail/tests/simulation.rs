@@ -63,6 +63,10 @@ pub struct Simulation {
     pub names: BTreeMap<String, u64>,
     nodes: BTreeMap<u64, Node>,
     pub open: BTreeSet<u64>,
+    /// The inodes that the agent may not open.
+    pub denied: BTreeSet<u64>,
+    /// The inodes of the archives that have no end yet.
+    pub incomplete: BTreeSet<u64>,
     pub steps: VecDeque<Step>,
     /// The writer's inode and offset.
     pub writer: (u64, usize),
@@ -90,6 +94,8 @@ impl Simulation {
             names,
             nodes,
             open,
+            denied: BTreeSet::new(),
+            incomplete: BTreeSet::new(),
             steps,
             writer,
             written: 0,
@@ -218,6 +224,9 @@ impl Simulation {
             self.open.contains(&file.id.ino) || self.names.get(&*file.path) == Some(&file.id.ino);
         let node = self.nodes.get(&file.id.ino).filter(|node| is_reachable && node.id == file.id);
         let node = node.ok_or(io::ErrorKind::NotFound)?;
+        if self.denied.contains(&file.id.ino) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         self.open.insert(file.id.ino);
         Ok(&node.bytes)
     }
@@ -271,6 +280,9 @@ impl Disk for Simulation {
     }
 
     fn length(&mut self, file: &FileStat) -> io::Result<u64> {
+        if self.incomplete.contains(&file.id.ino) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
         Ok(file.len)
     }
 

@@ -1,0 +1,208 @@
+//! Finds the entries that journald has deleted unread. `journalctl` skips them without a word. Pure.
+//!
+//! journald numbers the entries of all its files in one sequence, and deletes whole files. It may keep a
+//! user's file and delete the system's, so entries can be missing behind one that is still there. In the
+//! machine's whole journal, each hole in the numbers of one boot is therefore a loss.
+//!
+//! A part of a journal has holes by nature. There, each run of `journalctl` begins at the last entry that was
+//! read, and only the absence of that entry shows a loss.
+
+use std::time::Duration;
+
+use super::cursor;
+
+/// After a jump in the numbers of a part has proved harmless, further ones are trusted for this long.
+const JUMPS_TRUSTED_FOR: Duration = Duration::from_secs(60);
+/// Entries of one moment in different files can come out of order. A longer step back is a new numbering.
+const REORDER_LIMIT: u64 = 64;
+/// A follower that reads entries within this time has not been overtaken by a deletion.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
+
+/// What to do with an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    Take,
+    /// An earlier run has read it.
+    Skip,
+    /// The numbers have jumped, and only a new run from the entry before can tell why.
+    Restart,
+}
+
+/// Entries that may be lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Missing {
+    pub entries: u64,
+    /// There is also a gap of unknown size, as after a boot with a journal in memory.
+    pub has_unknown: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Gaps {
+    /// Set for the machine's whole journal, to the time of day of the section's first start. Older holes are
+    /// from before the agent.
+    counts_holes_since: Option<Duration>,
+    /// The highest number of this numbering so far.
+    highest: u64,
+    /// The last entry was the one at which this run was asked to begin, so its number is current.
+    is_at_start: bool,
+    /// When a jump was last checked, unless entries were missing.
+    jump_checked_at: Option<Duration>,
+    missing: Missing,
+}
+
+impl Gaps {
+    pub fn new(counts_holes_since: Option<Duration>) -> Self {
+        Self { counts_holes_since, ..Self::default() }
+    }
+
+    /// Judges the first entry of a run that was asked to begin at `last_read`.
+    pub fn first(&mut self, last_read: Option<&str>, first: &str) -> Step {
+        self.highest = cursor::sequence_number(first).unwrap_or(0);
+        self.is_at_start = last_read.is_some_and(|last_read| cursor::is_same_entry(last_read, first));
+        if self.is_at_start {
+            return Step::Skip;
+        }
+        let Some(last_read) = last_read else { return Step::Take };
+
+        // Some versions give each user's file a sequence id of its own.
+        let is_comparable = cursor::is_same_sequence(last_read, first)
+            || (self.counts_holes_since.is_some() && cursor::is_same_boot(last_read, first));
+        let between = if is_comparable { cursor::numbers_between(last_read, first) } else { None };
+        match between {
+            Some(entries) => self.missing.entries = self.missing.entries.saturating_add(entries),
+            None => self.missing.has_unknown = true,
+        }
+        self.jump_checked_at = None;
+        Step::Take
+    }
+
+    /// Judges the entry that follows `previous` in a run. `now` is the time of day.
+    pub fn next(&mut self, previous: &str, next: &str, now: Duration, is_following: bool) -> Step {
+        let is_at_start = std::mem::take(&mut self.is_at_start);
+        let number = cursor::sequence_number(next).unwrap_or(0);
+        let highest = std::mem::replace(&mut self.highest, number);
+        let since = match self.counts_holes_since {
+            Some(since) if cursor::is_same_boot(previous, next) => since,
+            _ => return self.check_jump(previous, next, now),
+        };
+
+        if number <= highest {
+            if highest - number < REORDER_LIMIT {
+                self.highest = highest;
+                self.missing.entries = self.missing.entries.saturating_sub(1);
+            }
+            return Step::Take;
+        }
+
+        let hole = number - highest - 1;
+        if hole == 0 || cursor::time(next).is_some_and(|time| time < since) {
+            return Step::Take;
+        }
+
+        if !cursor::is_same_sequence(previous, next) {
+            // journald numbers its entries anew when it moves them from memory to disk.
+            if !is_at_start {
+                return Step::Restart;
+            }
+            // After a crash, a user's file can be ahead of the system's new one.
+            if is_following
+                && cursor::time(previous).is_some_and(|time| now.abs_diff(time) < CAUGHT_UP_WITHIN)
+            {
+                return Step::Take;
+            }
+        }
+        self.missing.entries = self.missing.entries.saturating_add(hole);
+        Step::Take
+    }
+
+    fn check_jump(&mut self, previous: &str, next: &str, now: Duration) -> Step {
+        let has_jumped = cursor::is_same_sequence(previous, next)
+            && cursor::numbers_between(previous, next).is_some_and(|entries| entries > 0);
+        if !has_jumped || self.jump_checked_at.is_some_and(|at| now.abs_diff(at) < JUMPS_TRUSTED_FOR) {
+            return Step::Take;
+        }
+        self.jump_checked_at = Some(now);
+        Step::Restart
+    }
+
+    /// What was found to be missing since the last call.
+    pub fn take_missing(&mut self) -> Missing {
+        std::mem::take(&mut self.missing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Duration = Duration::from_secs(1_000);
+    const WHOLE: Option<Duration> = Some(Duration::from_secs(100));
+
+    /// An entry of the file with this sequence id. `moment` identifies it, and is its time in seconds.
+    fn entry(sequence: &str, number: u64, moment: u64) -> String {
+        format!("s={sequence};i={number:x};b=1;m={moment:x};t={:x};x=0", moment * 1_000_000)
+    }
+
+    /// Reads the journal after `last_read` as the follower does. Returns how many entries are counted.
+    fn count(
+        since: Option<Duration>,
+        last_read: Option<&str>,
+        journal: &[String],
+        is_following: bool,
+    ) -> u64 {
+        let mut gaps = Gaps::new(since);
+        gaps.first(last_read, &journal[0]);
+        for pair in journal.windows(2) {
+            if gaps.next(&pair[0], &pair[1], NOW, is_following) == Step::Restart {
+                assert_eq!(gaps.first(Some(&pair[0]), &pair[0]), Step::Skip);
+                assert_eq!(gaps.next(&pair[0], &pair[1], NOW, is_following), Step::Take);
+            }
+        }
+        let missing = gaps.take_missing();
+        missing.entries + u64::from(missing.has_unknown)
+    }
+
+    #[test]
+    fn holes_behind_the_last_entry_count_only_in_the_whole_journal() {
+        let journal = [entry("user", 5, 200), entry("user", 16, 201), entry("system", 27, 202)];
+        assert_eq!(count(WHOLE, Some(&journal[0]), &journal, false), 20);
+        assert_eq!(count(None, Some(&journal[0]), &journal, false), 0);
+    }
+
+    #[test]
+    fn holes_from_before_the_first_start_do_not_count() {
+        let journal = [entry("user", 5, 10), entry("user", 900, 20), entry("system", 901, 200)];
+        assert_eq!(count(WHOLE, None, &journal, false), 0);
+        assert_eq!(count(WHOLE, Some(&journal[0]), &journal, false), 0);
+    }
+
+    #[test]
+    fn a_vacuum_of_entries_that_were_read_counts_nothing() {
+        let last_read = entry("user", 5, 200);
+        assert_eq!(count(WHOLE, Some(&last_read), &[entry("system", 6, 201)], false), 0);
+        assert_eq!(count(WHOLE, Some(&last_read), &[entry("system", 9, 201)], false), 3);
+        assert_eq!(
+            count(WHOLE, Some(&last_read), &[entry("system", 9, 201).replace("b=1", "b=2")], false),
+            1
+        );
+    }
+
+    #[test]
+    fn entries_out_of_order_are_no_hole() {
+        let journal = [("system", 5), ("user", 7), ("system", 6), ("system", 8)];
+        assert_eq!(count(WHOLE, None, &journal.map(|(file, number)| entry(file, number, 200)), false), 0);
+    }
+
+    #[test]
+    fn a_new_numbering_is_no_hole() {
+        let in_memory = entry("memory", 5, 200);
+        let on_disk = [entry("disk", 9_005, 200), entry("disk", 9_006, 201)];
+        let mut gaps = Gaps::new(WHOLE);
+        gaps.first(None, &in_memory);
+        assert_eq!(gaps.next(&in_memory, &on_disk[1], NOW, true), Step::Restart);
+        assert_eq!(count(WHOLE, Some(&in_memory), &on_disk, true), 0);
+
+        let after_crash = [entry("system", 5, 999), entry("user", 9_000, 999), entry("system", 9_001, 999)];
+        assert_eq!(count(WHOLE, None, &after_crash, true), 0);
+    }
+}

@@ -1,0 +1,81 @@
+//! Tells when a file is *finished*: the agent has seen its end after it was rotated, deleted, or succeeded by
+//! a newer file of its family. A finished file is still followed, but is no loss when it goes. Pure.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::log::{FileState, Log};
+use super::{Change, Tail};
+use crate::file_identity::{Disk, FileStat};
+
+/// A program may flush its old file for this long after it has begun the next one.
+const FLUSH_NANOS: u64 = 500_000_000;
+
+/// When a file was begun. A restored file is older than its birth time.
+fn begun(file: &FileStat) -> u64 {
+    if file.id.birth == 0 { file.mtime } else { file.id.birth.min(file.mtime) }
+}
+
+/// The file at a log's path, unless the path has had others. A program that rotates comes back to its path,
+/// so that has no successor.
+fn only_file(log: &Log) -> Option<&FileStat> {
+    if log.cursor.serial == 1 { Some(&log.cursor.live()?.at) } else { None }
+}
+
+impl<D: Disk> Tail<D> {
+    /// Notes that the files of a log may succeed others of its family. A program may write on in `app.log.1`,
+    /// so rotated files count too. An archive does not: it is begun after the file that follows its original.
+    pub(super) fn join_family(&mut self, path: &str) {
+        let Some(log) = self.logs.get(path) else { return };
+        let plain = log.owned().filter(|(file, _)| !file.is_compressed());
+        if let Some(last) = plain.map(|(file, _)| begun(file)).max() {
+            let newest = self.families.entry(log.family).or_default();
+            *newest = last.max(*newest);
+        }
+    }
+
+    /// Forgets the families that have no log any more.
+    pub(super) fn prune_families(&mut self) {
+        let present = BTreeSet::from_iter(self.logs.values().map(|log| log.family));
+        self.families.retain(|family, _| present.contains(family));
+    }
+
+    /// Whether a log's file has been quiet since a newer one of its family began. A begin in the future shows
+    /// a wrong clock, and no order.
+    fn is_succeeded(&self, log: &Log) -> bool {
+        let (Some(file), Some(&newest)) = (only_file(log), self.families.get(&log.family)) else {
+            return false;
+        };
+        begun(file) < newest
+            && file.mtime <= newest.saturating_add(FLUSH_NANOS)
+            && u128::from(newest) <= self.time_of_day.as_nanos()
+    }
+
+    /// Marks the finished files of a log. Call it after a read, which has taken their lengths anew.
+    pub(super) fn mark_finished(&mut self, path: &Arc<str>) {
+        let is_succeeded = self.logs.get(path).is_some_and(|log| self.is_succeeded(log));
+        let Some(log) = self.logs.get_mut(path) else { return };
+
+        let mut has_changed = false;
+        for file in log.cursor.files.iter_mut().filter(|file| file.at_end && !file.is_finished) {
+            file.is_finished =
+                file.state == FileState::Rotated || (file.state == FileState::Live && is_succeeded);
+            has_changed |= file.is_finished;
+        }
+        if has_changed {
+            self.note(path, Change::Cursor);
+        }
+    }
+
+    /// Queues the logs that got a successor after their last turn. A run that ends has no later sweep for
+    /// that.
+    pub fn queue_succeeded(&mut self) {
+        let is_due = |log: &&Box<Log>| {
+            log.cursor.live().is_some_and(|file| !file.is_finished) && self.is_succeeded(log)
+        };
+        let paths = Vec::from_iter(self.logs.values().filter(is_due).map(|log| Arc::clone(&log.path)));
+        for path in &paths {
+            self.enqueue(path);
+        }
+    }
+}
