@@ -163,7 +163,7 @@ async fn fetch(
         }
 
         let now = Instant::now();
-        if budget.awaits_acknowledgements {
+        if budget.must_respond_soon {
             deadline = deadline.min(now + WAIT_BEFORE_ACKNOWLEDGEMENTS);
         }
         let deadline = if is_pending { pending_deadline } else { deadline };

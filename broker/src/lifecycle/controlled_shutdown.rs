@@ -46,10 +46,13 @@ pub async fn run(
     }
 
     table.begin_shutdown();
-    let catch_up_deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    let mut catch_up_deadline = Instant::now() + CATCH_UP_TIMEOUT;
     let (behind, ()) = tokio::join!(await_successors(table, catch_up_deadline), shares.drain());
     if behind > 0 {
         tracing::warn!(partitions = behind, "no follower has caught up in time; acks=1 records may be lost");
+    } else {
+        // The drain may have used up the time that a leadership gained meanwhile needs for its followers.
+        catch_up_deadline = Instant::now() + CATCH_UP_TIMEOUT;
     }
     stop_controlling();
 

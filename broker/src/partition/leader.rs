@@ -44,15 +44,15 @@ impl Leader {
         Self { replica, remote, led_since: AtomicI32::new(i32::MAX), handover_holds: AtomicUsize::new(0) }
     }
 
-    /// Makes a handover wait. One that is [announced](Self::has_successor) already may not notice.
+    /// Makes a handover wait. One whose [successor is ready](Self::has_ready_successor) may not notice.
     pub(crate) fn hold_handover(self: &Arc<Self>) -> HandoverHold {
         self.handover_holds.fetch_add(1, Ordering::SeqCst);
         HandoverHold(Arc::clone(self))
     }
 
-    /// Whether a handover is announced.
-    pub(crate) fn has_successor(&self) -> bool {
-        self.replica.replication().role().successor.is_some()
+    /// Whether a handover is announced, and its successor has caught up.
+    pub(crate) fn has_ready_successor(&self) -> bool {
+        self.replica.replication().ready_successor().is_some()
     }
 
     /// Notes that another replica may have led before `epoch`.

@@ -39,7 +39,7 @@ pub struct Budget {
     /// Whether the member gets nothing more in this response, for the sake of a suspect.
     pub(super) is_withheld: bool,
     /// Whether the broker waits for acknowledgements, which clients don't send while their fetch waits.
-    pub awaits_acknowledgements: bool,
+    pub must_respond_soon: bool,
 }
 
 impl Budget {
@@ -52,13 +52,13 @@ impl Budget {
             bytes: 0,
             reads: 0,
             is_withheld: false,
-            awaits_acknowledgements: false,
+            must_respond_soon: false,
         }
     }
 
     pub(super) const fn withhold(&mut self) {
         self.is_withheld = true;
-        self.awaits_acknowledgements = true;
+        self.must_respond_soon = true;
     }
 
     /// Begins another pass over the session's partitions. The member may have acknowledged since the last.
@@ -136,7 +136,7 @@ impl Shares {
 
         let mut delivery = Delivery::default();
         if self.is_draining(&claim) {
-            budget.awaits_acknowledgements = true;
+            budget.must_respond_soon = true;
             return Ok(delivery);
         }
 
@@ -293,10 +293,12 @@ impl Shares {
             let mut taken = Vec::new();
             let (next, is_ordered) = claim.change(|state| {
                 let is_ordered = state.policy().is_ordered;
-                if is_ordered {
-                    state.finish_removed(skipped);
-                } else if !skipped.is_empty() {
-                    state.skip(&LogBatch { offsets: skipped, leader_epoch });
+                if !skipped.is_empty() {
+                    if is_ordered {
+                        state.finish_removed(skipped);
+                    } else {
+                        state.skip(&LogBatch { offsets: skipped, leader_epoch });
+                    }
                 }
 
                 let goes_on = if is_deliverable {

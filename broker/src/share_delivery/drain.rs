@@ -2,8 +2,8 @@
 //! records, and waits for the acknowledgements of those that members hold. The next leader would otherwise
 //! stop their keys until the locks have expired.
 //!
-//! A handover waits for the hold that such a claim has on its partition's leader, and a stop in
-//! [`Shares::drain`].
+//! A handover drains once its successor has caught up, and waits for the hold that such a claim has on its
+//! partition's leader. A stop waits in [`Shares::drain`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl Shares {
     /// drain sees its locks, or it sees the drain.
     pub(super) fn is_draining(&self, claim: &Claim) -> bool {
         claim.is_ordered()
-            && (self.drains_all.load(Ordering::SeqCst) || claim.partition.leader.has_successor())
+            && (self.drains_all.load(Ordering::SeqCst) || claim.partition.leader.has_ready_successor())
     }
 
     /// Clients send no acknowledgement while their fetch waits, so the fetches must notice a drain.

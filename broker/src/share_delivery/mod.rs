@@ -243,6 +243,7 @@ impl Shares {
 
         let claim = Claim::new(self.account(group), Arc::clone(partition), epoch, Arc::clone(&self.queues));
         if let Some(replaced) = claims.insert(key, Arc::clone(&claim)) {
+            replaced.count_locks_left_behind();
             replaced.report();
         }
         // The receiver is gone only at shutdown.

@@ -38,12 +38,14 @@ impl Replication {
         );
 
         // An announced successor that does not catch up leaves the ISR, which ends the handover.
-        let is_held =
-            self.awaits_acknowledgements && now.since(self.handover_since) < ACKNOWLEDGEMENT_WAIT_MS;
-        let leader = match self.role.successor {
-            Some(successor) if !is_held && isr == self.role.isr && self.is_caught_up(successor) => successor,
-            _ => self.me,
-        };
+        let mut leader = self.me;
+        if let Some(successor) = self.ready_successor() {
+            let waited_ms = now.since(*self.successor_ready_since.get_or_insert(now));
+            let is_held = self.awaits_acknowledgements && waited_ms < ACKNOWLEDGEMENT_WAIT_MS;
+            if !is_held && isr == self.role.isr {
+                leader = successor;
+            }
+        }
 
         let elr = self.elr_beside(&isr, now, is_alive);
         if leader == self.me && isr == self.role.isr && elr == self.role.elr {
@@ -60,6 +62,11 @@ impl Replication {
         self.assert_safe(&change);
         self.pending = Some(change.clone());
         Some(change)
+    }
+
+    /// The announced successor, once it has caught up.
+    pub fn ready_successor(&self) -> Option<BrokerId> {
+        self.role.successor.filter(|successor| self.is_caught_up(*successor))
     }
 
     /// Sets whether a handover waits for share groups, which it does for a limited time.

@@ -151,8 +151,8 @@ pub struct Replication {
     epoch_start: Offset,
     /// When our leadership began.
     led_since: Moment,
-    /// When the handover that is under way was announced.
-    handover_since: Moment,
+    /// Since when the announced successor could have taken over.
+    successor_ready_since: Option<Moment>,
     /// Whether a share group with order by key waits for its members' acknowledgements.
     awaits_acknowledgements: bool,
     /// Where our log ended when we took over from another leader, which may have committed all of it.
@@ -197,7 +197,7 @@ impl Replication {
             high_watermark: Offset::ZERO,
             epoch_start: Offset::ZERO,
             led_since: Moment::new(0),
-            handover_since: Moment::new(0),
+            successor_ready_since: None,
             awaits_acknowledgements: false,
             inherited_end: Offset::ZERO,
             leader_acknowledged: Offset::ZERO,
@@ -343,8 +343,8 @@ impl Replication {
             }
         }
 
-        if self.role.successor.is_none() {
-            self.handover_since = now;
+        if role.successor != self.role.successor {
+            self.successor_ready_since = None;
         }
 
         // A late view from before our change says nothing about it.

@@ -284,18 +284,27 @@ fn a_successor_is_elected_once_it_has_what_was_acknowledged_alone_even_if_nothin
 }
 
 #[test]
-fn a_handover_waits_for_acknowledgements_until_they_come_or_its_time_is_up() {
-    let successor_after = |waited_ms: i64, awaits_acknowledgements: bool| {
-        let mut replica = handing_over(&[1, 2], 1);
-        fetched(&mut replica, TWO, 12, 1000);
-        replica.set_awaits_acknowledgements(awaits_acknowledgements);
-
-        let now = Moment::new(1000 + waited_ms);
-        replica.isr_change(now, i64::MAX, &Verdicts::default(), broker_epochs).map(|change| change.leader)
+fn a_handover_waits_for_acknowledgements_for_a_time_that_begins_when_its_successor_is_ready() {
+    let proposed_leader = |replica: &mut Replication, at: i64| {
+        let change = replica.isr_change(Moment::new(at), i64::MAX, &Verdicts::default(), broker_epochs);
+        change.map(|change| change.leader)
     };
-    assert_eq!(successor_after(0, false), Some(TWO));
-    assert_eq!(successor_after(ACKNOWLEDGEMENT_WAIT_MS - 1, true), None);
-    assert_eq!(successor_after(ACKNOWLEDGEMENT_WAIT_MS, true), Some(TWO));
+
+    let mut replica = handing_over(&[1, 2], 1);
+    replica.set_awaits_acknowledgements(true);
+    assert_eq!(proposed_leader(&mut replica, 1000), None);
+    assert_eq!(replica.ready_successor(), None);
+
+    fetched(&mut replica, TWO, 12, 9000);
+    assert_eq!(replica.ready_successor(), Some(TWO));
+    assert_eq!(proposed_leader(&mut replica, 9000), None);
+
+    let mut acknowledged = replica.clone();
+    acknowledged.set_awaits_acknowledgements(false);
+    assert_eq!(proposed_leader(&mut acknowledged, 9001), Some(TWO));
+
+    assert_eq!(proposed_leader(&mut replica, 9000 + ACKNOWLEDGEMENT_WAIT_MS - 1), None);
+    assert_eq!(proposed_leader(&mut replica, 9000 + ACKNOWLEDGEMENT_WAIT_MS), Some(TWO));
 }
 
 #[test]

@@ -55,7 +55,7 @@ impl SharePartition {
         }
     }
 
-    /// Finishes offsets whose records the log no longer has, so that their keys go on.
+    /// Finishes offsets whose records were removed or aborted, so that their keys go on.
     ///
     /// No member could process such an offset. But one that is locked or delayed stays, because a member may
     /// still work on a copy that it got earlier. An archiving one still needs its letter.
