@@ -298,6 +298,14 @@ failover-tests: setup
 	$(CARGO) test $(E2E) -- --ignored --nocapture --test-threads 1 how_soon_groups longest_gaps
 	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test $(E2E) -- --nocapture --test-threads 1 fail_over_after
 
+# Mistakes on a tiered cluster, and the undo of each. It runs twenty fresh seeds, or replays SEED.
+# With LOGGOS_BINARY, nothing is built.
+.PHONY: undo
+undo: $(if $(LOGGOS_BINARY),,build)
+	-tests/setup
+	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/undo/judge.py \
+	  "$${LOGGOS_BINARY:-$${CARGO_TARGET_DIR:-target}/release/loggos}" $(SEED) --seeds $(if $(SEED),1,20)
+
 # How long librdkafka and Java wait during each fault of the network, and whether a full load demotes a broker (root).
 # ARGUMENTS=--help lists the options. With LOGGOS_BINARY, nothing is built.
 .PHONY: network-gaps overload

@@ -31,6 +31,7 @@ jobs:
           - interop
           - packages
           - quiet-day
+          - undo
           - planted
           - soak-with-release
           - chaos
