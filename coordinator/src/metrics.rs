@@ -29,6 +29,10 @@ loggos_metrics::declare! {
     pub(crate) CONNECTIONS: Gauge(Count) = "loggos_coordinator_connections", "Connected clients";
     pub(crate) SESSIONS: Gauge(Count) = "loggos_coordinator_sessions", "Live sessions";
     pub(crate) NODES: Gauge(Count) = "loggos_coordinator_nodes", "Nodes of the registry";
+    pub(crate) REGISTRY_BYTES: Gauge(Bytes) = "loggos_coordinator_registry_bytes",
+        "About how much memory the registry's nodes take";
+    pub(crate) MEMORY_BYTES: Gauge(Bytes) = "loggos_coordinator_memory_bytes",
+        "The memory limit of this server, or else the memory of its machine";
     pub(crate) WATCHES: Gauge(Count) = "loggos_coordinator_watches", "Watches that are set";
     pub(crate) LEADING: Gauge(Number) = "loggos_coordinator_leading", "Whether this server leads the coordinator";
     pub(crate) VOTERS_OUT_OF_SYNC: Gauge(Count) = "loggos_coordinator_voters_out_of_sync",

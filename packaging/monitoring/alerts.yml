@@ -111,6 +111,14 @@ groups:
           summary: 'A broker has over 80 % of its share of loggos.group.offsets.max. At the limit it evicts empty groups with their offsets.'
           console: 'http://127.0.0.1:9644/ui/groups'
           runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#groups-near-their-limit'
+      - alert: LoggosRegistryFillsMemory
+        expr: max by (job) (loggos_coordinator_registry_bytes / (loggos_coordinator_memory_bytes > 0)) > 0.25
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'The registry takes over a quarter of the memory of a coordination server, which needs over twice its size.'
+          console: 'http://127.0.0.1:9644/ui/cell'
+          runbook_url: 'file:///usr/share/doc/loggos/guides/troubleshooting.md#the-registry-fills-the-memory'
       - alert: LoggosDiskFull
         expr: loggos_disk_full_seconds < 86400
         for: 15m

@@ -197,6 +197,10 @@ pub struct ServerFacts {
     /// The closed ports and slow lookups that it reports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub network_problems: Vec<NetworkProblem>,
+    /// The bytes that the registry takes in its memory, and the bytes of that memory.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<(u64, u64)>,
 }
 
 impl Tagged for ServerFacts {

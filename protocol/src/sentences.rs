@@ -24,3 +24,7 @@ pub const OBJECTS_ARE_MISSING: &str = "objects are missing";
 
 /// Begins the problem that the store keeps a topic which the registry lacks. A colon and its id follow.
 pub const VANISHED_TOPIC_IS_KEPT: &str = "a vanished topic is kept";
+
+/// Begins the error of a write to a directory store that has no space left.
+#[doc(hidden)]
+pub const STORE_IS_FULL: &str = "the object store is full";

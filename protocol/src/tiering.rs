@@ -13,7 +13,8 @@ use crate::batch::{self, Compression};
 use crate::ids::{Offset, PartitionId, Timestamp, TopicName};
 use crate::kafka::PrivateTag;
 
-/// The tagged field of a query and its facts, and of a [`ForkReport`] in a created topic's result.
+/// The tagged field of a query and its facts, and of a [`ForkReport`] in a created topic's result. It also
+/// has the undo in the results of DeleteRecords and IncrementalAlterConfigs.
 pub const TAG: i32 = PrivateTag::Tiering as i32;
 /// A config of a new topic, which is not stored: the tiered topic whose records it begins with.
 pub const FORK_OF: &str = "loggos.fork.of";
@@ -22,6 +23,9 @@ pub const FORK_OF: &str = "loggos.fork.of";
 pub const FORK_AT: &str = "loggos.fork.at";
 /// The value of [`FORK_AT`] that takes the last snapshot of the last deleted topic of that name.
 pub const AT_DELETION: &str = "deletion";
+/// A config of a new fork, which is not stored: the snapshot must be of the very time in [`FORK_AT`].
+#[doc(hidden)]
+pub const FORK_EXACT: &str = "loggos.fork.exact";
 /// The most that a value may expand to.
 const JSON_BYTES_MAX: usize = 64 << 20;
 
@@ -46,6 +50,9 @@ impl Tagged for TierQuery {
 }
 impl Tagged for TierFacts {}
 impl Tagged for ForkReport {}
+impl Tagged for Undo {
+    const CODEC: Compression = Compression::None;
+}
 
 /// What a client requests. By default that is the store, and the partitions that have an obstacle.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -93,6 +100,10 @@ pub struct StoreFacts {
     pub is_owner: bool,
     /// Why the broker uploads and evicts nothing.
     pub refusal: Option<String>,
+    /// Why the broker has not reached the store since its start. It then uploads and evicts nothing either.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outage: Option<String>,
     /// The bytes that are due for upload, in the partitions that it leads.
     pub backlog_bytes: u64,
     /// The missing or corrupt objects that it has met.
@@ -118,6 +129,38 @@ pub struct SnapshotFacts {
     pub time: Timestamp,
     /// Whether it has everything that was committed then.
     pub is_exact: bool,
+}
+
+/// How a deletion of a tiered topic's records can be undone.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Undo {
+    /// The pinned snapshot that precedes the deletion, whose `is_exact` is about this topic alone. `None` if
+    /// the deletion went ahead without one.
+    pub snapshot: Option<SnapshotFacts>,
+}
+
+impl Undo {
+    /// The undo of two deletions in one topic. Only the earlier snapshot precedes both.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        let both = self.snapshot.zip(other.snapshot);
+        Self { snapshot: both.map(|(a, b)| if a.number <= b.number { a } else { b }) }
+    }
+}
+
+/// The command that forks `topic` as it was in this very `snapshot`.
+#[doc(hidden)]
+pub fn undo_command(topic: &TopicName, snapshot: SnapshotFacts) -> String {
+    format!("{} --at @{} --exact", fork_command(topic), snapshot.time)
+}
+
+/// The start of a command that forks `topic` under another name.
+#[doc(hidden)]
+pub fn fork_command(topic: &TopicName) -> String {
+    // The longest name has 249 characters.
+    format!("loggos topic fork {topic} {:.240}-restored", topic.as_str())
 }
 
 /// A tiered partition, as its leader sees it.

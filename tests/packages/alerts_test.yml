@@ -10,6 +10,8 @@ tests:
       - {series: 'loggos_group_lag_seconds{group="billing",topic="orders",job="loggos",instance="a"}', values: 0+60x120}
       - {series: 'loggos_group_offsets{job="loggos",instance="a"}', values: 70x9 90x120}
       - {series: 'loggos_group_offsets_max{job="loggos",instance="a"}', values: 100x130}
+      - {series: 'loggos_coordinator_registry_bytes{job="loggos",instance="a"}', values: 20x9 30x120}
+      - {series: 'loggos_coordinator_memory_bytes{job="loggos",instance="a"}', values: 100x130}
       - {series: 'loggos_disk_bytes{kind="free",job="loggos",instance="a"}', values: 1000x9 1000-5x120}
       - {series: 'loggos_disk_full_seconds{job="loggos",instance="a"}', values: _x10 7200x120}
       - {series: 'loggos_disk_full_seconds{job="loggos",instance="b"}', values: 900000x130}
@@ -79,6 +81,14 @@ tests:
               summary: A broker has over 80 % of its share of loggos.group.offsets.max. At the limit it evicts empty groups with their offsets.
               console: http://127.0.0.1:9644/ui/groups
               runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#groups-near-their-limit
+      - alertname: LoggosRegistryFillsMemory
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket}
+            exp_annotations:
+              summary: The registry takes over a quarter of the memory of a coordination server, which needs over twice its size.
+              console: http://127.0.0.1:9644/ui/cell
+              runbook_url: file:///usr/share/doc/loggos/guides/troubleshooting.md#the-registry-fills-the-memory
       - alertname: LoggosGroupBehind
         eval_time: 60m
         exp_alerts:

@@ -10,7 +10,7 @@ const KINDS: &str = "toolkit/inspect/src/model/kind.rs";
 /// The kinds that no end-to-end test takes all the way, each with the reason.
 const EXEMPT: &[(&str, &[&str])] = &[
     ("it never fails", &["Machine"]),
-    ("it takes a new control group on the machine that runs the test", &["Memory"]),
+    ("it takes a new control group on the machine that runs the test", &["Memory", "RegistryMemory"]),
     ("it takes a broker of a later version, with a cause of strays that this one lacks", &["Stray"]),
     ("it takes the binary of another release", &["Versions"]),
     ("it comes only after ten minutes on the controller's monotonic clock", &["BalanceStalled"]),

@@ -94,6 +94,13 @@ impl Retention<'_> {
         }))
     }
 
+    /// The latest time that retention goes by in the segments that begin before `offset`, as far as it is
+    /// known.
+    pub fn newest_before(&self, offset: Offset) -> Option<Timestamp> {
+        let facts = self.log.segments.facts();
+        facts.iter().filter(|one| one.base < offset && one.len > 0).filter_map(|one| one.newest()).max()
+    }
+
     /// The timestamp that keeps the oldest closed segment, and all later ones, from expiring, if it is after
     /// `horizon`.
     pub fn retention_blocked_by(&self, horizon: Timestamp) -> Option<Timestamp> {

@@ -12,6 +12,7 @@ use super::incremental_alter_configs::{action, changes, deny, entity};
 use super::results::{ApiError, WithError};
 use crate::config::Configs;
 use crate::config::keys::topic::loggos_protected;
+use crate::tier_tasks::SharedSafeguard;
 
 pub(super) fn guard(
     request: &mut AlterConfigsRequest,
@@ -38,6 +39,7 @@ impl Audited for AlterConfigsRequest {
 
 pub(super) async fn handle(context: &RequestContext, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let all = Vec::from_iter(request.resources.iter().map(as_sets));
+    let safeguard = SharedSafeguard::new();
     let mut responses = Vec::new();
     for (resource, sets) in request.resources.iter().zip(&all) {
         let replaced = async {
@@ -45,7 +47,7 @@ pub(super) async fn handle(context: &RequestContext, request: AlterConfigsReques
             let entity = entity(context, resource.resource_type, &resource.resource_name).await?;
             let configs = entity.of().change(Configs::new(), sets.iter().copied())?;
             let replace = |before: Configs| Ok(keeping_protection(&before, configs.clone()));
-            context.change_configs(&entity, replace, &[], request.validate_only).await
+            context.change_configs(&entity, replace, &[], request.validate_only, &safeguard).await.map(drop)
         };
         responses.push(result_for(resource, replaced.await));
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use loggos_protocol::ids::{BrokerId, Offset};
 use loggos_protocol::kafka::RequestHeader;
+use loggos_protocol::tiering::Undo;
 use loggos_registry::Registry;
 use tokio::sync::Notify;
 
@@ -25,7 +26,7 @@ use crate::partition::{Partition, Table};
 use crate::security::audit::Transitions;
 use crate::security::{Access, Security, Throttle};
 use crate::share_delivery::Shares;
-use crate::tier_tasks::{Reporter, Tier, disabling};
+use crate::tier_tasks::{Reporter, SharedSafeguard, Tier, disabling};
 use crate::transaction::Transactions;
 
 /// How long a config change waits for this broker to apply it.
@@ -99,14 +100,16 @@ impl Context {
     }
 
     /// Changes configs, and waits until this broker applies them. `change` sees only a topic's overrides, so
-    /// `deleted` names the configs that the request removes even if Loggos has implied them.
+    /// `deleted` names the configs that the request removes even if Loggos has implied them. Returns the undo
+    /// of a change that may delete tiered records.
     pub(super) async fn change_configs(
         &self,
         entity: &Entity,
         change: impl Fn(Configs) -> Result<Configs, AdminError>,
         deleted: &[&str],
         validate_only: bool,
-    ) -> Result<(), AdminError> {
+        safeguard: &SharedSafeguard,
+    ) -> Result<Option<Undo>, AdminError> {
         let topic = if let Entity::Topic(name) = entity {
             self.metadata.view().topics.get(name).cloned()
         } else {
@@ -147,12 +150,13 @@ impl Context {
             super::group_configs::check_pausable(self, group).await?;
         }
 
+        let mut undo = None;
         if has_history == Some(true)
             && !validate_only
             && let Some(topic) = &topic
             && let Ok(after) = change(Configs::clone(&topic.configs))
         {
-            self.tier.snapshot_before_change(&topic.configs, &after).await;
+            undo = self.tier.snapshot_before_change(&topic.name, &topic.configs, &after, safeguard).await;
         }
 
         if let Some(after) = self.admin.change_configs(entity, change, validate_only).await? {
@@ -165,7 +169,7 @@ impl Context {
             // A timeout is no error: the change is stored, and another may have replaced it already.
             self.wait_for_view(CONFIGS_DEADLINE, |view| entity.configs(view) == Some(&after)).await;
         }
-        Ok(())
+        Ok(undo)
     }
 
     /// Rejects a new entry of this broker's `cordoned.log.dirs` that is none of its log directories

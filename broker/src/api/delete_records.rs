@@ -12,8 +12,8 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use loggos_protocol::kafka::messages::delete_records_response::DeleteRecordsTopicResult;
 use loggos_protocol::kafka::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
-use loggos_tier::catalog::Purpose;
-use loggos_tier::round::REPARTITION;
+use loggos_protocol::tiering::{self, Tagged, Undo};
+use loggos_tier::pins::REPARTITION;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -24,12 +24,19 @@ use super::results::WithPartitions;
 use super::{Context, RequestContext, admin_timeout, names};
 use crate::offsets_topic;
 use crate::partition::Partition;
+use crate::tier_tasks::{Safeguard, log_undo};
 
 /// The interval between checks of the followers' log start offsets.
 const POLL: Duration = Duration::from_millis(10);
 
-/// A partition with its leader's new log start.
-type Deleted = Result<(Arc<Partition>, Offset), ErrorCode>;
+/// A deletion that the leader has made.
+struct Deleted {
+    partition: Arc<Partition>,
+    /// The leader's new log start.
+    start: Offset,
+    /// `None` unless the partition is tiered.
+    undo: Option<Undo>,
+}
 
 pub(super) fn guard(
     request: &mut DeleteRecordsRequest,
@@ -60,20 +67,35 @@ impl Audited for DeleteRecordsRequest {
     }
 }
 
-pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+pub(super) async fn handle(
+    context: &RequestContext,
+    mut request: DeleteRecordsRequest,
+) -> DeleteRecordsResponse {
     let timeout = admin_timeout(request.timeout_ms);
     let deadline = Instant::now() + timeout;
-    if request.topics.iter().any(|topic| needs_snapshot(context, topic)) {
+    let mut tiered = Vec::new();
+    for topic in request.topics.iter_mut().filter(|topic| needs_snapshot(context, topic)) {
+        fix_offsets(context, topic);
+        tiered.push(names::topic(&topic.name));
+    }
+
+    let safeguard = if tiered.is_empty() {
+        Safeguard::default()
+    } else {
         // The deletion goes ahead without a snapshot too, and needs the rest of the time.
-        let _ = tokio::time::timeout(timeout / 2, context.tier.snapshot_before(Purpose::Deletion)).await;
+        context.tier.pin_snapshot(&tiered, timeout / 2).await
+    };
+    for topic in &tiered {
+        log_undo(topic, safeguard.undo_of(topic), "a deletion of records");
     }
 
     // Each deletion blocks on the disk.
     let context = Arc::clone(&context.broker);
     let work = move || {
         let topics = request.topics.into_iter().map(|topic| {
+            let undo = safeguard.undo_of(&names::topic(&topic.name));
             let deleted: Vec<_> =
-                topic.partitions.iter().map(|requested| delete(&context, &topic, requested)).collect();
+                topic.partitions.iter().map(|requested| delete(&context, &topic, requested, undo)).collect();
             (topic, deleted)
         });
         topics.collect::<Vec<_>>()
@@ -83,9 +105,11 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsReque
     for (topic, deleted) in tokio::task::spawn_blocking(work).await.unwrap_or_default() {
         let mut partitions = Vec::with_capacity(deleted.len());
         for (requested, deleted) in topic.partitions.iter().zip(deleted) {
+            let undo = deleted.as_ref().ok().and_then(|deleted| deleted.undo);
             let low = replicated(deleted, deadline).await;
             let code = low.err().unwrap_or_default();
-            let result = DeleteRecordsTopicResult::partition(requested.partition_index, code);
+            let mut result = DeleteRecordsTopicResult::partition(requested.partition_index, code);
+            result.unknown_tagged_fields.extend(undo.map(|undo| (tiering::TAG, undo.to_bytes())));
             partitions.push(result.with_low_watermark(low.map_or(-1, Offset::raw)));
         }
         topics.push(DeleteRecordsTopicResult::new(&topic.name, partitions));
@@ -110,9 +134,28 @@ fn needs_snapshot(context: &Context, topic: &DeleteRecordsTopic) -> bool {
     !name.as_str().ends_with(REPARTITION) && topic.partitions.iter().any(deletes_tiered)
 }
 
+/// Replaces the offset -1 by the present high watermark. The records that arrive during the wait for the
+/// snapshot may not be in it, and so must stay.
+fn fix_offsets(context: &Context, topic: &mut DeleteRecordsTopic) {
+    let name = names::topic(&topic.name);
+    for requested in &mut topic.partitions {
+        let id = PartitionId::new(requested.partition_index);
+        if let Ok(partition) = context.replica(Topic::Name(&name), id)
+            && let Ok(offset) = partition.retention.deletion_point(Offset::new(requested.offset))
+        {
+            requested.offset = offset.raw();
+        }
+    }
+}
+
 /// Deletes on this broker, and in the tier. `deletion_point` admits only a leader with a lease, and no offset
 /// beyond the high watermark.
-fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecordsPartition) -> Deleted {
+fn delete(
+    context: &Context,
+    topic: &DeleteRecordsTopic,
+    requested: &DeleteRecordsPartition,
+    undo: Undo,
+) -> Result<Deleted, ErrorCode> {
     let name = names::topic(&topic.name);
     if name.as_str() == offsets_topic::TOPIC {
         return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
@@ -122,17 +165,22 @@ fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecor
     let offset = partition.retention.deletion_point(Offset::new(requested.offset))?;
 
     // The head moves first, or a later leader could serve the deleted records from the tier.
-    if partition.retention.deletes_in_head() {
-        Handle::current().block_on(context.tier.delete_records(&partition, offset))?;
+    let is_tiered = partition.retention.deletes_in_head();
+    if is_tiered {
+        Handle::current().block_on(context.tier.delete_records(&partition, offset, undo))?;
     }
     let start = partition.retention.delete_records(offset)?;
     context.table.log_starts.notify_one();
-    Ok((partition, start))
+
+    // The head's undo is the right one also if an earlier attempt of the client has made this deletion.
+    let head = partition.remote.head().filter(|head| head.deleted_end == Some(offset));
+    let undo = is_tiered.then(|| Undo { snapshot: head.and_then(|head| head.deleted_after) });
+    Ok(Deleted { partition, start, undo })
 }
 
 /// Waits until the low watermark has reached the leader's log start.
-async fn replicated(deleted: Deleted, deadline: Instant) -> Result<Offset, ErrorCode> {
-    let (partition, start) = deleted?;
+async fn replicated(deleted: Result<Deleted, ErrorCode>, deadline: Instant) -> Result<Offset, ErrorCode> {
+    let Deleted { partition, start, .. } = deleted?;
     loop {
         let low = partition.leader.low_watermark()?;
         if low >= start {

@@ -6,13 +6,14 @@ use loggos_protocol::ids::{TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_topics_response::DeletableTopicResult;
 use loggos_protocol::kafka::messages::{self, DeleteTopicsRequest, DeleteTopicsResponse};
-use loggos_tier::catalog::Purpose;
+use loggos_protocol::tiering::{self, Tagged};
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::results::WithError;
 use super::{RequestContext, admin_timeout, names, no_topic};
 use crate::controller::{AdminError, schemas};
+use crate::tier_tasks::Safeguard;
 use crate::{offsets_topic, tier_tasks};
 
 pub(super) fn guard(
@@ -74,24 +75,34 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
 
     let mut results = Vec::with_capacity(requested.len());
     let mut deleted = Vec::new();
-    if requested
-        .iter()
-        .filter_map(|(name, _)| view.topics.get(name.as_ref()?))
-        .any(|topic| tier_tasks::is_tiered(topic))
-    {
-        context.tier.snapshot_before(Purpose::Deletion).await;
-    }
+    let known = requested.iter().filter_map(|(name, _)| view.topics.get(name.as_ref()?));
+    let tiered =
+        Vec::from_iter(known.filter(|topic| tier_tasks::is_tiered(topic)).map(|topic| topic.name.clone()));
+    let safeguard = if tiered.is_empty() {
+        Safeguard::default()
+    } else {
+        context.tier.snapshot_before_deletion(&tiered).await
+    };
 
     for (name, id) in requested {
-        let result = match &name {
+        let mut result = match &name {
             None => DeletableTopicResult::failed(ErrorCode::UNKNOWN_TOPIC_ID),
             Some(name) => DeletableTopicResult::from_result(delete(context, name, id).await),
         };
         let known = id.or_else(|| Some(view.topics.get(name.as_ref()?)?.id)).unwrap_or_default();
         if result.error_code == 0 {
             deleted.extend(name.clone());
+            if let Some(name) = name.as_ref().filter(|name| tiered.contains(name)) {
+                result.unknown_tagged_fields.insert(tiering::TAG, safeguard.undo_of(name).to_bytes());
+            }
         }
         results.push(result.with_name(name.as_ref().map(names::wire_topic)).with_topic_id(known.raw()));
+    }
+
+    if !safeguard.has_snapshot() {
+        let topics = deleted.iter().filter_map(|name| view.topics.get(name));
+        let unsaved = topics.filter(|topic| tier_tasks::is_tiered(topic));
+        context.tier.note_unsaved(&Vec::from_iter(unsaved.map(|topic| (topic.name.clone(), topic.id)))).await;
     }
 
     if !deleted.is_empty() {

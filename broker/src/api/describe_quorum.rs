@@ -85,6 +85,7 @@ fn quorum(ensemble: &Ensemble, broker_servers: &BTreeMap<ids::BrokerId, String>)
         let mut facts = ServerFacts::default();
         facts.peer.clone_from(&server.peer);
         facts.network_problems.clone_from(&server.network_problems);
+        facts.memory = server.memory;
         facts.broker =
             broker_servers.iter().find(|(_, name)| server.peer.as_ref() == Some(*name)).map(|(id, _)| *id);
         // A silent server doesn't say what it is, and an ensemble has only one kind.

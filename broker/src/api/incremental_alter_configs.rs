@@ -10,6 +10,7 @@ use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
 };
 use loggos_protocol::kafka::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use loggos_protocol::kafka::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
+use loggos_protocol::tiering::{self, Tagged, Undo};
 
 use super::audit::{Audited, failure};
 use super::describe_configs::{
@@ -22,6 +23,7 @@ use crate::config::change::Change;
 use crate::controller::{AdminError, Entity, FeatureError};
 use crate::features::Feature;
 use crate::group::ownership::table::GROUP_ID_MAX;
+use crate::tier_tasks::SharedSafeguard;
 
 /// The operation that needs no value.
 const DELETE: i8 = 1;
@@ -78,9 +80,15 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
+    let safeguard = SharedSafeguard::new();
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in &request.resources {
-        responses.push(result_for(resource, alter(context, &request, resource).await));
+        let altered = alter(context, &request, resource, &safeguard).await;
+        let undo = altered.as_ref().ok().copied().flatten();
+
+        let mut result = result_for(resource, altered.map(drop));
+        result.unknown_tagged_fields.extend(undo.map(|undo| (tiering::TAG, undo.to_bytes())));
+        responses.push(result);
     }
     IncrementalAlterConfigsResponse::default().with_responses(responses)
 }
@@ -98,14 +106,17 @@ async fn alter(
     context: &Context,
     request: &IncrementalAlterConfigsRequest,
     resource: &AlterConfigsResource,
-) -> Result<(), AdminError> {
+    safeguard: &SharedSafeguard,
+) -> Result<Option<Undo>, AdminError> {
     let changes = changes(&request.resources, resource)?;
     let validate_only = request.validate_only;
     if resource.resource_type == CLIENT_METRICS {
-        return super::telemetry::alter(context, &resource.resource_name, &changes, validate_only).await;
+        super::telemetry::alter(context, &resource.resource_name, &changes, validate_only).await?;
+        return Ok(None);
     }
     if resource.resource_type == BROKER_LOGGER {
-        return super::broker_loggers::alter(context, &resource.resource_name, &changes, validate_only);
+        super::broker_loggers::alter(context, &resource.resource_name, &changes, validate_only)?;
+        return Ok(None);
     }
 
     let entity = entity(context, resource.resource_type, resource.resource_name.as_str()).await?;
@@ -113,7 +124,7 @@ async fn alter(
     let change = |configs| Ok(of.change(configs, changes.iter().copied())?);
     let deletions = changes.iter().filter(|(_, change)| matches!(change, Change::Delete));
     let deleted: Vec<&str> = deletions.map(|(name, _)| *name).collect();
-    context.change_configs(&entity, change, &deleted, validate_only).await
+    context.change_configs(&entity, change, &deleted, validate_only, safeguard).await
 }
 
 fn change(config: &AlterableConfig) -> Result<(&str, Change<'_>), AdminError> {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use loggos_tier::catalog::Purpose;
 
 use super::BrokerHandle;
 use crate::api::Context;
@@ -32,7 +31,7 @@ impl BrokerHandle {
         // An older registry is not worth a snapshot, and no view would show a handover in it.
         let is_current = !metadata.has_gone_back();
         if !is_alone && is_current {
-            tier.snapshot_before(Purpose::Shutdown).await;
+            tier.snapshot_before_shutdown().await;
         }
 
         if is_current {
@@ -45,7 +44,7 @@ impl BrokerHandle {
         self.stop.send_replace(true);
         let _ = tokio::time::timeout(STOP_DEADLINE, self.served).await;
         if is_alone && is_current {
-            tier.snapshot_before(Purpose::Shutdown).await;
+            tier.snapshot_before_shutdown().await;
         }
 
         // Ending the tasks drops their handles on the session.

@@ -5,6 +5,7 @@
 //! called *parts*. It has a `root` exactly if there are any. The functions here only compute the next head,
 //! which their caller commits.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
@@ -91,26 +92,57 @@ impl Retention {
         let may_be_tiered =
             || self.remote.is_tiered() || (self.remote.has_head() && self.remote.head().is_none());
         let expired = if !self.replica.leads() || may_be_tiered() {
-            self.log.retention().remove_deleted_active().map(|()| 0)
+            self.log.retention().remove_deleted_active()
         } else {
-            self.expired_segments(now, &|_| ()).and_then(|start| {
-                let Some(start) = start else { return Ok(0) };
-                let before = self.log.size();
-                self.log.retention().delete_records_before(start)?;
-                Ok(before.saturating_sub(self.log.size()))
-            })
+            self.delete_expired_segments(now)
         };
 
-        match expired {
-            Ok(0) => {}
-            Ok(bytes) => {
-                tracing::info!(topic = %self.log.id().topic, partition = %self.log.id().partition, bytes, "retention deleted old segments");
-                self.replica.progress.waiters.moved();
-            }
-            Err(error) => {
-                tracing::error!(topic = %self.log.id().topic, partition = %self.log.id().partition, %error, "retention failed; retrying at the next check")
-            }
+        if let Err(error) = expired {
+            tracing::error!(topic = %self.log.id().topic, partition = %self.log.id().partition, %error, "retention failed; retrying at the next check");
         }
+    }
+
+    fn delete_expired_segments(&self, now: Timestamp) -> Result<(), LogError> {
+        let Some(end) = self.expired_segments(now, &|_| ())? else { return Ok(()) };
+        let first = self.log.log_start();
+        let size = self.log.size();
+        let newest = self.log.retention().newest_before(end);
+
+        self.log.retention().delete_records_before(end)?;
+        self.replica.progress.waiters.moved();
+        self.log_deletion(first..end, size.saturating_sub(self.log.size()), newest, now);
+        Ok(())
+    }
+
+    /// Logs what one pass of retention has deleted. `newest` is the latest timestamp among those records.
+    pub fn log_deletion(
+        &self,
+        offsets: Range<Offset>,
+        bytes: u64,
+        newest: Option<Timestamp>,
+        now: Timestamp,
+    ) {
+        if offsets.is_empty() {
+            return;
+        }
+
+        let config = self.replica.config();
+        let age_ms = newest.map(|newest| now.raw().saturating_sub(newest.raw()));
+        let rule = match (config.retention_ms, config.retention_bytes) {
+            (Some(ms), bytes) if bytes.is_none() || age_ms > Some(ms) => format!("retention.ms={ms}"),
+            (_, Some(bytes)) => format!("retention.bytes={bytes}"),
+            _ => "a retention that has changed since".to_owned(),
+        };
+
+        tracing::info!(
+            topic = %self.log.id().topic,
+            partition = %self.log.id().partition,
+            offsets = %format_args!("{}-{}", offsets.start, offsets.end.plus(-1)),
+            bytes,
+            %rule,
+            newest_timestamp = newest.map(Timestamp::raw),
+            "retention deleted old segments"
+        );
     }
 
     /// The head after disabling has deleted the history, or after retention by the local segments alone;

@@ -112,6 +112,7 @@ impl Reporter {
         match &*self.tier.ownership.borrow() {
             Ownership::Owner { .. } => store.is_owner = true,
             Ownership::Refused(why) => store.refusal = Some(why.clone()),
+            Ownership::Unreachable(why) => store.outage = Some(why.clone()),
             Ownership::Unknown => {}
         }
         store.lost_objects = lost_objects;

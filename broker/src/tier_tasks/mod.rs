@@ -9,6 +9,7 @@
 //! | `downloader` | runs the downloads of cold reads |
 //! | `retention` | evicts and expires |
 //! | `disabling` | keeps a topic's configs until its history is deleted |
+//! | `safeguard` | the snapshots for which deletions and shutdowns wait |
 //! | `backup` | ownership of the bucket, snapshots and garbage collection |
 //! | `fork` | creates a topic with another's heads |
 //! | `facts` | what tools and the console show |
@@ -20,24 +21,22 @@ mod facts;
 mod fork;
 mod memory;
 mod retention;
+mod safeguard;
 mod settling;
 mod uploader;
 mod window;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use loggos_protocol::ids::{LeaderEpoch, Timestamp};
-use loggos_registry::{Registry, RegistryError, clock};
-use loggos_tier::catalog::{self, Purpose};
-use loggos_tier::snapshot::RETENTION_KEYS;
+use loggos_registry::{Registry, RegistryError};
 use loggos_tier::store::Store;
 use loggos_tier::{Head, History, heads};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::config::Configs;
 use crate::log::LogError;
 use crate::partition::changes::PartitionSet;
 use crate::partition::remote_log::TieringError;
@@ -48,6 +47,7 @@ use crate::tasks::{self, Tasks};
 pub use backup::{Backup, is_tiered};
 pub use facts::{Reporter, SnapshotRequestError};
 pub use fork::{Forker, Source};
+pub use safeguard::{Safeguard, SharedSafeguard, log_undo};
 
 /// A commit is repeated so often, while this broker learns of a new partition state.
 const COMMIT_ATTEMPTS: usize = 5;
@@ -55,17 +55,13 @@ const COMMIT_PAUSE: Duration = Duration::from_millis(20);
 /// The longest wait for blocking work. A directory store can hang, and has no timeouts of its own.
 const WORK_DEADLINE: Duration = Duration::from_secs(120);
 
-/// The longest that a deletion or a shutdown waits for its snapshot.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(8);
-/// Config changes within this time share a snapshot, since one request may alter hundreds of topics.
-const SHARED_SNAPSHOT_AGE: Duration = Duration::from_secs(5);
-const LEASE_GRACE: Duration = Duration::from_secs(1);
-
 /// Whether this cluster may write to the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ownership {
     /// Not checked yet.
     Unknown,
+    /// Not checked yet, since the store has failed for this reason.
+    Unreachable(String),
     Owner {
         generation: u32,
     },
@@ -108,8 +104,6 @@ pub struct Tier {
     partitions: Mutex<PartitionSet>,
     /// Whether `partitions` has any replica. The tasks sleep otherwise.
     is_used: watch::Sender<bool>,
-    /// When a config change last waited for a snapshot.
-    config_snapshot: Mutex<Option<Instant>>,
 }
 
 impl Tier {
@@ -126,7 +120,6 @@ impl Tier {
             incomplete_listing: Mutex::default(),
             partitions: Mutex::default(),
             is_used: watch::Sender::new(false),
-            config_snapshot: Mutex::default(),
         })
     }
 
@@ -159,46 +152,6 @@ impl Tier {
         match *self.ownership.borrow() {
             Ownership::Owner { generation } => Some(generation),
             _ => None,
-        }
-    }
-
-    /// Waits for a snapshot before a destructive step, which goes ahead even if that fails.
-    pub async fn snapshot_before(&self, purpose: Purpose) {
-        if self.generation().is_none() {
-            return;
-        }
-
-        // The last server of an ensemble has no registry to wait for.
-        let lease_ends = async {
-            let mut held = Instant::now();
-            while purpose != Purpose::Shutdown || held.elapsed() < LEASE_GRACE {
-                if self.table.lease().holds(clock::moment()) {
-                    held = Instant::now();
-                }
-                tokio::time::sleep(COMMIT_PAUSE).await;
-            }
-        };
-        let reason = tokio::select! {
-            () = lease_ends => Some("the coordinator is unavailable".to_owned()),
-            status = catalog::request_snapshot(&self.registry, purpose, SNAPSHOT_TIMEOUT) => match status {
-                Ok(status) => status.obstacle.or(status.inexact.into_iter().next()),
-                Err(error) => Some(error.to_string()),
-            },
-        };
-
-        if let Some(reason) = reason {
-            tracing::warn!(?purpose, reason, "the last snapshot in the tier may lack the newest records");
-        }
-    }
-
-    /// Waits for a snapshot before a change of a tiered topic's configs, if that can delete records.
-    pub(crate) async fn snapshot_before_change(&self, before: &Configs, after: &Configs) {
-        let deletes = disabling::is_under_way(after)
-            || RETENTION_KEYS.iter().any(|key| before.get(*key) != after.get(*key));
-        let last = *self.config_snapshot.lock();
-        if deletes && last.is_none_or(|last| last.elapsed() >= SHARED_SNAPSHOT_AGE) {
-            self.snapshot_before(Purpose::Deletion).await;
-            *self.config_snapshot.lock() = Some(Instant::now());
         }
     }
 

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use loggos_protocol::ids::Offset;
+use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::tiering::Undo;
+use loggos_tier::retention::newest_before;
 use loggos_tier::{Head, History};
+use parking_lot::Mutex;
 
 use super::{TaskError, Tier, blocking, report, settling};
 use crate::disk_health::{UNKNOWN_DISK, usage};
@@ -85,15 +88,39 @@ async fn run_in(tier: Arc<Tier>, dir: Arc<Directory>) {
     tokio::join!(evict_all, expire_all(locally), expire_all(by_parts), inherit_all);
 }
 
-/// Gives a leader's head without what has expired.
-type Rule = fn(&Partition, Head, &History) -> Result<Option<Head>, TieringError>;
-
-fn locally(partition: &Partition, head: Head, _: &History) -> Result<Option<Head>, TieringError> {
-    Ok(partition.retention.expire_locally(head, expiry_time())?)
+/// What a pass of retention takes from a leader's head.
+struct Expiry {
+    /// The head without the expired records.
+    head: Head,
+    /// Their bytes and their latest timestamp, for the log.
+    bytes: u64,
+    newest: Option<Timestamp>,
 }
 
-fn by_parts(partition: &Partition, head: Head, history: &History) -> Result<Option<Head>, TieringError> {
-    partition.retention.expire_parts(head, history, expiry_time())
+type Rule = fn(&Partition, Head, &History) -> Result<Option<Expiry>, TieringError>;
+
+fn locally(partition: &Partition, head: Head, _: &History) -> Result<Option<Expiry>, TieringError> {
+    let Some(expired) = partition.retention.expire_locally(head, expiry_time())? else { return Ok(None) };
+
+    // This rule reads nothing from the store, so the head speaks for the parts if all of them go.
+    let log = partition.log();
+    let takes_all_parts = head.root.is_some() && expired.root.is_none();
+    let newest = log.retention().newest_before(expired.start).max(takes_all_parts.then_some(head.newest));
+
+    let bytes_from = |offset: Offset| log.bytes_from(offset.max(log.log_start())).unwrap_or(0);
+    let local_bytes = log.size().saturating_sub(bytes_from(expired.start));
+    let evicted_bytes = head.bytes.saturating_sub(log.size().saturating_sub(bytes_from(head.end)));
+    Ok(Some(Expiry { head: expired, bytes: local_bytes + evicted_bytes, newest }))
+}
+
+fn by_parts(partition: &Partition, head: Head, history: &History) -> Result<Option<Expiry>, TieringError> {
+    let Some(expired) = partition.retention.expire_parts(head, history, expiry_time())? else {
+        return Ok(None);
+    };
+
+    // A gap in the log line must not hold up the deletion.
+    let newest = newest_before(history, &head, expired.start).unwrap_or_default();
+    Ok(Some(Expiry { head: expired, bytes: head.bytes.saturating_sub(expired.bytes), newest }))
 }
 
 impl Tier {
@@ -126,23 +153,43 @@ impl Tier {
         let Some((epoch, head)) = partition.remote.led_head() else { return Ok(()) };
         let leader = Arc::clone(partition);
         let history = Arc::clone(&self.history);
-        let Some(expired) = blocking(move || rule(&leader, head, &history)).await? else { return Ok(()) };
+        let Some(expiry) = blocking(move || rule(&leader, head, &history)).await? else { return Ok(()) };
+
         // Only the head moves here. Local segments follow its start, and garbage collection deletes parts.
-        self.change_head(partition, epoch, |current| current.expired_like(&head, expired)).await
+        let first = Mutex::new(head.start);
+        let change = |current: Head| {
+            *first.lock() = current.start;
+            current.expired_like(&head, expiry.head)
+        };
+        self.change_head(partition, epoch, change).await?;
+
+        let offsets = first.into_inner()..expiry.head.start;
+        if partition.config().remote_storage_enable {
+            partition.retention.log_deletion(offsets, expiry.bytes, expiry.newest, expiry_time());
+        } else {
+            tracing::info!(topic = %partition.topic(), partition = %partition.id(), first = %offsets.start, end = %head.end, "the end of tiering has deleted the records in the tier");
+        }
+        Ok(())
     }
 
-    /// Moves a tiered partition's log start for DeleteRecords.
+    /// Moves a tiered partition's log start for DeleteRecords, and stores its `undo` with it.
     ///
     /// # Errors
     /// A retriable code.
-    pub async fn delete_records(&self, partition: &Partition, offset: Offset) -> Result<(), ErrorCode> {
+    pub async fn delete_records(
+        &self,
+        partition: &Partition,
+        offset: Offset,
+        undo: Undo,
+    ) -> Result<(), ErrorCode> {
         let (epoch, head) = partition.remote.led_head().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         if offset <= head.start {
             return Ok(());
         }
 
-        let changed =
-            self.change_head(partition, epoch, |current| Some(current.deleting_before(offset))).await;
+        let change =
+            |current: Head| Some(Head { deleted_after: undo.snapshot, ..current.deleting_before(offset) });
+        let changed = self.change_head(partition, epoch, change).await;
         changed.map_err(|_| ErrorCode::NOT_LEADER_OR_FOLLOWER)
     }
 }

@@ -18,6 +18,7 @@ use loggos_limits::TokenBucket;
 use loggos_protocol::ids::{PartitionId, TopicId};
 use loggos_registry::clock;
 use loggos_tier::part::Built;
+use loggos_tier::store::{self, StoreError};
 use loggos_tier::{Head, LARGE_PART_BYTES, TierError};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -48,6 +49,8 @@ const TURN_PARTS: usize = 16;
 const TURN_WINDOWS: usize = 4;
 /// A failed PUT makes garbage of all later parts. So a turn gets only so many windows ahead of its commits.
 const UNCOMMITTED_WINDOWS: usize = 2;
+/// A refused PUT is repeated so often, since a failed turn wastes all its later parts.
+const PUT_RETRIES: u32 = 2;
 /// The pause after a failed turn doubles between these bounds.
 const BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 
@@ -301,8 +304,8 @@ impl Uploader {
         quota.take(bytes as f64, now).max(loggos_scheduler::pause_after(device, took, bytes, None))
     }
 
-    /// Writes a part to the store. After a timeout its slot is free, but its memory only when the hung thread
-    /// returns.
+    /// Writes a part to the store. Its retries keep its slot and its memory, so they add no request in
+    /// flight. After a timeout its slot is free, but its memory only when the hung thread returns.
     fn put(&self, built: Built, admission: Admission) -> impl Future<Output = Result<(), TaskError>> + use<> {
         let Admission { memory, slot } = admission;
         let history = Arc::clone(&self.tier.history);
@@ -311,30 +314,42 @@ impl Uploader {
         let bytes = built.content.len();
         let began_alone = slot.as_ref().is_some_and(|slot| slot.began_alone);
 
+        let refusals = Arc::clone(&window);
         let put = in_background(timeout, move || {
             let Built { name, content, head, root } = built;
-            let put = history.store().put(&name.to_string(), content);
+            let mut attempts = 0;
+            let put = store::retry(PUT_RETRIES, || {
+                // The attempt before was refused.
+                if attempts > 0 {
+                    refusals.note(Put::Failed);
+                }
+                attempts += 1;
+
+                let began = Instant::now();
+                history.store().put(&name.to_string(), content.clone())?;
+                Ok::<_, StoreError>(began.elapsed())
+            });
             // The buffer is back in its pool, where the next part finds it.
+            drop(content);
             drop(memory);
-            put?;
+            let took = put?;
 
             TIER_UPLOADED_BYTES_TOTAL.increment(bytes as u64);
             if let Some(location) = head.root {
                 history.remember(location, root);
             }
-            Ok::<_, TierError>(())
+            Ok::<_, TierError>(took)
         });
 
         async move {
-            let began = Instant::now();
             let outcome = put.await;
 
             match outcome {
-                Ok(()) => window.note(Put::Done { bytes, took: began.elapsed(), began_alone }),
+                Ok(took) => window.note(Put::Done { bytes, took, began_alone }),
                 Err(_) => window.note(Put::Failed),
             }
             drop(slot);
-            outcome
+            outcome.map(drop)
         }
     }
 

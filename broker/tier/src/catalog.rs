@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use loggos_boxed::boxed;
-use loggos_protocol::ids::{BrokerId, Timestamp};
+use loggos_protocol::ids::{BrokerId, Timestamp, TopicName};
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{Op, Registry, RegistryError, Znode};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::{Header, Summary};
 
-const TIER: &str = "/tier";
+pub(crate) const TIER: &str = "/tier";
 /// The node of the [`Catalog`]. A fork from a snapshot checks its version, since garbage collection follows
 /// only a change of it.
 pub const CATALOG: &str = "/tier/catalog";
@@ -18,6 +18,9 @@ pub const CATALOG: &str = "/tier/catalog";
 pub const STATUS: &str = "/tier/status";
 /// The node whose version counts the requests for a snapshot. It holds the last one's [`Purpose`].
 pub const REQUEST: &str = "/tier/request";
+/// The node whose version counts the requests for a pinned snapshot. It is apart from [`REQUEST`], where a
+/// later request replaces the purpose of an earlier one.
+pub const PIN_REQUEST: &str = "/tier/pin_request";
 /// The node of the [`Round`].
 pub const ROUND: &str = "/tier/round";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -116,6 +119,23 @@ pub struct Status {
     /// The version of the last request that a round has followed.
     pub request: i32,
     pub collection: Collection,
+    /// The first tiered topics in the newest snapshot of which some partition's leader has not reported.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreported: Vec<TopicName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pinned: Option<Pinned>,
+}
+
+/// The last snapshot that was pinned on request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pinned {
+    /// The version of [`PIN_REQUEST`] before its round began.
+    pub request: i32,
+    pub number: u64,
+    pub time: Timestamp,
+    /// As [`Status::unreported`].
+    pub unreported: Vec<TopicName>,
 }
 
 impl Record for Status {

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::registry::record::Record;
+use loggos_protocol::tiering::SnapshotFacts;
 use serde::{Deserialize, Serialize};
 
 use crate::{Entry, Location, PartName, Stamp};
@@ -79,6 +80,10 @@ pub struct Head {
     /// The offset of the last DeleteRecords, by which a round tells that from retention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_end: Option<Offset>,
+    /// The pinned snapshot that precedes that DeleteRecords. With it, a later leader can name the undo to a
+    /// client that has lost its response and retries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted_after: Option<SnapshotFacts>,
     /// After a read-only restore, a leader loads the snapshot's tail up to this offset into its log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tail_end: Option<Offset>,
@@ -148,7 +153,7 @@ impl Head {
         let is_first = self == Self::default() && start > Offset::ZERO;
         let first_start = if is_first { Some(start) } else { self.first_start };
 
-        let Self { stamp, deleted_end, .. } = self;
-        Self { start, end: start, stamp, deleted_end, first_start, ..Self::default() }
+        let Self { stamp, deleted_end, deleted_after, .. } = self;
+        Self { start, end: start, stamp, deleted_end, deleted_after, first_start, ..Self::default() }
     }
 }

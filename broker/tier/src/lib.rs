@@ -23,6 +23,8 @@
 //! | `tails` | turns those tails into parts |
 //! | `walk` | reads the registry for snapshots and garbage collection |
 //! | `round` | makes a snapshot of that and the brokers' reports; which snapshots are kept (pure) |
+//! | `pins` | what was deleted between two snapshots, and which ones are pinned for it (pure) |
+//! | `unsaved` | the topics that were deleted without a snapshot |
 //! | `vanished` | which heads were removed from the registry since the last snapshot (pure) |
 //! | `collect` | garbage collection |
 //!
@@ -46,11 +48,13 @@ pub mod ownership;
 pub mod pack;
 pub mod part;
 mod part_buffer;
+pub mod pins;
 pub mod retention;
 pub mod round;
 pub mod snapshot;
 pub mod store;
 pub mod tails;
+pub mod unsaved;
 pub mod vanished;
 pub mod walk;
 

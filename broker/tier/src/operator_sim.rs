@@ -219,7 +219,9 @@ impl World {
         }
         packer.flush().unwrap();
         draft.add_tails(&previous, &[(LEADER, report)].into());
-        draft.deletion.take_if(|_| self.bug == Some(Bug::DeletionPinsNothing));
+        if self.bug == Some(Bug::DeletionPinsNothing) {
+            draft.deletions = Default::default();
+        }
         draft.number_after(&self.newest, None, KEEPING);
         store.create(&snapshot::name(number), draft.snapshot.encode(&draft.nodes, None)).unwrap();
         self.newest = draft.snapshot.header;

@@ -163,6 +163,7 @@ pub fn claim(
         claims: [before.claims.as_slice(), &[number]].concat(),
         kept,
         owner: before.owner,
+        deleted_topics: before.deleted_topics.clone(),
     };
 
     let content = Snapshot { header, ..Snapshot::default() }.encode(&Nodes::new(), None);

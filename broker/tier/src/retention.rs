@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use loggos_config::{BrokerConfig, Configs, TOPIC_KEYS};
 use loggos_log::TopicConfig;
-use loggos_protocol::ids::Timestamp;
+use loggos_protocol::ids::{Offset, Timestamp};
 
 use crate::snapshot::RETENTION_KEYS;
 use crate::{Head, History, TierError};
@@ -94,11 +94,23 @@ impl Retention {
     }
 }
 
+/// The latest time that retention goes by in those parts of `head` that end at or before `start`.
+pub fn newest_before(history: &History, head: &Head, start: Offset) -> Result<Option<Timestamp>, TierError> {
+    let mut newest = None;
+    history.walk::<()>(head, |entry| {
+        let is_expired = entry.end <= start && (!entry.is_page() || entry.start >= head.start);
+        if is_expired {
+            newest = newest.max(Some(entry.newest));
+        }
+        ControlFlow::Continue(!is_expired && entry.is_page() && entry.start < start)
+    })?;
+    Ok(newest)
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use loggos_protocol::ids::Offset;
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
@@ -123,16 +135,20 @@ mod tests {
             let mut parts = history.parts_from(&head, head.start, usize::MAX).expect("parts");
             let mut start = head.start;
             let bytes = |parts: &[crate::Entry]| parts.iter().map(|part| part.bytes).sum::<u64>();
+            let mut newest = None;
             while parts.first().is_some_and(|first| {
                 retention.is_old(first.newest) || retention.excess(bytes(&parts)) >= first.bytes
             }) {
-                start = parts.remove(0).end;
+                let part = parts.remove(0);
+                start = part.end;
+                newest = newest.max(Some(part.newest));
             }
             let kept = retention.apply(&history, head).expect("a head");
             assert_eq!(
                 (kept.start, kept.bytes, kept.root.is_none()),
                 (start, bytes(&parts), parts.is_empty())
             );
+            assert_eq!(newest_before(&history, &head, start).expect("a time"), newest);
             assert!(retention.is_due(&head) || kept == head);
         }
     }

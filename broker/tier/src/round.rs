@@ -12,23 +12,20 @@
 //!   far as the leader has confirmed them against its log.
 //! - Whatever falls short (no report, a gap, a leader's shortfall) is listed in `inexact`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_protocol::registry::record::PartitionState;
 use serde::{Deserialize, Serialize};
 
 use crate::pack::{PackRange, Tail};
+use crate::pins::{self, Deletions};
 use crate::snapshot::{
     self, Header, Inexact, Nodes, PartitionSnapshot, PinCause, Rest, Snapshot, Summary, TopicSnapshot,
 };
 use crate::{Head, decisions};
 
 const HOUR_MS: i64 = 3_600_000;
-/// The pinned snapshots of each cause. The catalog and the collector's memory grow with them.
-const PINS_MAX: usize = 100;
-/// Kafka Streams purges the topics with this suffix all the time.
-pub const REPARTITION: &str = "-repartition";
 /// The time of a pin until a round has a confirmed clock.
 const UNDATED: Timestamp = Timestamp::new(i64::MAX);
 const REWRITTEN: &str = "its compacted log was uploaded anew during the round";
@@ -63,6 +60,9 @@ pub struct Report {
     pub obstacle: Option<String>,
     /// Where the report is, if it is too large for a node.
     pub stored: Option<PackRange>,
+    /// Whether the obstacle is that the store has no room for packs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_store_full: bool,
 }
 
 impl Report {
@@ -88,10 +88,14 @@ pub struct Draft {
     pub is_for_shutdown: bool,
     /// Whether no other clock agrees with its time.
     pub is_unconfirmed: bool,
+    /// Whether a broker waits for this round before it deletes records.
+    pub is_for_deletion: bool,
     /// What was deleted since the previous snapshot.
-    pub deletion: Option<PinCause>,
-    /// The number of offsets in the topics that were deleted.
-    pub deleted_offsets: i64,
+    pub deletions: Deletions,
+    /// The leader epochs that the partitions' last unclean elections have begun.
+    pub unclean_epochs: BTreeMap<PartitionKey, LeaderEpoch>,
+    /// Whether a broker has found no room for its packs.
+    pub is_store_full: bool,
 }
 
 impl Draft {
@@ -106,6 +110,10 @@ impl Draft {
     ) {
         for (id, state) in states {
             let key = (topic.id, id);
+            if let Some(epoch) = state.as_ref().and_then(|state| state.unclean_epoch) {
+                self.unclean_epochs.insert(key, epoch);
+            }
+
             let (leader, leader_epoch) =
                 state.map_or((BrokerId::NONE, LeaderEpoch::NONE), |state| (state.leader, state.leader_epoch));
             let head = match heads.get(&key) {
@@ -119,6 +127,32 @@ impl Draft {
             }
         }
         self.snapshot.topics.insert(name, topic);
+    }
+
+    /// Leaves out the topics that were deleted during the round, after a snapshot of their own, and before
+    /// all their leaders could report. This snapshot would take the place of that exact one.
+    pub fn remove_deleted(
+        &mut self,
+        reports: &BTreeMap<BrokerId, Report>,
+        is_deleted: impl Fn(&TopicName, TopicId) -> bool,
+    ) {
+        let tails = reports.values().flat_map(|report| &report.tails);
+        let reported: BTreeSet<PartitionKey> = tails.map(|led| (led.topic_id, led.partition)).collect();
+        let is_reported =
+            |topic: &TopicSnapshot| topic.partitions.keys().all(|id| reported.contains(&(topic.id, *id)));
+
+        self.snapshot.topics.retain(|name, topic| is_reported(topic) || !is_deleted(name, topic.id));
+        self.remove_nodes_of_absent_topics();
+    }
+
+    /// Removes the nodes of the topics that the snapshot lacks.
+    pub(crate) fn remove_nodes_of_absent_topics(&mut self) {
+        self.nodes.retain(|path, _| {
+            let below =
+                path.strip_prefix("/brokers/topics/").or_else(|| path.strip_prefix("/config/topics/"));
+            let name = below.and_then(|below| below.split('/').next());
+            name.is_none_or(|name| self.snapshot.topics.contains_key(&TopicName::new(name)))
+        });
     }
 
     /// Adds the leaders' `reports`, and the producers that are new in the `transactions` read after those.
@@ -158,7 +192,7 @@ impl Draft {
             for (id, partition) in &mut topic.partitions {
                 let key = (topic.id, *id);
                 let before = before.get(&key).copied();
-                let led = latest.get(&key).filter(|led| led.leader_epoch >= partition.leader_epoch);
+                let led = latest.get(&key).filter(|led| partition.accepts(led, before));
                 let reason = match led {
                     Some(led) => partition.follow(led, before),
                     None => {
@@ -184,11 +218,11 @@ impl Draft {
             }
         }
 
-        self.deletion = self.deletion.max(deletion(previous, &self.snapshot));
-        let remaining = self.snapshot.by_key();
-        let deleted = before.iter().filter(|(key, _)| !remaining.contains_key(*key));
-        self.deleted_offsets = deleted
-            .fold(0, |sum: i64, (_, old)| sum.saturating_add(old.tail.end.raw() - old.head.start.raw()));
+        self.is_store_full = reports.values().any(|report| report.is_store_full);
+        self.deletions.compare(previous, &self.snapshot, |old| {
+            let unclean_epoch = |id: &PartitionId| self.unclean_epochs.get(&(old.id, *id)).copied();
+            old.partitions.iter().any(|(id, partition)| unclean_epoch(id) > Some(partition.leader_epoch))
+        });
     }
 
     /// Gives the snapshot the header that follows `newest`, except for its token. Returns whether it is worth
@@ -221,59 +255,51 @@ impl Draft {
             summary.add_pin(PinCause::Shutdown, pin_time, 0);
         }
 
-        let mut all = newest.kept.clone();
+        if self.is_for_deletion {
+            summary.add_pin(PinCause::RecordDeletion, pin_time, 0);
+        }
+
+        let mut header = Header { number: summary.number, time: summary.time, secret_id, ..newest.clone() };
         // A restore may have taken long, or run on a machine with a wrong clock.
         let follows_claim = newest.claims.last() == Some(&newest.number);
-        for pin in all.iter_mut().flat_map(|old| &mut old.pin) {
+        for pin in header.kept.iter_mut().flat_map(|old| &mut old.pin) {
             if follows_claim || pin.time == UNDATED {
                 pin.time = pin_time;
             }
         }
 
-        // The previous snapshot is the last that has the deleted records, so it gets the pin.
-        if let Some(last) = all.last_mut()
-            && let Some(cause) = self.deletion
-        {
-            last.add_pin(cause, pin_time, 0);
-            if let Some(pin) = &mut last.pin {
-                pin.offsets = self.deleted_offsets;
-            }
-        }
-        all.push(summary);
+        self.deletions.pin(&mut header, pin_time);
+        header.kept.push(summary);
 
-        let kept = keeping.apply(&all);
+        let kept = keeping.apply(&header.kept, self.is_store_full);
         let is_due = newest.kept.is_empty()
             || newest.kept.iter().rev().enumerate().any(|(age, old)| {
                 old.digest != summary.digest && (age < keeping.newest || !kept.contains(old))
             });
-        self.snapshot.header =
-            Header { number: summary.number, time: summary.time, secret_id, kept, ..newest.clone() };
+
+        header.deleted_topics.retain(|_, number| kept.iter().any(|summary| summary.number == *number));
+        self.snapshot.header = Header { kept, ..header };
         is_due
     }
 }
 
-/// What an operator has deleted between two snapshots. Retention that goes on as before doesn't count.
-fn deletion(before: &Snapshot, after: &Snapshot) -> Option<PinCause> {
-    let causes = before.topics.iter().filter(|(_, old)| old.is_tiered).map(|(name, old)| {
-        let Some(new) = after.topics.get(name).filter(|new| new.id == old.id && new.is_tiered) else {
-            return Some(PinCause::TopicDeletion);
-        };
-
-        let mut partitions = old.partitions.values().zip(new.partitions.values());
-        let is_purged = partitions.any(|(old, new)| new.head.deleted_end > Some(old.head.start));
-        let is_purged_by_operator = is_purged && !name.as_str().ends_with(REPARTITION);
-        (old.retention != new.retention || is_purged_by_operator).then_some(PinCause::RecordDeletion)
-    });
-    causes.max().flatten()
-}
-
 impl PartitionSnapshot {
+    /// Whether a report counts. A deposed leader's doesn't. Nor does that of a leader who was elected during
+    /// the round and lacks the previous tail: the next round reads whether its election was unclean, and then
+    /// pins this snapshot, which must still have that tail.
+    fn accepts(&self, led: &LedTail, before: Option<&Self>) -> bool {
+        let drops_tail =
+            led.reused_end.is_none() && before.is_some_and(|before| !before.tail.packs.is_empty());
+        led.leader_epoch == self.leader_epoch || (led.leader_epoch > self.leader_epoch && !drops_tail)
+    }
+
     /// Takes the tail that a leader has reported; returns why it is inexact.
     fn follow(&mut self, led: &LedTail, before: Option<&Self>) -> Option<String> {
         let later = led.head.or(before.map(|before| before.head)).unwrap_or_default();
         // The log start has passed the head that the round read, so no tail could continue that head.
         if later.start > self.head.end {
-            self.head = Head { deleted_end: later.deleted_end, ..self.head.emptied(later.start) };
+            let Head { deleted_end, deleted_after, .. } = later;
+            self.head = Head { deleted_end, deleted_after, ..self.head.emptied(later.start) };
         }
 
         let head = self.head;
@@ -349,7 +375,11 @@ impl Keeping {
     /// the catalog's newest. Whatever the settings are, the newest snapshot and the newest exact one stay, so
     /// no run of inexact rounds takes away the last exact restore. Ages count back from the newest snapshot,
     /// and a round without a confirmed clock passes `u32::MAX` hours, so that nothing expires by age.
-    pub fn apply(self, all: &[Summary]) -> Vec<Summary> {
+    ///
+    /// Only in a full store does the newest exact snapshot expire like the others. No round can be exact
+    /// there, so that snapshot would keep deleted records, and the store full, for ever. The later ones have
+    /// all its records that nobody has deleted.
+    pub fn apply(self, all: &[Summary], is_store_full: bool) -> Vec<Summary> {
         let Some(last) = all.last() else { return Vec::new() };
         let is_inherited = |summary: &Summary| summary.pin.is_some_and(|pin| pin.cause == PinCause::Restore);
         let eligible = || all.iter().filter(|one| one.is_sealed || !last.is_sealed || is_inherited(one));
@@ -366,34 +396,16 @@ impl Keeping {
             last.time.raw().saturating_sub(time.raw()).max(0) < i64::from(hours) * HOUR_MS
         };
         let is_recent = |summary: &&Summary| is_within(summary.time, self.hours);
-        let mut pinned = BTreeMap::<_, Vec<_>>::new();
-        for summary in eligible() {
-            if let Some(pin) = summary.pin
-                && is_within(pin.time, self.hours.max(pin.hours_min))
-            {
-                pinned.entry(pin.cause).or_default().push(summary);
-            }
-        }
-
-        for (_, pins) in pinned.iter_mut().filter(|(cause, _)| **cause != PinCause::Restore) {
-            // Of the older half, the pin with the fewest deleted offsets goes, and among equals the one
-            // closest in time to its predecessor. The oldest pin stays.
-            while pins.len() > PINS_MAX
-                && let Some(at) = (1..pins.len() - PINS_MAX / 2).min_by_key(|at| {
-                    let one = pins[*at];
-                    let before = pins[at - 1];
-                    (one.pin.map(|pin| pin.offsets), one.time.raw().abs_diff(before.time.raw()))
-                })
-            {
-                pins.remove(at);
-            }
-        }
+        let pinned = eligible().filter(|summary| {
+            summary.pin.is_some_and(|pin| is_within(pin.time, self.hours.max(pin.hours_min)))
+        });
 
         let newest = eligible().rev().take(self.newest.max(1));
-        let newest_exact = all.iter().rfind(|one| one.is_exact);
+        let newest_exact =
+            all.iter().rfind(|one| one.is_exact).filter(|one| !is_store_full || is_recent(one));
         let kept = hourly.into_values().filter(is_recent).chain(newest).chain(newest_exact);
         let kept: BTreeMap<_, _> =
-            kept.chain(pinned.into_values().flatten()).map(|summary| (summary.number, *summary)).collect();
+            kept.chain(pins::select(pinned)).map(|summary| (summary.number, *summary)).collect();
         kept.into_values().collect()
     }
 }
@@ -410,6 +422,7 @@ mod tests {
     use crate::History;
     use crate::history::tests::{batch, builder, upload};
     use crate::pack::{PackName, Packer};
+    use crate::pins::PINS_MAX;
     use crate::store_sim::MemoryStore;
 
     const LEADER: BrokerId = BrokerId::new(1);
@@ -524,7 +537,7 @@ mod tests {
             let time = Timestamp::new(minute as i64 * 60_000);
             kept.push(Summary { number: minute, time, is_exact, ..Summary::default() });
             last_exact = if is_exact { Some(minute) } else { last_exact };
-            kept = KEEPING.apply(&kept);
+            kept = KEEPING.apply(&kept, false);
             let numbers: Vec<_> = kept.iter().map(|summary| summary.number).collect();
             assert!((minute.saturating_sub(2)..=minute).chain(last_exact).all(|one| numbers.contains(&one)));
             assert!(
@@ -546,7 +559,7 @@ mod tests {
                 next.time,
                 0,
             );
-            kept = KEEPING.apply(&[kept, vec![next]].concat());
+            kept = KEEPING.apply(&[kept, vec![next]].concat(), false);
         }
         assert!(kept.len() <= PINS_MAX + 4 && kept.iter().any(|one| one.number == 7));
     }
@@ -590,8 +603,8 @@ mod tests {
             summary(3, true, false),
             summary(4, true, true),
         ];
-        assert_eq!(KEEPING.apply(&all[..3]), all[1..3]);
-        assert_eq!(KEEPING.apply(&all), all[2..]);
+        assert_eq!(KEEPING.apply(&all[..3], false), all[1..3]);
+        assert_eq!(KEEPING.apply(&all, false), all[2..]);
     }
 
     #[test]

@@ -14,13 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::loss::{Loss, UNKNOWN_END};
 use crate::pack::Tail;
-use crate::store::Store;
+pub use crate::store::SNAPSHOTS;
+use crate::store::{LAST_NUMBER, Store};
 use crate::{Head, TierError};
 
-/// The directory of all snapshots.
-pub const SNAPSHOTS: &str = "snapshots";
-/// Has the number of the last snapshot, whose loss no listing would show.
-const LAST_NUMBER: &str = "last-snapshot";
 const MAGIC: &[u8; 8] = b"LGSNAP01";
 const ZSTD_LEVEL: i32 = 3;
 /// The reason for the short tail of a paused topic. Snapshots of every release have this text.
@@ -64,13 +61,28 @@ pub struct Pin {
     /// The offsets of the topics that were deleted.
     #[serde(default)]
     pub offsets: i64,
+    /// How long the oldest of those topics had existed. `Some` exactly if [`Header::deleted_topics`] has
+    /// recorded them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<i64>,
+    /// `Some` if the snapshot precedes a deletion of records, whatever other cause it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records: Option<Weight>,
+}
+
+/// What was deleted. It decides which of too many pins stay.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Weight {
+    pub offsets: i64,
+    /// How long the oldest of the topics had existed.
+    pub age_ms: i64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PinCause {
     Shutdown,
-    /// DeleteRecords, or a change of retention.
+    /// DeleteRecords, a change of retention, or an unclean election. Released brokers can't read a new cause.
     RecordDeletion,
     TopicDeletion,
     Restore,
@@ -78,8 +90,9 @@ pub enum PinCause {
 
 impl Summary {
     pub fn add_pin(&mut self, cause: PinCause, time: Timestamp, hours_min: u32) {
-        let old = self.pin.unwrap_or(Pin { cause, time, hours_min, offsets: 0 });
+        let old = self.pin.unwrap_or(Pin { cause, time, hours_min, offsets: 0, age_ms: None, records: None });
         self.pin = Some(Pin {
+            records: old.records.or((cause == PinCause::RecordDeletion).then(Weight::default)),
             cause: cause.max(old.cause),
             time: time.max(old.time),
             hours_min: hours_min.max(old.hours_min),
@@ -116,6 +129,10 @@ pub struct Header {
     /// `None` up to release 0.2.0, and before the first snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<Owner>,
+    /// For the name of each deleted topic, the kept snapshot of its last deletion. Up to release 0.7.0, a
+    /// controller drops this list together with the pins' ages.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub deleted_topics: BTreeMap<TopicName, u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,6 +145,9 @@ pub struct TopicSnapshot {
     /// The effective values of the [`RETENTION_KEYS`]; empty up to release 0.2.0.
     #[serde(default)]
     pub retention: BTreeMap<String, String>,
+    /// When a tiered topic was created; `None` up to release 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -413,6 +433,7 @@ mod tests {
             is_tiered: true,
             partitions: partitions.collect(),
             retention: [("retention.ms".to_owned(), "-1".to_owned())].into(),
+            created: Some(Timestamp::new(7)),
         };
         let inexact = vec![Inexact {
             partition: Some(("a".into(), PartitionId::new(1))),

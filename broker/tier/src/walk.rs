@@ -15,7 +15,7 @@ use loggos_registry::{RegistryError, Session, Znode, clock};
 use crate::Head;
 use crate::heads::{self, HEADS};
 use crate::round::{Draft, PartitionKey};
-use crate::snapshot::{Inexact, Nodes, RETENTION_KEYS, TopicSnapshot};
+use crate::snapshot::{Inexact, Nodes, RETENTION_KEYS, Snapshot, TopicSnapshot};
 
 /// The subtrees that need no order among each other. Nodes of other ZooKeeper clients are in no snapshot.
 const SETTINGS: [&str; 6] =
@@ -87,19 +87,36 @@ pub async fn draft(session: &Session) -> Result<Draft, RegistryError> {
             states.insert(partition, state);
         }
 
-        let topic = TopicSnapshot { id, is_tiered, partitions: BTreeMap::new(), retention: configs };
+        let topic = TopicSnapshot { id, is_tiered, retention: configs, ..TopicSnapshot::default() };
         draft.add_topic(name, topic, &heads, states);
     }
 
     draft.snapshot.inexact.extend(reason.map(|reason| Inexact { reason, ..Inexact::default() }));
-    tree.retain(|path, _| match segments(path)[..] {
-        ["brokers" | "config", "topics", name, ..] => {
-            draft.snapshot.topics.contains_key(&TopicName::new(name))
-        }
-        _ => true,
-    });
     draft.nodes = tree.into_iter().map(|(path, node)| (path, node.data)).collect();
+    draft.remove_nodes_of_absent_topics();
     Ok(draft)
+}
+
+/// Notes when each tiered topic was created. Only a topic that the `previous` snapshot lacks costs a request.
+#[boxed]
+pub async fn add_creation_times(
+    session: &Session,
+    snapshot: &mut Snapshot,
+    previous: &Snapshot,
+) -> Result<(), RegistryError> {
+    let mut lookups = Vec::new();
+    for (name, topic) in snapshot.topics.iter_mut().filter(|(_, topic)| topic.is_tiered) {
+        topic.created =
+            previous.topics.get(name).filter(|old| old.id == topic.id).and_then(|old| old.created);
+        if topic.created.is_none() {
+            lookups.push(async move {
+                topic.created = session.created_at(&path::topic(name)).await?;
+                Ok(())
+            });
+        }
+    }
+
+    futures::stream::iter(lookups).buffer_unordered(LISTINGS).try_collect().await
 }
 
 /// The latest nodes of the transactions.

@@ -54,6 +54,9 @@ pub struct EnsembleServer {
     pub zone: Option<String>,
     /// The closed ports and slow lookups that the server reports.
     pub network_problems: Vec<NetworkProblem>,
+    /// The bytes that the registry takes in the server's memory, and the bytes of that memory.
+    #[doc(hidden)]
+    pub memory: Option<(u64, u64)>,
 }
 
 impl Registry {
@@ -102,6 +105,11 @@ impl Registry {
         let peers = Vec::from_iter(servers.iter().filter_map(|server| server.peer.clone()));
         join_all(servers.iter_mut().map(|server| server.query_state(security, &peers))).await;
         let mut reports = join_all(servers.iter().map(|server| server.query_report(security))).await;
+        for (server, report) in servers.iter_mut().zip(&reports) {
+            let bytes = |key| field(report, key)?.parse::<u64>().ok().filter(|bytes| *bytes > 0);
+            server.memory = bytes("zk_loggos_tree_bytes").zip(bytes("zk_loggos_memory_bytes"));
+        }
+
         let in_other_ensembles = listed(&reports, "zk_loggos_listed_in_other_ensembles");
         let not_joined = listed(&reports, "zk_loggos_listed_not_joined");
 

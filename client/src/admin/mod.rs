@@ -24,6 +24,7 @@ mod quotas;
 mod reassignment;
 mod share;
 mod transaction;
+mod undoable;
 #[cfg(feature = "security")]
 mod users;
 
@@ -45,6 +46,7 @@ use loggos_protocol::kafka::messages::{
     DescribeClusterRequest, DescribeConfigsRequest, IncrementalAlterConfigsRequest,
 };
 use loggos_protocol::kafka::{ApiKey, ErrorCode, KafkaRequest, StrBytes};
+use loggos_protocol::tiering::Undo;
 
 use crate::cluster::Cluster;
 use crate::error::ClientError;
@@ -57,6 +59,8 @@ pub use loggos_protocol::kafka::group_pause::{GroupPause, PauseHolder};
 pub use reassignment::{Election, Outcome, Reassignment};
 pub use share::{ShareOffset, ShareOffsets};
 pub use transaction::{ActiveProducer, TransactionDescription, TransactionListing, UNFINISHED_STATES};
+#[doc(hidden)]
+pub use undoable::RecordDeletion;
 
 /// Kafka's resource types for configs.
 const TOPIC_RESOURCE: i8 = 2;
@@ -228,6 +232,13 @@ impl Admin {
     /// `Refused` with `UNKNOWN_TOPIC_OR_PARTITION`.
     #[boxed]
     pub async fn delete_topic(&self, topic: &TopicName) -> Result<(), ClientError> {
+        self.delete_topic_with_undo(topic).await.map(drop)
+    }
+
+    /// As [`Admin::delete_topic`]. Returns whether a snapshot precedes the deletion of a tiered topic.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn delete_topic_with_undo(&self, topic: &TopicName) -> Result<Option<Undo>, ClientError> {
         // Up to version 5, topic names have a field of their own.
         let version = self.cluster.any().await?.version_of(ApiKey::DeleteTopics);
         let request = DeleteTopicsRequest::default().with_timeout_ms(self.timeout_ms());
@@ -237,7 +248,9 @@ impl Admin {
             request.with_topic_names(vec![wire_name(topic)])
         };
 
-        self.call(&format!("deleting topic '{topic}'"), &request, error_of!(responses)).await.map(|_| ())
+        let response =
+            self.call(&format!("deleting topic '{topic}'"), &request, error_of!(responses)).await?;
+        Ok(response.responses.first().and_then(|result| undoable::undo_in(&result.unknown_tagged_fields)))
     }
 
     /// Raises a topic's number of partitions to `count`.
@@ -283,7 +296,7 @@ impl Admin {
         changes: &[ConfigChange],
     ) -> Result<(), ClientError> {
         let (kind, name) = owner.resource();
-        self.alter_resource(kind, name, changes, false).await
+        self.alter_resource(kind, name, changes, false).await.map(drop)
     }
 
     /// Has a broker check the changes without applying them.
@@ -295,7 +308,7 @@ impl Admin {
         changes: &[ConfigChange],
     ) -> Result<(), ClientError> {
         let (kind, name) = owner.resource();
-        self.alter_resource(kind, name, changes, true).await
+        self.alter_resource(kind, name, changes, true).await.map(drop)
     }
 
     async fn alter_resource(
@@ -304,7 +317,7 @@ impl Admin {
         name: StrBytes,
         changes: &[ConfigChange],
         validate_only: bool,
-    ) -> Result<(), ClientError> {
+    ) -> Result<messages::IncrementalAlterConfigsResponse, ClientError> {
         let what = format!("changing the configuration of '{name}'");
         let change = |change: &ConfigChange| match change {
             ConfigChange::Set(name, value) => AlterableConfig::default()
@@ -324,7 +337,7 @@ impl Admin {
             .with_resources(vec![resource])
             .with_validate_only(validate_only);
 
-        self.call(&what, &request, error_of!(responses)).await.map(|_| ())
+        self.call(&what, &request, error_of!(responses)).await
     }
 
     /// Deletes a partition's records before `offset`, and returns the new log start offset.

@@ -141,7 +141,7 @@ impl Admin {
         group: &GroupId,
         changes: &[ConfigChange],
     ) -> Result<(), ClientError> {
-        self.alter_resource(GROUP_RESOURCE, wire_text(group.as_str()), changes, false).await
+        self.alter_resource(GROUP_RESOURCE, wire_text(group.as_str()), changes, false).await.map(drop)
     }
 
     /// Has a share group deliver finished records again, with a delivery count of 0. The group may have

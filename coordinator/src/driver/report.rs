@@ -42,6 +42,8 @@ impl Driver {
             Word::Mntr => {
                 report.ephemerals = tree.ephemeral_count();
                 report.data_bytes = tree.data_bytes();
+                report.tree_bytes = tree.memory_bytes();
+                report.memory_bytes = loggos_budget::memory_bytes().unwrap_or(0);
                 report.descriptors = descriptors();
                 report.ballot = replica.view.ballot.to_string();
                 report.chosen_upto = replica.engine.known_chosen().raw();
@@ -89,6 +91,10 @@ impl Driver {
         metrics::CONNECTIONS.set(self.clients.count() as f64);
         metrics::SESSIONS.set(tree.session_count() as f64);
         metrics::NODES.set(tree.node_count() as f64);
+        metrics::REGISTRY_BYTES.set(tree.memory_bytes() as f64);
+        if let Some(bytes) = loggos_budget::memory_bytes() {
+            metrics::MEMORY_BYTES.set(bytes as f64);
+        }
         metrics::WATCHES.set(self.clients.watch_count() as f64);
         metrics::LEADING.set(view.leading.into());
         // Slots and zxids count from 0 in each ensemble, so they stay below 2^53.

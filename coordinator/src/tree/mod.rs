@@ -252,6 +252,13 @@ impl Tree {
         self.data_bytes
     }
 
+    /// About how much memory the nodes take.
+    pub fn memory_bytes(&self) -> u64 {
+        /// A node's stat, and its entries in the tree and among its parent's children.
+        const NODE_OVERHEAD: usize = 256;
+        (self.data_bytes + NODE_OVERHEAD * self.nodes.len()) as u64
+    }
+
     pub fn ephemeral_count(&self) -> usize {
         self.sessions.values().map(|session| session.ephemerals.len()).sum()
     }

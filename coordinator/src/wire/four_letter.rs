@@ -113,6 +113,9 @@ pub(crate) struct Report {
     pub replies: Sizes,
     /// Bytes of the files of snapshots, and of those of votes.
     pub file_bytes: (u64, u64),
+    /// About what the tree takes of this server's memory, and how much that has; 0 if it is unknown.
+    pub tree_bytes: u64,
+    pub memory_bytes: u64,
     /// The leader's ballot.
     pub ballot: String,
     /// The chosen prefix as known here. The slots after `applied` are still being fetched.
@@ -406,6 +409,8 @@ fn monitor(report: &Report) -> String {
         ("loggos_ballot", report.ballot.clone()),
         ("loggos_chosen_upto", report.chosen_upto.to_string()),
         ("loggos_applied", report.applied.to_string()),
+        ("loggos_tree_bytes", report.tree_bytes.to_string()),
+        ("loggos_memory_bytes", report.memory_bytes.to_string()),
     ];
     if let Some(left) = report.lease_left {
         pairs.push(("loggos_lease_left_ms", left.as_millis().to_string()));

@@ -11,5 +11,5 @@ mod container;
 mod reader;
 
 pub use budget::{Budget, Lane, Permit};
-pub use container::fitted;
+pub use container::{fitted, memory_bytes};
 pub use reader::{FrameReader, SMALL_BYTES};

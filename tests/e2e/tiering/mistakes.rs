@@ -279,3 +279,67 @@ fn a_lost_part_is_uploaded_again_although_a_later_batch_is_corrupt_on_the_disk()
     eventually("the corrupt batch is evicted", || cluster.offset("orders", EARLIEST_LOCAL) >= 4);
     assert_has(&cluster, "orders", 0..6);
 }
+
+#[test]
+fn the_undo_that_a_command_prints_has_all_partitions_or_fails() {
+    let (cluster, scratch) = (Tiered::lone(&SPARING), Scratch::new());
+    let at = format!("--bootstrap {}", cluster.bootstrap());
+    take_exact_snapshot(&cluster.servers[0]);
+
+    let mut undos = Vec::new();
+    for (topic, mistake) in
+        [("a", "delete-records a --before end --execute"), ("b", "alter b --config retention.ms=1")]
+    {
+        cluster.cli(&format!("topic create {topic} --partitions 4"));
+        let records: String = (0..40).map(|key| format!("{key}:value\n")).collect();
+        scratch.produce(&format!("{topic} -K : {at}"), records);
+
+        let line = format!("topic {mistake} {at}");
+        let said = String::from_utf8(loggos(&Vec::from_iter(line.split(' '))).stderr).expect("text");
+        let undo =
+            said.split('`').find_map(|quote| quote.strip_prefix("loggos ")).expect("an undo").to_owned();
+        eventually("the records are gone", || {
+            cluster.cli(&format!("consume {topic} --from beginning --stop-at-end")).is_empty()
+        });
+        (0..2).for_each(|_| take_exact_snapshot(&cluster.servers[0]));
+
+        cluster.cli(&undo);
+        assert_eq!(
+            cluster.cli(&format!("consume {topic}-restored --from beginning --stop-at-end")).lines().count(),
+            40
+        );
+        undos.push(undo.replace("-restored", "-late"));
+    }
+    cluster.servers[0].logs(&["config changed", "topics/b", "retention.ms", "(default)"]);
+    cluster.servers[0].logs(&["retention deleted", "offsets=0-", "rule=retention.ms=1", "newest_timestamp="]);
+
+    run(
+        &cluster,
+        "config set loggos.tier.snapshots.hours=0 --dry-run",
+        0,
+        &["Older snapshots are forgotten"],
+    );
+    run(&cluster, "config set loggos.tier.snapshots.hours=0", 0, &["Older snapshots are forgotten"]);
+    (0..2).for_each(|_| take_exact_snapshot(&cluster.servers[0]));
+    undos.iter().for_each(|undo| run(&cluster, undo, 1, &["No kept snapshot of that very time"]));
+}
+
+#[test]
+fn the_undelete_of_a_topic_that_was_deleted_during_an_outage_fails() {
+    let cluster = Tiered::lone(&ON_REQUEST);
+    cluster.cli("topic create orders --partitions 1");
+    cluster.produce("orders", 10);
+    take_exact_snapshot(&cluster.servers[0]);
+    cluster.produce("orders", 10);
+
+    let away = cluster.dir.path().join("away");
+    fs::rename(&cluster.url, &away).expect("unmounted");
+    cluster.cli("topic delete orders");
+    fs::rename(&away, &cluster.url).expect("mounted");
+
+    run(&cluster, "topic undelete orders", 1, &["could not be taken", "topic fork orders"]);
+    take_exact_snapshot(&cluster.servers[0]);
+    run(&cluster, "topic undelete orders", 1, &["could not be taken", "topic fork orders"]);
+    cluster.cli("topic fork orders older --at now");
+    assert_has(&cluster, "older", 0..10);
+}

@@ -1,7 +1,7 @@
 //! Finds out what the deletion of a topic or a group loses, and whether the brokers would refuse it.
 //! It also takes a topic out of a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_boxed::boxed;
 use loggos_client::ClientError;
@@ -119,15 +119,27 @@ impl Inspector {
     #[boxed]
     pub async fn preview_topic_deletion(&self, name: &TopicName) -> Result<TopicDeletion, ClientError> {
         let ids = self.partitions(name)?;
-        let (ranges, configs) = tokio::join!(self.ranges(&ids), self.topic_configs(name, &[TIERING]));
+        let (ranges, tiered) = tokio::join!(self.ranges(&ids), self.tiered_among(std::slice::from_ref(name)));
 
         let records = match ids.len() - ranges.len() {
             0 => self.span(&ranges).await.text(self.now),
             unknown => format!("an unknown number of records: {} can't be read", count(unknown, "partition")),
         };
+        Ok(TopicDeletion { partitions: ids.len(), ranges, records, is_tiered: !tiered.is_empty() })
+    }
+
+    /// Those of the `topics` that snapshots back up, as far as the user may see their configs.
+    pub async fn tiered_among(&self, topics: &[TopicName]) -> BTreeSet<TopicName> {
         // Apache Kafka has the config too, but no snapshots.
-        let is_tiered = self.has_facts() && refusal::value(&configs, TIERING) == Some("true");
-        Ok(TopicDeletion { partitions: ids.len(), ranges, records, is_tiered })
+        if !self.has_facts() {
+            return BTreeSet::new();
+        }
+
+        let topics = BTreeSet::from_iter(topics);
+        let owners = Vec::from_iter(topics.into_iter().cloned().map(ConfigOwner::Topic));
+        let mut configs = self.configs(&owners, &[TIERING]).await;
+        configs.retain(|_, configs| refusal::value(configs, TIERING) == Some("true"));
+        configs.into_keys().map(TopicName::new).collect()
     }
 
     /// Why the brokers would refuse to delete a topic, as far as the user may see their configs.

@@ -14,6 +14,8 @@
 //! | `deletions` | what goes with a topic or a group, and why its deletion would be refused |
 //! | `losses` | the guard against changes of configs that delete stored records sooner |
 //! | `model` | the models, and the rules that find problems in them (pure) |
+//! | `forgetting` | what a shorter time of offsets or snapshots forgets |
+//! | `throttles` | the replication throttles that keep replicas out of sync |
 //! | `reset` | the plan of an offset reset |
 //! | `pause` | pauses a group, and sets its offsets meanwhile |
 //! | `uncommitted` | the partitions in which a pause would cost consumers their positions |
@@ -27,6 +29,7 @@ mod blind_spots;
 mod brokers;
 mod deletions;
 mod forecasts;
+mod forgetting;
 mod groups;
 mod inspector;
 mod layout;
@@ -40,6 +43,7 @@ mod quorum;
 pub mod reassignment;
 pub mod reset;
 mod shares;
+mod throttles;
 mod tier;
 mod topics;
 mod uncommitted;
@@ -47,6 +51,7 @@ mod uncommitted;
 pub use balancer::Balancer;
 pub use blind_spots::{HiddenReplicas, warn_of_hidden_topics};
 pub use deletions::{TopicDeletion, TopicRemovalError, remove_topic, select_removable_topic};
+pub use forgetting::decides_forgetting;
 pub use groups::Scope;
 pub use inspector::{Inspector, SeenCommits, wire_text};
 pub use layout::Layout;

@@ -29,11 +29,12 @@ impl Inspector {
     #[boxed]
     pub async fn overview(&self) -> Overview {
         let problems = TierQuery::default();
-        let (brokers, groups, min_isr, moving, tiering, ensemble) = tokio::join!(
+        let (brokers, groups, min_isr, moving, throttles, tiering, ensemble) = tokio::join!(
             self.brokers(),
             self.groups(Scope::All),
             self.min_isr(),
             self.reassignments_in_progress(),
+            self.throttles(),
             self.tiering(&problems),
             self.quorum()
         );
@@ -49,8 +50,15 @@ impl Inspector {
         let current = self.extra.values().filter(|one| !one.lacks_quorum);
         findings.extend(links::findings(current.flat_map(|one| &one.bad_links), &hosts));
         let outages = health::outages(&self.metadata, &self.leaderless_since());
-        findings.extend(health::outage_findings(&outages, &hosts, self.now));
-        findings.extend(health::replication_findings(&self.metadata, &min_isr, &moving, &hosts));
+        let tiered = self.tiered_among(&Vec::from_iter(outages.keys().map(|id| id.topic.clone()))).await;
+        findings.extend(health::outage_findings(&outages, &tiered, &hosts, self.now));
+        findings.extend(health::replication_findings(
+            &self.metadata,
+            &min_isr,
+            &moving,
+            throttles.as_ref(),
+            &hosts,
+        ));
         findings.extend(ensemble.iter().flat_map(quorum::Quorum::findings));
         findings.extend(ensemble.iter().flat_map(listed_servers::findings));
         findings.extend(network::findings(ensemble.as_ref(), &self.extra, &hosts));
@@ -59,6 +67,7 @@ impl Inspector {
         findings
             .extend(refused::findings(self.extra.values().flat_map(|one| &one.refused_clients), self.now));
         findings.extend(balance.into_iter().flat_map(|status| balance::findings(status, &hosts)));
+        tiering.correct_disk_remedies(&mut findings);
         causes::attribute(&mut findings);
 
         let mut groups: Vec<_> = groups.into_iter().map(|group| group.summary).collect();

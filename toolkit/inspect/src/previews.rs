@@ -141,6 +141,7 @@ impl Inspector {
             sentences.push("No record is deleted sooner, of those that are stored now.".to_owned());
         }
         sentences.extend(losses);
+        sentences.extend(self.forgotten(Some(owner), changes).await);
         ConfigPreview { sentences, deletes }
     }
 }

@@ -59,6 +59,7 @@ impl Inspector {
                 is_zookeeper: facts.is_zookeeper,
                 is_witness: node.is_some_and(|node| node.listeners.is_empty()),
                 network_problems: facts.network_problems,
+                memory: facts.memory,
                 zone: zone.map(|zone| String::from_utf8_lossy(zone).into_owned()),
                 silent_ms: age(state.last_fetch_timestamp),
                 behind_ms: age(state.last_caught_up_timestamp),

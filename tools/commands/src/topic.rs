@@ -10,12 +10,12 @@ use clap::{Args, Subcommand};
 use loggos_client::ClientError;
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_client::metadata::TopicMetadata;
-use loggos_inspect::model::humanize;
 use loggos_inspect::model::topic::{Topic, TopicSummary};
+use loggos_inspect::model::{humanize, undo};
 use loggos_inspect::{Inspector, decides_deletion};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_runtime::options::{Bootstrap, pair, topic_name};
+use loggos_runtime::options::{Bootstrap, now, pair, topic_name};
 use loggos_runtime::terminal;
 use loggos_runtime::typed_time::TypedTime;
 use serde_json::json;
@@ -142,6 +142,10 @@ pub struct Fork {
     /// 3339, @MILLISECONDS
     #[arg(long, value_name = "TIME")]
     at: Option<TypedTime>,
+
+    /// Fail unless a snapshot of that very time is kept, as in the undo that a deletion prints
+    #[arg(long, requires = "at")]
+    exact: bool,
 
     /// The number of replicas; by default the source's
     #[arg(long, short = 'r', alias = "replicas", value_name = "R", value_parser = clap::value_parser!(i16).range(1..))]
@@ -278,8 +282,9 @@ async fn create(options: Create) -> Result<(), Failure> {
 }
 
 async fn fork(options: Fork) -> Result<(), Failure> {
-    let Fork { source, name, at, replication_factor, config, bootstrap } = options;
+    let Fork { source, name, at, exact, replication_factor, config, bootstrap } = options;
     let moment = match at {
+        Some(time) if exact => Moment::At(time.accept("--at")?),
         Some(time) => Moment::UpTo(time.accept("--at")?),
         None => Moment::Present,
     };
@@ -307,7 +312,7 @@ async fn create_fork(bootstrap: &Bootstrap, fork: topic_tier::Fork) -> Result<()
 
     fork.print(&mut terminal::stdout(), &report)?;
     fork.warn(&report);
-    Ok(())
+    fork.check_complete(&report)
 }
 
 fn is_led(topic: Result<TopicMetadata, ClientError>) -> bool {
@@ -494,9 +499,14 @@ async fn alter(options: Alter) -> Result<(), Failure> {
     // Other changes may be repairs, which must not wait for brokers that are down.
     let settings = changes.iter().map(key_and_value);
     let previewed = Vec::from_iter(settings.filter(|(key, _)| options.dry_run || decides_deletion(key)));
-    let describe =
-        async |inspector: &Inspector| inspector.preview_configs(&owner, &previewed).await.sentences;
-    let effects = if previewed.is_empty() { Vec::new() } else { preview::effects(&admin, describe).await? };
+    let mut deletes = false;
+    let describe = async |inspector: &Inspector| {
+        let preview = inspector.preview_configs(&owner, &previewed).await;
+        deletes = preview.deletes;
+        preview.sentences
+    };
+    let mut effects =
+        if previewed.is_empty() { Vec::new() } else { preview::effects(&admin, describe).await? };
 
     if options.dry_run {
         let current = admin.describe_topic(&name).await?.partitions.len();
@@ -519,7 +529,11 @@ async fn alter(options: Alter) -> Result<(), Failure> {
     }
 
     if !changes.is_empty() {
-        admin.alter_configs(&owner, &changes).await?;
+        let began = now();
+        let undo = admin.alter_configs_with_undo(&owner, &changes).await?;
+        if deletes && let Some(undo) = undo {
+            effects.push(undo::of_retention(&name, undo, began));
+        }
         preview::report(&effects, None)?;
     }
 
@@ -553,9 +567,9 @@ async fn delete(Delete { several, dry_run }: Delete) -> Result<(), Failure> {
     let losses = topic_delete::losses(&admin, &names).await;
     let mut errors = Vec::new();
     for name in names {
-        match admin.delete_topic(name).await {
-            Ok(()) => {
-                topic_delete::report(name, losses.get(name));
+        match admin.delete_topic_with_undo(name).await {
+            Ok(undo) => {
+                topic_delete::report(name, losses.get(name), undo);
                 await_metadata(&admin, name, |topic| topic.is_err()).await;
             }
             Err(error) => errors.push(error),

@@ -6,8 +6,10 @@ use loggos_client::ClientError;
 use loggos_client::admin::Admin;
 use loggos_inspect::model::humanize::{count, some_of};
 use loggos_inspect::model::refusal::Refusal;
+use loggos_inspect::model::undo;
 use loggos_inspect::{Inspector, Scope, TopicDeletion};
 use loggos_protocol::ids::{GroupId, TopicName};
+use loggos_protocol::tiering::Undo;
 use loggos_runtime::telemetry::complain;
 
 use crate::preview;
@@ -36,10 +38,6 @@ impl Loss {
         if !self.readers.is_empty() {
             text += &format!(" Its readers lose their offsets in it: {}.", some_of(&self.readers));
         }
-        if self.topic.is_tiered {
-            text +=
-                &format!(" While its last snapshot is kept, `loggos topic undelete {name}` brings it back.");
-        }
         text
     }
 }
@@ -61,7 +59,10 @@ pub async fn dry_run(
     for &name in names {
         let readers = readers.remove(name).unwrap_or_default();
         let topic = check(admin, &inspector, name).await;
-        outcomes.push(topic.map(|topic| Loss { topic, readers }.sentence("Deletes", name)));
+        outcomes.push(topic.map(|topic| {
+            let loss = Loss { topic, readers };
+            followed_by(loss.sentence("Deletes", name), undo::of_topic(name, loss.topic.is_tiered, None))
+        }));
     }
     Ok(outcomes)
 }
@@ -96,9 +97,18 @@ pub async fn losses(admin: &Admin, names: &[&TopicName]) -> BTreeMap<TopicName, 
 }
 
 /// Says on stderr that a topic is gone, since scripts read stdout.
-pub fn report(name: &TopicName, loss: Option<&Loss>) {
-    match loss {
-        Some(loss) => complain(&loss.sentence("Deleted", name)),
-        None => complain(&format!("Deleted topic {name}, with an unknown number of records.")),
+pub fn report(name: &TopicName, loss: Option<&Loss>, undo: Option<Undo>) {
+    let sentence = match loss {
+        Some(loss) => loss.sentence("Deleted", name),
+        None => format!("Deleted topic {name}, with an unknown number of records."),
+    };
+    let is_tiered = loss.is_some_and(|loss| loss.topic.is_tiered);
+    complain(&followed_by(sentence, undo::of_topic(name, is_tiered, undo)));
+}
+
+fn followed_by(sentence: String, undo: Option<String>) -> String {
+    match undo {
+        Some(undo) => format!("{sentence} {undo}"),
+        None => sentence,
     }
 }

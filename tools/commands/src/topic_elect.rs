@@ -11,10 +11,12 @@ use loggos_client::admin::{Admin, Election};
 use loggos_client::error::explain;
 use loggos_client::metadata::{Metadata, PartitionMetadata};
 use loggos_inspect::model::humanize::count;
-use loggos_inspect::warn_of_hidden_topics;
+use loggos_inspect::model::undo;
+use loggos_inspect::{Inspector, warn_of_hidden_topics};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::log_end::{LogEnd, furthest};
 use loggos_protocol::kafka::messages::MetadataRequest;
+use loggos_protocol::tiering::TierQuery;
 use loggos_runtime::options::{Bootstrap, partition, topic_name};
 use loggos_runtime::telemetry::complain;
 use loggos_runtime::terminal;
@@ -22,8 +24,8 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::Failure;
 use crate::json::{self, Shown};
+use crate::{Failure, preview};
 
 pub const EXAMPLES: &str = "Examples:
   loggos topic elect-leaders                          each partition's first replica leads again
@@ -118,6 +120,10 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
     }
 
     let is_dry_run = options.dry_run || (options.unclean && !options.execute);
+    if options.unclean && !candidates.is_empty() {
+        name_forks(&admin, &candidates, is_dry_run).await;
+    }
+
     if !is_dry_run && !candidates.is_empty() {
         if options.unclean {
             elect(&admin, &mut candidates, Election::Unclean).await?;
@@ -248,6 +254,28 @@ impl Replica {
             }
             None => format!("broker {broker} ends at offset {end} without records{corruption}"),
         }
+    }
+}
+
+/// Names the fork of each tiered topic that saves what the election drops. That is the last snapshot before
+/// the election, which the election pins.
+async fn name_forks(admin: &Admin, candidates: &[Candidate], is_dry_run: bool) {
+    let topics = Vec::from_iter(candidates.iter().map(|one| one.topic.clone()));
+    let collect = async |inspector: &Inspector| {
+        let tiered = inspector.tiered_among(&topics).await;
+        if tiered.is_empty() || is_dry_run {
+            return (tiered, "now".to_owned());
+        }
+
+        // A round that is running may come to see the new leader, so the last finished one is named.
+        let tiering = inspector.tiering(&TierQuery::default()).await;
+        let last = tiering.store().and_then(|store| store.snapshots.last());
+        (tiered, format!("@{}", last.map_or(inspector.now, |last| last.time)))
+    };
+
+    let (tiered, at) = preview::briefly(admin, collect).await.unwrap_or_default();
+    for topic in &tiered {
+        complain(&undo::of_unclean_election(topic, &at));
     }
 }
 

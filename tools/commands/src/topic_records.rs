@@ -4,9 +4,11 @@ use std::future;
 
 use clap::Args;
 use loggos_client::OffsetSpec;
+use loggos_inspect::model::undo;
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_runtime::instant::check_offset;
 use loggos_runtime::options::{Bootstrap, now, partition, topic_name};
+use loggos_runtime::telemetry::complain;
 use loggos_runtime::typed_time::TypedPosition;
 
 use crate::{Failure, ends, preview, table};
@@ -80,18 +82,27 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             return Err(Failure::failed(refusal));
         }
     }
-    let effects = [inspector.preview_deletion(&ranges).await];
+    let mut effects = vec![inspector.preview_deletion(&ranges).await];
 
     // Every partition was looked up and checked before the first deletion. Each request names a fixed
     // offset, at most the end that was read above, so records that have arrived since then stay.
     if options.execution.execute {
-        for (done, (id, range)) in ranges.iter().enumerate() {
-            admin.delete_records(id, range.end).await.map_err(|error| {
-                Failure::Failed(format!("{error}; {done} of {} partitions were done before", ranges.len()))
-            })?;
+        let cutoffs = ranges.iter().map(|(id, range)| (id.partition, range.end)).collect();
+        let deletion = admin.delete_topic_records(&options.topic, cutoffs).await;
+        let undo = undo::of_deletion(&options.topic, &deletion, inspector.now);
+
+        if let Some(error) = deletion.error {
+            undo.iter().for_each(|sentence| complain(sentence));
+            let done = deletion.done;
+            return Err(Failure::Failed(format!(
+                "{error}; {done} of {} partitions were done before",
+                ranges.len()
+            )));
         }
+        effects.extend(undo);
     }
 
-    table::show(["partition", "first", "new"], rows)?;
-    options.execution.report(&effects)
+    // The undo is printed also if nobody reads the table.
+    let shown = table::show(["partition", "first", "new"], rows);
+    options.execution.report(&effects).and(shown)
 }

@@ -12,7 +12,9 @@ use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::CreateTopicsRequest;
 use loggos_protocol::kafka::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use loggos_protocol::tiering::{self, AT_DELETION, FORK_AT, FORK_OF, ForkReport, PartitionTier, Tagged};
+use loggos_protocol::tiering::{
+    self, AT_DELETION, FORK_AT, FORK_EXACT, FORK_OF, ForkReport, PartitionTier, Tagged,
+};
 use loggos_runtime::options::now;
 use loggos_runtime::telemetry::complain;
 
@@ -27,6 +29,8 @@ pub enum Moment {
     Present,
     /// That in the last snapshot up to this time.
     UpTo(Timestamp),
+    /// That in the snapshot of this very time.
+    At(Timestamp),
     /// That in the last snapshot before its deletion.
     Deletion,
 }
@@ -43,10 +47,11 @@ impl Fork {
     pub async fn request(&self, cluster: &Cluster) -> Result<ForkReport, Failure> {
         let at = match self.moment {
             Moment::Present => None,
-            Moment::UpTo(time) => Some(time.to_string()),
+            Moment::UpTo(time) | Moment::At(time) => Some(time.to_string()),
             Moment::Deletion => Some(AT_DELETION.to_owned()),
         };
-        let fork_configs = [(FORK_OF, Some(self.source.to_string())), (FORK_AT, at)];
+        let exact = matches!(self.moment, Moment::At(_)).then(|| true.to_string());
+        let fork_configs = [(FORK_OF, Some(self.source.to_string())), (FORK_AT, at), (FORK_EXACT, exact)];
         let fork_configs = fork_configs.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
         let configs = self.configs.iter().cloned().chain(fork_configs).map(|(key, value)| {
             CreatableTopicConfig::default().with_name(wire_text(&key)).with_value(Some(wire_text(&value)))
@@ -71,6 +76,11 @@ impl Fork {
             // A broker without forks rejects their configs as unknown. That gets its own message below.
             let is_unknown =
                 |message: &String| message.starts_with("Unknown") && message.contains("loggos.fork.");
+            if message.as_ref().is_some_and(|message| is_unknown(message) && message.contains(FORK_EXACT)) {
+                return Err(Failure::failed(
+                    "this broker is too old for --exact; leave that out, and check the time of the snapshot",
+                ));
+            }
             if !message.as_ref().is_some_and(is_unknown) {
                 return Err(self.refused(ErrorCode::new(result.error_code), message));
             }
@@ -85,6 +95,13 @@ impl Fork {
 
     fn refused(&self, code: ErrorCode, message: Option<String>) -> Failure {
         let Self { source, name, .. } = self;
+        // The code's usual advice is to look in the list of topics, which has no snapshots or deleted topics.
+        if code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+            && self.is_undo()
+            && let Some(message) = message
+        {
+            return Failure::Failed(message);
+        }
         if self.moment != Moment::Deletion {
             return ClientError::Refused { what: format!("forking topic '{source}'"), code, message }.into();
         }
@@ -95,12 +112,6 @@ impl Fork {
                  --as {name}-restored` brings the deleted one back beside it"
             ));
         }
-        // The code's usual advice is to look in the list of topics, where a deleted one never is.
-        if code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-            && let Some(message) = message
-        {
-            return Failure::Failed(message);
-        }
         // An older broker takes only a time.
         if code == ErrorCode::INVALID_CONFIG && message.as_ref().is_some_and(|text| text.starts_with(FORK_AT))
         {
@@ -110,6 +121,36 @@ impl Fork {
             ));
         }
         ClientError::Refused { what: format!("undeleting topic '{source}'"), code, message }.into()
+    }
+
+    const fn is_undo(&self) -> bool {
+        matches!(self.moment, Moment::At(_) | Moment::Deletion)
+    }
+
+    /// Fails for an undo whose snapshot lacks the end of some partition, or may. What an exact snapshot
+    /// leaves out belongs to open transactions.
+    pub fn check_complete(&self, report: &ForkReport) -> Result<(), Failure> {
+        if !self.is_undo() || report.snapshot.is_none_or(|snapshot| snapshot.is_exact) {
+            return Ok(());
+        }
+
+        let Self { source, name, .. } = self;
+        let missing = Vec::from_iter(report.partitions.iter().enumerate().filter_map(|(id, one)| {
+            let Some(end) = one.source_end else {
+                return Some(format!("{source}-{id}, any offsets from {} on", one.end));
+            };
+            if end <= one.end {
+                return None;
+            }
+            Some(format!("{source}-{id}, offsets {}-{}", one.end, end.plus(-1)))
+        }));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::Listed(
+            format!("{name} was created, but without the records that could not be backed up"),
+            missing,
+        ))
     }
 
     /// Says on stderr in which way the fork may not be the one that the user wants.

@@ -1,9 +1,11 @@
 //! Changes the configs of topics, brokers and groups in the registry.
 
+use std::collections::BTreeSet;
+
 use loggos_boxed::boxed;
 use loggos_config::change::ConfigResourceType;
 use loggos_config::keys::topic::loggos_protected;
-use loggos_config::{Configs, agreement};
+use loggos_config::{Configs, agreement, is_sensitive, layers};
 use loggos_protocol::ids::{BrokerId, GroupId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -45,6 +47,28 @@ impl Entity {
             Self::Broker(id) => path::broker_config(*id),
             Self::Group(id) => path::group_config(id),
         }
+    }
+}
+
+/// Logs each config that differs, so that an operator can find when and from what it was changed.
+fn log_changes(path: &str, before: &Configs, after: &Configs) {
+    let resource = path.strip_prefix("/config/").unwrap_or(path);
+    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+
+    for config in names.into_iter().filter(|name| *name != layers::EXPLICIT) {
+        if before.get(config) != after.get(config) {
+            let former = logged_value(before, config);
+            let value = logged_value(after, config);
+            tracing::info!(resource, config, former, value, "config changed");
+        }
+    }
+}
+
+fn logged_value<'a>(configs: &'a Configs, name: &str) -> &'a str {
+    match configs.get(name) {
+        None => "(default)",
+        Some(_) if is_sensitive(name) => "(hidden)",
+        Some(value) => value,
     }
 }
 
@@ -151,7 +175,10 @@ impl Admin {
             }
 
             match self.registry.set_configs(path, &after, version).await {
-                Ok(()) => return Ok(Some(after)),
+                Ok(()) => {
+                    log_changes(path, &before, &after);
+                    return Ok(Some(after));
+                }
                 Err(RegistryError::Conflict) => {}
                 Err(error) => return Err(error.into()),
             }

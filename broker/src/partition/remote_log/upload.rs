@@ -359,8 +359,12 @@ impl Upload {
     pub fn change_to(&self, built: Head) -> impl Fn(Head) -> Option<Head> + use<> {
         let base = self.base;
         move |current| {
-            ((current.root, current.end, current.stamp) == (base.root, base.end, base.stamp))
-                .then(|| Head { deleted_end: current.deleted_end, ..built.starting_at(current.start) })
+            let Head { deleted_end, deleted_after, .. } = current;
+            ((current.root, current.end, current.stamp) == (base.root, base.end, base.stamp)).then(|| Head {
+                deleted_end,
+                deleted_after,
+                ..built.starting_at(current.start)
+            })
         }
     }
 

@@ -21,10 +21,12 @@ use std::time::Duration;
 use loggos_protocol::ids::{BrokerId, Timestamp, TopicName};
 use loggos_registry::{RegistryError, clock};
 use loggos_tier::TierError;
-use loggos_tier::catalog::{self, CATALOG, Catalog, Purpose, REQUEST, ROUND, Round, STATUS, Status};
+use loggos_tier::catalog::{
+    self, CATALOG, Catalog, PIN_REQUEST, Purpose, REQUEST, ROUND, Round, STATUS, Status,
+};
 use loggos_tier::ownership::Refusal;
 use loggos_tier::snapshot::{self, Snapshot};
-use loggos_tier::store::{Retrying, Store};
+use loggos_tier::store::{Retrying, Store, StoreError};
 use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -33,6 +35,7 @@ use super::{Ownership, TaskError, Tier, blocking};
 use crate::config::keys::topic::remote_storage_enable;
 use crate::controller::Admin;
 use crate::metadata::{Metadata, TopicView};
+use crate::partition::remote_log::TieringError;
 
 loggos_metrics::declare! {
     TIER_SNAPSHOT_AGE_SECONDS: Gauge(Seconds) = "loggos_tier_snapshot_age_seconds",
@@ -66,6 +69,15 @@ enum BackupError {
     RemovedHeads(TopicName),
 }
 
+impl BackupError {
+    const fn is_store_full(&self) -> bool {
+        matches!(
+            self,
+            Self::Task(TaskError::Tiering(TieringError::Tier(TierError::Store(StoreError::Full(_)))))
+        )
+    }
+}
+
 /// The registry's nodes as they were last read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Seen {
@@ -75,6 +87,8 @@ struct Seen {
     /// The version of the last request for a snapshot.
     request: i32,
     purpose: Purpose,
+    /// The version of the last request for a pinned snapshot.
+    pin_request: i32,
 }
 
 pub struct Backup {
@@ -143,7 +157,8 @@ impl Backup {
     }
 
     async fn read(&self) -> Result<Seen, RegistryError> {
-        let paths = [CATALOG, STATUS, ROUND, REQUEST].map(str::to_owned);
+        // A request for a pin is written before its request for a round, and so is read after that.
+        let paths = [CATALOG, STATUS, ROUND, REQUEST, PIN_REQUEST].map(str::to_owned);
         let nodes = self.tier.registry.session().get_many(&paths).await?;
         let node = |index: usize| nodes.get(index).and_then(Option::as_ref);
         Ok(Seen {
@@ -152,6 +167,7 @@ impl Backup {
             round: catalog::decode(node(2))?.0,
             request: node(3).map_or(0, |node| node.version),
             purpose: node(3).map(|node| Purpose::decode(&node.data)).unwrap_or_default(),
+            pin_request: node(4).map_or(0, |node| node.version),
         })
     }
 

@@ -101,7 +101,7 @@ impl Backup {
             Err(BackupError::Unclaimed) => Ownership::Unknown,
             // An outage takes nothing from an owner, and gives nothing to a broker that has just started.
             Err(error @ BackupError::Task(_)) if self.tier.generation().is_none() => {
-                Ownership::Refused(error.to_string())
+                Ownership::Unreachable(error.to_string())
             }
             Err(_) => known.clone(),
         };
@@ -126,7 +126,9 @@ impl Backup {
                     tracing::info!(generation, "this cluster owns the tier's store");
                 }
             }
-            (Err(error), Ownership::Refused(reason)) if !matches!(error, BackupError::Registry(_)) => {
+            (Err(error), Ownership::Refused(reason) | Ownership::Unreachable(reason))
+                if !matches!(error, BackupError::Registry(_)) =>
+            {
                 // The text of an outage may differ each time, and so may the number of a clone's snapshot.
                 let kind = match error {
                     BackupError::Refused(refusal) => format!("{:?}", std::mem::discriminant(refusal)),

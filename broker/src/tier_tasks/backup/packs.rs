@@ -34,8 +34,11 @@ impl Backup {
             }
             last = Some(round.id);
 
-            let failed =
-                |error: BackupError| Report { obstacle: Some(error.to_string()), ..Report::default() };
+            let failed = |error: BackupError| Report {
+                obstacle: Some(error.to_string()),
+                is_store_full: error.is_store_full(),
+                ..Report::default()
+            };
             let report = self.pack(round).await.unwrap_or_else(|error| failed(error).encode());
             let path = catalog::report_path(self.me);
             // The round's id keeps the controller from taking an earlier report for this round's.

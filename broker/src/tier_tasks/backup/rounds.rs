@@ -10,14 +10,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{Op, RegistryError};
-use loggos_tier::catalog::{self, CATALOG, Catalog, Purpose, ROUND, Round, STATUS, Status};
+use loggos_tier::catalog::{self, CATALOG, Catalog, Pinned, Purpose, ROUND, Round, STATUS, Status};
 use loggos_tier::retention::effective_retention;
 use loggos_tier::round::{Draft, Keeping, Report};
-use loggos_tier::snapshot::{self, Owner, PinCause, Snapshot};
-use loggos_tier::{TierError, liveness, vanished, walk};
+use loggos_tier::snapshot::{self, Owner, Snapshot};
+use loggos_tier::{TierError, liveness, unsaved, vanished, walk};
 use loggos_trust::{ClusterSecret, Mode};
 use tokio::time::Instant;
 
@@ -34,6 +34,8 @@ const REPORT_POLL: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The reasons for an inexact snapshot in the status.
 const REASONS_MAX: usize = 10;
+/// The topics with an unreported partition in the status.
+const UNREPORTED_MAX: usize = 200;
 
 impl Backup {
     pub(super) async fn lead_rounds(&self) {
@@ -41,6 +43,7 @@ impl Backup {
         let mut last_began = Instant::now();
         let mut has_succeeded = false;
         let mut served = 0;
+        let mut served_pin = 0;
         let mut checked = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -53,17 +56,20 @@ impl Backup {
                 last_began = Instant::now();
                 has_succeeded = false;
                 served = 0;
+                served_pin = 0;
                 collecting.forget();
                 continue;
             }
 
             // Requests for a snapshot are counted. `served` covers the time until `seen` shows the last
             // response.
-            let (request, answered, purpose, problems) = {
+            let (request, answered, purpose, problems, pin_request) = {
                 let seen = self.seen.borrow();
                 let collection = &seen.status.collection;
                 let problems = (collection.missing, collection.obstacle.clone());
-                (seen.request, seen.status.request.max(served), seen.purpose, Some(problems))
+                let pinned = seen.status.pinned.as_ref().map_or(0, |pinned| pinned.request).max(served_pin);
+                let pin_request = Some(seen.pin_request).filter(|request| *request > pinned);
+                (seen.request, seen.status.request.max(served), seen.purpose, Some(problems), pin_request)
             };
             let pause = if has_succeeded { self.interval() } else { self.interval().min(RETRY_PAUSE) };
             if request <= answered && last_began.elapsed() < pause {
@@ -72,7 +78,8 @@ impl Backup {
 
             let began = Instant::now();
             let purpose = (request > answered).then_some(purpose);
-            let finished = self.round(purpose, purpose.is_some() || problems != checked).await;
+            let checks = purpose.is_some() || problems != checked;
+            let finished = self.round(purpose, checks, pin_request.is_some()).await;
             if finished.is_ok() {
                 checked = problems;
             }
@@ -80,9 +87,13 @@ impl Backup {
             last_began = began;
             has_succeeded = finished.is_ok();
 
-            let is_recorded = self.change_status(|status| record(status, request, &finished)).await;
+            let is_recorded =
+                self.change_status(|status| record(status, request, pin_request, &finished)).await;
             if is_recorded {
                 served = request;
+                if has_succeeded {
+                    served_pin = pin_request.unwrap_or(served_pin);
+                }
             }
             if let Ok(finished) = finished {
                 self.begin_collection(&mut collecting, finished).await;
@@ -98,8 +109,14 @@ impl Backup {
         catalog::overwrite(registry, STATUS, &status.to_bytes()).await.is_ok()
     }
 
-    /// If it `checks`, the snapshot refers to no pack or earlier snapshot that a listing lacks.
-    async fn round(&self, purpose: Option<Purpose>, checks: bool) -> Result<Finished, BackupError> {
+    /// If it `checks`, the snapshot refers to no pack or earlier snapshot that a listing lacks. If it `pins`,
+    /// the snapshot is kept for a deletion of records that is about to follow.
+    async fn round(
+        &self,
+        purpose: Option<Purpose>,
+        checks: bool,
+        pins: bool,
+    ) -> Result<Finished, BackupError> {
         let registry = &self.tier.registry;
         let session = self.tier.registry.session();
         let fence = catalog::overwrite(registry, ROUND, &Round::default().to_bytes()).await?;
@@ -122,7 +139,7 @@ impl Backup {
                 number = None;
 
                 // What was deleted since the lost snapshot is unknown, so the worst is assumed.
-                draft.deletion = Some(PinCause::TopicDeletion);
+                draft.deletions.is_unknown = true;
                 self.previous(None).await?
             }
             previous => previous?,
@@ -133,6 +150,8 @@ impl Backup {
             return Err(BackupError::RemovedHeads(topic));
         }
 
+        walk::add_creation_times(session, &mut draft.snapshot, &previous).await?;
+
         let round = Round {
             id: rand::random(),
             number: newest.number + 1,
@@ -141,6 +160,15 @@ impl Backup {
             checks_packs: checks,
         };
         let (reports, fence) = self.have_tails_packed(&round, &draft, fence).await?;
+
+        // Of a topic that was deleted without a snapshot, even some partitions are worth having.
+        let unsaved = unsaved::read(registry).await?;
+        let view = self.metadata.view();
+        draft.remove_deleted(&reports, |name, id| {
+            let is_marked =
+                view.deletions.contains(name) && view.topics.get(name).is_some_and(|one| one.id == id);
+            (is_marked || view.deleted.get(id).is_some()) && !unsaved.includes(name, id, round.number)
+        });
 
         let secret = self.secret()?;
         let configs = self.tier.table.configs();
@@ -151,6 +179,7 @@ impl Backup {
         let secret_id = secret.as_ref().and_then(|secret| secret.ids().into_iter().next());
         draft.is_unconfirmed = confirmed.is_none();
         draft.is_for_shutdown = purpose == Some(Purpose::Shutdown);
+        draft.is_for_deletion = pins;
         for topic in draft.snapshot.topics.values_mut() {
             topic.retention = effective_retention(&topic.retention, &configs);
         }
@@ -166,7 +195,7 @@ impl Backup {
             before.kept.retain(|summary| numbers.contains(&summary.number));
         }
 
-        let is_required = purpose.is_some() || before != *newest || number.is_none();
+        let is_required = purpose.is_some() || pins || before != *newest || number.is_none();
         let transactions = walk::transactions(session).await?;
         let composed = self.on_store(move |_| {
             draft.complete(&previous, &reports, &transactions);
@@ -293,7 +322,12 @@ impl Backup {
 }
 
 /// Enters a round in the status, and logs what is new.
-fn record(status: &mut Status, request: i32, finished: &Result<Finished, BackupError>) {
+fn record(
+    status: &mut Status,
+    request: i32,
+    pin_request: Option<i32>,
+    finished: &Result<Finished, BackupError>,
+) {
     status.request = status.request.max(request);
     let snapshot = match finished {
         Ok(finished) => &finished.snapshot,
@@ -319,4 +353,19 @@ fn record(status: &mut Status, request: i32, finished: &Result<Finished, BackupE
     if snapshot.is_exact() {
         status.exact_current = status.current;
     }
+
+    status.unreported = unreported_topics(snapshot);
+    if let Some(request) = pin_request {
+        let unreported = status.unreported.clone();
+        let header = &snapshot.header;
+        status.pinned = Some(Pinned { request, number: header.number, time: header.time, unreported });
+    }
+}
+
+/// The first topics of which the snapshot can't tell how far some partition goes.
+fn unreported_topics(snapshot: &Snapshot) -> Vec<TopicName> {
+    let unreported = snapshot.inexact.iter().filter(|one| one.rest.is_none());
+    let topics: BTreeSet<&TopicName> =
+        unreported.filter_map(|one| Some(&one.partition.as_ref()?.0)).collect();
+    topics.into_iter().take(UNREPORTED_MAX).cloned().collect()
 }

@@ -13,12 +13,12 @@ use loggos_protocol::registry::record::{ConfigRecord, Record, TopicRecord};
 use loggos_registry::{NewTopic, Op, Registry};
 use loggos_tier::catalog::{self, CATALOG, ROUND};
 use loggos_tier::decisions::Decisions;
-use loggos_tier::heads;
 use loggos_tier::loss::UNKNOWN_END;
 use loggos_tier::retention::keep_retention;
-use loggos_tier::snapshot::{self, PartitionSnapshot, PinCause, SnapshotError, Summary};
+use loggos_tier::snapshot::{self, Header, PartitionSnapshot, PinCause, SnapshotError, Summary};
 use loggos_tier::store::{Retrying, Store};
 use loggos_tier::tails::{Conversion, Converter};
+use loggos_tier::{heads, unsaved};
 use tokio::time::timeout_at;
 
 use super::{ForkError, Forker, Originals, Share, Source};
@@ -32,6 +32,8 @@ const TAIL_BYTES_MAX: u32 = 16 << 20;
 #[derive(Clone, Copy)]
 pub(super) enum Wanted {
     UpTo(Timestamp),
+    /// Only that of this time, which an undo has named.
+    At(Timestamp),
     /// Those of another topic than the one that has the name now, which a producer may have created again.
     Deleted {
         live: Option<TopicId>,
@@ -91,6 +93,15 @@ fn predecessor(store: &dyn Store, earlier: &[Summary], name: &TopicName, id: Top
     earlier.iter().copied().rfind(|summary| is_pinned(summary) && has_other(summary))
 }
 
+/// Whether the store's newest snapshot no longer keeps this one, so that garbage collection may have it.
+fn is_dropped(store: &dyn Store, number: u64) -> bool {
+    snapshot::newest_header(store).is_ok_and(|newest| {
+        newest.is_some_and(|newest| {
+            newest.number > number && newest.kept.iter().all(|kept| kept.number != number)
+        })
+    })
+}
+
 impl Forker<'_> {
     /// The topic in the last snapshot that has it, of those that `choice` admits.
     pub(super) async fn in_snapshot(
@@ -99,7 +110,8 @@ impl Forker<'_> {
         choice: Wanted,
         is_partial: bool,
     ) -> Result<Source, AdminError> {
-        let kept = catalog::read(self.registry()).await?.0.newest.kept;
+        let newest = catalog::read(self.registry()).await?.0.newest;
+        let kept = newest.kept.clone();
         let store = Retrying::new(Arc::clone(self.reporter.tier.history.store()));
         let credentials = self.trust.credentials();
         let wanted = name.clone();
@@ -107,11 +119,20 @@ impl Forker<'_> {
 
         let search = move || -> Result<Option<Source>, SnapshotError> {
             for (index, summary) in kept.iter().copied().enumerate().rev() {
-                if matches!(choice, Wanted::UpTo(at) if summary.time > at) {
+                let is_candidate = match choice {
+                    Wanted::UpTo(at) => summary.time <= at,
+                    Wanted::At(at) => summary.time == at,
+                    Wanted::Deleted { .. } => true,
+                };
+                if !is_candidate {
                     continue;
                 }
 
-                let snapshot = snapshot::load(&store, summary.number)?;
+                // Rounds may have dropped a snapshot since the catalog was read.
+                let snapshot = match snapshot::load(&store, summary.number) {
+                    Err(error) if error.is_data_loss() && is_dropped(&store, summary.number) => continue,
+                    loaded => loaded?,
+                };
                 let topic = snapshot.topics.get(&wanted);
                 let Some(topic) = topic.filter(|topic| topic.is_tiered) else { continue };
                 if matches!(choice, Wanted::Deleted { live } if live == Some(topic.id)) {
@@ -148,7 +169,7 @@ impl Forker<'_> {
                     .all(|one| one.partition.as_ref().is_some_and(|(name, _)| *name != wanted));
 
                 let predecessor = match choice {
-                    Wanted::UpTo(_) => None,
+                    Wanted::UpTo(_) | Wanted::At(_) => None,
                     Wanted::Deleted { .. } => predecessor(&store, &kept[..index], &wanted, topic.id),
                 };
 
@@ -182,9 +203,47 @@ impl Forker<'_> {
         };
         let absent = match choice {
             Wanted::UpTo(_) => ForkError::NoSnapshot(name),
+            Wanted::At(_) => ForkError::NoExactSnapshot(name),
             Wanted::Deleted { .. } => ForkError::NoDeleted(name),
         };
-        Ok(found.ok_or(absent)?)
+        let mut source = found.ok_or(absent)?;
+
+        match choice {
+            Wanted::UpTo(_) => {}
+            Wanted::At(_) => self.add_deleted_ends(&mut source).await?,
+            Wanted::Deleted { .. } => self.check_is_of_deletion(&source, &newest).await?,
+        }
+        Ok(source)
+    }
+
+    /// Marks the snapshot as short where a DeleteRecords that names it as its undo has deleted later records,
+    /// because its own snapshot had failed.
+    async fn add_deleted_ends(&self, source: &mut Source) -> Result<(), AdminError> {
+        let keys = Vec::from_iter(source.partitions.iter().map(|id| (source.id, *id)));
+        let live = heads::read(self.registry(), &keys).await?;
+        let Some(kept) = &mut source.snapshot else { return Ok(()) };
+
+        for ((old, end), stored) in kept.partitions.iter_mut().zip(live) {
+            let is_undo = stored.head.deleted_after.is_some_and(|undo| undo.number == kept.summary.number);
+            if is_undo && stored.head.deleted_end > Some(old.tail.end) {
+                *end = stored.head.deleted_end;
+                kept.summary.is_exact = false;
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses the undelete from an older snapshot than that of the deletion, which would pass for complete.
+    async fn check_is_of_deletion(&self, source: &Source, newest: &Header) -> Result<(), AdminError> {
+        let Some(Kept { summary, .. }) = &source.snapshot else { return Ok(()) };
+        let why = if unsaved::read(self.registry()).await?.includes(&source.name, source.id, summary.number) {
+            "could not be taken"
+        } else if !newest.is_of_deletion(summary, &source.name) {
+            "is no longer kept"
+        } else {
+            return Ok(());
+        };
+        Err(ForkError::OnlyOlder { topic: source.name.clone(), why, older: summary.time }.into())
     }
 
     /// Uploads the tails once, and writes the fork's heads.

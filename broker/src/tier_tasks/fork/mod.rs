@@ -19,8 +19,8 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::registry::record::Record;
 use loggos_protocol::tiering::{
-    self, AT_DELETION, FORK_AT, FORK_OF, ForkReport, ForkedPartition, PartitionTier, Tagged, TierFacts,
-    TierQuery,
+    self, AT_DELETION, FORK_AT, FORK_EXACT, FORK_OF, ForkReport, ForkedPartition, PartitionTier, Tagged,
+    TierFacts, TierQuery,
 };
 use loggos_registry::{NewTopic, Op, Registry, RegistryError};
 use loggos_tier::{Head, Stamp, heads, walk};
@@ -56,6 +56,7 @@ const CONFLICTS_MAX: usize = 100;
 /// A config of a fork, which is not stored.
 const FORK_PARTIAL: Key =
     Key::new("loggos.fork.partial", Kind::Boolean, "Accepts that the store has lost some of the records.");
+const EXACT_TIME: Key = Key::new(FORK_EXACT, Kind::Boolean, "Takes no snapshot of an earlier time.");
 
 #[derive(Debug, thiserror::Error)]
 enum ForkError {
@@ -71,10 +72,21 @@ enum ForkError {
     )]
     NoSnapshot(TopicName),
     #[error(
-        "No kept snapshot has a deleted topic '{0}'. Only a tiered topic can be undeleted, and only for \
-         loggos.tier.snapshots.hours."
+        "No kept snapshot has a deleted topic '{0}'. Only a tiered topic can be undeleted, for \
+         loggos.tier.snapshots.hours or until over 50 later deletions displace its snapshot. `loggos topic fork \
+         --at` needs a kept snapshot too."
     )]
     NoDeleted(TopicName),
+    #[error(
+        "The snapshot of the deletion of '{topic}' {why}. An older one lacks all that was written after it: `loggos \
+         topic fork {topic} {topic}-older --at @{older} --exact` brings back what that has."
+    )]
+    OnlyOlder { topic: TopicName, why: &'static str, older: Timestamp },
+    #[error(
+        "No kept snapshot of that very time has a tiered topic '{0}'; it has expired, or later deletions have \
+         displaced it. Without --exact ({FORK_EXACT}) you get an older one, which lacks all that was written after it."
+    )]
+    NoExactSnapshot(TopicName),
     #[error("Topic '{0}' is not tiered; set remote.storage.enable=true on it first.")]
     Untiered(TopicName),
     #[error("A fork is tiered, and has the {0} partition(s) of its source.")]
@@ -85,7 +97,7 @@ enum ForkError {
     Paused(TopicName),
     #[error("The last records of {0}-{1} are not tiered: {2}.")]
     Upload(TopicName, PartitionId, String),
-    #[error("Can't read the snapshots: {0}.")]
+    #[error("Can't use the snapshots: {0}.")]
     Store(String),
     #[error("The object store didn't respond in time.")]
     Timeout,
@@ -104,9 +116,11 @@ enum ForkError {
 impl From<ForkError> for AdminError {
     fn from(error: ForkError) -> Self {
         let code = match error {
-            ForkError::NoTopic(_) | ForkError::NoSnapshot(_) | ForkError::NoDeleted(_) => {
-                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-            }
+            ForkError::NoTopic(_)
+            | ForkError::NoSnapshot(_)
+            | ForkError::NoDeleted(_)
+            | ForkError::OnlyOlder { .. }
+            | ForkError::NoExactSnapshot(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             ForkError::Upload(..)
             | ForkError::Store(_)
             | ForkError::Timeout
@@ -207,11 +221,17 @@ impl Forker<'_> {
                 let wanted = match at.trim() {
                     AT_DELETION => Wanted::Deleted { live: self.live_id(&name).await? },
                     millis => {
-                        Wanted::UpTo(Timestamp::new(millis.parse().map_err(|_| ForkError::InvalidTime)?))
+                        let time = Timestamp::new(millis.parse().map_err(|_| ForkError::InvalidTime)?);
+                        if EXACT_TIME.is_enabled(&spec.configs) {
+                            Wanted::At(time)
+                        } else {
+                            Wanted::UpTo(time)
+                        }
                     }
                 };
                 let is_partial = FORK_PARTIAL.is_enabled(&spec.configs);
                 spec.configs.remove(FORK_PARTIAL.name);
+                spec.configs.remove(FORK_EXACT);
                 self.in_snapshot(name, wanted, is_partial).await?
             }
             (None, Some(_)) => return Err(ForkError::InvalidTime.into()),
@@ -342,8 +362,8 @@ impl Forker<'_> {
                     if !pending.contains(&id) {
                         continue;
                     }
-                    obstacle =
-                        obstacle.or(store.refusal.clone().or(leader.obstacle.clone()).map(|why| (id, why)));
+                    let why = store.refusal.as_ref().or(store.outage.as_ref()).or(leader.obstacle.as_ref());
+                    obstacle = obstacle.or(why.map(|why| (id, why.clone())));
                     if !leader.is_serving || !store.is_owner {
                         continue;
                     }

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use bytes::Bytes;
 use loggos_registry::clock;
-use loggos_storage::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode};
+use loggos_storage::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode, is_full};
 
-use super::{Object, Sink, Store, StoreError};
+use super::reserve::Reserve;
+use super::{LAST_NUMBER, LIVENESS, Object, SNAPSHOTS, Sink, Store, StoreError};
 use crate::LARGE_PART_BYTES;
 
 /// The directory of unfinished objects. It stays, and so tells a store from an empty mount point.
@@ -21,6 +22,8 @@ const INCOMING: &str = ".incoming";
 /// broker's.
 const ABANDONED_MS: i64 = 600_000;
 const READ_BYTES: u64 = 256 << 10;
+/// A write takes from the reserve so often, since other brokers refill it meanwhile.
+const RELEASES_MAX: usize = 8;
 
 #[derive(Debug)]
 pub struct DirectoryStore {
@@ -42,6 +45,7 @@ impl DirectoryStore {
         let text = format!("{}: {error}", self.root.display());
         match error.kind() {
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => StoreError::Denied(text),
+            _ if is_full(error) => StoreError::Full(text),
             _ => StoreError::Unavailable(text),
         }
     }
@@ -101,12 +105,12 @@ impl DirectoryStore {
         }
     }
 
-    /// Writes a synced temporary file, which `publish` gives the object's name.
+    /// Writes an object, in the reserve's room if it has no records and the store is full.
     fn write<T>(
         &self,
         name: &str,
         content: &[u8],
-        publish: impl FnOnce(&Path, &Path) -> io::Result<T>,
+        publish: impl Fn(&Path, &Path) -> io::Result<T>,
     ) -> Result<T, StoreError> {
         let path = self.path(name)?;
         if !self.exists()? {
@@ -115,6 +119,36 @@ impl DirectoryStore {
         }
         self.remove_abandoned();
 
+        let reserve = Reserve::of(self.disk.as_ref(), &self.root);
+        let is_snapshot = Path::new(name).starts_with(SNAPSHOTS);
+        if !is_snapshot && name != LAST_NUMBER && !name.starts_with(LIVENESS) {
+            // Other faults of the reserve, such as another owner, need not stop the uploads.
+            return match reserve.fill(false) {
+                Err(error) if is_full(&error) => Err(self.failed(&error)),
+                _ => self.write_file(&path, content, &publish),
+            };
+        }
+
+        let mut written = self.write_file(&path, content, &publish);
+        for _ in 0..RELEASES_MAX {
+            if !matches!(written, Err(StoreError::Full(_))) || !reserve.release(content.len() as u64) {
+                break;
+            }
+            written = self.write_file(&path, content, &publish);
+        }
+
+        // A failure shows at the next upload.
+        let _ = reserve.fill(is_snapshot && written.is_ok());
+        written
+    }
+
+    /// Writes a synced temporary file, which `publish` gives the object's name.
+    fn write_file<T>(
+        &self,
+        path: &Path,
+        content: &[u8],
+        publish: &impl Fn(&Path, &Path) -> io::Result<T>,
+    ) -> Result<T, StoreError> {
         let temporary = self.root.join(INCOMING).join(format!("{:032x}", rand::random::<u128>()));
         let write = || {
             let file = self.disk.open(&temporary, OpenMode { create: true, ..OpenMode::default() })?;
@@ -123,9 +157,9 @@ impl DirectoryStore {
             file.sync_data()?;
 
             self.disk.create_dir_all(path.parent().unwrap_or(&self.root))?;
-            let published = publish(&temporary, &path)?;
+            let published = publish(&temporary, path)?;
             // Another writer may have created one of the parent directories, and not synced it yet.
-            self.parents(&path).try_for_each(|parent| self.disk.sync_dir(parent))?;
+            self.parents(path).try_for_each(|parent| self.disk.sync_dir(parent))?;
             Ok::<_, io::Error>(published)
         };
 
@@ -172,9 +206,11 @@ impl Store for DirectoryStore {
 
     fn create(&self, name: &str, content: Bytes) -> Result<(), StoreError> {
         // Unlike a rename, a link fails if the name is taken, also on NFS.
-        let Err(error) = self.write(name, &content, |from, to| Ok(self.disk.hard_link(from, to)))? else {
-            return Ok(());
+        let link = |from: &Path, to: &Path| match self.disk.hard_link(from, to) {
+            Err(error) if is_full(&error) => Err(error),
+            linked => Ok(linked),
         };
+        let Err(error) = self.write(name, &content, link)? else { return Ok(()) };
 
         match error.kind() {
             ErrorKind::AlreadyExists if self.get(name, None)? == content => Ok(()),
@@ -242,6 +278,9 @@ impl Store for DirectoryStore {
                 self.disk.remove_dir_if_empty(directory);
             }
         }
+
+        // Freed room goes to the reserve first, before other users of the volume take it.
+        let _ = Reserve::of(self.disk.as_ref(), &self.root).fill(false);
         self.exists().map(drop)
     }
 }

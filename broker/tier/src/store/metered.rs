@@ -23,7 +23,7 @@ fn counted(operation: &'static str, outcome: Result<(), StoreError>) -> Result<(
             StoreError::NotFound(_) => "not_found",
             StoreError::Exists(_) => "exists",
             StoreError::Throttled(_) => "throttled",
-            StoreError::Unavailable(_) => "unavailable",
+            StoreError::Unavailable(_) | StoreError::Full(_) => "unavailable",
             StoreError::Denied(_) => "denied",
             StoreError::Archived(_) => "archived",
             StoreError::Rejected(_) => "rejected",

@@ -4,9 +4,11 @@
 pub mod cloud;
 mod directory;
 mod metered;
+mod reserve;
 mod retrying;
 #[cfg(test)]
 mod tests;
+mod watchdog;
 
 use std::fmt::Debug;
 use std::ops::{ControlFlow, Range};
@@ -14,12 +16,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use loggos_protocol::sentences::STORE_IS_FULL;
 use loggos_storage::disk::FsDisk;
 
 pub use directory::DirectoryStore;
 use metered::Metered;
-pub use retrying::Retrying;
+pub use retrying::{Retrying, retry};
+use watchdog::Watchdog;
 
+/// The directory of all snapshots.
+pub const SNAPSHOTS: &str = "snapshots";
+/// Has the number of the last snapshot, whose loss no listing would show.
+pub(crate) const LAST_NUMBER: &str = "last-snapshot";
 const LIVENESS: &str = "liveness/";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +44,9 @@ pub enum StoreError {
     /// After a failed write, the object may exist or appear later.
     #[error("the object store is unavailable: {0}")]
     Unavailable(String),
+    /// Only from a directory.
+    #[error("{STORE_IS_FULL}: {0}")]
+    Full(String),
     #[error("the object store denies access; check the credentials and their permissions: {0}")]
     Denied(String),
     #[error("the object store rejects the request: {0}")]
@@ -47,6 +58,13 @@ pub enum StoreError {
     /// Only from [`open`].
     #[error("can't use {url}: {reason}")]
     InvalidUrl { url: String, reason: String },
+}
+
+impl StoreError {
+    /// Whether the same request may succeed a moment later.
+    pub const fn is_transient(&self) -> bool {
+        matches!(self, Self::Throttled(_) | Self::Unavailable(_))
+    }
 }
 
 /// Opens `s3://…`, `gs://…`, `az://…`, `file://…` or a directory's path. It sends no request and creates
@@ -71,7 +89,8 @@ fn scheme(url: &str) -> Option<(&str, &str)> {
 /// As [`open`], for a directory.
 pub fn open_directory(path: &Path) -> Result<Arc<dyn Store>, StoreError> {
     let root = std::path::absolute(path).map_err(|error| invalid(&path.to_string_lossy(), error))?;
-    Ok(Arc::new(Metered(DirectoryStore::new(Arc::new(FsDisk), root))))
+    let name = root.display().to_string();
+    Ok(Arc::new(Metered(Watchdog::new(DirectoryStore::new(Arc::new(FsDisk), root), name))))
 }
 
 /// A store's URL for messages: without its options and user, which may be credentials.
@@ -119,7 +138,7 @@ pub struct Object {
 /// Takes the chunks of an object as they arrive.
 pub type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
 
-/// Every call blocks until it is done or makes no progress. Only [`Retrying`] repeats a failed one.
+/// Every call blocks until it is done or makes no progress. Only [`retry`] repeats a failed one.
 pub trait Store: Debug + Send + Sync {
     /// Writes an object atomically and durably.
     fn put(&self, name: &str, content: Bytes) -> Result<(), StoreError>;

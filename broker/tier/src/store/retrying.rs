@@ -39,15 +39,10 @@ impl Retrying {
 }
 
 /// Repeats a request up to `retries` times while its failure may pass.
-pub(super) fn retry<T>(
-    retries: u32,
-    mut request: impl FnMut() -> Result<T, StoreError>,
-) -> Result<T, StoreError> {
+pub fn retry<T>(retries: u32, mut request: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
     for failures in 0..retries {
         match request() {
-            Err(StoreError::Throttled(_) | StoreError::Unavailable(_)) => {
-                std::thread::sleep(backoff(failures))
-            }
+            Err(error) if error.is_transient() => std::thread::sleep(backoff(failures)),
             done => return done,
         }
     }

@@ -96,6 +96,25 @@ fn a_large_part_of_any_length_is_whole_after_a_crash() {
 }
 
 #[test]
+fn a_full_store_takes_snapshots_and_no_records_until_its_reserve_is_whole_again() {
+    let disk = SimDisk::new(1, Faults::default());
+    let store = DirectoryStore::new(Arc::new(disk.clone()), PathBuf::from("/mnt/store"));
+    let content = |len: usize| Bytes::from(vec![1; len]);
+    store.put("parts/t/0/a", content(500_000)).expect("a write");
+    assert!(disk.used_bytes() < 1 << 20, "a store without snapshots has no reserve");
+
+    store.create("snapshots/1", content(10_000)).expect("a write");
+    disk.set_faults(Faults { capacity: Some(disk.used_bytes()), ..Faults::default() });
+    for number in 2..30 {
+        store.create(&format!("snapshots/{number}"), content(10_000)).expect("a write");
+        assert!(matches!(store.put("packs/a", content(1)), Err(StoreError::Full(_))));
+    }
+
+    store.delete(&["parts/t/0/a".to_owned()]).expect("a deletion");
+    store.put("packs/a", content(10_000)).expect("a write");
+}
+
+#[test]
 fn one_of_racing_creates_wins() {
     let dir = tempfile::tempdir().expect("a directory");
     let root = dir.path().join("new/store");

@@ -80,7 +80,11 @@ pub async fn elect_unclean(request: &Request, topic: TopicName) -> Result<Plan> 
     let mut ids = inspector.partitions(&topic)?;
     ids.retain(|id| inspector.metadata.leader(&id.topic, id.partition).is_none());
 
-    let warning = "Replicas that are out of sync become leaders. Acknowledged records that they lack are lost for good.";
+    let mut warning = String::new();
+    if !inspector.tiered_among(std::slice::from_ref(&topic)).await.is_empty() {
+        warning = loggos_inspect::model::undo::of_unclean_election(&topic, "now") + " Do that first. ";
+    }
+    warning += "Replicas that are out of sync become leaders. Acknowledged records that they lack are lost for good.";
     Ok(elect(request, ids, Election::Unclean)?.warning(warning).confirmed_by(topic.as_str()))
 }
 

@@ -46,12 +46,22 @@ pub struct Plan {
     pinned: (u32, Params),
     /// The page that shows the result.
     back: Link,
-    run: BoxFuture<'static, Result<()>>,
+    /// Makes the change, and says how to undo it, if that is possible.
+    run: BoxFuture<'static, Result<Option<String>>>,
 }
 
 impl Plan {
     /// A plan whose `run` is awaited only after confirmation.
     pub fn new(title: String, back: Link, run: impl Future<Output = Result<()>> + Send + 'static) -> Self {
+        Self::with_undo(title, back, run.map(|outcome| outcome.map(|()| None)))
+    }
+
+    /// As [`Plan::new`], for a `run` that may say how to undo it.
+    pub fn with_undo(
+        title: String,
+        back: Link,
+        run: impl Future<Output = Result<Option<String>>> + Send + 'static,
+    ) -> Self {
         Self {
             title,
             steps: Vec::new(),
@@ -122,20 +132,27 @@ impl Plan {
             return Err(Error::conflict(rejection));
         }
 
-        let model = json!({
+        let mut model = json!({
             "action": self.title, "steps": self.steps, "warning": self.warning, "confirm": self.confirm,
             "obstacle": self.obstacle, "plan": self.digest(), "done": !is_dry,
         });
-        let done = html! {
-            h1.fine { "Done" } .card { (self.description()) } p {
-                a.button.primary href=(self.back) autofocus { "Continue" }
-            }
-        };
+        let description = self.description();
+        let back = self.back.clone();
 
+        let mut undo = None;
         if !is_dry {
             // As a task, so that a closed tab doesn't leave the change half made.
-            tokio::spawn(self.run(request.user.name())).await.map_err(Error::unavailable)??;
+            undo = tokio::spawn(self.run(request.user.name())).await.map_err(Error::unavailable)??;
         }
+        if let Some(undo) = &undo {
+            model["undo"] = json!(undo);
+        }
+
+        let done = html! {
+            h1.fine { "Done" }
+            .card { (description) @if let Some(undo) = &undo { p { (undo) } } }
+            p { a.button.primary href=(back) autofocus { "Continue" } }
+        };
 
         Ok(if request.is_api {
             layout::api(request, model, &[])
@@ -152,10 +169,10 @@ impl Plan {
         let unconfirmed = self.confirm.as_ref().filter(|name| request.text("confirm") != *name);
         self.obstacle
             .clone()
-            .or(unconfirmed.map(|name| format!("This can't be undone: \"confirm\" must be {name}")))
+            .or(unconfirmed.map(|name| format!("This destroys data: \"confirm\" must be {name}")))
     }
 
-    async fn run(self, user: Option<String>) -> Result<()> {
+    async fn run(self, user: Option<String>) -> Result<Option<String>> {
         let late =
             || Error::unavailable("the change hasn't ended within a minute; check whether it was made");
         let outcome = tokio::time::timeout(RUN_TIMEOUT, self.run).await.unwrap_or_else(|_| Err(late()));

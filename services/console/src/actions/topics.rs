@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use loggos_client::OffsetSpec;
 use loggos_client::admin::{ConfigChange, ConfigOwner, NewTopic};
 use loggos_inspect::model::humanize::{self, count, some_of};
-use loggos_inspect::model::impact;
+use loggos_inspect::model::{impact, undo};
 use loggos_inspect::{Inspector, OffsetRange, Scope, TopicDeletion};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_runtime::options::pair;
@@ -94,8 +94,18 @@ pub async fn set_config(request: &Request, owner: ConfigOwner) -> Result<Plan> {
     let title =
         format!("Change {name} of {kind} {of} from \"{}\" to {after}", current.value.unwrap_or_default());
 
-    let run = async move { Ok(admin.alter_configs(&owner, &[change]).await?) };
-    let mut plan = Plan::new(title, Link::to(&request.link.path), run).covering(preview.deletes.to_string());
+    let began = inspector.now;
+    let deletes = preview.deletes;
+    let run = async move {
+        let undo = admin.alter_configs_with_undo(&owner, &[change]).await?;
+        Ok(match (owner, undo) {
+            (ConfigOwner::Topic(topic), Some(undo)) if deletes => {
+                Some(undo::of_retention(&topic, undo, began))
+            }
+            _ => None,
+        })
+    };
+    let mut plan = Plan::with_undo(title, Link::to(&request.link.path), run).covering(deletes.to_string());
     if !preview.sentences.is_empty() {
         plan = plan.warning(preview.sentences.join(" "));
     }
@@ -106,7 +116,8 @@ pub async fn set_config(request: &Request, owner: ConfigOwner) -> Result<Plan> {
 pub async fn delete(request: &Request, name: TopicName) -> Result<Plan> {
     let admin = request.admin()?;
     let inspector = request.inspect().await?;
-    let TopicDeletion { partitions, ranges, records, .. } = inspector.preview_topic_deletion(&name).await?;
+    let TopicDeletion { partitions, ranges, records, is_tiered } =
+        inspector.preview_topic_deletion(&name).await?;
     let refusal = inspector.topic_deletion_refusal(&name).await;
 
     let mut steps = vec![format!("It has {}.", count(partitions, "partition"))];
@@ -127,8 +138,11 @@ pub async fn delete(request: &Request, name: TopicName) -> Result<Plan> {
     let title = format!("Delete topic {name} with all its records");
     let id = inspector.metadata.topics.get(&name).map(|topic| topic.id.to_string()).unwrap_or_default();
     let deleted = name.clone();
-    let run = async move { Ok(admin.delete_topic(&deleted).await?) };
-    let plan = Plan::new(title, Link::to("topics"), run).steps(steps).warning(warning);
+    let run = async move {
+        let undo = admin.delete_topic_with_undo(&deleted).await?;
+        Ok(undo::of_topic(&deleted, is_tiered, undo))
+    };
+    let plan = Plan::with_undo(title, Link::to("topics"), run).steps(steps).warning(warning);
     let plan = plan.obstacle(refusal.map(|refusal| refusal.to_string()));
     // The confirmation fails if the topic was recreated since the preview, or has grown beyond `ends`. The
     // pin is no offset: it only tells the confirmation that its preview was open-ended.
@@ -159,15 +173,24 @@ pub async fn delete_records(request: &Request, name: TopicName) -> Result<Plan> 
     }
     let refusal = if ranges.is_empty() { None } else { inspector.record_deletion_refusal(&name).await };
 
+    let topic = name.clone();
+    let began = inspector.now;
     let run = async move {
-        for (id, range) in ranges {
-            admin.delete_records(&id, range.end).await?;
+        let cutoffs = ranges.iter().map(|(id, range)| (id.partition, range.end)).collect();
+        let deletion = admin.delete_topic_records(&topic, cutoffs).await;
+        let undo = undo::of_deletion(&topic, &deletion, began);
+        let Some(error) = deletion.error else { return Ok(undo) };
+
+        let mut error = Error::from(error);
+        if deletion.done > 0 {
+            error.message += &format!("; {} of {} partitions were done before.", deletion.done, ranges.len());
         }
-        Ok(())
+        error.message.extend(undo.map(|undo| format!(" {undo}")));
+        Err(error)
     };
 
     let topic_id = inspector.metadata.topics.get(&name).map(|topic| topic.id);
-    let plan = Plan::new(format!("Delete the records of {name} {which}"), Link::topic(&name), run);
+    let plan = Plan::with_undo(format!("Delete the records of {name} {which}"), Link::topic(&name), run);
     let plan = plan.steps(steps).warning(warning).covering(format!("{topic_id:?}{ids:?}"));
     let plan = plan.obstacle(refusal.map(|refusal| refusal.to_string()));
     Ok(plan.carrying(pins).confirmed_by(name.as_str()))

@@ -19,6 +19,7 @@ use super::humanize::{self, count, elapsed, elapsed_ms, some_of};
 use super::kind::Kind;
 use super::log_dir::Disk;
 use super::quorum::Voter;
+use super::undo;
 
 /// A fuller disk is a warning.
 const DISK_WARNING_PERCENT: i64 = 90;
@@ -30,6 +31,32 @@ const DISK_WARNING_MS: i64 = 3 * 86_400_000;
 const DISK_REMARK_MS: i64 = 30 * 86_400_000;
 /// Topics for which one finding offers an unclean election.
 const ELECTIONS_MAX: usize = 3;
+
+/// The topic configs that list the replicas to which a throttle applies.
+pub const THROTTLED_REPLICAS: [&str; 2] =
+    ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+
+/// The topics whose replicas catch up no faster than a throttle allows.
+#[derive(Clone, Debug)]
+pub struct Throttles {
+    pub topics: BTreeSet<TopicName>,
+    /// The lowest rate of any broker.
+    pub bytes_per_second: i64,
+}
+
+impl Throttles {
+    /// The remedy for these partitions, if one of them is throttled.
+    fn remedy(&self, ids: &[TopicPartition]) -> Option<String> {
+        let topic = &ids.iter().find(|id| self.topics.contains(&id.topic))?.topic;
+        let rate = humanize::bytes(self.bytes_per_second as f64);
+        let [leader, follower] = THROTTLED_REPLICAS;
+        Some(format!(
+            "A replication throttle of {rate}/s applies to {topic}, whose replicas never catch up if it takes more. \
+             Unless a reassignment needs the throttle, remove it: `loggos topic alter {topic} --delete-config \
+             {leader} --delete-config {follower}`."
+        ))
+    }
+}
 
 /// A cluster at a glance.
 #[derive(Clone, Debug, Serialize)]
@@ -170,9 +197,10 @@ pub enum Scope {
     AllTopics,
 }
 
-/// One finding for all partitions that have the same outage.
+/// One finding for all partitions that have the same outage. `tiered` has the topics with a backup.
 pub fn outage_findings(
     outages: &BTreeMap<TopicPartition, Outage>,
+    tiered: &BTreeSet<TopicName>,
     hosts: &Hosts,
     now: Timestamp,
 ) -> Vec<Finding> {
@@ -186,7 +214,7 @@ pub fn outage_findings(
     let causes: BTreeSet<_> = outages.values().map(|outage| (&outage.down, &outage.offline)).collect();
     let scope = if topics.len() > 1 && causes.len() == 1 { Scope::AllTopics } else { Scope::OwnTopics };
 
-    alike.into_iter().map(|(outage, ids)| no_leader(&ids, outage, scope, hosts, now)).collect()
+    alike.into_iter().map(|(outage, ids)| no_leader(&ids, outage, scope, tiered, hosts, now)).collect()
 }
 
 /// The finding about partitions without a leader.
@@ -194,6 +222,7 @@ pub fn no_leader(
     ids: &[&TopicPartition],
     outage: &Outage,
     scope: Scope,
+    tiered: &BTreeSet<TopicName>,
     hosts: &Hosts,
     now: Timestamp,
 ) -> Finding {
@@ -233,13 +262,20 @@ pub fn no_leader(
     }
 
     let topics: BTreeSet<&TopicName> = ids.iter().map(|id| &id.topic).collect();
+    let mut backed_up = topics.iter().filter(|topic| tiered.contains(*topic));
+    let mut fork =
+        backed_up.next().map(|topic| undo::of_unclean_election(topic, "now") + " ").unwrap_or_default();
+    if backed_up.next().is_some() {
+        fork += "So does a fork of each other tiered topic. ";
+    }
+
     let topics: Vec<&TopicName> = topics.into_iter().take(ELECTIONS_MAX).collect();
     let names = match scope {
         Scope::OwnTopics => Vec::from_iter(topics.iter().map(|topic| shell_word(topic.as_str()))).join(" "),
         Scope::AllTopics => "--all-topics".to_owned(),
     };
     let election = format!(
-        "Only if no disk with an in-sync replica can come back, hold an unclean election, which loses the \
+        "{fork}Only if no disk with an in-sync replica can come back, hold an unclean election, which loses the \
          records that the new leader lacks: `loggos topic elect-leaders --unclean {names}` shows it, and \
          --execute holds it."
     );
@@ -254,6 +290,7 @@ pub fn replication_findings(
     metadata: &Metadata,
     min_isr: &BTreeMap<TopicName, usize>,
     moving: &BTreeMap<TopicPartition, Reassignment>,
+    throttles: Option<&Throttles>,
     hosts: &Hosts,
 ) -> Vec<Finding> {
     let mut lagging: BTreeMap<(BrokerId, Kind), Vec<TopicPartition>> = BTreeMap::new();
@@ -276,7 +313,11 @@ pub fn replication_findings(
             _ => (Warning, "Replicas are out of sync"),
         };
         let message = format!("{what} in {}: {}.", count(ids.len(), "partition"), some_of(&ids));
-        let remedy = format!("Check broker {}, or let it catch up after a restart.", hosts.broker(broker));
+        let broker_name = hosts.broker(broker);
+        let remedy = match throttles.and_then(|throttles| throttles.remedy(&ids)) {
+            Some(remedy) => format!("{remedy} Otherwise check broker {broker_name}."),
+            None => format!("Check broker {broker_name}, or let it catch up after a restart."),
+        };
         let finding = Finding::new(severity, kind, message, &remedy).due_to([Part::Replicas(broker)]);
 
         // If nothing else explains a broker that lags, its worse finding stands for both.

@@ -35,6 +35,7 @@ kinds! {
     ZoneHasMajority = "zone_has_majority",
     OtherEnsemble = "other_ensemble",
     ServerNotJoined = "server_not_joined",
+    RegistryMemory = "registry_memory",
 
     // Brokers and partitions.
     BrokerCutOff = "broker_cut_off",

@@ -60,6 +60,7 @@ pub mod stuck;
 mod suspects;
 pub mod tier;
 pub mod topic;
+pub mod undo;
 
 #[cfg(test)]
 mod stuck_tests;

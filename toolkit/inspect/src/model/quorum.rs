@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::finding::{Finding, Part, Severity};
 use super::host_name::on_host;
-use super::humanize::{count, duration};
+use super::humanize::{bytes, count, duration};
 use super::kind::Kind;
 
 /// A voter that is silent or behind for less may only be restarting.
@@ -18,6 +18,10 @@ const OUT_OF_SYNC_MS: i64 = 5000;
 const ZONES_MIN: usize = 3;
 /// Fewer voters survive no failure, so no voter retires and leaves fewer.
 const SAFE_VOTERS_MIN: usize = 3;
+
+/// A larger share of a server's memory for the registry is a warning. Writing a snapshot of it takes as much
+/// again, and the broker needs the rest.
+const REGISTRY_PERCENT_MAX: u64 = 25;
 
 /// The servers of the ensemble.
 #[derive(Clone, Debug, Default)]
@@ -51,6 +55,9 @@ pub struct Voter {
     /// The closed ports and slow lookups that it reports.
     #[serde(skip)]
     pub network_problems: Vec<NetworkProblem>,
+    /// The bytes that the registry takes in its memory, and the bytes of that memory.
+    #[serde(skip)]
+    pub memory: Option<(u64, u64)>,
     /// `None` if it is a zone of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
@@ -83,7 +90,28 @@ impl Voter {
 
 impl Quorum {
     pub fn findings(&self) -> Vec<Finding> {
-        self.voters.iter().filter_map(|voter| self.voter_finding(voter)).chain(self.zone_finding()).collect()
+        let of_voters = self.voters.iter().filter_map(|voter| self.voter_finding(voter));
+        of_voters.chain(self.zone_finding()).chain(self.memory_finding()).collect()
+    }
+
+    /// The finding about the server with the least memory, since all hold the whole registry.
+    fn memory_finding(&self) -> Option<Finding> {
+        let measured = self.servers().filter_map(|server| Some((server, server.memory?)));
+        let (server, (used, limit)) = measured.min_by_key(|(_, (_, limit))| *limit)?;
+        if used.saturating_mul(100) <= limit.saturating_mul(REGISTRY_PERCENT_MAX) {
+            return None;
+        }
+
+        let message = format!(
+            "The registry's nodes take {} of the {} of memory of coordination server {}. A server needs over twice \
+             their size, and without that it fails at each start.",
+            bytes(used as f64),
+            bytes(limit as f64),
+            on_host(server.server, server.host.as_deref())
+        );
+        let remedy = "Give the servers more memory. Or find what has grown with `loggos registry ls /`, stop the \
+                      client that creates those nodes, and remove them; below /consumers, delete unused groups.";
+        Some(Finding::new(Severity::Warning, Kind::RegistryMemory, message, remedy))
     }
 
     pub fn servers(&self) -> impl Iterator<Item = &Voter> {

@@ -141,7 +141,14 @@ fn explain(
     now: Timestamp,
 ) -> Option<Finding> {
     if let Some(outage) = &row.outage {
-        return Some(health::no_leader(&[&row.id], outage, health::Scope::OwnTopics, &Hosts::default(), now));
+        return Some(health::no_leader(
+            &[&row.id],
+            outage,
+            health::Scope::OwnTopics,
+            &Default::default(),
+            &Hosts::default(),
+            now,
+        ));
     }
 
     if let Some(finding) = records_deleted(group, row).or_else(|| beyond_the_end(row)) {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{BrokerId, PartitionId, Timestamp, TopicName};
 use loggos_protocol::printable::shell_word;
-use loggos_protocol::sentences::{GARBAGE_IS_LEFT, OBJECTS_ARE_MISSING, VANISHED_TOPIC_IS_KEPT};
+use loggos_protocol::sentences::{
+    GARBAGE_IS_LEFT, OBJECTS_ARE_MISSING, STORE_IS_FULL, VANISHED_TOPIC_IS_KEPT,
+};
 use loggos_protocol::tiering::{PartitionTier, SnapshotFacts, StoreFacts};
 use serde::Serialize;
 
@@ -18,6 +20,14 @@ const STALE_INTERVALS: i64 = 3;
 const STALE_MS_MIN: i64 = 600_000;
 /// A broker that keeps up has a few parts per partition waiting at most.
 const BACKLOG_BYTES_MAX: u64 = 1 << 30;
+
+const FULL_STORE_REMEDY: &str = "Add space to the store. Or delete topics or records, and lower \
+    loggos.tier.snapshots.hours: they leave the store with their last snapshot, which ends their undo, and \
+    backups then resume.";
+/// The remedy for a broker's disk that fills while nothing is uploaded.
+pub const STUCK_UPLOADS_REMEDY: &str = "Tiered records can't leave the disk while their uploads are stuck, so \
+    repair the object store first, or add space. A lower retention of a tiered topic would delete its history \
+    before it frees the disk.";
 
 /// The responses of all brokers.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -72,6 +82,27 @@ impl Tiering {
             .collect()
     }
 
+    /// Whether some broker can't move its records to the store.
+    pub fn has_stuck_uploads(&self) -> bool {
+        let is_failing = |store: &StoreFacts| store.refusal.is_some() || store.outage.is_some();
+        let mut partitions = self.topics.values().flat_map(BTreeMap::values);
+        self.brokers.values().any(is_failing)
+            || partitions.any(|one| one.obstacle.is_some() && one.untiered_bytes > 0)
+    }
+
+    /// Replaces the advice to lower a retention, where it is the store that keeps the disks full.
+    pub fn correct_disk_remedies(&self, findings: &mut [Finding]) {
+        if !self.has_stuck_uploads() {
+            return;
+        }
+
+        for finding in
+            findings.iter_mut().filter(|one| matches!(one.kind, Kind::DiskFull | Kind::DiskFilling))
+        {
+            STUCK_UPLOADS_REMEDY.clone_into(&mut finding.remedy);
+        }
+    }
+
     /// The problems of the last garbage collection, which brokers report among those of snapshots.
     fn listing_findings(&self) -> impl Iterator<Item = Finding> {
         self.store().into_iter().flat_map(|store| &store.snapshot_problems).filter_map(|problem| {
@@ -93,6 +124,18 @@ impl Tiering {
 
     fn snapshot_finding(&self, now: Timestamp) -> Option<Finding> {
         let store = self.store()?;
+        // A full store doesn't recover by itself, so its finding doesn't wait until the snapshot is stale.
+        if let Some(problem) = store.snapshot_problems.iter().find(|problem| problem.contains(STORE_IS_FULL))
+        {
+            let message = format!("New records are not backed up: {problem}.");
+            return Some(Finding::new(
+                Severity::Warning,
+                Kind::TierStaleSnapshot,
+                message,
+                FULL_STORE_REMEDY,
+            ));
+        }
+
         let stale_ms = store.interval_ms.saturating_mul(STALE_INTERVALS).max(STALE_MS_MIN);
         let mut message = match store.exact_until {
             Some(until) if humanize::elapsed_ms(until, now) <= stale_ms => return None,
@@ -124,8 +167,11 @@ impl Tiering {
                 others => format!(" and {}", count(others, "other partition")),
             };
             let message = format!("Tiered storage is stuck in {topic}-{first}{others}: {obstacle}.");
-            let remedy =
-                "Check the object store. The leader retries, and keeps the records on its disk meanwhile.";
+            let remedy = if obstacle.contains(STORE_IS_FULL) {
+                FULL_STORE_REMEDY
+            } else {
+                "Check the object store. The leader retries, and keeps the records on its disk meanwhile."
+            };
             Some(Finding::new(Severity::Warning, Kind::TierObstacle, message, remedy))
         })
     }
@@ -160,6 +206,13 @@ fn broker_findings(broker: &str, store: &StoreFacts) -> Vec<Finding> {
         Finding::new(Severity::Warning, Kind::TierRefused, message, remedy)
     });
 
+    let outage = store.outage.as_ref().map(|why| {
+        let message = format!("Broker {broker} has not reached the object store since its start: {why}.");
+        let remedy = "Check the object store, and this broker's --tier and credentials. It retries, and keeps the \
+                      records on its disk meanwhile.";
+        Finding::new(Severity::Warning, Kind::TierObstacle, message, remedy)
+    });
+
     let backlog = (store.backlog_bytes > BACKLOG_BYTES_MAX).then(|| {
         let message = format!(
             "Broker {broker} has {} waiting for upload.",
@@ -170,7 +223,7 @@ fn broker_findings(broker: &str, store: &StoreFacts) -> Vec<Finding> {
         Finding::new(Severity::Warning, Kind::TierBacklog, message, remedy)
     });
 
-    [lost, refused, backlog].into_iter().flatten().collect()
+    [lost, refused, outage, backlog].into_iter().flatten().collect()
 }
 
 #[cfg(test)]
@@ -214,6 +267,25 @@ mod tests {
         let reasons = Vec::from_iter(all.iter().map(|(reason, _)| *reason));
         assert_eq!(reasons, ["tier_lost_object", "tier_refused", "tier_backlog"]);
         assert_eq!(all[2].1, "Broker 2 has 2.0 GB waiting for upload.");
+    }
+
+    #[test]
+    fn an_outage_is_no_refusal_and_no_reason_to_lower_a_retention() {
+        let mut disk =
+            [Finding::new(Severity::Warning, Kind::DiskFull, String::new(), "Lower the retention.")];
+        let mut tiering =
+            Tiering { brokers: [(BrokerId::new(2), StoreFacts::default())].into(), ..Tiering::default() };
+        tiering.correct_disk_remedies(&mut disk);
+        assert_eq!(disk[0].remedy, "Lower the retention.");
+
+        tiering.brokers.values_mut().for_each(|store| store.outage = Some("503".to_owned()));
+        tiering.correct_disk_remedies(&mut disk);
+        assert_eq!(disk[0].remedy, STUCK_UPLOADS_REMEDY);
+
+        let findings = tiering.findings(&Hosts::default(), NOW);
+        assert!(
+            matches!(&findings[..], [one] if one.message.contains("503") && !one.remedy.contains("reset"))
+        );
     }
 
     #[test]

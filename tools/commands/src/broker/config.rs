@@ -1,7 +1,7 @@
 //! `loggos config describe, set, reset`: the dynamic configs of one broker or of all, and subscriptions to
 //! clients' metrics.
 
-use std::io::Write;
+use std::io::{self, IsTerminal, Write};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -10,7 +10,7 @@ use loggos_config::keys::ignored_key;
 use loggos_config::{Source, UpdateMode, agreement, broker_key, is_sensitive, topic_key};
 use loggos_inspect::model::config::Config;
 use loggos_inspect::model::impact;
-use loggos_inspect::{Inspector, decides_deletion};
+use loggos_inspect::{Inspector, decides_deletion, decides_forgetting};
 use loggos_protocol::ids::BrokerId;
 use loggos_runtime::options::{Bootstrap, pair};
 use loggos_runtime::telemetry::{complain, complain_with_list};
@@ -101,7 +101,7 @@ struct Alteration {
     #[arg(long)]
     dry_run: bool,
 
-    /// Make the change even if topics then delete stored records sooner
+    /// Make the change even if stored records are deleted sooner, or offsets or snapshots are forgotten
     #[arg(long)]
     allow_data_loss: bool,
 
@@ -221,6 +221,7 @@ impl Alteration {
         }
         resource.validate(&admin, changes).await?;
         let losses = losses(&admin, &resource, changes).await?;
+        let forgotten = forgotten(&admin, &resource, changes).await;
 
         if self.dry_run {
             let steps = changes.iter().map(|change| format!("Would {}.", step(change, &resource)));
@@ -229,10 +230,17 @@ impl Alteration {
             } else {
                 "replace --dry-run by --allow-data-loss"
             };
-            return preview::report(&Vec::from_iter(steps.chain(remarks).chain(losses)), Some(advice));
+            let effects = Vec::from_iter(steps.chain(remarks).chain(losses).chain(forgotten));
+            return preview::report(&effects, Some(advice));
         }
         if !losses.is_empty() && !self.allow_data_loss {
             complain_with_list("nothing was changed; add --allow-data-loss to accept this:", &losses);
+            return Err(Failure::Reported(2));
+        }
+
+        forgotten.iter().for_each(|sentence| complain(sentence));
+        if !forgotten.is_empty() && !self.allow_data_loss && !is_confirmed() {
+            complain("nothing was changed");
             return Err(Failure::Reported(2));
         }
 
@@ -304,12 +312,41 @@ async fn losses(
         return Ok(Vec::new());
     }
 
-    let owner = match resource {
-        Resource::Broker(id) => Some(ConfigOwner::Broker(*id)),
-        _ => None,
-    };
+    let owner = owner_of(resource);
     let describe = async |inspector: &Inspector| inspector.losses(owner.as_ref(), &changes).await;
     Ok(preview::effects(admin, describe).await?)
+}
+
+/// What the brokers forget sooner of offsets and snapshots.
+async fn forgotten(admin: &Admin, resource: &Resource, changes: &[ConfigChange]) -> Vec<String> {
+    let changes = Vec::from_iter(changes.iter().map(key_and_value));
+    if !changes.iter().any(|(key, _)| decides_forgetting(key)) {
+        return Vec::new();
+    }
+
+    let owner = owner_of(resource);
+    let describe = async |inspector: &Inspector| inspector.forgotten(owner.as_ref(), &changes).await;
+    let unknown = || vec!["If the new value is lower, offsets or snapshots are forgotten sooner.".to_owned()];
+    preview::briefly(admin, describe).await.unwrap_or_else(unknown)
+}
+
+/// `None` stands for all brokers.
+const fn owner_of(resource: &Resource) -> Option<ConfigOwner> {
+    match resource {
+        Resource::Broker(id) => Some(ConfigOwner::Broker(*id)),
+        _ => None,
+    }
+}
+
+/// Asks the user at a terminal. A script goes ahead.
+fn is_confirmed() -> bool {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return true;
+    }
+
+    complain("type yes to accept this:");
+    let mut line = String::new();
+    io::stdin().read_line(&mut line).is_ok() && line.trim() == "yes"
 }
 
 fn step(change: &ConfigChange, resource: &Resource) -> String {

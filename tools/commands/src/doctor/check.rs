@@ -65,6 +65,13 @@ impl Check {
         if is_bad { Self::error(self.kind, self.finding, remedy) } else { self }
     }
 
+    /// Replaces a remedy that doesn't fit the cause.
+    pub fn replace_remedy(&mut self, unfit: &str, remedy: &str) {
+        if self.remedy.as_deref() == Some(unfit) {
+            self.remedy = Some(remedy.to_owned());
+        }
+    }
+
     /// `cause` must be the kind of a failed check that is at least as bad.
     pub fn caused_by(self, cause: Option<Kind>) -> Self {
         Self { cause, ..self }

@@ -50,6 +50,8 @@ pub struct Survey {
     /// The brokers that run with `--secure` in an open cluster.
     unsecured: Vec<BrokerId>,
     tier: Option<StoreFacts>,
+    #[serde(skip)]
+    pub has_stuck_uploads: bool,
     /// The offsets of each broker's groups, and its limit.
     group_offsets: BTreeMap<BrokerId, (usize, usize)>,
     /// What each broker doesn't serve after repeated panics.
@@ -101,6 +103,7 @@ impl Survey {
             let overview = inspector.overview().await;
             let voters = overview.voters.as_ref().map(Vec::len);
             let config_checks = super::configs::checks(inspector, &overview.hosts).await;
+            let tiering = inspector.tiering(&TierQuery::default()).await;
             Ok(Self {
                 overview,
                 clock_skews_ms,
@@ -110,7 +113,8 @@ impl Survey {
                 voters,
                 missing,
                 unsecured,
-                tier: inspector.tiering(&TierQuery::default()).await.store().cloned(),
+                tier: tiering.store().cloned(),
+                has_stuck_uploads: tiering.has_stuck_uploads(),
                 group_offsets: inspector.group_offsets(),
                 quarantined,
                 config_checks,

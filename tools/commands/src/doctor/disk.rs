@@ -14,6 +14,8 @@ use loggos_storage::space::disk_space;
 
 use super::check::Check;
 
+/// The remedy for a volume of records that is nearly full.
+pub const MORE_SPACE: &str = "add space, or lower retention.ms or retention.bytes with `loggos topic alter`";
 /// The default size of the journal.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 const FREE_PERCENT_MIN: u64 = 10;
@@ -89,13 +91,12 @@ impl Disk {
             Kind::DiskSpace,
             format!("{directory} has {} of {} free", HumanBytes(free), HumanBytes(self.total_bytes)),
         );
-        let more_space = "add space, or lower retention.ms or retention.bytes with `loggos topic alter`";
         let is_tight = free < self.total_bytes / 100 * FREE_PERCENT_MIN;
         let mut checks = vec![match self.purpose {
             // A journal reuses its files, so it can work on a full volume.
             Purpose::Journal => space.warn_if(is_tight, "add space, or lower loggos.journal.bytes"),
             Purpose::Data | Purpose::Logs => {
-                space.warn_if(is_tight, more_space).fail_if(free < FREE_BYTES_MIN, more_space)
+                space.warn_if(is_tight, MORE_SPACE).fail_if(free < FREE_BYTES_MIN, MORE_SPACE)
             }
         }];
 

@@ -28,6 +28,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use loggos_inspect::Kind;
+use loggos_inspect::model::tier::STUCK_UPLOADS_REMEDY;
 use loggos_runtime::credentials::Access;
 use loggos_runtime::data_dir::ADDRESSES_FILE;
 use loggos_runtime::exit::Failure;
@@ -40,6 +41,12 @@ use serde_json::json;
 use self::check::{Check, Status};
 use self::cluster::Survey;
 use super::http::{Endpoint, Server};
+
+/// How the client says that something listens at the address, and has hung up.
+const CLOSED_WITHOUT_RESPONSE: &str = "closed the connection without a response";
+/// The remedy for a server that runs, and closes new connections.
+const CLOSED_REMEDY: &str = "a server runs there. If the port and TLS are right, its log names the limit that it \
+    has reached, such as max.connections or the open files: stop the client that holds the connections, or raise it";
 
 /// Options of `loggos doctor`.
 #[derive(Args)]
@@ -84,6 +91,12 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             None
         }
     };
+
+    if survey.as_ref().is_some_and(|survey| survey.has_stuck_uploads) {
+        for check in &mut checks {
+            check.replace_remedy(disk::MORE_SPACE, STUCK_UPLOADS_REMEDY);
+        }
+    }
 
     checks.extend(survey.iter().flat_map(Survey::checks));
     checks.sort_by_key(|check| Reverse((check.status, check.is_advice())));
@@ -137,6 +150,7 @@ async fn take_survey(options: &Options, server: &Server) -> Result<Result<Survey
     };
     Ok(Err(match state {
         Some(state) => not_ready(&why, &state),
+        None if why.contains(CLOSED_WITHOUT_RESPONSE) => Check::error(Kind::Cluster, why, CLOSED_REMEDY),
         None => Check::error(Kind::Cluster, why, "start the server, or give its address with --bootstrap"),
     }))
 }

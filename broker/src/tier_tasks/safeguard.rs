@@ -1,0 +1,232 @@
+//! The snapshots for which deletions and shutdowns wait. Each is of a round that begins after its request, so
+//! it has every record that was committed by then. The step goes ahead even if its snapshot fails: a deletion
+//! is the remedy for a disk that an outage of the store has filled.
+
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{TopicId, TopicName};
+use loggos_protocol::sentences::STORE_IS_FULL;
+use loggos_protocol::tiering::{self, SnapshotFacts, Undo};
+use loggos_registry::{RegistryError, clock};
+use loggos_tier::catalog::{self, PIN_REQUEST, Pinned, Purpose, Status};
+use loggos_tier::snapshot::RETENTION_KEYS;
+use loggos_tier::unsaved;
+use tokio::sync::OnceCell;
+
+use super::{Ownership, Tier, disabling};
+use crate::config::Configs;
+
+/// The longest that a deletion or a shutdown waits for its snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(8);
+/// A deletion requests so many rounds while one fails or misses a leader, as during a failover.
+const ROUNDS_MAX: usize = 3;
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
+const LEASE_GRACE: Duration = Duration::from_secs(1);
+const LEASE_POLL: Duration = Duration::from_millis(20);
+
+#[derive(Debug, thiserror::Error)]
+enum SafeguardError {
+    #[error("{0}")]
+    Obstacle(String),
+    #[error("no round has ended in time")]
+    Timeout,
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+}
+
+/// The snapshot that precedes a request's deletions, if there is one.
+#[derive(Debug, Default)]
+pub struct Safeguard {
+    snapshot: Option<Pinned>,
+    /// Whether the snapshot only stands in for one that has failed, and so lacks the newest records.
+    is_older: bool,
+}
+
+impl Safeguard {
+    pub const fn has_snapshot(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
+    pub fn undo_of(&self, topic: &TopicName) -> Undo {
+        let snapshot = self.snapshot.as_ref().map(|pinned| {
+            let mut facts = SnapshotFacts::default();
+            facts.number = pinned.number;
+            facts.time = pinned.time;
+            facts.is_exact = !self.is_older && !pinned.unreported.contains(topic);
+            facts
+        });
+        Undo { snapshot }
+    }
+}
+
+/// Logs how to undo the `step` that is about to follow, since only Loggos' own tools print that.
+pub fn log_undo(topic: &TopicName, undo: Undo, step: &str) {
+    if let Some(snapshot) = undo.snapshot {
+        let undo = tiering::undo_command(topic, snapshot);
+        let is_complete = snapshot.is_exact;
+        tracing::info!(%topic, snapshot = snapshot.number, is_complete, undo, "a pinned snapshot precedes {step}");
+    }
+}
+
+/// The safeguard of one request, which may alter hundreds of topics. The first that needs it takes it.
+pub type SharedSafeguard = OnceCell<Safeguard>;
+
+impl Tier {
+    /// Waits for a snapshot before this broker stops.
+    pub async fn snapshot_before_shutdown(&self) {
+        if self.generation().is_none() {
+            return;
+        }
+
+        // The last server of an ensemble has no registry to wait for.
+        let lease_ends = async {
+            let mut held = Instant::now();
+            while held.elapsed() < LEASE_GRACE {
+                if self.table.lease().holds(clock::moment()) {
+                    held = Instant::now();
+                }
+                tokio::time::sleep(LEASE_POLL).await;
+            }
+        };
+        let purpose = Purpose::Shutdown;
+        let reason = tokio::select! {
+            () = lease_ends => Some("the coordinator is unavailable".to_owned()),
+            status = catalog::request_snapshot(&self.registry, purpose, SNAPSHOT_TIMEOUT) => match status {
+                Ok(status) => status.obstacle.or(status.inexact.into_iter().next()),
+                Err(error) => Some(error.to_string()),
+            },
+        };
+
+        if let Some(reason) = reason {
+            tracing::warn!(?purpose, reason, "the last snapshot in the tier may lack the newest records");
+        }
+    }
+
+    /// Waits for a snapshot before these `topics` are deleted. The round that finds them gone pins it.
+    pub async fn snapshot_before_deletion(&self, topics: &[TopicName]) -> Safeguard {
+        let round = || async {
+            Ok(catalog::request_snapshot(&self.registry, Purpose::Deletion, SNAPSHOT_TIMEOUT).await?)
+        };
+        let status = self.await_round(topics, SNAPSHOT_TIMEOUT, round).await;
+
+        // An undelete finds its snapshot by the topic's name, so this needs no number.
+        let snapshot = status.map(|status| Pinned {
+            time: status.current.unwrap_or_default(),
+            unreported: status.unreported,
+            ..Pinned::default()
+        });
+        Safeguard { snapshot, is_older: false }
+    }
+
+    /// Notes that these `topics` were deleted without a snapshot, so that their undelete fails.
+    pub async fn note_unsaved(&self, topics: &[(TopicName, TopicId)]) {
+        if topics.is_empty() {
+            return;
+        }
+
+        if let Err(error) = unsaved::record(&self.registry, topics).await {
+            tracing::warn!(?topics, %error, "can't record that an undelete would lack these topics' newest records");
+        }
+    }
+
+    /// Waits for a snapshot before records of these `topics` are deleted, and has it pinned. The rounds
+    /// would pin the last one that shows no deletion, but which that is can't be told to the client yet.
+    pub async fn pin_snapshot(&self, topics: &[TopicName], timeout: Duration) -> Safeguard {
+        let round = || async {
+            let request = catalog::overwrite(&self.registry, PIN_REQUEST, &[]).await?;
+            let mut status = catalog::request_snapshot(&self.registry, Purpose::Deletion, timeout).await?;
+            // A controller of release 0.7.0 serves no such request.
+            status.pinned.take_if(|pinned| pinned.request < request);
+            if let Some(pinned) = &status.pinned {
+                status.obstacle = None;
+                status.unreported.clone_from(&pinned.unreported);
+            }
+            Ok(status)
+        };
+
+        let status = self.await_round(topics, timeout.min(SNAPSHOT_TIMEOUT), round).await;
+        if let Some(pinned) = status.and_then(|status| status.pinned) {
+            return Safeguard { snapshot: Some(pinned), is_older: false };
+        }
+
+        // The newest snapshot has all that is backed up. A fork by time could take a still older one.
+        let read = tokio::time::timeout(CATALOG_TIMEOUT, catalog::read(&self.registry)).await;
+        let newest = match read {
+            Ok(Ok((catalog, _))) => catalog.newest_snapshot().copied(),
+            _ => None,
+        };
+        let snapshot = newest.map(|one| Pinned { number: one.number, time: one.time, ..Pinned::default() });
+        Safeguard { snapshot, is_older: true }
+    }
+
+    /// Pins a snapshot before a change of a tiered topic's configs, if that can delete records.
+    pub(crate) async fn snapshot_before_change(
+        &self,
+        topic: &TopicName,
+        before: &Configs,
+        after: &Configs,
+        shared: &SharedSafeguard,
+    ) -> Option<Undo> {
+        let deletes = disabling::is_under_way(after)
+            || RETENTION_KEYS.iter().any(|key| before.get(*key) != after.get(*key));
+        if !deletes {
+            return None;
+        }
+
+        let safeguard =
+            shared.get_or_init(|| self.pin_snapshot(std::slice::from_ref(topic), SNAPSHOT_TIMEOUT));
+        let undo = safeguard.await.undo_of(topic);
+        log_undo(topic, undo, "a change of retention");
+        Some(undo)
+    }
+
+    /// Repeats `round` until all leaders of the `topics` have reported. Returns the status after the last
+    /// round that has succeeded.
+    async fn await_round<F: Future<Output = Result<Status, SafeguardError>>>(
+        &self,
+        topics: &[TopicName],
+        timeout: Duration,
+        round: impl Fn() -> F,
+    ) -> Option<Status> {
+        if matches!(*self.ownership.borrow(), Ownership::Refused(_)) {
+            return None;
+        }
+
+        let deadline = tokio::time::Instant::now() + timeout;
+        let mut outcome = Err(SafeguardError::Timeout);
+        for _ in 0..ROUNDS_MAX {
+            let Ok(latest) = tokio::time::timeout_at(deadline, round()).await else { break };
+            let latest = latest.and_then(|mut status| match status.obstacle.take() {
+                Some(obstacle) => Err(SafeguardError::Obstacle(obstacle)),
+                None => Ok(status),
+            });
+
+            match latest {
+                Ok(status) if !topics.iter().any(|topic| status.unreported.contains(topic)) => {
+                    return Some(status);
+                }
+                Err(_) if outcome.is_ok() => {}
+                latest => outcome = latest,
+            }
+
+            // Another round would only use up the full store's reserve.
+            let mut reasons = outcome.iter().flat_map(|status| &status.inexact);
+            if reasons.any(|reason| reason.contains(STORE_IS_FULL)) {
+                break;
+            }
+        }
+
+        let reason = match &outcome {
+            Ok(_) => "a partition's leader has not reported its records".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let purpose = Purpose::Deletion;
+        tracing::warn!(
+            ?purpose,
+            ?topics,
+            reason,
+            "the last snapshot in the tier may lack the newest records"
+        );
+        outcome.ok()
+    }
+}
