@@ -20,19 +20,23 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 /// How long a combined server's broker waits for a session. Its address can't be wrong, but its coordinator
 /// responds to nobody while it catches up, as after joining anew.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a standalone broker opens new sessions while the coordinator responds, and the sessions expire.
+const STANDALONE_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn open_session(
     ensemble: &str,
     session: SessionOptions,
-    retry_for: Duration,
+    is_standalone: bool,
 ) -> Result<Registry, RegistryError> {
-    let deadline = Instant::now() + retry_for;
+    let deadline = Instant::now() + if is_standalone { STANDALONE_TIMEOUT } else { CATCH_UP_TIMEOUT };
     loop {
         let ensemble = ensemble.to_owned();
         let session = session.clone();
         let connecting = Box::pin(async move { Registry::connect_with(&ensemble, session).await });
 
         match loggos_scheduler::on_coordination_thread(connecting).await {
+            // `--coordinator` may be wrong, and the attempt itself has waited for a response.
+            Err(error @ RegistryError::Unreachable { .. }) if is_standalone => return Err(error),
             Err(error) if error.retriable() && Instant::now() < deadline => {
                 tracing::warn!(%error, "the broker has no session yet; retrying");
                 tokio::time::sleep(INTERVAL).await;
@@ -42,12 +46,11 @@ async fn open_session(
     }
 }
 
-/// Opens the broker's session. The cluster's policy is in force when this returns.
+/// Opens the broker's session.
 pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Registry, BrokerError> {
     let is_standalone = options.local_coordinator.is_none();
-    let has_secret = trust.credentials().is_some_and(|own| !own.secret().is_witness());
     if is_standalone
-        && !has_secret
+        && !has_secret(trust)
         && (trust.options().secure || trust.mode() == Mode::Required || trust.credentials().is_some())
     {
         return Err(BrokerError::SecretMissing);
@@ -66,14 +69,27 @@ pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Re
     session.is_broker = true;
     session.request_bytes_max = options.registry_request_bytes_max.unwrap_or(session.request_bytes_max);
     session.near = options.local_coordinator.as_ref().map(|local| local.address.clone());
-    let retry_for = if is_standalone { Duration::ZERO } else { CATCH_UP_TIMEOUT };
-    let registry = open_session(&options.coordinator, session, retry_for).await?;
+    Ok(open_session(&options.coordinator, session, is_standalone).await?)
+}
 
-    if is_standalone && has_secret {
-        secure_new_cluster(&registry, trust).await?;
-        apply(&registry, trust).await?;
-    } else if is_standalone
-        && registry.session().is_external()
+fn has_secret(trust: &Trust) -> bool {
+    trust.credentials().is_some_and(|own| !own.secret().is_witness())
+}
+
+/// Puts the cluster's policy in force on a standalone broker. It may be repeated after any failure.
+pub(crate) async fn adopt(
+    options: &BrokerOptions,
+    trust: &Trust,
+    registry: &Registry,
+) -> Result<(), BrokerError> {
+    if options.local_coordinator.is_some() {
+        return Ok(());
+    }
+
+    if has_secret(trust) {
+        secure_new_cluster(registry, trust).await?;
+        apply(registry, trust).await?;
+    } else if registry.session().is_external()
         && registry
             .policy()
             .await?
@@ -82,7 +98,7 @@ pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Re
         // Without the secret the record can't be verified, but believing it only refuses a start.
         return Err(BrokerError::SecretMissing);
     }
-    Ok(registry)
+    Ok(())
 }
 
 /// On an external ZooKeeper, `--secure` takes effect if no broker runs and no policy is stored.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_registry::clock;
 use loggos_trust::Trust;
@@ -69,7 +69,9 @@ pub(super) async fn start(
     let configs = metadata.view().broker_config(me, &balance_default.apply_to(configs).sources().startup);
     dirs.warn_of_unknown(&configs.cordoned_log_dirs);
 
-    let (security, securing) = Security::start(me, registry.clone(), security, trust.clone()).await?;
+    // If the session ends here, the membership task registers the broker again, as after any later expiry.
+    let read_security = || Security::start(me, registry.clone(), security.clone(), trust.clone()).err_into();
+    let (security, securing) = join::retrying(&startup, &registry, read_security).await?;
     let admin = Admin::new(me, registry.clone(), metadata.clone(), configs.sources().startup.clone())
         .with_declared_topics(options.declared_topics.clone());
     tasks.spawn_finite("declared-topics", admin.clone().publish_declared_topics());

@@ -37,7 +37,7 @@ use crate::log::{LogDirOptions, Origin};
 use crate::log_dirs::{Directory, LogDirs, OfflineDirectory};
 use crate::metadata::{BrokerStates, Metadata, TopicDefaults, View};
 use crate::options::BrokerOptions;
-use crate::tasks;
+use crate::{cluster_policy, tasks};
 
 /// How long a start tries to read the registry, and then to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
@@ -76,6 +76,7 @@ pub(crate) async fn join(
     let mut surveyed = survey::disks(start.options, start.hang_timeout, &[]).await?;
     decide(&surveyed)?;
     let registry = connecting.await?;
+    retrying(start, &registry, || cluster_policy::adopt(start.options, start.trust, &registry)).await?;
 
     let mut failed = Vec::new();
     loop {
@@ -142,15 +143,25 @@ impl<'a> Retries<'a> {
     }
 }
 
-/// Completes the survey of the disks with that of the registry, and has the start decided.
-async fn plan(start: &Startup<'_>, registry: &Registry, mut surveyed: Survey) -> Result<Plan, BrokerError> {
+/// Runs a step of the start that uses the registry, and may be repeated after any failure.
+pub(crate) async fn retrying<T, F: Future<Output = Result<T, BrokerError>>>(
+    start: &Startup<'_>,
+    registry: &Registry,
+    step: impl Fn() -> F,
+) -> Result<T, BrokerError> {
     let mut retries = Retries::new(start, registry);
-    let remembered = loop {
-        match survey::registry(start.options, registry, &surveyed).await {
-            Ok(remembered) => break remembered,
+    loop {
+        match step().await {
+            Ok(done) => return Ok(done),
             Err(error) => retries.after(error).await?,
         }
-    };
+    }
+}
+
+/// Completes the survey of the disks with that of the registry, and has the start decided.
+async fn plan(start: &Startup<'_>, registry: &Registry, mut surveyed: Survey) -> Result<Plan, BrokerError> {
+    let remembered =
+        retrying(start, registry, || survey::registry(start.options, registry, &surveyed)).await?;
 
     // No later session may lead into another registry than the one that the plan is for.
     if let Some(cluster_id) = &remembered.cluster_id {

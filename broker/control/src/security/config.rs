@@ -10,6 +10,7 @@ use super::identity::Principal;
 use crate::listeners::ListenerSpec;
 use loggos_config::BrokerConfig;
 
+#[derive(Clone)]
 pub struct SecurityConfig {
     pub(super) policy: Policy,
     pub(super) has_authorizer: bool,

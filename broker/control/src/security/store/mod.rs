@@ -88,13 +88,7 @@ impl Store {
         registry: Registry,
         policy: Policy,
     ) -> Result<(Self, BoxFuture<'static, ()>), RegistryError> {
-        let mut attempt = 0;
-        let (watches, nodes) = loop {
-            match watcher::load(&registry).await {
-                Err(error) if error.retriable() && back_off(&mut attempt).await => {}
-                loaded => break loaded?,
-            }
-        };
+        let (watches, nodes) = watcher::load(&registry).await?;
 
         let state = SecurityState::new(policy, nodes);
         let shared = Arc::new(Shared {
