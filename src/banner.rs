@@ -147,7 +147,8 @@ pub fn announce(
     if trust.mode() == Mode::Required {
         at += &data_dir;
         say!("Make a client:");
-        say!("  loggos user create NAME --produce TOPIC --consume TOPIC{at}");
+        // The data directory has the address. A loopback `--bootstrap` would go into the client's file.
+        say!("  loggos user create NAME --produce TOPIC --consume TOPIC{data_dir}");
     }
     say!("Try, in another terminal:");
     say!("  loggos topic create orders --partitions 3{at}");

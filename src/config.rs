@@ -399,6 +399,10 @@ pub struct Origins {
     pub kafkas_directories: Option<Vec<PathBuf>>,
     /// The listeners whose address was given without a host, as in `:9092`, by their keys in the file.
     pub wildcards: BTreeSet<String>,
+    /// Whether a flag, a variable or the file sets `--listen`, if only to its default.
+    pub is_listen_given: bool,
+    /// Whether a config file was read.
+    pub has_file: bool,
 }
 
 impl Origins {

@@ -62,10 +62,14 @@ fn check(options: &ServeOptions, translation: &Translation) -> Report {
     let annotated = errors.iter().map(|error| options.common.origins.annotate(&error.to_string()));
     lines.extend(annotated.map(|error| format!("{:8} {error}", "error")));
     let is_valid = errors.is_empty() && !translation.has_errors();
-    lines.push(match (is_valid, translation.is_coordinator_only) {
+    let role = if translation.is_coordinator_only { "coordinator" } else { "serve" };
+    lines.push(match (is_valid, options.common.origins.has_file) {
         (false, _) => "A server doesn't start with these settings.".to_owned(),
-        (true, true) => "These settings are valid for `loggos coordinator`.".to_owned(),
-        (true, false) => "These settings are valid for `loggos serve`.".to_owned(),
+        (true, true) => format!("These settings are valid for `loggos {role}`."),
+        (true, false) => format!(
+            "No config file was read; the flags and variables alone are valid for `loggos {role}`. To check a \
+             file, name it, as in `loggos config check /etc/loggos/loggos.toml`."
+        ),
     });
     Report { lines, is_valid }
 }

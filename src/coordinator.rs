@@ -4,9 +4,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use loggos_coordinator::config::descriptor_limit;
+use loggos_coordinator::config::{WaitingObserver, descriptor_limit};
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions, Unusable};
 use loggos_platform::socket::check_not_listening;
+use loggos_protocol::printable;
+use loggos_runtime::http::Port;
 use loggos_scheduler::on_coordination_thread;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
@@ -80,8 +82,11 @@ pub async fn start_coordinator(
     part: Deployment,
     trust: &Trust,
     unusable: Option<Unusable>,
+    port: &Port,
 ) -> Result<CoordinatorHandle, StartError> {
+    let readiness = port.readiness();
     let mut options = CoordinatorOptions {
+        on_waiting: WaitingObserver::new(move |reason| readiness.wait(&printable::escape(reason))),
         witness: part == Deployment::Witness,
         unusable,
         ..coordinator_options(data_dir, ensemble)?

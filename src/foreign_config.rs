@@ -101,6 +101,9 @@ pub fn merge<O: RoleOptions>(
     apply(&translation, &mut table, &mut origins);
     let mut options = O::deserialize(Value::Table(table))?;
     origins.wildcards.extend(config::given_wildcards(matches));
+    origins.is_listen_given = origins.locations.contains_key("--listen")
+        || (matches.ids().any(|id| id == "listen") && !config::is_unset(matches, "listen"));
+    origins.has_file = path.is_some();
     options.common().origins = origins;
     if translation.option("data-dir").is_none() {
         options.common().data_dir = own_dir;

@@ -44,7 +44,8 @@ pub async fn start(
     port.readiness().wait(FORMING);
     let mut unusable = None;
     loop {
-        let mut handle = start_coordinator(data_dir, ensemble, Deployment::Combined, trust, unusable).await?;
+        let mut handle =
+            start_coordinator(data_dir, ensemble, Deployment::Combined, trust, unusable, port).await?;
         if !handle.takes_clients() {
             handle.shutdown().await;
             return Err(StartError::WitnessDirectory);

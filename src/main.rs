@@ -11,6 +11,7 @@ mod deadline;
 mod declared;
 mod endpoints;
 mod error;
+mod first_start;
 mod foreign_config;
 mod generate;
 mod health;

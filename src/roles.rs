@@ -32,7 +32,7 @@ use crate::error::StartError;
 use crate::local_ensemble;
 use crate::security_options::{self, Reach};
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts};
-use crate::{address_space, endpoints, panics, reload, variables, wildcard};
+use crate::{address_space, endpoints, first_start, panics, reload, variables, wildcard};
 
 /// How long a stopping server may take to flush and deregister before the process exits regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
@@ -49,6 +49,7 @@ pub fn serve(mut options: ServeOptions) -> Result<ExitCode, StartError> {
 
     let (mut broker_options, declared) = check_options(&mut options)?;
     let _lock = data_dir::claim(&options.common.data_dir)?;
+    first_start::choose_listener(&options, &mut broker_options)?;
     wildcard::choose_for_server(&mut options, &mut broker_options)?;
 
     let builder = thread_pool(options.common.threads, true)?;
@@ -238,6 +239,8 @@ async fn start_server(options: ServeOptions, mut broker_options: BrokerOptions) 
         Some(CoordinatorPart::new(handle, ensemble, Deployment::Combined))
     };
 
+    first_start::choose_host(&options.common.data_dir, &mut broker_options)?;
+
     port.readiness().wait("the broker recovers its logs and joins its cluster");
     let given = broker_options.clone();
     let broker = Broker::start(broker_options, trust.clone(), panics::on_task_failure).await?;
@@ -312,7 +315,7 @@ pub fn coordinate(mut options: CoordinatorRoleOptions) -> Result<ExitCode, Start
 
         let part = if options.witness { Deployment::Witness } else { Deployment::Alone };
         let coordinator =
-            start_coordinator(&options.common.data_dir, &options.ensemble, part, &trust, None).await?;
+            start_coordinator(&options.common.data_dir, &options.ensemble, part, &trust, None, &port).await?;
         let coordinator = Some(CoordinatorPart::new(coordinator, options.ensemble.clone(), part));
         Ok(Parts {
             data_dir: common.data_dir.clone(),
@@ -373,7 +376,7 @@ async fn open_http(
     trust: &Trust,
 ) -> Result<(Port, Arc<Guard>), StartError> {
     let servers = server_hosts(ensemble);
-    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let machine = host_address::host_name();
     let own = servers.chain(advertised).chain([machine]).collect();
     let names = Names { own, given: common.http_host.clone() };
     let listener = http::bind(common.http_listen).await?;

@@ -40,7 +40,7 @@ pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) 
 
     let addresses =
         listening().filter(|ip| !ip.is_unspecified()).chain(loggos_platform::machine::addresses());
-    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let machine = loggos_runtime::host_address::host_name();
     let hosts = reach.hosts.iter().chain(&common.http_host).map(String::as_str);
     let hosts = hosts.chain([&machine, "localhost", "127.0.0.1", "::1"]).map(normalized);
     let names: BTreeSet<String> =

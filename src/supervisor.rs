@@ -377,8 +377,15 @@ impl Parts {
         }
 
         let unusable = part.unusable.clone();
-        let started =
-            start_coordinator(&self.data_dir, &part.ensemble, part.deployment, &self.trust, unusable).await;
+        let started = start_coordinator(
+            &self.data_dir,
+            &part.ensemble,
+            part.deployment,
+            &self.trust,
+            unusable,
+            &self.port,
+        )
+        .await;
         part.handle = part.restart.started("coordination server", started);
         if part.handle.is_some() {
             part.unusable = None;

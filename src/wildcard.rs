@@ -91,7 +91,7 @@ impl Chooser {
         let own = coordinator_options(data_dir, ensemble)?;
         let names = own.peer_advertise.clone().into_iter().chain(own.last_name()).chain(own.servers.clone());
         let named = names.filter_map(|name| Some(host_and_port(&name)?.0.to_owned()));
-        let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let machine = loggos_runtime::host_address::host_name();
 
         let saved = std::fs::read(data_dir.join(ADDRESSES_FILE)).unwrap_or_default();
         Ok(Self {

@@ -18,6 +18,33 @@ const HOST_LIMIT: usize = 253;
 /// The default of `session_min`.
 const SESSION_MIN: Duration = Duration::from_millis(500);
 
+/// A function that is given the reason for which a server can't form or join an ensemble yet.
+#[derive(Clone)]
+pub struct WaitingObserver(Arc<dyn Fn(&str) + Send + Sync>);
+
+impl WaitingObserver {
+    /// `observe` is called at each attempt, and must not block.
+    pub fn new(observe: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(observe))
+    }
+
+    pub(crate) fn report(&self, reason: &str) {
+        (self.0)(reason);
+    }
+}
+
+impl Default for WaitingObserver {
+    fn default() -> Self {
+        Self::new(|_| {})
+    }
+}
+
+impl std::fmt::Debug for WaitingObserver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("WaitingObserver")
+    }
+}
+
 /// Options of one coordination server. Every field has a default.
 #[derive(Clone, Debug)]
 pub struct CoordinatorOptions {
@@ -34,6 +61,8 @@ pub struct CoordinatorOptions {
     pub peer_advertise: Option<String>,
     /// Why the last server on this directory had to stop. This one then joins anew.
     pub unusable: Option<Unusable>,
+    /// Is told why the server is no member yet, in the words of its log.
+    pub on_waiting: WaitingObserver,
     /// All servers of a new ensemble; empty for a standalone server.
     pub servers: Vec<String>,
     /// A server of the ensemble to join.
@@ -90,6 +119,7 @@ impl Default for CoordinatorOptions {
             bulk_listen: None,
             peer_advertise: None,
             unusable: None,
+            on_waiting: WaitingObserver::default(),
             servers: Vec::new(),
             join: None,
             witness: false,

@@ -102,6 +102,10 @@ impl Facts {
 #[serde(default)]
 #[non_exhaustive]
 pub struct ExtraFacts {
+    /// The broker that responds; `None` from versions before 0.8.0.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub responder: Option<BrokerId>,
     /// Whether the broker can't reach a quorum of the coordination servers.
     pub lacks_quorum: bool,
     /// Which cluster the coordinator serves, if that is why the broker has no session.

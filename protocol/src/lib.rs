@@ -24,6 +24,8 @@
 pub mod acl;
 #[doc(hidden)]
 pub mod address;
+#[doc(hidden)]
+pub mod address_facts;
 pub mod batch;
 #[doc(hidden)]
 pub mod coding;

@@ -28,3 +28,7 @@ pub const VANISHED_TOPIC_IS_KEPT: &str = "a vanished topic is kept";
 /// Begins the error of a write to a directory store that has no space left.
 #[doc(hidden)]
 pub const STORE_IS_FULL: &str = "the object store is full";
+
+/// How a coordination server begins the reason for which it waits, in its log and in `/readyz`. `loggos
+/// doctor` recognises it.
+pub const NO_MEMBER_YET: &str = "this server is no member of a coordinator yet and keeps trying";

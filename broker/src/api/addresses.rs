@@ -10,10 +10,16 @@
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
+use loggos_platform::machine;
+use loggos_protocol::address;
+use loggos_protocol::address_facts::{AddressFacts, UncoveredHost};
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::{StrBytes, messages};
+use loggos_protocol::registry::endpoints::Endpoint;
+use loggos_trust::verifier::ServerCertificate;
 
 use super::{Context, names};
+use crate::listeners::ListenerSpec;
 use crate::metadata::BrokerView;
 
 /// The broker's end of a client's connection.
@@ -48,10 +54,48 @@ impl Context {
         is_alone
     }
 
+    /// Whether each client of `listener` gets the address that it has connected to.
+    fn echoes_address(&self, listener: &ListenerSpec) -> bool {
+        listener.advertise.is_none() && listener.listen.ip().is_unspecified() && self.is_alone()
+    }
+
+    /// What `loggos doctor` needs to judge the addresses, and `loggos user` for a client's file.
+    pub(super) fn address_facts(&self, client: LocalEndpoint) -> AddressFacts {
+        let view = self.metadata.view();
+        let mut facts = AddressFacts {
+            replication: view.brokers.iter().map(|(id, broker)| (*id, broker.replication.clone())).collect(),
+            listening: self.listeners.iter().map(|listener| listener.listen).collect(),
+            machine_addresses: machine::addresses().into_iter().collect(),
+            default_address: machine::default_address(),
+            ..AddressFacts::default()
+        };
+        let Some(own) = view.brokers.get(&self.me) else { return facts };
+
+        let authenticators = self.facts.authentication.listeners();
+        for (index, (listener, authenticator)) in self.listeners.iter().zip(authenticators).enumerate() {
+            let Some(Endpoint { host, port, .. }) = own.endpoints.named(&listener.name) else { continue };
+            let certificate = authenticator.settings.own_certificate();
+
+            if self.echoes_address(listener) {
+                if index == client.listener {
+                    let host = remote_host(host, certificate.as_ref());
+                    facts.remote_address = host.map(|host| address::join(&host, port));
+                }
+            } else if let Some(certificate) = certificate.filter(|certificate| !certificate.covers(host)) {
+                facts.uncovered.push(UncoveredHost {
+                    listener: listener.protocol.map(|_| listener.name.clone()),
+                    host: host.clone(),
+                    port: *port,
+                    names: certificate.names(),
+                });
+            }
+        }
+        facts
+    }
+
     /// A lone server's address for this client, if it overrides the registered one.
     fn local_address(&self, client: LocalEndpoint) -> Option<(String, u16)> {
-        let listener = self.listeners.get(client.listener)?;
-        if listener.advertise.is_some() || !listener.listen.ip().is_unspecified() || !self.is_alone() {
+        if !self.echoes_address(self.listeners.get(client.listener)?) {
             return None;
         }
 
@@ -85,5 +129,16 @@ impl Context {
             port: port.into(),
             rack: names::optional(broker.rack.clone()),
         })
+    }
+}
+
+/// The host by which other machines reach a lone server that has registered `host`. With a certificate that
+/// lacks that host, it is the certificate's first name.
+fn remote_host(host: &str, certificate: Option<&ServerCertificate>) -> Option<String> {
+    match certificate {
+        Some(certificate) if !certificate.covers(host) => {
+            certificate.names().into_iter().find(|name| !name.contains('*') && !address::is_loopback(name))
+        }
+        _ => Some(host.to_owned()),
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use loggos_protocol::acl::{Operation, Resource};
+use loggos_protocol::address_facts;
 use loggos_protocol::facts::{self, Query};
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
@@ -86,6 +87,11 @@ pub(super) async fn handle(
         }
         let facts = context.tier_reporter.query(&query, &may_describe).await;
         response.unknown_tagged_fields.insert(tiering::TAG, facts.to_bytes());
+    }
+
+    if request.unknown_tagged_fields.contains_key(&address_facts::TAG) && may_describe(Resource::CLUSTER) {
+        let facts = context.address_facts(context.connection.local);
+        response.unknown_tagged_fields.insert(address_facts::TAG, facts.to_bytes());
     }
 
     if let Some(query) = extra_query {

@@ -77,7 +77,7 @@ pub struct Collector {
     cold: Arc<ColdReads>,
     groups: Arc<Groups>,
     pub shares: Arc<Shares>,
-    authentication: Arc<Authentication>,
+    pub(crate) authentication: Arc<Authentication>,
     started: Timestamp,
     meter: Mutex<Meter>,
     next_records: NextRecords,

@@ -37,6 +37,7 @@ impl Collector {
 
     pub(crate) async fn query_extra_facts(&self, query: &Query, may: &MayDescribe) -> ExtraFacts {
         let mut extra = ExtraFacts::default();
+        extra.responder = Some(self.table.me());
         extra.lacks_quorum = !self.has_quorum();
         extra.lacks_rates = !self.meter.lock().has_rates;
         extra.has_unconfirmed_clock = clock::confirmed().is_none();

@@ -12,7 +12,7 @@ use loggos_protocol::ids::{BrokerId, Zxid};
 use loggos_protocol::network::NetworkProblem;
 use loggos_protocol::registry::path::BROKER_SERVERS;
 
-use super::{Registry, RegistryError, RegistrySecurity};
+use super::{Registry, RegistryError, Session};
 
 /// The coordination servers at one moment.
 #[derive(Clone, Debug)]
@@ -92,19 +92,19 @@ impl Registry {
     pub async fn ensemble(&self) -> Result<Ensemble, RegistryError> {
         let config = self.session().membership().await?;
         let given = self.session().first_server();
-        let security = self.session().security();
+        let session = self.session();
         let mut servers = members(&config, given.as_ref().map(|(_, port)| *port));
         if servers.is_empty() {
             // A standalone server lists no members.
             let standalone = EnsembleServer { votes: true, address: given, ..EnsembleServer::default() };
             let id =
-                field(&standalone.query(security, "conf").await, "serverId=").and_then(|id| id.parse().ok());
+                field(&standalone.query(session, "conf").await, "serverId=").and_then(|id| id.parse().ok());
             servers.push(EnsembleServer { id: id.unwrap_or_default(), ..standalone });
         }
 
         let peers = Vec::from_iter(servers.iter().filter_map(|server| server.peer.clone()));
-        join_all(servers.iter_mut().map(|server| server.query_state(security, &peers))).await;
-        let mut reports = join_all(servers.iter().map(|server| server.query_report(security))).await;
+        join_all(servers.iter_mut().map(|server| server.query_state(session, &peers))).await;
+        let mut reports = join_all(servers.iter().map(|server| server.query_report(session))).await;
         for (server, report) in servers.iter_mut().zip(&reports) {
             let bytes = |key| field(report, key)?.parse::<u64>().ok().filter(|bytes| *bytes > 0);
             server.memory = bytes("zk_loggos_tree_bytes").zip(bytes("zk_loggos_memory_bytes"));
@@ -134,14 +134,14 @@ impl Registry {
 impl EnsembleServer {
     /// Queries the server's mode and zxid. It counts as silent if another ensemble than that of `peers`
     /// responds at its address, whose leader would otherwise hide the real one's report.
-    async fn query_state(&mut self, security: &RegistrySecurity, peers: &[String]) {
-        let response = self.query(security, "srvr").await;
+    async fn query_state(&mut self, session: &Session, peers: &[String]) {
+        let response = self.query(session, "srvr").await;
         let version = field(&response, "Zookeeper version:");
         self.is_zookeeper = version.is_some_and(|name| !name.contains("loggos"));
 
         // Each ZooKeeper may spell the members differently, and a sole member has no others to compare.
         let is_comparable = version.is_some() && !self.is_zookeeper && peers.len() > 1;
-        if is_comparable && self.shows_other_ensemble(&self.query(security, "conf").await, peers) {
+        if is_comparable && self.shows_other_ensemble(&self.query(session, "conf").await, peers) {
             return;
         }
 
@@ -159,11 +159,11 @@ impl EnsembleServer {
     }
 
     /// The response to `mntr`. A server that didn't serve `srvr` costs no second timeout.
-    async fn query_report(&self, security: &RegistrySecurity) -> String {
+    async fn query_report(&self, session: &Session) -> String {
         if self.zxid.is_none() {
             return String::new();
         }
-        self.query(security, "mntr").await
+        self.query(session, "mntr").await
     }
 
     /// The epoch of a leader whose response to `mntr` is `report`.
@@ -175,9 +175,9 @@ impl EnsembleServer {
     }
 
     /// The server's response to a four-letter word; empty if there is none.
-    async fn query(&self, security: &RegistrySecurity, word: &str) -> String {
+    async fn query(&self, session: &Session, word: &str) -> String {
         let Some((host, port)) = &self.address else { return String::new() };
-        security.four_letter_word(host, *port, word).await
+        session.four_letter_word(host, *port, word).await
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Cluster, Lane};
+use crate::Security;
 use crate::connection::{Connection, OpenTimeout, Responder};
 use crate::error::ClientError;
 use crate::metadata::{Metadata, Node};
@@ -78,14 +79,10 @@ impl Cluster {
             sleep_until(at).await;
         }
 
-        let config = &self.inner.config;
-        let timeout = OpenTimeout::AfterLookup {
-            lookup: config.request_timeout.max(config.connect_timeout),
-            connect: config.connect_timeout,
-        };
-        let (client_id, expected) = (&config.client_id, self.expected_at(address));
-        let opened =
-            Connection::open_within(address, client_id, self.security(), expected.as_ref(), timeout).await;
+        let mut opened = self.open(address, self.security()).await;
+        if opened.as_ref().is_err_and(|error| self.may_do_without_tls(error)) {
+            opened = self.open(address, &Security::plaintext()).await;
+        }
         let opened = opened.map_err(|error| self.retry_later_logins(address, error));
 
         let mut state = slot.state.lock();
@@ -101,6 +98,29 @@ impl Cluster {
                 Err(error)
             }
         }
+    }
+
+    #[boxed]
+    async fn open(&self, address: &str, security: &Security) -> Result<Connection, ClientError> {
+        let config = &self.inner.config;
+        let timeout = OpenTimeout::AfterLookup {
+            lookup: config.request_timeout.max(config.connect_timeout),
+            connect: config.connect_timeout,
+        };
+        let expected = self.expected_at(address);
+        Connection::open_within(address, &config.client_id, security, expected.as_ref(), timeout).await
+    }
+
+    /// The first response must come over TLS, which proves that the cluster is the one of these credentials.
+    #[cfg(feature = "security")]
+    fn may_do_without_tls(&self, error: &ClientError) -> bool {
+        self.inner.last_responder.lock().is_some()
+            && self.security().allows_plaintext_after(&error.to_string())
+    }
+
+    #[cfg(not(feature = "security"))]
+    const fn may_do_without_tls(&self, _: &ClientError) -> bool {
+        false
     }
 
     /// Who must respond at a remembered address; `None` if only a current one will do.

@@ -33,9 +33,7 @@ pub(crate) async fn rejoin(
 ) -> Result<IdentityFile, CoordinatorError> {
     tracing::warn!("{unusable}; it joins anew as soon as a leader with a majority responds");
     let dir = options.data_dir.as_path();
-    let trust = &shared.exchange.trust;
-    let mut joiner =
-        Joiner { trust, shared, dir, listening, info, seed: None, warned_at: None, poll_error: None };
+    let mut joiner = Joiner::new(shared, options, listening, info, None);
     let identity = joiner.join_anew(options, former, &unusable).await?;
 
     let path = dir.to_owned();

@@ -19,10 +19,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::address::{self, host_and_port};
+use loggos_protocol::sentences::NO_MEMBER_YET;
 use loggos_storage::disk::FsDisk;
 use loggos_trust::{Mode, Trust};
 
-use crate::config::CoordinatorOptions;
+use crate::config::{CoordinatorOptions, WaitingObserver};
 use crate::error::{CoordinatorError, LedgerError};
 use crate::ledger::{Identity, IdentityFile, remove_seed, seed_path, write_seed};
 use crate::paxos::ballot::{EnsembleId, ServerId};
@@ -116,9 +117,8 @@ pub(crate) async fn ensure_member(
         return Err(CoordinatorError::ImportedTree { path: seed_path(&options.data_dir) });
     }
 
-    let trust = &shared.exchange.trust;
     let dir = options.data_dir.as_path();
-    let mut joiner = Joiner { trust, shared, dir, listening, info, seed, warned_at: None, poll_error: None };
+    let mut joiner = Joiner::new(shared, options, listening, info, seed);
     joiner.wait_for_secret().await;
 
     let token = file.get().token;
@@ -177,12 +177,34 @@ struct Joiner<'a> {
     listening: &'a Listening,
     info: &'a ServerInfo,
     seed: Option<Seed>,
-    warned_at: Option<Instant>,
+    on_waiting: &'a WaitingObserver,
+    /// When it last logged why it waits, and that reason.
+    logged: Option<(Instant, String)>,
     /// Why a listed server did not respond to the latest poll.
     poll_error: Option<String>,
 }
 
-impl Joiner<'_> {
+impl<'a> Joiner<'a> {
+    fn new(
+        shared: &'a Shared,
+        options: &'a CoordinatorOptions,
+        listening: &'a Listening,
+        info: &'a ServerInfo,
+        seed: Option<Seed>,
+    ) -> Self {
+        Self {
+            trust: &shared.exchange.trust,
+            shared,
+            dir: &options.data_dir,
+            listening,
+            info,
+            seed,
+            on_waiting: &options.on_waiting,
+            logged: None,
+            poll_error: None,
+        }
+    }
+
     /// In mode `required` a server trusts no peer before it has the secret.
     async fn wait_for_secret(&mut self) {
         let since = Instant::now();
@@ -287,11 +309,19 @@ impl Joiner<'_> {
     }
 
     fn warn(&mut self, why: &str) {
-        if self.warned_at.is_none_or(|last| last.elapsed() > WARNING_INTERVAL) {
-            self.warned_at = Some(Instant::now());
+        self.logged.take_if(|(at, _)| at.elapsed() > WARNING_INTERVAL);
+        let (_, logged) = self.logged.get_or_insert_with(|| {
             let cause = self.poll_error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
-            tracing::warn!("this server is no member of a coordinator yet and keeps trying: {why}{cause}");
-        }
+            tracing::warn!("{NO_MEMBER_YET}: {why}{cause}");
+            (Instant::now(), format!("{why}{cause}"))
+        });
+
+        // The exchange logs its own problem. Another secret, for instance, is why the requests here fail.
+        let reason = match self.shared.exchange.problem() {
+            Some(problem) => format!("{NO_MEMBER_YET}: {problem}; {logged}"),
+            None => format!("{NO_MEMBER_YET}: {logged}"),
+        };
+        self.on_waiting.report(&reason);
     }
 
     async fn poll_all(&mut self, servers: &[String]) -> Vec<Option<ServerInfo>> {

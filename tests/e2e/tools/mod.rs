@@ -1,5 +1,6 @@
 //! The command line, the HTTP port, and Kafka's own tools.
 
+mod addresses;
 mod administration;
 mod alerts_with_peers;
 mod apply;
@@ -25,5 +26,6 @@ mod records;
 mod remedies;
 mod returning;
 mod service;
+mod starts;
 mod strays;
 mod temporary;

@@ -96,7 +96,7 @@ fn a_cluster_forms_and_spreads_its_votes_over_three_zones() {
     let ports = format!("--listen {kafka} --http-listen {http}");
     let _first = start("a", &format!("--zone north --servers {servers} --peer-listen {} {ports}", peers[0]));
     let doctor = Doctor::with(&["--bootstrap", &kafka, "--http", &http]);
-    eventually("it waits", || doctor.finds(Kind::Cluster).remedy.contains("still forming"));
+    eventually("it says why it waits", || doctor.finds(Kind::Cluster).finding.contains("waiting for"));
 
     let forming = doctor.finds(Kind::Cluster);
     let _others = [("b", &peers[1]), ("c", &peers[2])].map(|(name, peer)| {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use loggos_boxed::boxed;
 use loggos_client::admin::{Admin, BrokerAdmin, ConfigOwner, Results};
 use loggos_client::metadata::{Metadata, Node};
@@ -56,6 +56,10 @@ pub struct Inspector {
     pub(super) extra: BTreeMap<BrokerId, ExtraFacts>,
     /// The brokers at whose address another cluster responds, with that cluster's id.
     pub(super) other_clusters: BTreeMap<BrokerId, String>,
+    /// The brokers at whose address another broker of this cluster responds, with that broker's id.
+    pub(super) other_brokers: BTreeMap<BrokerId, BrokerId>,
+    /// Why the connections to some brokers have failed.
+    pub(super) failures: BTreeMap<BrokerId, String>,
     /// Whether a broker has failed to list or describe its groups.
     pub(super) lacks_groups: AtomicBool,
     /// The addresses that clients are given. Those in `metadata` may be redirected.
@@ -78,6 +82,8 @@ impl Inspector {
             responsive: BTreeMap::new(),
             extra: BTreeMap::new(),
             other_clusters: BTreeMap::new(),
+            other_brokers: BTreeMap::new(),
+            failures: BTreeMap::new(),
             lacks_groups: AtomicBool::new(false),
             advertised: BTreeMap::new(),
             seen,
@@ -87,13 +93,19 @@ impl Inspector {
 
         // As tasks, so that a slow connection is there for the next inspection.
         let brokers = inspector.metadata.brokers.keys();
-        let mut pings: FuturesUnordered<_> =
-            brokers.map(|id| tokio::spawn(ping(cluster.clone(), *id))).collect();
+        let start_ping = |&id| tokio::spawn(ping(cluster.clone(), id).map(move |outcome| (id, outcome)));
+        let mut pings: FuturesUnordered<_> = brokers.map(start_ping).collect();
         let mut deadline = Instant::now() + REQUEST_TIMEOUT;
         while let Ok(Some(outcome)) = timeout_at(deadline, pings.next()).await {
-            if let Ok(Some((id, response))) = outcome {
-                inspector.note_response(id, &response);
-                deadline = deadline.min(Instant::now() + timeout);
+            match outcome {
+                Ok((id, Ok(response))) => {
+                    inspector.note_response(id, &response);
+                    deadline = deadline.min(Instant::now() + timeout);
+                }
+                Ok((id, Err(error))) => {
+                    inspector.failures.insert(id, error.to_string());
+                }
+                Err(_) => {}
             }
         }
 
@@ -153,12 +165,20 @@ impl Inspector {
             return;
         }
 
+        let extra = extra_facts_of(response);
+        if let Some(responder) = extra.as_ref().and_then(|extra| extra.responder)
+            && responder != id
+        {
+            self.other_brokers.insert(id, responder);
+            return;
+        }
+
         let facts = facts_of(response);
         if let Some(facts) = &facts {
             self.now = facts.now;
         }
         self.responsive.insert(id, facts);
-        if let Some(extra) = extra_facts_of(response) {
+        if let Some(extra) = extra {
             self.extra.insert(id, extra);
         }
 
@@ -423,12 +443,12 @@ pub fn wire_text<T: From<StrBytes>>(text: &str) -> T {
     StrBytes::from_string(text.to_owned()).into()
 }
 
-async fn ping(cluster: Cluster, broker: BrokerId) -> Option<(BrokerId, DescribeClusterResponse)> {
+async fn ping(cluster: Cluster, broker: BrokerId) -> Result<DescribeClusterResponse, ClientError> {
     // Inspections don't produce, so on this lane the ping doesn't queue behind another one's large request.
-    let connection = cluster.connection(broker, Lane::Produce).await.ok()?;
+    let connection = cluster.connection(broker, Lane::Produce).await?;
     let query = Query::default();
     let request = facts_request(&query).with_unknown_tagged_field(facts::EXTRA_TAG, query.to_bytes());
-    Some((broker, connection.call(&request, REQUEST_TIMEOUT).await.ok()?))
+    connection.call(&request, REQUEST_TIMEOUT).await
 }
 
 fn facts_request(query: &Query) -> DescribeClusterRequest {

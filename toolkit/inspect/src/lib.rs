@@ -19,10 +19,12 @@
 //! | `reset` | the plan of an offset reset |
 //! | `pause` | pauses a group, and sets its offsets meanwhile |
 //! | `uncommitted` | the partitions in which a pause would cost consumers their positions |
+//! | `addresses` | what the brokers know about their addresses |
 //! | `forecasts` | the rates and retention from which a full disk is predicted |
 //! | `balancer` | the status of the brokers' balancer, and requests to it |
 //! | `layout`, `reassignment` | the planner's input; the plans of `reassign` and `drain` |
 
+mod addresses;
 mod balancer;
 mod beginnings;
 mod blind_spots;
@@ -48,6 +50,7 @@ mod tier;
 mod topics;
 mod uncommitted;
 
+pub use addresses::address_facts;
 pub use balancer::Balancer;
 pub use blind_spots::{HiddenReplicas, warn_of_hidden_topics};
 pub use deletions::{TopicDeletion, TopicRemovalError, remove_topic, select_removable_topic};

@@ -26,8 +26,13 @@ use crate::quorum::UNKNOWN_VOTERS;
 const LAGGING_MAX: usize = 8;
 
 impl Inspector {
-    #[boxed]
     pub async fn overview(&self) -> Overview {
+        self.overview_with(Vec::new()).await
+    }
+
+    /// The overview with further findings, which may explain its own.
+    #[boxed]
+    pub async fn overview_with(&self, further: Vec<Finding>) -> Overview {
         let problems = TierQuery::default();
         let (brokers, groups, min_isr, moving, throttles, tiering, ensemble) = tokio::join!(
             self.brokers(),
@@ -45,6 +50,7 @@ impl Inspector {
 
         let mut findings = Vec::from_iter(self.coordinator_finding(&hosts));
         findings.extend(self.broker_findings(&brokers, ensemble.as_ref()));
+        findings.extend(further);
         findings.extend(brokers.iter().flat_map(|broker| strays::findings(broker, self.now)));
         // A broker without a quorum knows the links only as they were.
         let current = self.extra.values().filter(|one| !one.lacks_quorum);
@@ -70,7 +76,9 @@ impl Inspector {
         tiering.correct_disk_remedies(&mut findings);
         causes::attribute(&mut findings);
 
-        let mut groups: Vec<_> = groups.into_iter().map(|group| group.summary).collect();
+        let group_count = groups.len();
+        let consuming = groups.into_iter().filter(|group| !group.is_internal());
+        let mut groups: Vec<_> = consuming.map(|group| group.summary).collect();
         // A group that runs and is stuck matters more than one that was abandoned long ago.
         groups.sort_by_key(|group| (group.member_count == 0, Reverse((group.lag_seconds, group.lag))));
         findings.extend(group_findings(&groups));
@@ -88,7 +96,7 @@ impl Inspector {
             unsure: unsure.cloned().collect(),
             topics: topics.clone().count(),
             partitions: topics.map(|topic| topic.partitions.len()).sum(),
-            groups: self.knows_all_groups().then_some(groups.len()),
+            groups: self.knows_all_groups().then_some(group_count),
             rates: brokers
                 .iter()
                 .filter(|broker| broker.address.is_some())

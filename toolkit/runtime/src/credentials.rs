@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use loggos_client::Security;
 use loggos_trust::client::ClientConfigFile;
-use loggos_trust::{SECRET_FILE, TrustError};
+use loggos_trust::{Mode, SECRET_FILE, TrustError};
 use serde_json::Value;
 
 use crate::client_config::{self, ClientConfigError, Source};
 use crate::data_dir;
 use crate::exit::Failure;
+use crate::private_file::security_files;
 
 /// Where `loggos serve` and the packaged service keep their data.
 const DEFAULT_DATA_DIRS: [&str; 2] = ["./loggos-data", "/var/lib/loggos"];
@@ -38,11 +39,14 @@ pub struct Access {
     /// Whether no option named this identity. It may belong to another cluster, so a plain connection is
     /// tried next.
     pub is_guess: bool,
+    /// Whether the local server has a secret, and knows its cluster to be open.
+    pub is_cluster_open: bool,
     /// The local server's `addresses.json`.
     addresses: Value,
 }
 
-fn default_data_dirs() -> impl Iterator<Item = PathBuf> {
+/// The data directories that a tool tries if no option names one.
+pub fn default_data_dirs() -> impl Iterator<Item = PathBuf> {
     let named = std::env::var_os("LOGGOS_DATA_DIR").filter(|name| !name.is_empty()).map(PathBuf::from);
     named.into_iter().chain(DEFAULT_DATA_DIRS.map(PathBuf::from))
 }
@@ -112,7 +116,12 @@ impl Access {
         // A server that listens only on loopback has addresses but no secret.
         if secret.exists() || addresses.is_err() {
             let server = loggos_trust::Credentials::load(&secret)?;
-            access.file.security = Security::tls(server.client_config());
+            access.is_cluster_open = security_files(directory).mode() == Some(Mode::Open);
+            access.file.security = if access.is_cluster_open {
+                Security::optional_tls(server.client_config())
+            } else {
+                Security::tls(server.client_config())
+            };
             access.server = Some(server);
         }
         access.addresses = serde_json::from_slice(&addresses.unwrap_or_default()).unwrap_or_default();
@@ -121,12 +130,26 @@ impl Access {
 
     fn guess() -> Option<Self> {
         let access = default_data_dirs().find_map(|directory| Self::of_server(&directory).ok())?;
-        if access.server.is_some() { Some(Self { is_guess: true, ..access }) } else { None }
+        // The default address doesn't lead to a broker that listens on one network interface.
+        let kafka = access.listen_address("kafka").map(|address| address.ip());
+        let is_on_one_interface = kafka.is_some_and(|ip| !ip.is_loopback() && !ip.is_unspecified());
+        if access.server.is_none() && !is_on_one_interface {
+            return None;
+        }
+        Some(Self { is_guess: true, ..access })
+    }
+
+    /// Whether the local server's `kafka`, `coordinator` or `http` port listens on every interface.
+    pub fn listens_everywhere(&self, port: &str) -> bool {
+        self.listen_address(port).is_some_and(|address| address.ip().is_unspecified())
+    }
+
+    fn listen_address(&self, port: &str) -> Option<SocketAddr> {
+        self.addresses[port].as_str()?.parse().ok()
     }
 
     /// The address of the local server's `kafka`, `coordinator` or `http` port.
     pub fn local_address(&self, port: &str) -> Option<String> {
-        let address: SocketAddr = self.addresses[port].as_str()?.parse().ok()?;
-        Some(crate::host_address::dialable(address).to_string())
+        Some(crate::host_address::dialable(self.listen_address(port)?).to_string())
     }
 }

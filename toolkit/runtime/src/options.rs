@@ -40,6 +40,10 @@ pub struct Bootstrap {
 
     #[command(flatten)]
     credentials: Credentials,
+
+    /// Whether the brokers are known from the local coordinator. In an open cluster they may lack its secret.
+    #[arg(skip)]
+    is_from_registry: bool,
 }
 
 /// `HOST:PORT`, also as Kafka's listeners have it.
@@ -82,6 +86,12 @@ impl Bootstrap {
         self.is_given() || (!access.is_guess && access.file.bootstrap().is_some())
     }
 
+    /// These options, for the brokers that the local coordinator's registry has.
+    #[must_use]
+    pub fn with_brokers(&self, brokers: Vec<String>) -> Self {
+        Self { bootstrap: brokers, credentials: self.credentials.clone(), is_from_registry: true }
+    }
+
     pub const fn credentials(&self) -> &Credentials {
         &self.credentials
     }
@@ -110,7 +120,7 @@ impl Bootstrap {
 
         // No option named this identity: it comes from a data directory that was found on this machine, and
         // may be another cluster's. The second attempt is anonymous, so it exposes no credentials.
-        if cluster.is_err() && access.is_guess {
+        if cluster.is_err() && (access.is_guess || (self.is_from_registry && access.is_cluster_open)) {
             access = Access::default();
             cluster = self.reach(&access).await;
         }

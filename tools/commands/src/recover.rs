@@ -1,12 +1,15 @@
 //! `loggos coordinator recover`: shows the state of a stopped survivor, and makes a new ensemble out of it.
 
-use std::io::Write;
-use std::path::PathBuf;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
 use loggos_coordinator::recovery::{PeerState, Preview, RecoveryError, Survivor};
 use loggos_inspect::model::humanize;
+use loggos_protocol::printable::shell_word;
+use loggos_runtime::credentials::default_data_dirs;
 use loggos_runtime::private_file::security_files;
 use loggos_runtime::terminal;
 use loggos_storage::disk::{Disk, FsDisk};
@@ -24,9 +27,10 @@ The other servers must stay down: two of them that cannot reach this one would g
 /// The survivor, and the confirmation.
 #[derive(Args)]
 pub struct Options {
-    /// The data directory of the surviving server, which must be stopped
-    #[arg(long, env = "LOGGOS_DATA_DIR", value_name = "DIR", default_value = "./loggos-data")]
-    data_dir: PathBuf,
+    /// The data directory of the surviving server, which must be stopped [default: ./loggos-data, or
+    /// /var/lib/loggos]
+    #[arg(long, env = "LOGGOS_DATA_DIR", value_name = "DIR")]
+    data_dir: Option<PathBuf>,
 
     /// Recover; without this, only show what may be lost
     #[arg(long)]
@@ -40,15 +44,31 @@ pub struct Options {
 pub async fn run(Options { data_dir, yes, dry_run }: Options) -> Result<(), Failure> {
     let invalid = |why: &dyn std::fmt::Display| Failure::Usage(format!("--data-dir: {why}"));
     let disk: Arc<dyn Disk> = Arc::new(FsDisk);
-    let dir = data_dir.join("coordinator");
-    if !dir.is_dir() {
-        return Err(invalid(&RecoveryError::NoMember(data_dir)));
+    let candidates = data_dir.map_or_else(|| default_data_dirs().collect(), |given| vec![given]);
+    let Some((data_dir, owner)) = candidates.iter().find_map(|dir| Some((dir.clone(), owner_of_data(dir)?)))
+    else {
+        let absent = candidates.into_iter().map(|dir| RecoveryError::NoMember(dir).to_string());
+        return Err(invalid(&Vec::from_iter(absent).join(", and ")));
+    };
+
+    // The server's own user could not open files that root creates, so not even the lock is taken.
+    if owner != rustix::process::geteuid().as_raw() {
+        let flag = match (yes, dry_run) {
+            (true, _) => " --yes",
+            (_, true) => " --dry-run",
+            _ => "",
+        };
+        return Err(invalid(&format!(
+            "run this as the directory's owner: sudo -u '#{owner}' loggos coordinator recover --data-dir {}{flag}",
+            shell_word(&std::path::absolute(&data_dir)?.to_string_lossy())
+        )));
     }
 
     let _lock = loggos_runtime::data_dir::claim(&data_dir).map_err(Failure::usage)?;
-    require_owner(&dir)?;
+    let dir = data_dir.join("coordinator");
     let survivor = Survivor::open(&disk, &dir).map_err(|error| invalid(&error))?;
-    let mut text = describe(survivor.preview());
+    let shown_dir = loggos_protocol::printable::escape(&data_dir.to_string_lossy()).into_owned();
+    let mut text = format!("{:<18}{shown_dir}\n{}", "data directory", describe(survivor.preview()));
     if survivor.is_standalone() {
         return Ok(writeln!(
             terminal::unescaped_stdout(),
@@ -103,13 +123,14 @@ pub async fn run(Options { data_dir, yes, dry_run }: Options) -> Result<(), Fail
     )?)
 }
 
-/// The server's own user could not open files that root creates.
-fn require_owner(dir: &std::path::Path) -> Result<(), Failure> {
-    let owner = std::os::unix::fs::MetadataExt::uid(&dir.metadata()?);
-    if owner == rustix::process::geteuid().as_raw() {
-        return Ok(());
-    }
-    Err(Failure::Usage(format!("--data-dir: run this as the directory's owner: sudo -u '#{owner}' loggos …")))
+/// The user who owns the coordinator's files in a data directory; `None` if it has none. A directory that
+/// this user may not enter is taken to have them.
+fn owner_of_data(data_dir: &Path) -> Option<u32> {
+    let metadata = match data_dir.join("coordinator").metadata() {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => data_dir.metadata().ok()?,
+        found => found.ok()?,
+    };
+    metadata.is_dir().then(|| metadata.uid())
 }
 
 fn describe(preview: &Preview) -> String {

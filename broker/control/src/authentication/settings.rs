@@ -11,6 +11,7 @@ use loggos_trust::keystore::{Problem, StoreError, TrustStore, system_certificate
 use loggos_trust::password::Password;
 use loggos_trust::principal::{MappingRules, RuleError};
 use loggos_trust::sasl::Mechanism;
+use loggos_trust::verifier::ServerCertificate;
 use rustls::pki_types::CertificateDer;
 
 use super::Reloadable;
@@ -189,6 +190,11 @@ impl Settings {
                 .is_some_and(|value| !value.expose().eq_ignore_ascii_case("false")),
             issuer: issuer.transpose()?,
         })
+    }
+
+    /// The certificate in the listener's keystore; `None` without TLS, or without a keystore.
+    pub fn own_certificate(&self) -> Option<ServerCertificate> {
+        self.tls.as_ref()?.server_certificate()
     }
 
     /// Whether its configs let clients in that neither log in nor have a certificate.

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use loggos_trust::Credentials;
 use loggos_trust::keystore::{FileWatch, KeyPair, KeyStore, StoreError, TrustStore};
-use loggos_trust::verifier::{ClientVerifier, RevocationLists};
+use loggos_trust::verifier::{ClientVerifier, RevocationLists, ServerCertificate};
 use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -219,6 +219,12 @@ impl Tls {
             }
             reloads.failure = failure;
         }
+    }
+
+    /// The keystore's own certificate, for questions about its names.
+    pub fn server_certificate(&self) -> Option<ServerCertificate> {
+        let current = self.current.lock();
+        current.pair.as_ref()?.certified.cert.first().cloned().map(ServerCertificate)
     }
 
     /// The keystore's certificate that new connections get.

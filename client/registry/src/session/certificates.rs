@@ -11,6 +11,7 @@ use loggos_trust::keystore::{
     FileWatch, KeyStore, Lifetime, StoreError, TrustStore, certificate_to_pem, system_certificates,
 };
 use loggos_trust::password::Password;
+use loggos_trust::verifier::ServerVerifier;
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -78,11 +79,8 @@ impl Certificates {
 
     /// A config that accepts the same servers as the library's; `None` if the library can't make one either.
     pub fn client_config(&self) -> Option<ClientConfig> {
-        let parse = |pem: &str| -> Vec<CertificateDer<'static>> {
-            CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect()
-        };
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(parse(&self.roots_pem));
+        roots.add_parsable_certificates(parse_pem(&self.roots_pem));
 
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -90,8 +88,21 @@ impl Certificates {
 
         let Some(identity) = &self.identity else { return Some(builder.with_no_client_auth()) };
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.expose().as_bytes()).ok()?;
-        builder.with_client_auth_cert(parse(&identity.chain_pem), key).ok()
+        builder.with_client_auth_cert(parse_pem(&identity.chain_pem), key).ok()
     }
+
+    /// As [`client_config`](Self::client_config), for a server of the trusted authorities under any name.
+    pub fn client_config_for_any_name(&self) -> Option<ClientConfig> {
+        let mut config = self.client_config()?;
+        let algorithms = config.crypto_provider().signature_verification_algorithms;
+        let verifier = ServerVerifier::new(parse_pem(&self.roots_pem), false, algorithms);
+        config.dangerous().set_certificate_verifier(Arc::new(verifier));
+        Some(config)
+    }
+}
+
+fn parse_pem(pem: &str) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect()
 }
 
 /// The content of a properties file, with watches that were set before it and its stores were read.

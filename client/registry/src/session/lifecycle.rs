@@ -267,7 +267,7 @@ async fn missing_tls(servers: &Servers) -> RegistryError {
     tokio::time::sleep(DIAGNOSE_AFTER).await;
     if !servers.security.has_tls()
         && let Some((host, port)) = servers.first()
-        && servers.security.four_letter_word(host, port, "srvr").await == WORD_REFUSED
+        && servers.four_letter_word(host, port, "srvr").await == WORD_REFUSED
     {
         let cluster = servers.text().to_owned();
         let reason = REQUIRES_TLS.to_owned();

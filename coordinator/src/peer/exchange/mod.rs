@@ -50,6 +50,8 @@ struct Rounds {
     record: Bytes,
     /// Whether `record` is still to be applied.
     is_record_new: bool,
+    /// Why the last round of [`SecretExchange::run`] has failed.
+    problem: Option<String>,
 }
 
 /// One server's side of the exchange.
@@ -122,6 +124,11 @@ impl SecretExchange {
         })
     }
 
+    /// Why the last round has failed, if it has.
+    pub fn problem(&self) -> Option<String> {
+        self.state.lock().problem.clone()
+    }
+
     /// Runs rounds for as long as it is polled.
     pub async fn run(&self) -> Infallible {
         let mut pause = PAUSE_MIN;
@@ -129,6 +136,7 @@ impl SecretExchange {
         loop {
             let before = self.announcement();
             let outcome = self.round().await;
+            self.state.lock().problem = outcome.as_ref().err().map(ToString::to_string);
             if let Err(error) = &outcome
                 && warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL)
             {

@@ -29,7 +29,7 @@ use self::reload::{Origin, Reloader};
 pub use self::settings::Settings;
 pub use self::tls::explain;
 #[doc(hidden)]
-pub use self::tls::reports_expired_certificate;
+pub use self::tls::{reports_expired_certificate, reports_uncovered_name};
 use crate::keystore::{StoreError, certificate_to_pem};
 
 /// Why a client's configuration can't be used. The text names the setting to change.
@@ -68,12 +68,20 @@ impl ConfigError {
 
 /// TLS and login of a client. The default is neither. Clones share tokens and TLS sessions.
 #[derive(Clone)]
-pub struct Security(Arc<dyn Fn() -> Settings + Send + Sync>);
+pub struct Security {
+    settings: Arc<dyn Fn() -> Settings + Send + Sync>,
+    /// Whether a broker that speaks no TLS is used without it.
+    is_tls_optional: bool,
+}
 
 impl Security {
+    fn new(settings: impl Fn() -> Settings + Send + Sync + 'static) -> Self {
+        Self { settings: Arc::new(settings), is_tls_optional: false }
+    }
+
     /// No TLS and no login.
     pub fn plaintext() -> Self {
-        Self(Arc::new(Settings::default))
+        Self::new(Settings::default)
     }
 
     /// As a file for Java's clients or for librdkafka says. New connections follow changes of the file and
@@ -101,23 +109,35 @@ impl Security {
 
     /// TLS with a configuration that is chosen for each connection; `None` stands for plain TCP.
     pub fn tls_with(config: impl Fn() -> Option<Arc<rustls::ClientConfig>> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(move || Settings { tls: config(), sasl: None }))
+        Self::new(move || Settings { tls: config(), sasl: None })
     }
 
     /// Sets the login, and keeps the TLS settings.
     #[must_use]
     pub fn with_sasl(self, sasl: Sasl) -> Self {
-        Self(Arc::new(move || Settings { sasl: Some(sasl.clone()), ..self.settings() }))
+        Self::new(move || Settings { sasl: Some(sasl.clone()), ..self.settings() })
+    }
+
+    /// A server's TLS in an open cluster, where a standalone broker may lack the secret, and so TLS.
+    #[doc(hidden)]
+    pub fn optional_tls(config: Arc<rustls::ClientConfig>) -> Self {
+        Self { is_tls_optional: true, ..Self::tls(config) }
+    }
+
+    /// Whether a connection that has failed with this text may be made again without TLS.
+    #[doc(hidden)]
+    pub fn allows_plaintext_after(&self, failure: &str) -> bool {
+        self.is_tls_optional && failure.contains(tls::USE_PLAINTEXT)
     }
 
     /// The settings for a connection made now.
     pub fn settings(&self) -> Settings {
-        (self.0)()
+        (self.settings)()
     }
 
     fn reloading(reloader: Reloader) -> Self {
         let reloader = Mutex::new(reloader);
-        Self(Arc::new(move || reloader.lock().current()))
+        Self::new(move || reloader.lock().current())
     }
 }
 

@@ -16,6 +16,11 @@ use crate::keystore::{KeyStore, Lookup, TrustStore, system_certificates};
 use crate::stream::{Stream, tls_error};
 use crate::verifier::ServerVerifier;
 
+pub const USE_PLAINTEXT: &str =
+    "for a port without TLS, set security.protocol to PLAINTEXT or SASL_PLAINTEXT";
+const USE_COVERED_NAME: &str =
+    "connect by a name in the server's certificate, or add this one to it (loggos serve --names)";
+
 pub fn config(properties: &Properties) -> Result<Arc<ClientConfig>, SettingsError> {
     if properties
         .get("enable.ssl.certificate.verification")
@@ -82,9 +87,7 @@ fn versions(properties: &Properties) -> Vec<&'static SupportedProtocolVersion> {
 pub enum HandshakeError {
     #[error("{0} is not a valid name for TLS")]
     InvalidName(String),
-    #[error(
-        "the TLS handshake failed ({0}); for a port without TLS, set security.protocol to PLAINTEXT or SASL_PLAINTEXT"
-    )]
+    #[error("the TLS handshake failed ({0}); {USE_PLAINTEXT}")]
     NoTls(io::Error),
     #[error("{}", explain(.0))]
     Rejected(io::Error),
@@ -110,9 +113,7 @@ pub fn explain(error: &io::Error) -> String {
     use AlertDescription as Alert;
     use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, Other, UnknownIssuer};
     let remedy = match tls_error(error) {
-        Some(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
-            "connect by a name in the server's certificate, or add this one to it (loggos serve --names)"
-        }
+        Some(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => USE_COVERED_NAME,
         Some(Error::InvalidCertificate(UnknownIssuer | BadSignature | Other(_))) => {
             "set ssl.truststore.location to the server's certificate authority (ca.pem in its data directory)"
         }
@@ -142,6 +143,12 @@ pub fn reports_expired_certificate(text: &str) -> bool {
     words.contains("certificate") && words.contains("expired")
 }
 
+/// Whether the text of a client's error says that the server's certificate lacks the dialled name.
+#[doc(hidden)]
+pub fn reports_uncovered_name(text: &str) -> bool {
+    text.contains(USE_COVERED_NAME)
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -150,6 +157,21 @@ mod tests {
 
     use super::*;
     use crate::keystore::Problem;
+
+    #[test]
+    fn only_optional_tls_without_a_login_gives_way_and_only_to_a_port_without_tls() {
+        use crate::client::{Sasl, Security};
+
+        let config = crate::Credentials::new(crate::ClusterSecret::generate(), &[]).unwrap().client_config();
+        let no_tls = HandshakeError::NoTls(io::ErrorKind::UnexpectedEof.into()).to_string();
+        let untrusted = io::Error::other(Error::InvalidCertificate(CertificateError::UnknownIssuer));
+        let optional = Security::optional_tls(Arc::clone(&config));
+
+        assert!(optional.allows_plaintext_after(&no_tls));
+        assert!(!optional.allows_plaintext_after(&HandshakeError::Rejected(untrusted).to_string()));
+        assert!(!optional.with_sasl(Sasl::plain("user", "password")).allows_plaintext_after(&no_tls));
+        assert!(!Security::tls(config).allows_plaintext_after(&no_tls));
+    }
 
     #[test]
     fn each_message_about_an_expired_certificate_is_recognised() {

@@ -14,6 +14,7 @@ use zeroize::{Zeroize, Zeroizing};
 
 use super::authority::Authority;
 use super::error::TrustError;
+use super::policy::Mode;
 use super::secret::ClusterSecret;
 use super::state::Stored;
 
@@ -75,6 +76,11 @@ impl SecurityFiles {
     /// The files in the data directory `dir`, which are written with `replace`.
     pub fn new(dir: PathBuf, replace: ReplaceFile) -> Self {
         Self { dir, replace }
+    }
+
+    /// The mode that the server has last known; `None` if its file can't be read. Changes no file.
+    pub fn mode(&self) -> Option<Mode> {
+        Some(self.read_state().ok()?.stored.mode)
     }
 
     /// Reads the state and the secret, and completes an interrupted move of the secret.

@@ -15,7 +15,7 @@ mod stand_in;
 
 pub use self::client::{CertificateRejection, ClientVerifier};
 pub use self::revocation::RevocationLists;
-pub(crate) use self::server::ServerVerifier;
+pub use self::server::{ServerCertificate, ServerVerifier};
 
 #[cfg(test)]
 mod tests;

@@ -1,16 +1,19 @@
 //! Checks a server's certificate. Its common name counts if it has no alternative names. Pure.
 
+use std::net::IpAddr;
+
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use x509_parser::prelude::X509Certificate;
+use x509_parser::prelude::{GeneralName, X509Certificate};
 
 use super::stand_in::{Algorithms, StandIn, readable};
 use crate::keystore::root_store;
 
+/// Verifies a server's chain, and optionally its name.
 #[derive(Debug)]
 pub struct ServerVerifier {
     trusted: Vec<CertificateDer<'static>>,
@@ -20,6 +23,7 @@ pub struct ServerVerifier {
 }
 
 impl ServerVerifier {
+    /// A verifier that trusts these authorities or certificates.
     pub fn new(
         trusted: Vec<CertificateDer<'static>>,
         checks_name: bool,
@@ -96,9 +100,50 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
+/// The certificate that a listener shows, for questions about its names.
+#[derive(Clone, Debug)]
+pub struct ServerCertificate(pub CertificateDer<'static>);
+
+impl ServerCertificate {
+    /// Whether a client that verifies names accepts the certificate from `host`.
+    pub fn covers(&self, host: &str) -> bool {
+        let Ok(name) = ServerName::try_from(host.trim_matches(['[', ']'])) else { return false };
+        let Ok((_, x509)) = x509_parser::parse_x509_certificate(&self.0) else { return false };
+        if has_only_common_name(&x509, &name) {
+            return true;
+        }
+
+        let readable = readable(&self.0);
+        ParsedCertificate::try_from(&readable).is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
+    }
+
+    /// The host names and IP addresses that the certificate covers.
+    pub fn names(&self) -> Vec<String> {
+        let Ok((_, x509)) = x509_parser::parse_x509_certificate(&self.0) else { return Vec::new() };
+        let Ok(Some(alternatives)) = x509.subject_alternative_name() else {
+            return Vec::from_iter(common_name(&x509).map(str::to_owned));
+        };
+
+        let text = |name: &GeneralName<'_>| match name {
+            GeneralName::DNSName(name) => Some((*name).to_owned()),
+            GeneralName::IPAddress(bytes) => ip_address(bytes).map(|address| address.to_string()),
+            _ => None,
+        };
+        alternatives.value.general_names.iter().filter_map(text).collect()
+    }
+}
+
+fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
+    certificate.subject().iter_common_name().last()?.as_str().ok()
+}
+
 fn has_only_common_name(certificate: &X509Certificate<'_>, name: &ServerName<'_>) -> bool {
     let ServerName::DnsName(name) = name else { return false };
-    let common_name = certificate.subject().iter_common_name().last().and_then(|common| common.as_str().ok());
     matches!(certificate.subject_alternative_name(), Ok(None))
-        && common_name.is_some_and(|common| common.eq_ignore_ascii_case(name.as_ref()))
+        && common_name(certificate).is_some_and(|common| common.eq_ignore_ascii_case(name.as_ref()))
 }

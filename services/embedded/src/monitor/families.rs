@@ -109,8 +109,8 @@ pub fn add_groups(out: &mut Exposition, groups: &mut [Group]) {
         }
     }
 
-    let lags =
-        groups.iter().flat_map(|group| group.lag_by_topic().map(move |(topic, lag)| (group, topic, lag)));
+    let consuming = groups.iter().filter(|group| !group.is_internal());
+    let lags = consuming.flat_map(|group| group.lag_by_topic().map(move |(topic, lag)| (group, topic, lag)));
     for (group, topic, lag) in lags.take(GROUPS_MAX) {
         let labels = [("group", group.summary.group.as_str()), ("topic", topic.as_str())];
         out.add(&GROUP_LAG_RECORDS, &labels, lag.records);

@@ -26,6 +26,8 @@ pub enum Part {
     Replicas(BrokerId),
     /// The replicas that lag on a broker, for a cause that is not known.
     Lag(BrokerId),
+    /// The address at which other brokers connect to a broker.
+    Address(BrokerId),
     /// A coordination server's vote.
     Vote(i32),
     /// The network from a broker's machine to the other end of a link that fails.

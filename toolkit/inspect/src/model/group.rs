@@ -9,6 +9,7 @@ use loggos_protocol::facts::{
     ShareFacts,
 };
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicName, TopicPartition};
+use loggos_protocol::internal::GROUP_PREFIX;
 use loggos_protocol::kafka::group_names::{GroupKind, GroupState};
 use serde::Serialize;
 
@@ -323,6 +324,12 @@ impl Group {
         let lag = Lag::of(&self.partitions);
         self.summary.lag = lag.map(|lag| lag.records);
         self.summary.lag_seconds = lag.and_then(|lag| lag.seconds);
+    }
+
+    /// Whether the mirror or a migration keeps its state in the group. The offsets are then notes, and no
+    /// consumer's positions, so the group is never stuck or behind.
+    pub fn is_internal(&self) -> bool {
+        self.summary.group.as_str().starts_with(GROUP_PREFIX)
     }
 
     /// The group's partitions, one topic at a time.

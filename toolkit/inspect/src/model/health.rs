@@ -366,8 +366,8 @@ fn unresponsive(broker: &BrokerSummary, address: &str) -> Finding {
         None => (
             format!("Broker {name} is registered, but doesn't respond."),
             format!(
-                "Check its process, and that this machine reaches {address}. If that address is wrong, start it \
-                 with another --advertise."
+                "Check its process and its --listen, and that this machine reaches {address}. If that address is \
+                 wrong, start it with another --advertise."
             ),
         ),
     };

@@ -65,7 +65,8 @@ fn finding(demoted: Option<BrokerId>, links: &[&BadLink], hosts: &Hosts) -> Opti
     let failing_ends = failing.iter().flat_map(|link| [link.from, link.to]).map(Part::LinkEnd);
     // Either end may be missing from the ISR of a partition that the other leads.
     let ends = links.iter().flat_map(|link| [link.from, link.to]);
-    Some(Finding::new(severity, Kind::BadLink, message, &remedy).causing(ends).explaining(failing_ends))
+    let finding = Finding::new(severity, Kind::BadLink, message, &remedy);
+    Some(finding.causing(ends).explaining(failing_ends).due_to([Part::Address(first.to)]))
 }
 
 fn on_probation(demoted: BrokerId, hosts: &Hosts) -> Finding {

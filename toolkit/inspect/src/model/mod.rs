@@ -15,6 +15,7 @@
 //! | `impact` | what a change deletes, skips or replays |
 //! | `refusal` | why a broker would refuse a deletion |
 //! | `health` | the problems of partitions and brokers |
+//! | `addresses` | the findings about advertised addresses that don't lead to their brokers |
 //! | `links` | the findings about bad links between brokers |
 //! | `network` | the findings about closed peer ports and slow lookups |
 //! | `strays` | the findings about records that are set aside |
@@ -27,6 +28,7 @@
 //! | `difference` | the lines by which two versions of a schema differ |
 //! | `humanize` | numbers, sizes and times as text |
 
+pub mod addresses;
 pub mod balance;
 pub mod blind_spot;
 pub mod broker;

@@ -23,6 +23,15 @@ const SAFE_VOTERS_MIN: usize = 3;
 /// again, and the broker needs the rest.
 const REGISTRY_PERCENT_MAX: u64 = 25;
 
+/// The sentence that follows each remedy in which a server starts on an empty data directory.
+pub fn secret_for_new_server(is_witness: bool) -> String {
+    let show = if is_witness { "loggos secret show --witness" } else { "loggos secret show" };
+    format!(
+        "In a secured cluster, also give it `--secure --secret FILE`: save the output of `{show}` on a running \
+         server as FILE, and let the new server's user read it."
+    )
+}
+
 /// The servers of the ensemble.
 #[derive(Clone, Debug, Default)]
 pub struct Quorum {
@@ -149,7 +158,8 @@ impl Quorum {
             format!(
                 "Start it, or restore its network. If it is gone for good, replace it: start a machine with its \
                  name, its options and an empty data directory, and add `--join {join}` unless it has --servers \
-                 or --join. Before you stop another server, run `loggos health --can-stop` there."
+                 or --join. {} Before you stop another server, run `loggos health --can-stop` there.",
+                secret_for_new_server(voter.is_witness)
             )
         };
         let of_broker = voter.broker.into_iter().flat_map(|id| [Part::Broker(id), Part::LinkEnd(id)]);

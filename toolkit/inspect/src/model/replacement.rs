@@ -4,7 +4,7 @@ use loggos_client::metadata::{Metadata, PartitionMetadata};
 use loggos_planner::BrokerState;
 
 use super::broker::BrokerSummary;
-use super::quorum::Quorum;
+use super::quorum::{Quorum, secret_for_new_server};
 
 /// The sentences that follow "Start it again." `quorum` is `None` if the coordinator is not described.
 /// Replicas that are hidden from the user may be the only ones of their partitions.
@@ -34,6 +34,7 @@ pub fn ways_out(
              directory and `--broker-id {id}`."
         ),
     };
+    text += &format!(" {}", secret_for_new_server(false));
 
     let can_give_up_vote = quorum.zip(server).is_none_or(|(quorum, server)| quorum.can_spare(server));
     if can_give_up_vote && held.iter().all(|partition| has_successor(partition, brokers)) {

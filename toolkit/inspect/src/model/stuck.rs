@@ -40,6 +40,10 @@ struct Stalled<'a> {
 
 /// Sets a group's findings, and the reason of each partition.
 pub fn diagnose(group: &mut Group, now: Timestamp) {
+    if group.is_internal() {
+        return;
+    }
+
     // A paused group stands still on purpose.
     let standstills = match group.pause {
         Some(_) => vec![None; group.partitions.len()],

@@ -6,6 +6,7 @@ use loggos_protocol::facts::{
     Awaited, Commit, Departure, Fetcher, GroupFacts, NextRecord, Pace, ProbeResult,
 };
 use loggos_protocol::ids::{BrokerId, Offset, PartitionId, Timestamp, TopicPartition};
+use loggos_protocol::internal::{COPIED_PREFIX, CUTOVERS_GROUP, ORIGINS_GROUP};
 
 use super::group::{Beginning, Group, Member, OpenTransaction, Outage, PartitionLag};
 use super::stuck::{diagnose, reasons};
@@ -86,6 +87,16 @@ fn check(group: Group, stuck: &[&str], words: &str) {
     assert_eq!(Vec::from_iter(reasons(&group)), stuck);
     let findings = group.summary.findings;
     assert!(findings.iter().any(|finding| finding.message.contains(words)), "{findings:#?}");
+}
+
+#[test]
+fn the_mirrors_own_groups_are_never_stuck() {
+    let named = |name: &str| group(|group, _, _| group.summary.group = name.into());
+
+    assert!(!named("loggos_mirror").summary.findings.is_empty());
+    for name in [ORIGINS_GROUP, &format!("{COPIED_PREFIX}billing"), CUTOVERS_GROUP] {
+        assert!(named(name).summary.findings.is_empty(), "{name}");
+    }
 }
 
 #[test]

@@ -61,11 +61,14 @@ impl TierBytes {
 }
 
 impl Tiering {
-    /// The facts of the broker that knows the latest snapshots.
+    /// The facts of the broker that knows the latest snapshots. A broker that lacks `--tier` knows those too,
+    /// but has another store, so one that has found the cluster to own its store goes first.
     pub fn store(&self) -> Option<&StoreFacts> {
-        let recency =
-            |store: &&StoreFacts| (store.snapshots.last().map(|last| last.number), store.exact_until);
-        self.brokers.values().max_by_key(recency)
+        let rank = |store: &&StoreFacts| {
+            let last_snapshot = store.snapshots.last().map(|last| last.number);
+            (store.is_owner, !store.is_in_data_dir, last_snapshot, store.exact_until)
+        };
+        self.brokers.values().max_by_key(rank)
     }
 
     pub fn last_exact_snapshot(&self) -> Option<SnapshotFacts> {
@@ -254,6 +257,17 @@ mod tests {
         assert_eq!(stale, [("tier_stale_snapshot", message.to_owned())]);
         let none = found(|store| (store.exact_until, store.snapshot_problems) = (None, why()));
         assert!(none[0].1.starts_with("The object store has no exact snapshot"), "{none:?}");
+    }
+
+    #[test]
+    fn a_broker_without_the_tier_does_not_speak_for_the_store() {
+        let (mut owner, mut newcomer) = (StoreFacts::default(), StoreFacts::default());
+        owner.is_owner = true;
+        newcomer.is_in_data_dir = true;
+        newcomer.exact_until = Some(NOW);
+
+        let brokers = [(BrokerId::new(1), owner), (BrokerId::new(2), newcomer)].into();
+        assert!(Tiering { brokers, ..Tiering::default() }.store().unwrap().is_owner);
     }
 
     #[test]

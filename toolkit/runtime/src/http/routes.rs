@@ -110,7 +110,7 @@ type StopCheck = Box<dyn Fn() -> Pin<Box<dyn Future<Output = Vec<StopObstacle>> 
 #[derive(Clone)]
 pub struct Readiness {
     /// Empty when there is nothing to wait for.
-    why: Arc<Mutex<&'static str>>,
+    why: Arc<Mutex<String>>,
     condition: Slot<Condition>,
     behind: Arc<Mutex<Option<NotReady>>>,
     /// Requests take turns, because they need no login and the check connects to other servers.
@@ -119,11 +119,11 @@ pub struct Readiness {
 
 impl Readiness {
     /// Makes `/readyz` respond with 503 and `why`. An empty `why` means ready.
-    pub fn wait(&self, why: &'static str) {
-        let previous = std::mem::replace(&mut *self.why.lock(), why);
-        if previous == why {
+    pub fn wait(&self, why: &str) {
+        if *self.why.lock() == why {
             return;
         }
+        why.clone_into(&mut self.why.lock());
 
         let state = if why.is_empty() { "READY=1\nSTATUS=ready".to_owned() } else { format!("STATUS={why}") };
         crate::systemd::notify(&state);
@@ -149,15 +149,15 @@ impl Readiness {
         self.stop_check.0.lock().take();
     }
 
-    fn get(&self) -> &'static str {
-        *self.why.lock()
+    fn get(&self) -> String {
+        self.why.lock().clone()
     }
 }
 
 impl Default for Readiness {
     fn default() -> Self {
         Self {
-            why: Arc::new(Mutex::new("starting")),
+            why: Arc::new(Mutex::new("starting".to_owned())),
             condition: Slot::default(),
             behind: Arc::default(),
             stop_check: Slot::default(),
@@ -465,7 +465,7 @@ async fn check(
 }
 
 async fn route_of_role(State(shared): State<Shared>, request: Request) -> Response {
-    let Some(role) = shared.role.get() else { return not_ready(shared.ready.get()).into_response() };
+    let Some(role) = shared.role.get() else { return not_ready(&shared.ready.get()).into_response() };
 
     // The set cancels the request when its client leaves.
     let mut task = JoinSet::new();
@@ -482,7 +482,7 @@ pub struct OnApiPort;
 
 async fn route_of_api(State(shared): State<Shared>, mut request: Request) -> Response {
     request.extensions_mut().insert(OnApiPort);
-    let Some(api) = shared.api.get() else { return not_ready(shared.ready.get()).into_response() };
+    let Some(api) = shared.api.get() else { return not_ready(&shared.ready.get()).into_response() };
     let responding = Router::clone(&api).call(request);
     responding.await.into_response()
 }
@@ -530,7 +530,7 @@ async fn render_metrics(State(shared): State<Shared>) -> Response {
 async fn show_cluster_id(State(shared): State<Shared>) -> Response {
     match shared.cluster_id.get() {
         Some(source) => cluster_id::response(source().await.as_deref()),
-        None if shared.role.get().is_none() => not_ready(shared.ready.get()).into_response(),
+        None if shared.role.get().is_none() => not_ready(&shared.ready.get()).into_response(),
         None => cluster_id::response(None),
     }
 }
@@ -550,7 +550,7 @@ async fn show_can_stop(State(shared): State<Shared>, request: Request) -> (Statu
     let accepts_outage = parameters.text("accept-outage") == "true";
 
     let unknown = |reason: &str| vec![StopObstacle { why: NotReady::because(reason), is_lasting: false }];
-    let obstacles = match (shared.ready.get(), shared.ready.stop_check.get()) {
+    let obstacles = match (shared.ready.get().as_str(), shared.ready.stop_check.get()) {
         ("", Some(check)) => {
             let turn = check.lock().await;
             turn().await
@@ -567,7 +567,7 @@ async fn show_readiness(State(shared): State<Shared>, request: Request) -> (Stat
     let unmet = shared.ready.condition.get().and_then(|condition| condition());
     let unmet = unmet.map(|unmet| unmet.text(shows_details));
     let awaited = Some(shared.ready.get()).filter(|why| !why.is_empty());
-    let reasons: Vec<&str> = unmet.as_deref().into_iter().chain(awaited).collect();
+    let reasons: Vec<&str> = unmet.as_deref().into_iter().chain(awaited.as_deref()).collect();
     if !reasons.is_empty() {
         return not_ready(&reasons.join("; "));
     }

@@ -8,6 +8,7 @@ use loggos_client::metadata::Metadata;
 use loggos_inspect::model::config;
 use loggos_inspect::model::health::Overview;
 use loggos_inspect::model::humanize::{count, joined, some_of};
+use loggos_inspect::model::quorum::secret_for_new_server;
 use loggos_inspect::{BlindSpot, Finding, Inspector, Kind, Severity};
 use loggos_protocol::facts::{Query, UNSECURED_TAG};
 use loggos_protocol::ids::{BrokerId, TopicName};
@@ -100,7 +101,7 @@ impl Survey {
             }
 
             let topics = topics::collect(inspector).await;
-            let overview = inspector.overview().await;
+            let overview = inspector.overview_with(inspector.addresses().await.findings()).await;
             let voters = overview.voters.as_ref().map(Vec::len);
             let config_checks = super::configs::checks(inspector, &overview.hosts).await;
             let tiering = inspector.tiering(&TierQuery::default()).await;
@@ -155,13 +156,20 @@ impl Survey {
         self.overview.findings.iter().map(|finding| finding.kind).find(|kind| kinds.contains(kind))
     }
 
+    /// Whether a broker's address is known to be wrong.
+    fn has_wrong_address(&self) -> bool {
+        let mut findings = self.overview.findings.iter();
+        findings.any(|finding| finding.kind == Kind::Addresses && finding.severity != Severity::Info)
+    }
+
     fn is_any_broker_reached(&self) -> bool {
         self.overview.brokers.iter().any(|broker| broker.responds)
     }
 
     fn finding_check(&self, finding: &Finding) -> Check {
         let group = finding.group.as_ref().map(|group| format!("group {group}: ")).unwrap_or_default();
-        if finding.kind == Kind::Paused {
+        let is_remark = finding.kind == Kind::Addresses && finding.severity == Severity::Info;
+        if finding.kind == Kind::Paused || is_remark {
             return Check::advice(finding.kind, group + &finding.message, &finding.remedy);
         }
 
@@ -183,8 +191,9 @@ impl Survey {
             checks.push(Check::unknown(Kind::Rights, finding, first.remedy()));
         }
 
-        let is_explained =
-            self.first_of(&OUTAGES).or(self.first_of(&OBSTACLES)).is_some() || !self.quarantined.is_empty();
+        let is_explained = self.first_of(&OUTAGES).or(self.first_of(&OBSTACLES)).is_some()
+            || self.has_wrong_address()
+            || !self.quarantined.is_empty();
         if is_explained {
             return checks;
         }
@@ -239,7 +248,10 @@ impl Survey {
             reached += &format!(": {}", some_of(&Vec::from_iter(addresses)));
         }
         let advertise = "give each broker an --advertise that clients can reach";
-        let mut checks = vec![Check::ok(Kind::Addresses, reached).fail_if(responding.is_empty(), advertise)];
+        let mut checks = Vec::new();
+        if responding.is_empty() || !self.has_wrong_address() {
+            checks.push(Check::ok(Kind::Addresses, reached).fail_if(responding.is_empty(), advertise));
+        }
 
         let versions =
             responding.iter().map(|broker| broker.process.as_ref().map_or("unknown", |known| &known.version));
@@ -307,8 +319,10 @@ impl Survey {
                 // A witness gets a vote by itself only beside a sole voter.
                 format!(
                     "on another machine, start a witness: `loggos coordinator --witness --join {}`. Find its \
-                     number with `loggos coordinator members`, and give it a vote: `loggos coordinator add NUMBER`",
-                    peer.unwrap_or("HOST")
+                     number with `loggos coordinator members`, and give it a vote: `loggos coordinator add NUMBER`. \
+                     {}",
+                    peer.unwrap_or("HOST"),
+                    secret_for_new_server(true)
                 )
             }
         };

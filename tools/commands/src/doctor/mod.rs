@@ -6,6 +6,7 @@
 //! | `machine` | the server's limits and directories |
 //! | `disk` | a directory's free space and latency |
 //! | `cluster` | the console's findings, clocks, versions, voters, what could not be seen |
+//! | `coordinator` | a machine with a witness or a coordination server, and no broker |
 //! | `topics` | settings that risk records |
 //! | `corruption` | offsets that a replica lacks |
 //! | `configs` | topic defaults that differ, cordons that match nothing |
@@ -17,6 +18,7 @@ mod check;
 mod cluster;
 mod compression;
 mod configs;
+mod coordinator;
 mod corruption;
 mod disk;
 mod machine;
@@ -29,17 +31,19 @@ use std::path::PathBuf;
 use clap::Args;
 use loggos_inspect::Kind;
 use loggos_inspect::model::tier::STUCK_UPLOADS_REMEDY;
+use loggos_protocol::sentences::NO_MEMBER_YET;
 use loggos_runtime::credentials::Access;
 use loggos_runtime::data_dir::ADDRESSES_FILE;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::http::is_forming;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
-use loggos_trust::client::reports_expired_certificate;
+use loggos_trust::client::{reports_expired_certificate, reports_uncovered_name};
 use serde_json::json;
 
 use self::check::{Check, Status};
 use self::cluster::Survey;
+use self::coordinator::LocalCoordinator;
 use super::http::{Endpoint, Server};
 
 /// How the client says that something listens at the address, and has hung up.
@@ -86,8 +90,8 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let server = Server::new(options.http.clone(), options.bootstrap.clone());
     let survey = match take_survey(&options, &server).await? {
         Ok(survey) => Some(survey),
-        Err(unreachable) => {
-            checks.push(unreachable);
+        Err(instead) => {
+            checks.extend(instead);
             None
         }
     };
@@ -118,8 +122,8 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     }
 }
 
-/// Queries the cluster. The inner error is the check that says why no broker responds.
-async fn take_survey(options: &Options, server: &Server) -> Result<Result<Survey, Check>, Failure> {
+/// Queries the cluster. The inner error has the checks that say why no broker was queried.
+async fn take_survey(options: &Options, server: &Server) -> Result<Result<Survey, Vec<Check>>, Failure> {
     let credentials = options.bootstrap.credentials();
 
     // A server records its addresses only once its cluster has formed. Until then it has only its HTTP port.
@@ -128,7 +132,7 @@ async fn take_survey(options: &Options, server: &Server) -> Result<Result<Survey
     if is_first_start && !server.names_cluster() {
         let local = Endpoint::new(options.http.as_deref(), Access::default()).await;
         if let Some(state) = waiting_for(&local).await {
-            return Ok(Err(not_ready("no broker runs on this machine yet", &state)));
+            return Ok(Err(vec![not_ready("no broker runs on this machine yet", &state)]));
         }
     }
 
@@ -140,24 +144,39 @@ async fn take_survey(options: &Options, server: &Server) -> Result<Result<Survey
     if reports_expired_certificate(&why) {
         let remedy = "renew that certificate and replace its files, or correct this machine's clock. A server \
                       loads new files within 10 s";
-        return Ok(Err(Check::error(Kind::CertificateExpires, why, remedy)));
+        return Ok(Err(vec![Check::error(Kind::CertificateExpires, why, remedy)]));
+    }
+    if reports_uncovered_name(&why) {
+        let remedy =
+            "name the broker in --bootstrap or the client config by a host that its certificate covers";
+        return Ok(Err(vec![Check::error(Kind::Addresses, why, remedy)]));
     }
 
-    // Only a server that the user has named is known to belong to this cluster.
+    if !server.names_cluster()
+        && let Some(local) = LocalCoordinator::find(options.http.as_deref(), &options.bootstrap).await
+    {
+        return Ok(local.survey().await);
+    }
+
+    // The server at the default port may not belong to a cluster that the user has named.
     let state = match server.given().await {
         Some(endpoint) => waiting_for(&endpoint).await,
-        None => None,
+        None if server.names_cluster() => None,
+        None => waiting_for(&Endpoint::new(None, Access::default()).await).await,
     };
-    Ok(Err(match state {
+    Ok(Err(vec![match state {
         Some(state) => not_ready(&why, &state),
         None if why.contains(CLOSED_WITHOUT_RESPONSE) => Check::error(Kind::Cluster, why, CLOSED_REMEDY),
         None => Check::error(Kind::Cluster, why, "start the server, or give its address with --bootstrap"),
-    }))
+    }]))
 }
 
 /// The check for a server that runs, and whose `/readyz` says `state`.
 fn not_ready(why: &str, state: &str) -> Check {
-    let remedy = if is_forming(state) {
+    let remedy = if state.contains(NO_MEMBER_YET) {
+        "remove that cause. The server then joins by itself, but takes a restart to read other options. A cluster \
+         that is still forming waits for every server of --servers"
+    } else if is_forming(state) {
         "the cluster is still forming: start every server of --servers with the same list, or the one that \
          --join names, and open their ports to each other. This server's log says what it waits for"
     } else {

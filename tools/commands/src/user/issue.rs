@@ -6,18 +6,20 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use loggos_client::cluster::Node;
 use loggos_client::{Admin, Cluster, ClusterConfig, Security};
+use loggos_inspect::address_facts;
 use loggos_protocol::acl::Acl;
 use loggos_protocol::address;
 use loggos_runtime::credentials::Access;
 use loggos_runtime::exit::Failure;
+use loggos_runtime::options::Bootstrap;
 use loggos_runtime::telemetry::complain;
 use loggos_trust::client::ClientConfigFile;
 use loggos_trust::password::Password;
 
 use super::grants;
 use super::profile::{Login, Profile};
+use crate::http::DEFAULT_PORT as DEFAULT_HTTP_PORT;
 
-const DEFAULT_HTTP_PORT: &str = "9644";
 const PASSWORD_FILE_LIMIT: u64 = 16 * 1024;
 
 /// How the user logs in. The default is a generated password.
@@ -77,15 +79,34 @@ impl LoginOptions {
         acls: &[Acl],
         admin: &Admin,
         access: &Access,
+        bootstrap: &Bootstrap,
     ) -> Result<Profile, Failure> {
+        let metadata = admin.cluster().refresh_now(&[]).await?;
+        let described = Vec::from_iter(metadata.brokers.values());
+        let dialled = Vec::from_iter(metadata.brokers.values().map(Node::address));
+
+        // A lone server describes itself by the address that was dialled. Unless the operator has chosen
+        // that, it is loopback, which leads a client on another machine to itself.
+        let mut brokers = dialled.clone();
+        if let [only] = &described[..]
+            && !bootstrap.names_cluster(access)
+            && let Some(remote) =
+                address_facts(admin.broker(only.id)).await.and_then(|facts| facts.remote_address)
+        {
+            brokers = vec![remote];
+        }
+
         let http = access.local_address("http").unwrap_or_default();
+        let http_port = address::split(&http).map_or(DEFAULT_HTTP_PORT, |(_, port)| port);
+        let http_hosts = if access.listens_everywhere("http") { &brokers } else { &dialled };
+        let http_addresses = http_hosts.iter().map(|host| address::with_port(host, http_port)).collect();
+
         let connect_group = grants::connect_group(acls);
         Ok(Profile {
             user: user.to_owned(),
             login: self.login(user, access).map_err(Failure::usage)?,
-            brokers: admin.describe_cluster().await?.brokers.iter().map(Node::address).collect(),
-            http_port: address::split(&http)
-                .map_or(DEFAULT_HTTP_PORT.to_owned(), |(_, port)| port.to_string()),
+            brokers,
+            http_addresses,
             is_tls: self.ca.is_some() || access.file.security.settings().tls.is_some(),
             authority: authority(self.ca.as_deref(), access)?,
             is_connect_worker: connect_group.is_some(),

@@ -120,7 +120,7 @@ async fn create(Create { grants, issue: options }: Create) -> Result<(), Failure
     }
 
     let acls = grants.acls(name);
-    let profile = options.login.profile(name, &acls, &admin, &access).await?;
+    let profile = options.login.profile(name, &acls, &admin, &access, &options.user.bootstrap).await?;
     let default_format = if grants.metrics { Format::Prometheus } else { Format::Java };
     let mut delivery = options.destination.stage(&profile, default_format)?;
     delivery.check_no_overwrite()?;
@@ -142,7 +142,7 @@ async fn renew(options: Issue) -> Result<(), Failure> {
     let name = &options.user.name;
     let user = users(&admin).await?.remove(name).ok_or_else(|| unknown(name))?;
 
-    let profile = options.login.profile(name, &user.acls, &admin, &access).await?;
+    let profile = options.login.profile(name, &user.acls, &admin, &access, &options.user.bootstrap).await?;
     let mut delivery = options.destination.stage(&profile, Format::Java)?;
     store_login(&admin, &profile, &user).await.map_err(|error| delivery.fail(error))?;
 

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use loggos_protocol::address::with_port;
 use loggos_trust::client::properties::escape;
 use loggos_trust::jaas::quote;
 use loggos_trust::password::Password;
@@ -59,8 +58,8 @@ pub struct Profile {
     pub user: String,
     pub login: Login,
     pub brokers: Vec<String>,
-    /// The HTTP port that all servers are taken to have.
-    pub http_port: String,
+    /// The servers' HTTP addresses. All are taken to have the same port.
+    pub http_addresses: Vec<String>,
     pub is_tls: bool,
     /// The authorities to trust, in PEM; the system's if `None`.
     pub authority: Option<String>,
@@ -218,7 +217,7 @@ impl Profile {
 
     /// JSON, which is YAML too.
     fn prometheus(&self, path: &Path) -> String {
-        let targets = Vec::from_iter(self.brokers.iter().map(|broker| with_port(broker, &self.http_port)));
+        let targets = &self.http_addresses;
         let scheme = if self.is_tls { "https" } else { "http" };
         let mut job =
             json!({ "job_name": "loggos", "scheme": scheme, "static_configs": [{ "targets": targets }] });

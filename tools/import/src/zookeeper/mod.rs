@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
+use loggos_protocol::printable::shell_word;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::telemetry::complain;
 use loggos_runtime::terminal;
@@ -112,7 +113,12 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     let dir = options.data_dir.display();
     let mut out = terminal::stdout();
     writeln!(out, "Imported into {dir}: nodes: {nodes}, sessions: {sessions}, last zxid: {zxid:#x}.")?;
-    writeln!(out, "Start it at ZooKeeper's address: loggos coordinator --data-dir {dir}")?;
+    writeln!(
+        out,
+        "Start it at ZooKeeper's address: loggos coordinator --data-dir {} --coordinator-listen 0.0.0.0:2181",
+        shell_word(&options.data_dir.to_string_lossy())
+    )?;
+    writeln!(out, "That opens it on every interface. If ZooKeeper had another address or port, give those.")?;
     writeln!(out, "For an ensemble, give all servers the same --servers; empty ones copy the tree.")?;
     Ok(())
 }
