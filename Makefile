@@ -271,6 +271,13 @@ quiet-day: $(if $(LOGGOS_BINARY),,build)
 ordered-jobs: setup $(if $(LOGGOS_BINARY),,build)
 	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/interop/ordered-jobs/run.py $(SEEDS)
 
+# The guides' procedures on named hosts, beyond those of the gate (root). ONLY=witness,mirror selects stories.
+.PHONY: procedures
+procedures: setup $(if $(LOGGOS_BINARY),,build)
+	benches/peers/fetch
+	$${CARGO_TARGET_DIR:-target}/peers/python/bin/python -B tests/procedures/run.py \
+	  $${LOGGOS_BINARY:-$${CARGO_TARGET_DIR:-target}/release/loggos} $(subst $(COMMA), ,$(ONLY))
+
 # Apache Kafka's own integration tests. TESTS selects some by a regular expression.
 .PHONY: conformance
 conformance: build

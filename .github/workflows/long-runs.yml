@@ -37,6 +37,7 @@ jobs:
           - chaos
           - every-chaos
           - failover-tests
+          - procedures
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:

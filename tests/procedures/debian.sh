@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Usage: source debian.sh NETWORK_ROOT REPOSITORY
 # Makes a host of hosts.py look like a new Debian machine, with stand-ins for sudo, apt and systemctl. The host must have mounts of its
-# own, because /etc and /var/lib are replaced.
+# own, because /etc is replaced, and a /var/lib of its own.
 network=$1
 repository=$2
 declare -A unit_pids
@@ -9,7 +9,6 @@ declare -A unit_pids
 [ "$(readlink /proc/self/ns/mnt)" != "$(readlink /proc/1/ns/mnt)" ] || return 1
 authorities=$(cat /etc/ssl/certs/ca-certificates.crt) || return
 mount -t tmpfs etc /etc -o mode=755 || return
-mount -t tmpfs lib /var/lib -o mode=755 || return
 mkdir -p /etc/ssl/certs
 echo "$authorities" >/etc/ssl/certs/ca-certificates.crt
 ln -s "$network/hosts" "$network/nsswitch.conf" /etc
@@ -19,7 +18,13 @@ export USER=root
 set -o pipefail
 
 # The shell is root's already.
-sudo() { "$@"; }
+sudo() {
+  if [ "$1" = -u ]; then
+    setpriv --reuid "${2#\#}" --regid "${2#\#}" --clear-groups "${@:3}"
+  else
+    "$@"
+  fi
+}
 
 apt() {
   case "$*" in

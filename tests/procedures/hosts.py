@@ -14,17 +14,19 @@ from pathlib import Path
 
 DEADLINE = 120
 SUBNET = "10.70.0"
+# The servers get these from the test's environment, for a machine that is too busy for the defaults.
+PASSED_VARIABLES = ["LOGGOS_SESSION_TIMEOUT_MS", "LOGGOS_LEASE_MS", "LOGGOS_THREADS"]
 
 
 def sh(line):
     subprocess.run(line, shell=True, check=True)
 
 
-def eventually(what, question):
+def eventually(what, question, pause=0.3):
     deadline = time.monotonic() + DEADLINE
     while not (answer := question()):
         assert time.monotonic() < deadline, f"timeout: {what}"
-        time.sleep(0.3)
+        time.sleep(pause)
     return answer
 
 
@@ -79,7 +81,7 @@ class Network:
 class Host:
     """A machine with one shell, whose last background job is its server."""
 
-    def __init__(self, network, name, has_own_mounts=False):
+    def __init__(self, network, name, has_own_mounts=False, has_real_disk=False):
         number = next(network.numbers)
         self.network = network
         self.name = name
@@ -88,8 +90,14 @@ class Host:
         self.log = network.root / f"{name}.log"
         self.output = network.root / f"output{number}"
         sh(f"mkdir {self.disk} && mount -t tmpfs -o size=800m disk {self.disk}")
+        if has_real_disk:
+            # `loggos doctor` warns of tmpfs. The image is still in memory, under its own mount.
+            image = self.disk / "image"
+            sh(f"mount -o remount,size=1100m {self.disk} && mkfs.ext4 -q -m 0 -O ^has_journal {image} 1g >/dev/null")
+            sh(f"mount -o loop {image} {self.disk} && rmdir {self.disk}/lost+found")
 
         variables = {"PATH": f"{network.root}:{os.environ['PATH']}", "HOME": self.disk, "NO_COLOR": "1"}
+        variables.update({name: os.environ[name] for name in PASSED_VARIABLES if name in os.environ})
         namespaces = ["--net", "--uts", "--mount"] if has_own_mounts else ["--net", "--uts"]
         self.shell = subprocess.Popen(
             ["unshare", *namespaces, "bash"], stdin=subprocess.PIPE, cwd=self.disk, env=variables, text=True, bufsize=1
@@ -107,6 +115,10 @@ class Host:
         self.network.hosts.pop(self.name, None)
         self.network.hosts[name] = self
         self.name = name
+        home = self.network.root / f"home-{name}"
+        home.unlink(missing_ok=True)
+        home.symlink_to(self.disk.name)
+
         self.ip = f"{SUBNET}.{next(self.network.numbers)}"
         self.must(f"echo {name} >/proc/sys/kernel/hostname && ip addr flush dev eth0 && ip link set eth0 up")
         self.must(f"ip addr add {self.ip}/24 dev eth0 && ip route add default via {SUBNET}.254")

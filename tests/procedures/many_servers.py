@@ -38,7 +38,7 @@ class Cluster:
             flags = "--servers " + ",".join(f"{voter.name}:2888" for voter in self.voters)
             flags += f" --lease-ms {given.lease_ms}" if given.lease_ms else ""
         else:
-            flags = "--listen 0.0.0.0:9092 --coordinator " + ",".join(f"{voter.name}:2181" for voter in self.voters)
+            flags = "--coordinator " + ",".join(f"{voter.name}:2181" for voter in self.voters)
         flags += f" --session-timeout-ms {given.session_timeout_ms}" if given.session_timeout_ms else ""
         host.must(f"loggos serve {flags} &")
 

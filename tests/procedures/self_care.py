@@ -2,17 +2,14 @@
 
 import argparse
 import itertools
-import re
 import threading
 import time
-from pathlib import Path
 
+import guides
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from hosts import Network, eventually, isolated
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/procedures.md"
-SECTION = "## From one server to five, and back"
 PARTITIONS = 5
 SMALL_SEGMENTS = {"segment.bytes": "1048576", "segment.ms": "2000"}
 TOPICS = {
@@ -85,13 +82,12 @@ class Story:
             "# c is destroyed.": lambda: self.network.host("c").kill(),
             "# Half an hour later, the others have its replicas.": lambda: self.await_spread({1001, 1002, 1004, 1005}),
         }
-        section = GUIDE.read_text().split(SECTION)[1]
-        for line in section.split("```console\n")[1].split("```")[0].splitlines():
-            print(line)
-            if line.startswith("#"):
-                events[line]()
-            elif re.match(r"[a-e]\$ ", line):
-                self.run(line[0], line[3:])
+        for step in guides.steps("procedures.md#from-one-server-to-five-and-back"):
+            print(step.text)
+            if isinstance(step, guides.Event):
+                events[step.text]()
+            else:
+                self.run(step.hosts[0], step.text)
 
         self.await_spread({1001, 1002, 1004})
         self.check()

@@ -7,7 +7,7 @@ use loggos_harness::{
 };
 
 fn run(program: &str, arguments: &[&str]) {
-    if !is_root() || !have("ip") || !have("unshare") {
+    if !is_root() || !have("ip") || !have("unshare") || !have("mkfs.ext4") {
         return;
     }
     let Some(python) = python() else { return };
@@ -21,7 +21,7 @@ fn run(program: &str, arguments: &[&str]) {
 
 #[test]
 fn the_guide_works_as_it_is_printed() {
-    run("guide.py", &[]);
+    run("run.py", &["procedures"]);
 }
 
 #[test]
@@ -29,18 +29,16 @@ fn the_path_to_production_works_as_it_is_printed() {
     if !have("curl") || !have("setpriv") {
         return;
     }
-    let Some(minio) = fetched("minio/bin/minio") else { return };
-    let Some(prometheus) = fetched("prometheus/usr/bin/prometheus") else { return };
-
-    run("production.py", &[minio.to_str().expect("a path"), prometheus.to_str().expect("a path")]);
+    if fetched("minio/bin/minio").is_some() && fetched("prometheus/usr/bin/prometheus").is_some() {
+        run("run.py", &["production"]);
+    }
 }
 
 #[test]
 fn backups_are_made_and_restored_as_the_guide_prints_it() {
-    let Some(java) = Java::fetched(zookeeper::PEER) else { return };
-    let words = java.heap("200m").lean().words();
-    let quoted: Vec<_> = words.iter().map(|word| format!("'{word}'")).collect();
-    run("backups.py", &[&quoted.join(" ")]);
+    if Java::fetched(zookeeper::PEER).is_some() {
+        run("run.py", &["backups"]);
+    }
 }
 
 #[test]
@@ -56,20 +54,10 @@ fn interop_the_balancer_relieves_a_full_disk_under_traffic() {
 }
 
 #[test]
-#[ignore = "make interop"]
-fn interop_the_guide_works_with_ip_addresses() {
-    run("guide.py", &["--addresses"]);
-}
-
-#[test]
-#[ignore = "make interop"]
-fn interop_the_guide_works_in_a_secured_cluster() {
-    run("guide.py", &["--secure"]);
-}
-
-#[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_the_guide_works_after_a_rolling_upgrade() {
-    let Some(released) = released_binary(Release::Last) else { return };
-    run("guide.py", &["--released", released.to_str().expect("a path")]);
+    // The story takes that binary from the same variable.
+    if released_binary(Release::Last).is_some() {
+        run("run.py", &["upgraded"]);
+    }
 }
