@@ -16,6 +16,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use crate::input::Patterns;
+use crate::scans::Scans;
 use crate::tail::{Archived, Cursor, Saved, Sighting};
 
 const FILE: &str = "files.checkpoints";
@@ -88,8 +89,16 @@ impl Checkpoint {
     }
 
     pub fn new(version: u64, path: Arc<str>, state: &ReadProgress) -> Self {
-        let json =
-            serde_json::to_string(&(version, &path, state)).expect("the state has no maps and no floats");
+        Self::encode(version, path, state)
+    }
+
+    pub fn of_scans(version: u64, scans: &Scans) -> Self {
+        Self::encode(version, Arc::default(), &ReadProgress::Cursor(Some(scans)))
+    }
+
+    fn encode<C: Serialize>(version: u64, path: Arc<str>, state: &ReadProgress<C>) -> Self {
+        let json = serde_json::to_string(&(version, &path, state))
+            .expect("the state has no floats, and its keys are text");
         Self {
             key: (state.part(version), path),
             version,
@@ -106,8 +115,7 @@ pub struct Restored {
     pub has_scanned: bool,
     /// The patterns of those runs. Releases up to 0.5.0 saved none.
     pub patterns: Option<BTreeSet<Patterns>>,
-    /// The agent has seen the files that were written before this time. Releases up to 0.7.0 saved none.
-    pub scanned_until: Option<u64>,
+    pub scans: Scans,
     pub version: u64,
 }
 
@@ -150,8 +158,12 @@ impl Checkpoints {
                     (_, path, ReadProgress::Archive(archive)) => {
                         restored.logs.entry(path).or_default().archive = archive
                     }
-                    (_, path, ReadProgress::Cursor(cursor)) if path.is_empty() => {
-                        restored.scanned_until = cursor.and_then(|cursor| cursor.scan_time())
+                    (_, path, ReadProgress::Cursor(_)) if path.is_empty() => {
+                        if let Some((_, _, ReadProgress::Cursor(Some(scans)))) =
+                            decode::<ReadProgress<Scans>>(line)
+                        {
+                            restored.scans = scans;
+                        }
                     }
                     (_, path, ReadProgress::Cursor(cursor)) => {
                         restored.logs.entry(path).or_default().cursor = cursor.unwrap_or_default().shrink()

@@ -87,6 +87,16 @@ impl Discovery {
         all
     }
 
+    /// The patterns that have a match, and reach no directory that can't be listed.
+    pub fn complete_patterns(&self) -> impl Iterator<Item = &str> {
+        let unlisted = self.status.unread.unreadable_directories();
+        let matched =
+            self.searches.iter().filter(|search| search.example.is_some()).map(|search| &search.pattern);
+        matched
+            .filter(move |pattern| !unlisted.iter().any(|path| pattern.reaches_into(path)))
+            .map(Pattern::text)
+    }
+
     fn patterns(&self) -> impl Iterator<Item = &Pattern> {
         self.searches.iter().map(|search| &search.pattern)
     }

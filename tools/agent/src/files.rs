@@ -22,8 +22,9 @@ use crate::item::Stamp;
 use crate::leftover::Leftover;
 use crate::loss::log_loss;
 use crate::outbox::{Outbox, PAUSE_AFTER, Stopped};
+use crate::scans::Scans;
 use crate::status::{Status, add, set};
-use crate::tail::{Cause, Cursor, Loss, Output, Save, Tail};
+use crate::tail::{Cause, Loss, Output, Save, Tail};
 use crate::text::{AttributeMasker, LongLines, Record, Records};
 use crate::unread::Reason;
 
@@ -86,7 +87,11 @@ pub struct Follower {
     /// Changed paths that the tail has not seen yet.
     changed: VecDeque<Arc<str>>,
     discovered_at: Instant,
+    /// The time of day at which that search began, in nanoseconds.
+    scanned_at: u64,
     scans: Scans,
+    /// The last version that `scans` was saved with.
+    scans_version: u64,
     /// The patterns of this run and all earlier ones, unless they are saved already.
     unsaved_patterns: Option<BTreeSet<Patterns>>,
     outbox: Outbox,
@@ -101,16 +106,6 @@ pub struct Follower {
     cleanups: Interval,
     truncation_log: Interval,
     long_line_log: Interval,
-}
-
-/// Times of day before which the agent has seen all files, in nanoseconds.
-struct Scans {
-    /// When the last search for changed paths began.
-    latest: u64,
-    /// What the state directory has, or gets at this start.
-    saved: u64,
-    /// The version of the checkpoint with that time, unless there is none.
-    version: Option<u64>,
 }
 
 /// Something that is due at once, and then again after each period.
@@ -134,11 +129,6 @@ impl Interval {
     }
 }
 
-/// The time of day in nanoseconds, as files have it.
-fn time_of_day() -> u64 {
-    nanoseconds(Ok(SystemTime::now()))
-}
-
 impl Follower {
     /// Compiles the patterns and restores the saved logs.
     pub fn new(
@@ -155,8 +145,11 @@ impl Follower {
         let mut tail = Tail::new(FileSystem::new(run.descriptors), inputs, rotated_wait, restored.logs);
         tail.unseen_since =
             nanoseconds(Ok(last_written(&config.state_dir).unwrap_or_else(|_| SystemTime::now())));
-        let scanned_until = restored.scanned_until.unwrap_or(tail.unseen_since).min(time_of_day());
-        tail.set_scanned_until(scanned_until);
+        let mut scans = restored.scans;
+        for pattern in config.files.iter().flat_map(|files| &files.paths) {
+            scans.add(pattern, tail.unseen_since);
+        }
+        tail.set_cutoffs(scans.cutoffs());
         tail.follows_crash = run.follows_crash;
         // The agent sees a write up to one poll late.
         tail.idle_after += Duration::from_millis(config.poll_ms);
@@ -178,11 +171,9 @@ impl Follower {
             discovery,
             changed: VecDeque::new(),
             discovered_at: Instant::now(),
-            scans: Scans {
-                latest: scanned_until,
-                saved: scanned_until,
-                version: restored.scanned_until.map(|_| restored.version),
-            },
+            scanned_at: 0,
+            scans,
+            scans_version: restored.version,
             unsaved_patterns,
             outbox,
             version: restored.version,
@@ -219,9 +210,9 @@ impl Follower {
     }
 
     fn follow(&mut self) -> Result<(), Stopped> {
-        // The time of the last checkpoint has stood in for it, and the next checkpoint changes that.
-        if self.scans.version.is_none() {
-            self.save_scan();
+        // A new pattern begins at the time of the last checkpoint, which the next checkpoint changes.
+        if self.scans.has_new() {
+            self.save_scans();
         }
 
         self.collect_output()?;
@@ -254,7 +245,7 @@ impl Follower {
                     self.tail.flush_records();
                     self.collect_output()?;
                 }
-                self.save_scan();
+                self.end_scan();
                 return self.send_rest();
             }
 
@@ -319,19 +310,21 @@ impl Follower {
 
     /// Saves the time of the last search, after the cursors of the logs that it has started. The next run
     /// reads no archive from before that time, so call it only when the tail has seen all changed paths.
-    fn save_scan(&mut self) {
-        // A path that is held or failing may hide an archive.
-        let (failing, _) = self.status.unread.counts();
-        if failing > 0 || !self.tail.held().is_empty() {
+    fn end_scan(&mut self) {
+        if !self.tail.held().is_empty() {
             return;
         }
 
         // The tail stays one step behind, since the sweep of a directory without inotify takes time.
-        self.tail.set_scanned_until(self.scans.saved);
-        self.scans.saved = self.scans.latest;
-        let cursor = Some(Cursor::of_scan(self.scans.saved));
-        self.checkpoint(Arc::default(), &ReadProgress::Cursor(cursor), Save::AtOnce);
-        self.scans.version = Some(self.version);
+        self.tail.set_cutoffs(self.scans.cutoffs());
+        self.scans.advance(self.scanned_at, self.discovery.complete_patterns());
+        self.save_scans();
+    }
+
+    fn save_scans(&mut self) {
+        self.version += 1;
+        self.scans_version = self.version;
+        self.outbox.add_checkpoint(Checkpoint::of_scans(self.version, &self.scans), Save::AtOnce);
     }
 
     /// Waits until every topic has taken its last batch.
@@ -357,8 +350,8 @@ impl Follower {
         if self.mode == Mode::Follow {
             if self.cleanups.tick() {
                 // An idle agent writes nothing.
-                if self.scans.version != Some(self.version) {
-                    self.save_scan();
+                if self.scans_version != self.version || self.scans.has_new() {
+                    self.end_scan();
                 }
                 self.tail.expire_deleted();
             }
@@ -380,7 +373,7 @@ impl Follower {
             self.tail.stalled_until = Some(self.started.elapsed());
         }
 
-        self.scans.latest = time_of_day();
+        self.scanned_at = nanoseconds(Ok(SystemTime::now()));
         let changed = self.discovery.changed(&mut self.tail.disk.directories);
         let (known, new): (Vec<_>, _) = changed.into_iter().partition(|path| self.tail.follows(path));
         let (archives, plain): (Vec<_>, _) = new.into_iter().partition(|path| has_compressed_name(path));

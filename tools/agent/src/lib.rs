@@ -5,6 +5,7 @@
 //! | `config` | the TOML file |
 //! | `input`, `pattern` (pure) | which files are followed, and by which rules |
 //! | `discovery`, `directories` | which paths exist and have changed |
+//! | `scans` (pure) | from when on a pattern's unknown archives are read |
 //! | `text` (pure) | the bytes of files into records: encodings, container formats, multi-line records |
 //! | `tail` (pure) | which file to read next, from where: rotation, truncation, copies, inode reuse |
 //! | `file_identity` (pure) | a file's identity and fingerprint |
@@ -61,6 +62,7 @@ mod pattern;
 mod pipeline;
 mod position;
 mod routing;
+mod scans;
 mod sender;
 mod socket_inputs;
 mod sockets;

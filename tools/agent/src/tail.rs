@@ -53,6 +53,7 @@ use self::names::Family;
 use self::unreadable::Unreadable;
 use crate::file_identity::{Disk, FileStat, Span, has_compressed_name};
 use crate::input::{Input, Selection, Selector, select};
+use crate::scans::Cutoffs;
 use crate::text::Records;
 use crate::unread::Reason;
 
@@ -123,8 +124,8 @@ pub struct Tail<D> {
     pub idle_after: Duration,
     /// When the caller last came late to look for changes. It has seen no file be idle before that.
     pub stalled_until: Option<Duration>,
-    /// The agent has seen the files that were written before this time, so older archives aren't read.
-    scanned_until: u64,
+    /// For each pattern, the time before which no unknown archive is read.
+    cutoffs: Cutoffs,
     inputs: Vec<Arc<Input>>,
     rotated_wait: Duration,
     logs: BTreeMap<Arc<str>, Box<Log>>,
@@ -146,8 +147,8 @@ pub struct Tail<D> {
     families: BTreeMap<Family, u64>,
     /// The siblings that logs need and can't read.
     unreadable: BTreeMap<Arc<str>, Unreadable>,
-    /// The archives from since `scanned_until` that have had their census.
-    counted_archives: BTreeMap<Arc<str>, FileStat>,
+    /// The archives from after their cutoff that have had their census.
+    classified_archives: BTreeMap<Arc<str>, FileStat>,
     changes: BTreeMap<Arc<str>, Change>,
     output: Vec<Output>,
     buffer: Vec<u8>,
@@ -170,7 +171,7 @@ impl<D: Disk> Tail<D> {
             follows_crash: false,
             idle_after: IDLE_AFTER,
             stalled_until: None,
-            scanned_until: u64::MAX,
+            cutoffs: Cutoffs::new(),
             inputs,
             rotated_wait,
             logs: BTreeMap::new(),
@@ -183,7 +184,7 @@ impl<D: Disk> Tail<D> {
             held: BTreeMap::new(),
             families: BTreeMap::new(),
             unreadable: BTreeMap::new(),
-            counted_archives: BTreeMap::new(),
+            classified_archives: BTreeMap::new(),
             changes: BTreeMap::new(),
             output: Vec::new(),
             buffer: vec![0; CHUNK],
@@ -236,6 +237,8 @@ impl<D: Disk> Tail<D> {
             if self.unreadable.contains_key(path) {
                 return;
             }
+        } else {
+            self.classified_archives.remove(path);
         }
 
         match (select(&self.inputs, path), seen) {
@@ -374,8 +377,8 @@ impl<D: Disk> Tail<D> {
     }
 
     fn census(&mut self) -> Census<'_> {
-        let Self { logs, owners, inputs, scanned_until, disk, .. } = self;
-        Census { logs, owners, inputs, scanned_until: *scanned_until, disk }
+        let Self { logs, owners, inputs, cutoffs, disk, .. } = self;
+        Census { logs, owners, inputs, cutoffs, disk }
     }
 
     fn report_losses(&mut self, path: &Arc<str>, losses: impl IntoIterator<Item = Loss>) {

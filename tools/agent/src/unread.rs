@@ -162,6 +162,13 @@ impl Unread {
         }
     }
 
+    /// The directories that can't be listed.
+    pub fn unreadable_directories(&self) -> Vec<Arc<str>> {
+        let groups = self.0.lock();
+        let paths = groups.get(&Reason::Unreadable).into_iter().flat_map(|group| group.details.keys());
+        paths.filter(|path| path.ends_with('/')).cloned().collect()
+    }
+
     /// How many paths aren't read because of a failure, and how many on purpose.
     pub fn counts(&self) -> (u64, u64) {
         let groups = self.0.lock();

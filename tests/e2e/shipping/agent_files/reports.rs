@@ -72,3 +72,23 @@ fn an_archive_from_since_the_last_run_is_read_by_the_input_of_its_plain_name() {
     let (is_ok, log) = site.sh("rm *.gz").try_once();
     assert!(is_ok && !log.contains("WARN"), "{log}");
 }
+
+#[test]
+fn an_archive_is_not_read_past_the_exclusion_or_the_input_of_its_log() {
+    let config = "[[files]]\npaths = ['**/*.log']\nexclude = ['audit.log', 'pay.log']\n\
+                  [[files]]\npaths = ['pay.log']\ndrop = ['.']";
+    let mut site = Site::with(config, &[]);
+    site.sh("mkdir 2027; echo 1 | tee audit.log >pay.log; touch a.log").once();
+    site.sh(
+        "for name in audit-2027-01-04 2027/pay-2027-01-04 day-1; do echo $name | gzip >$name.log.gz; done",
+    );
+    site.once().gets("day-1.log", ["day-1"]);
+}
+
+#[test]
+fn a_run_with_an_empty_mount_point_hides_no_archive() {
+    let mut site = Site::with("[[files]]\npaths = ['disk/*.log']\n[[files]]\npaths = ['a.log']", &[]);
+    site.sh("mkdir disk; touch a.log disk/b.log").once();
+    site.sh("sleep 0.05; echo 1 | gzip >disk/day-1.log.gz; mv disk ../unmounted; mkdir disk").once();
+    site.sh("rmdir disk; mv ../unmounted disk").once().gets("disk/day-1.log", [1]);
+}

@@ -11,7 +11,8 @@ use crate::loss::log_loss;
 
 /// A part of the hint that `journalctl` gives to a user who may not read all files.
 const PARTIAL_ACCESS: &str = "not seeing messages from";
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// A large journal is slow to open, above all during a boot.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Follower {
     /// Returns whether this user may read all of the journal, and warns if not. With JSON output,
@@ -69,10 +70,14 @@ impl Follower {
         hosts.len() > 1
     }
 
-    /// Checks the hosts again whenever the section's directory has got a file. Ends with the first warning.
+    /// Checks the hosts again whenever a directory of the section has got a file. Ends with the first
+    /// warning.
     pub(super) async fn watch_hosts(&self) {
-        let Some(directory) = &self.options.directory else { return };
-        let modified = || directory.metadata().and_then(|metadata| metadata.modified()).ok();
+        let modified = || {
+            let of_files = self.options.files.iter().filter_map(|file| file.parent());
+            let directories = of_files.chain(self.options.directory.as_deref());
+            directories.filter_map(|directory| directory.metadata().ok()?.modified().ok()).max()
+        };
 
         // A new file may have no entry yet, so each change is checked twice.
         let mut seen = [None; 2];
@@ -92,10 +97,14 @@ impl Follower {
         Some(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
     }
 
-    /// The runs that read the journal report their own failures, so this reports none.
+    /// The runs that read the journal report their own failures, so this reports only a timeout.
     async fn ask(&self, argument: &str) -> Option<Output> {
         let mut command = self.journalctl();
         command.arg(argument);
-        tokio::time::timeout(TIMEOUT, command.output()).await.ok()?.ok()
+        let Ok(output) = tokio::time::timeout(TIMEOUT, command.output()).await else {
+            tracing::warn!(input = %self.input, argument, "journalctl has timed out, so the journal is not checked in full");
+            return None;
+        };
+        output.ok()
     }
 }

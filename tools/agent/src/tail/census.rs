@@ -11,12 +11,15 @@ use std::io;
 use std::sync::Arc;
 
 use super::log::{FileState, Generation, Log};
+use super::names::origins;
 use super::shortened::is_same_after_boot;
-use super::survey::{Locations, Survey, is_surveyed};
+use super::survey::{Locations, Survey, has_rotated_name, is_surveyed};
 use crate::file_identity::{
     Disk, FileId, FileStat, Fingerprint, GenerationId, NANOS_PER_SECOND, uncompressed_name,
 };
-use crate::input::{Input, select};
+use crate::input::{Input, Selection, select};
+use crate::pattern::{join, split};
+use crate::scans::Cutoffs;
 
 /// What a file is to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +62,7 @@ impl Loss {
     }
 
     /// The loss of a file of the log at `path`, of which nothing was read.
-    pub fn of_file(path: &str, file: &FileStat, cause: fn(FileStat) -> Cause) -> Self {
+    fn of_file(path: &str, file: &FileStat, cause: fn(FileStat) -> Cause) -> Self {
         Self { id: Some(GenerationId::new(None, path, file, Default::default())), cause: cause(file.clone()) }
     }
 }
@@ -70,8 +73,8 @@ pub struct Census<'a> {
     /// Logs by the inode numbers of their files.
     pub owners: &'a BTreeSet<(u64, Arc<str>)>,
     pub inputs: &'a [Arc<Input>],
-    /// The agent has seen the files that were written before this time, in nanoseconds.
-    pub scanned_until: u64,
+    /// For each pattern, the time before which no unknown archive is read.
+    pub cutoffs: &'a Cutoffs,
     pub disk: &'a mut dyn Disk,
 }
 
@@ -132,13 +135,43 @@ impl Census<'_> {
     }
 
     /// The input that selects `plain`, the name that `archive` had before its compression, unless the archive
-    /// is from before the last scan.
-    pub fn input_of_archive(&self, archive: &FileStat, plain: &str) -> Option<Arc<Input>> {
+    /// is from before that pattern's cutoff, or is of a file with other rules.
+    pub fn input_of_archive(&mut self, archive: &FileStat, plain: &str) -> Option<Arc<Input>> {
+        let input = select(self.inputs, plain).input()?;
+        let patterns = input.selector.patterns.iter().filter(|pattern| pattern.matches(plain));
+        let cutoff = *patterns.filter_map(|pattern| self.cutoffs.get(pattern.text())).max()?;
+
         // Some compressors round the time down to the second.
         let rounding = if archive.mtime.is_multiple_of(NANOS_PER_SECOND) { NANOS_PER_SECOND - 1 } else { 0 };
-        let is_written_since = archive.mtime.saturating_add(rounding) >= self.scanned_until;
-        let is_born_since = archive.id.birth == 0 || archive.id.birth >= self.scanned_until;
-        if is_written_since && is_born_since { select(self.inputs, plain).input() } else { None }
+        let is_written_since = archive.mtime.saturating_add(rounding) >= cutoff;
+        let is_born_since = archive.id.birth == 0 || archive.id.birth >= cutoff;
+        (is_written_since && is_born_since && !self.has_other_rules(plain, &input)).then_some(input)
+    }
+
+    /// Whether `plain` is a rotated name of a file that is excluded, or that another input than `input`
+    /// follows in the directory above. A program may compress straight from that file, so that `plain` has
+    /// never existed, and the user has had no reason to exclude or mask it.
+    fn has_other_rules(&mut self, plain: &str, input: &Arc<Input>) -> bool {
+        let (directory, name) = split(plain);
+        let above = split(directory).0;
+        origins(name).filter(|origin| has_rotated_name(origin, name)).any(|origin| {
+            let beside = Arc::from(join(directory, &origin));
+            let in_above = join(above, &origin);
+            let is_excluded = |path: &str| matches!(select(self.inputs, path), Selection::Excluded);
+            let other_input = self.logs.get(in_above.as_str()).and_then(|log| log.input.as_ref());
+            let is_of_above =
+                is_excluded(&in_above) || other_input.is_some_and(|other| !Arc::ptr_eq(other, input));
+
+            // The rotated files in a subdirectory with a file of that name are of that one.
+            is_excluded(&beside) || (is_of_above && above != directory && self.disk.stat(&beside).is_err())
+        })
+    }
+
+    /// The loss of an archive in a format that the agent can't read. Its contents can't be compared, so there
+    /// is none if any log has had a file of its `plain` name.
+    pub fn loss_of_unsupported(&self, archive: &FileStat, plain: &str) -> Option<Loss> {
+        let is_known = self.logs.values().any(|log| log.owned().any(|(at, _)| *at.path == *plain));
+        (!is_known).then(|| Loss::of_file(plain, archive, Cause::Skipped))
     }
 
     /// Whether a log other than `except` has this very file, or has had it before its compression.

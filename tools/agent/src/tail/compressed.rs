@@ -7,28 +7,33 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::census::{Cause, Loss, Standing};
+use super::census::Standing;
 use super::log::{Archived, Cursor, FileState, Log, Saved};
 use super::{Change, Save, Tail};
-use crate::file_identity::{Disk, FileId, FileStat, NANOS_PER_SECOND, name_before_compression};
+use crate::file_identity::{Disk, FileId, FileStat, name_before_compression};
 use crate::input::Input;
+use crate::scans::Cutoffs;
 
 /// An archive that was written within this time is left alone, since its compressor may not have ended.
 pub const SETTLE_WAIT: Duration = Duration::from_secs(1);
+/// An archive that is dated further ahead shows a slow clock, by which any old archive would seem new.
+const CLOCK_SKEW_LIMIT: Duration = Duration::from_secs(3_600);
 
 impl<D: Disk> Tail<D> {
     /// Accounts for a file, if it is compressed, new, and has a plain name that an input selects.
     pub(super) fn notice_archive(&mut self, archive: &FileStat) {
         let Some(plain) = name_before_compression(&archive.path) else { return };
         self.held.remove(&archive.path);
-        if archive.len == 0 || self.counted_archives.get(&archive.path) == Some(archive) {
+        if archive.len == 0 || self.classified_archives.get(&archive.path) == Some(archive) {
             return;
         }
 
         let Some(input) = self.census().input_of_archive(archive, plain) else { return };
         let plain = Arc::from(plain);
-        let age = self.time_of_day.saturating_sub(Duration::from_nanos(archive.mtime));
-        let is_unwanted = (input.from_end && self.is_newly_selected(&plain))
+        let written = Duration::from_nanos(archive.mtime);
+        let age = self.time_of_day.saturating_sub(written);
+        let is_unwanted = written > self.time_of_day + CLOCK_SKEW_LIMIT
+            || (input.from_end && self.is_newly_selected(&plain))
             || input.ignore_older.is_some_and(|limit| age > limit);
         if !is_unwanted {
             // The plain file is followed as long as it exists, and its log then finds the archive.
@@ -36,16 +41,16 @@ impl<D: Disk> Tail<D> {
                 return;
             }
             let may_grow = archive.is_compressed() && self.was_written_within(archive, SETTLE_WAIT);
-            if may_grow || !self.count_archive(archive, plain, input) {
+            if may_grow || !self.classify_archive(archive, plain, input) {
                 self.held.insert(Arc::clone(&archive.path), self.now);
                 return;
             }
         }
-        self.counted_archives.insert(Arc::clone(&archive.path), archive.clone());
+        self.classified_archives.insert(Arc::clone(&archive.path), archive.clone());
     }
 
     /// Acts on the archive's standing. Returns false if that can't be told yet.
-    fn count_archive(&mut self, archive: &FileStat, plain: Arc<str>, input: Arc<Input>) -> bool {
+    fn classify_archive(&mut self, archive: &FileStat, plain: Arc<str>, input: Arc<Input>) -> bool {
         if self.census().owner(archive, "").is_some() {
             return true;
         }
@@ -54,7 +59,12 @@ impl<D: Disk> Tail<D> {
         let mut related = Vec::from_iter(self.namesakes_of(&plain).into_iter().map(|(path, _)| path));
         related.extend(self.logs.contains_key(&plain).then(|| Arc::clone(&plain)));
         if !archive.is_compressed() {
-            self.count_unsupported(archive, &plain, &related);
+            // A running agent has seen the plain file, and may have forgotten it since.
+            let is_from_stop = self.first_scan.is_some() && archive.mtime >= self.unseen_since;
+            if is_from_stop && related.is_empty() {
+                let loss = self.census().loss_of_unsupported(archive, &plain);
+                self.report_losses(&plain, loss);
+            }
             return true;
         }
         for path in &related {
@@ -83,16 +93,6 @@ impl<D: Disk> Tail<D> {
             self.await_archive(log, archive);
         }
         true
-    }
-
-    /// Reports an archive of a format that the agent can't read, if its plain file came and went during a
-    /// stop. Its contents can't be compared, so it must have no other explanation by name.
-    fn count_unsupported(&mut self, archive: &FileStat, plain: &Arc<str>, related: &[Arc<str>]) {
-        let has_plain = |log: &Log| log.owned().any(|(at, _)| at.path == *plain);
-        let is_from_stop = self.first_scan.is_some() && archive.mtime >= self.unseen_since;
-        if is_from_stop && related.is_empty() && !self.logs.values().any(|log| has_plain(log)) {
-            self.report_losses(plain, [Loss::of_file(plain, archive, Cause::Skipped)]);
-        }
     }
 
     /// Lets a log go on in the copy of its file `original`, if it is missing that file.
@@ -124,10 +124,9 @@ impl<D: Disk> Tail<D> {
         }
     }
 
-    /// Moves on the time before which the agent has seen all files.
-    pub fn set_scanned_until(&mut self, time: u64) {
-        self.scanned_until = time;
-        self.counted_archives.retain(|_, archive| archive.mtime.saturating_add(NANOS_PER_SECOND) >= time);
+    /// Sets the time before which no unknown archive is read, for each pattern.
+    pub fn set_cutoffs(&mut self, cutoffs: Cutoffs) {
+        self.cutoffs = cutoffs;
     }
 
     pub(super) fn was_written_within(&self, file: &FileStat, time: Duration) -> bool {

@@ -198,17 +198,6 @@ impl Cursor {
         Self { files: self.files.clone(), ..self }
     }
 
-    /// A cursor that holds only the time before which the agent has seen all files. It is saved for the empty
-    /// path, where releases up to 0.7.0 take it for a log that has gone.
-    pub fn of_scan(time: u64) -> Self {
-        Self { cutoff: Some(time), ..Self::default() }
-    }
-
-    /// The time of [`Self::of_scan`].
-    pub const fn scan_time(&self) -> Option<u64> {
-        self.cutoff
-    }
-
     /// The file at the log's path.
     pub(super) fn live(&self) -> Option<&Generation> {
         self.files.last().filter(|file| file.state == FileState::Live)

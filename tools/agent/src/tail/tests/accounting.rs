@@ -26,7 +26,7 @@ fn started(setup: Setup, before: impl FnOnce(&mut Simulation)) -> Agent {
     let now = disk.clock + 1;
 
     let mut agent = Agent::start(disk, BTreeMap::new(), Vec::new());
-    agent.tail.set_scanned_until(now);
+    agent.tail.set_cutoffs([(setup.pattern.to_owned(), now)].into());
     settle(&mut agent);
     agent
 }
@@ -37,7 +37,7 @@ fn restart(mut agent: Agent, meanwhile: impl FnOnce(&mut Simulation)) -> Agent {
     meanwhile(&mut agent.tail.disk);
 
     let mut agent = agent.restart(&mut committed);
-    agent.tail.set_scanned_until(stopped);
+    agent.tail.set_cutoffs([(agent.tail.disk.setup.pattern.to_owned(), stopped)].into());
     settle(&mut agent);
     agent
 }
