@@ -229,12 +229,11 @@ impl<D: Disk> Tail<D> {
             log.cursor.target = target.map(Arc::from);
         }
 
-        // Only the first search can give a shortened file its former id, and a growing archive may hold it.
+        // Only the first search can give a shortened or a sighted file its former id, and a growing archive
+        // may hold that file.
         let is_missing = log.cursor.files.iter().any(|file| file.state == FileState::Missing);
-        if follows_crash
-            && is_missing
-            && findings.unreadable.iter().any(|(at, error)| self.may_grow(at, error))
-        {
+        let seeks_file = (follows_crash && is_missing) || !log.sightings.is_empty();
+        if seeks_file && findings.unreadable.iter().any(|(at, error)| self.may_grow(at, error)) {
             return None;
         }
 

@@ -256,3 +256,24 @@ fn an_unread_archive_that_stays_incomplete_is_a_failure() {
     });
     assert_eq!(counts(&agent), (0, 0, 1));
 }
+
+#[test]
+fn a_file_that_only_a_killed_run_has_seen_is_found_in_an_archive_that_still_grows() {
+    let mut agent = started(SETUP, |disk| write(disk, LOG));
+    let mut committed = agent.commit();
+    rotate(&mut agent.tail.disk, ".0");
+    write(&mut agent.tail.disk, LOG);
+    settle(&mut agent);
+
+    let disk = &mut agent.tail.disk;
+    rotate(disk, ".1234.tmp");
+    copy(disk, ".1234.tmp", ".1.gz");
+    disk.incomplete.insert(disk.names[&format!("{LOG}.1.gz")]);
+    let mut agent = agent.restart(&mut committed);
+    agent.poll(10, 100);
+
+    agent.tail.disk.incomplete.clear();
+    agent.tail.disk.perform(Step::Remove(format!("{LOG}.1234.tmp")));
+    settle(&mut agent);
+    assert_eq!((counts(&agent), agent.tail.disk.identities.len()), ((12, 0, 0), 12));
+}
