@@ -167,9 +167,9 @@ def procedures_under_systemd(reader: Reader) -> None:
 
 def check_before_upgrade(server: Host) -> None:
     """The first step of an upgrade passes the server's file, and refuses one that the server would."""
-    commands = [code for code in guides.quoted("../UPGRADING.md#steps") if "loggos config check" in code]
-    assert "These settings are valid" in server.must(commands[0]), f"`{commands[0]}` doesn't read {CONFIG}"
+    (command,) = [code for code in guides.quoted("../UPGRADING.md#steps") if "config check" in code and "store.env" in code]
+    assert "These settings are valid" in server.must(command), f"`{command}` doesn't read {CONFIG}"
 
     server.must(f"echo 'a-key-of-another-release = 1' >>{CONFIG}")
-    assert server.run(commands[0])[0] == 2
+    assert server.run(command)[0] == 2
     server.must(f"sed -i '$d' {CONFIG}")
