@@ -22,8 +22,8 @@ def sh(line):
     subprocess.run(line, shell=True, check=True)
 
 
-def eventually(what, question, pause=0.3):
-    deadline = time.monotonic() + DEADLINE
+def eventually(what, question, pause=0.3, seconds=DEADLINE):
+    deadline = time.monotonic() + seconds
     while not (answer := question()):
         assert time.monotonic() < deadline, f"timeout: {what}"
         time.sleep(pause)

@@ -12,6 +12,8 @@ from traffic import Application, LockUsers
 
 # A guide may print a server's start without `&`, for a terminal of its own.
 STARTS_SERVER = re.compile(r"loggos (serve|coordinator --)")
+# On a busy machine, `doctor` takes half a minute, and some of its requests time out.
+DOCTOR_DEADLINE = 360
 IN_SYNC = "until loggos health --in-sync; do sleep 1; done"
 # The hosts' shells reach each other's home directories through the mounts of the namespaces' first process.
 SCP = 'scp() {{ cp "${{@:1:$#-1}}" "/proc/1/root{root}/home-$(tr -d : <<<"${{!#}}")/"; }}'
@@ -147,7 +149,7 @@ class Reader:
             return all(check["name"] in self.intended_findings for check in failed)
 
         try:
-            eventually(f"doctor passes on {host.name}", passes, pause=2)
+            eventually(f"doctor passes on {host.name}", passes, pause=2, seconds=DOCTOR_DEADLINE)
         except AssertionError as error:
             raise AssertionError(f"{error}\n{json.dumps(failed, indent=2)}") from None
         for check in failed:
