@@ -11,7 +11,7 @@ use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::fetch_response::Part;
-use loggos_share::{Acquired, LogBatch, Portion, SharePartition, len};
+use loggos_share::{Acquired, LogBatch, Offer, Portion, SharePartition, len};
 
 use super::claim::{Claim, LOST};
 use super::excerpts::Excerpt;
@@ -78,6 +78,12 @@ pub struct Delivery {
     pub acquired: Vec<Acquired>,
     /// The claim in which they are locked.
     pub(super) claim: Option<Arc<Claim>>,
+}
+
+/// Where a walk over a window puts what it acquires.
+struct WalkOutput<'a> {
+    acquired: &'a mut Vec<Acquired>,
+    pieces: &'a mut Vec<Piece>,
 }
 
 /// Checked batches from the one with `offset` on. The offsets before the first of them have no record.
@@ -191,8 +197,8 @@ impl Shares {
             && let Some(window) = self.window(claim, budget, |state| state.next_offset(at_least)).await?
         {
             let mut pieces = Vec::new();
-            let walked =
-                self.walk(&window, session, claim, budget, &mut delivery.acquired, &mut pieces).await;
+            let output = WalkOutput { acquired: &mut delivery.acquired, pieces: &mut pieces };
+            let walked = self.walk(&window, session, claim, budget, output).await;
             for Piece { bytes, excerpt } in pieces {
                 let slice = window.slice.narrow(bytes);
                 let excerpt = match excerpt {
@@ -263,8 +269,7 @@ impl Shares {
         session: &Session,
         claim: &Arc<Claim>,
         budget: &mut Budget,
-        acquired: &mut Vec<Acquired>,
-        pieces: &mut Vec<Piece>,
+        WalkOutput { acquired, pieces }: WalkOutput<'_>,
     ) -> Result<Option<Offset>, ErrorCode> {
         let mut position = window.offset;
         let mut now = now();
@@ -302,7 +307,8 @@ impl Shares {
                 }
 
                 let goes_on = if is_deliverable {
-                    state.acquire(&session.member, &batch, gaps, &mut budget.portion, &mut taken, now)
+                    let offer = Offer { batch: &batch, gaps };
+                    state.acquire(&session.member, offer, &mut budget.portion, &mut taken, now)
                 } else {
                     true
                 };

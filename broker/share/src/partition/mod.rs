@@ -40,6 +40,14 @@ pub struct LogBatch {
     pub leader_epoch: LeaderEpoch,
 }
 
+/// A batch from which a fetch may acquire records.
+#[derive(Clone, Copy, Debug)]
+pub struct Offer<'a> {
+    pub batch: &'a LogBatch,
+    /// Ascending offsets that the batch is known to lack. They are finished instead of acquired.
+    pub gaps: &'a [Offsets],
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acquired {
     pub offsets: Offsets,
@@ -179,13 +187,10 @@ impl SharePartition {
 
     /// Acquires what is available in a batch, and appends it to `acquired`. Returns whether the fetch may go
     /// on to the next batch.
-    ///
-    /// `gaps` are ascending offsets that the batch is known to lack. They are finished instead of acquired.
     pub fn acquire(
         &mut self,
         member: &MemberId,
-        batch: &LogBatch,
-        gaps: &[Offsets],
+        Offer { batch, gaps }: Offer<'_>,
         portion: &mut Portion,
         acquired: &mut Vec<Acquired>,
         now: Now,

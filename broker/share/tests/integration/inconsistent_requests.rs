@@ -8,7 +8,7 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence};
 use loggos_seeds::Seeds;
 use loggos_share::{
     Acknowledgements, Acquired, BaseChange, Fate, KeyHash, KeyedBatch, LogBatch, MemberId, NodeStat, Now,
-    Policy, Portion, SessionEnd, SharePartition, Stored, Turn, WAITING_MAX, Write,
+    Offer, Policy, Portion, SessionEnd, SharePartition, Stored, Turn, WAITING_MAX, Write,
 };
 use rand::prelude::*;
 use rand::rngs::SmallRng;
@@ -105,7 +105,8 @@ impl World {
             self.state.admit(&KeyedBatch { batch: batch.clone(), records }, self.now);
         }
         for batch in &batches {
-            if !self.state.acquire(member, batch, &[], &mut portion, &mut acquired, self.now) {
+            if !self.state.acquire(member, Offer { batch, gaps: &[] }, &mut portion, &mut acquired, self.now)
+            {
                 break;
             }
         }

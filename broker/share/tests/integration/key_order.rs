@@ -2,7 +2,7 @@
 
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_share::{
-    Acknowledgements, KeyHash, KeyedBatch, LogBatch, Offsets, Policy, Portion, SessionEnd, WAITING_MAX,
+    Acknowledgements, KeyHash, KeyedBatch, LogBatch, Offer, Offsets, Policy, Portion, SessionEnd, WAITING_MAX,
 };
 
 use crate::situations::{ACCEPT, POLICY, Queue, REJECT, RELEASE};
@@ -48,8 +48,7 @@ impl Jobs {
         while let Some(offset) = state.next_offset(Offset::ZERO).filter(|at| at.raw() < self.end)
             && state.acquire(
                 &member.into(),
-                &batch_from(offset),
-                &self.gaps,
+                Offer { batch: &batch_from(offset), gaps: &self.gaps },
                 &mut portion,
                 &mut acquired,
                 *now,

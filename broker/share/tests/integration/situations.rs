@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence};
 use loggos_share::{
-    AcknowledgeError, Acknowledgements, BaseChange, Cause, Fate, LogBatch, NodeStat, Now, Outcome, Policy,
-    Portion, SessionEnd, SharePartition, Stored, Turn, WAITING_MAX,
+    AcknowledgeError, Acknowledgements, BaseChange, Cause, Fate, LogBatch, NodeStat, Now, Offer, Outcome,
+    Policy, Portion, SessionEnd, SharePartition, Stored, Turn, WAITING_MAX,
 };
 
 use crate::{range, time};
@@ -87,7 +87,8 @@ impl Queue {
             let start = offset - offset % self.batch_len;
             from = start + self.batch_len;
             let batch = LogBatch { offsets: range(start..from), leader_epoch: LeaderEpoch::new(0) };
-            if !self.state.acquire(&member.into(), &batch, &[], &mut portion, &mut acquired, self.now) {
+            let offer = Offer { batch: &batch, gaps: &[] };
+            if !self.state.acquire(&member.into(), offer, &mut portion, &mut acquired, self.now) {
                 break;
             }
         }

@@ -2,8 +2,8 @@
 
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_share::{
-    AT_ONCE, Acknowledgements, Acquired, Cause, Letters, LogBatch, MemberId, Next, NodeStat, Now, Outcome,
-    Policy, Portion, SessionEnd, SharePartition, Uptime, len,
+    AT_ONCE, Acknowledgements, Acquired, Cause, Letters, LogBatch, MemberId, Next, NodeStat, Now, Offer,
+    Outcome, Policy, Portion, SessionEnd, SharePartition, Uptime, len,
 };
 use rand::prelude::*;
 
@@ -201,8 +201,13 @@ impl Leader {
                 continue;
             }
             let mut acquired = Vec::new();
-            let goes_on =
-                self.state.acquire(&name(member), &batch, &[], &mut portion, &mut acquired, now(world));
+            let goes_on = self.state.acquire(
+                &name(member),
+                Offer { batch: &batch, gaps: &[] },
+                &mut portion,
+                &mut acquired,
+                now(world),
+            );
             response.extend(acquired.clone());
             for Acquired { offsets, delivery_count } in acquired {
                 world.check(found.kind == Kind::Committed, Invariant::OnlyCommitted, || format!("{found:?}"));
