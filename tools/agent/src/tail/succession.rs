@@ -70,10 +70,11 @@ impl<D: Disk> Tail<D> {
     /// Queues the logs that got a successor after their last turn. A run that ends has no later sweep for
     /// that.
     pub fn queue_succeeded(&mut self) {
-        let is_due = |log: &&Box<Log>| {
-            log.cursor.live().is_some_and(|file| !file.is_finished) && self.is_succeeded(log)
-        };
-        let paths = Vec::from_iter(self.logs.values().filter(is_due).map(|log| Arc::clone(&log.path)));
+        let is_due =
+            |log: &&Log| log.cursor.live().is_some_and(|file| !file.is_finished) && self.is_succeeded(log);
+        let paths = Vec::from_iter(
+            self.logs.values().map(Box::as_ref).filter(is_due).map(|log| Arc::clone(&log.path)),
+        );
         for path in &paths {
             self.enqueue(path);
         }
