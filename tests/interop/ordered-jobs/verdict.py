@@ -8,6 +8,8 @@ from plan import Event, Job, Plan
 
 # The default of loggos.share.order.max.fetch.records.
 FETCH_RECORDS_MAX = 10
+# Java's client at times returns two responses of one broker in a poll.
+FETCHES_PER_POLL = 2
 # How long a handover or a stop waits for acknowledgements.
 DRAIN_SECONDS = 5
 # franz-go sends its acknowledgements up to a second late.
@@ -132,7 +134,7 @@ class History:
 
         # Otherwise the broker could cause the long holds that excuse its warnings.
         largest_poll = max(records for worker in self.workers for _, records in worker.polls)
-        if largest_poll > FETCH_RECORDS_MAX * self.plan.servers:
+        if largest_poll > FETCH_RECORDS_MAX * FETCHES_PER_POLL * self.plan.servers:
             faults.append(f"one poll got {largest_poll} records")
         return faults
 
