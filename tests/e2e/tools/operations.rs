@@ -113,8 +113,10 @@ mod as_root {
         }
         let address = at(http).parse().expect("an address");
         assert_eq!(http_get(address, "/healthz").0, 200);
-        let (status, why) = http_get(address, "/readyz");
-        assert!(status == 503 && why.contains("--servers"), "{status} {why}");
+        eventually("it names the server that it waits for", || {
+            let (status, why) = http_get(address, "/readyz");
+            status == 503 && why.contains("waiting for 127.0.0.1:")
+        });
         assert!(
             std::net::TcpStream::connect(at(kafka)).is_err(),
             "no client is accepted before it can be served"
