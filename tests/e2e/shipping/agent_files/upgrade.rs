@@ -59,13 +59,15 @@ fn upgrade_of_an_agent_can_be_taken_back_with_its_spool_and_checkpoints() {
     let mut agent = Agent::start(&dir.path(""), &bootstrap, &format!("{files}{syslog}"));
     eventually("a line is delivered", || agent.status()["records_acknowledged"] == 1);
 
+    // On a busy machine, the first line has gone through the spool too.
+    let before = agent.status()["records_spooled"];
     assert_eq!(server.stop(), Some(0));
     fs::rename(dir.path("a.log"), dir.path("a.log.1")).expect("our file");
     dir.write("a.log", "spooled\n");
-    eventually("the line is spooled", || agent.status()["records_spooled"] == 1);
+    eventually("the line is spooled", || agent.status()["records_spooled"] == before + 1);
     let socket = UnixDatagram::unbound().expect("a socket");
     socket.send_to(b"spooled from a socket", dir.path("log.sock")).expect("the agent reads");
-    eventually("the message is spooled", || agent.status()["records_spooled"] == 2);
+    eventually("the message is spooled", || agent.status()["records_spooled"] == before + 2);
     agent.stop();
     server.restart();
 
