@@ -21,7 +21,9 @@ class Others:
         self.cluster = cluster
         self.draw = draw
         self.admin = AdminClient(cluster.settings)
-        self.producer = Producer({**cluster.settings, "linger.ms": 20, "message.timeout.ms": 1000 * TIMEOUT_SECONDS})
+        # A flood has more records than the producer's queue takes by default.
+        limits = {"linger.ms": 20, "message.timeout.ms": 1000 * TIMEOUT_SECONDS, "queue.buffering.max.messages": 0}
+        self.producer = Producer({**cluster.settings, **limits})
         self.numbers = itertools.count()
         self.is_stopped = threading.Event()
         self.thread = threading.Thread(target=self._run_tests, daemon=True)
