@@ -132,6 +132,7 @@ pub const SOAK: &[Entry] = &[
     simulation("tls-upgrade", 1, Lib("loggos-coordinator"), "peer::exchange::simulation::an_updated_ensemble_changes_to_tls_without_disconnecting_a_server_and_takes_back_an_empty_one"),
     simulation("secret-exchange", 1, Lib("loggos-coordinator"), "peer::exchange::simulation::a_secured_ensemble_forms_with_one_secret_and_never_shares_it_afterwards"),
     simulation("agent", 4, Lib("loggos-agent"), "tail::tests::histories::every_line_arrives_once_and_in_order_whatever_rotation_does"),
+    simulation("mirror", 1, Lib("loggos-mirror"), "decision::tests::histories_of_kills_expired_origins_and_reversals_keep_the_rules"),
     properties("loggos-agent"),
     properties("loggos-broker"),
     properties("loggos-budget"),

@@ -5,7 +5,8 @@
 //! | `spec`, `plan` (pure) | what is mirrored; topic selection |
 //! | `session` | one source: a pass every few seconds, and when it is done |
 //! | `survey`, `offsets` | what a cluster holds at the start of a pass |
-//! | `topic`, `settings` (pure) | whether a topic is mirrored; its copy's configs |
+//! | `decision` (pure) | whether a topic is mirrored, and who may write its copy |
+//! | `topic`, `settings` (pure) | the requests before and after that decision; the copy's configs |
 //! | `replication_factor` | how many replicas a topic has, also while it is being moved |
 //! | `origin` (pure), `recreated` (pure) | where a copy has come from; topics that were created again |
 //! | `partition`, `compare` | where a partition resumes, and the checks of its copy |
@@ -19,6 +20,7 @@
 
 mod compare;
 mod copier;
+mod decision;
 mod error;
 mod group_plan;
 mod groups;

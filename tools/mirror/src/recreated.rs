@@ -30,12 +30,12 @@ pub struct TopicIds {
 
 impl TopicIds {
     /// The ids as they are now.
-    pub fn of(source: &TopicMetadata, target: &TopicMetadata) -> Self {
-        Self { source: id_of(source), target: id_of(target) }
+    pub fn of(source: &TopicMetadata, target: Option<&TopicMetadata>) -> Self {
+        Self { source: id_of(source), target: target.and_then(id_of) }
     }
 
-    pub fn is_source(&self, topic: &TopicMetadata) -> bool {
-        !differs(self.source.as_deref(), topic)
+    pub fn is_source(&self, id: Option<&str>) -> bool {
+        self.source.as_deref().zip(id).is_none_or(|(before, now)| before == now)
     }
 
     pub fn is_target(&self, topic: &TopicMetadata) -> bool {

@@ -1,14 +1,5 @@
-//! Decides in each pass whether a topic is mirrored, and keeps its copy's partitions and configs in step.
-//!
-//! A cluster stores an *origin* for each copy that it holds: the clusters that the topic has passed, the ids
-//! of original and copy, and whether the copy was fenced against producers. `theirs` is the source's origin,
-//! if the source's topic is itself a copy, and `ours` is the target's. After a way back both exist, and the
-//! topic with more `reversals` is the copy.
-//!
-//! A *fenced* topic takes batches only at offsets that the writer gives (`GIVEN`), which no producer does. It
-//! is *opened* when the broker assigns offsets again (`ASSIGNED`). On the *way back*, an opened copy's new
-//! records are appended to its original, but only if the original is a prefix of the copy. `--reverse` leaves
-//! the original fenced. `--once` alone *borrows* it: the fence is lifted when the run ends.
+//! One topic in each pass: reads the facts for the [`decision`](crate::decision), carries its action out, and
+//! keeps the copy's partitions and configs in step.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +11,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::described_configs::DescribedConfigs;
 
 use crate::compare::{Comparer, Pair};
+use crate::decision::{Action, Comparison, Facts, Fence, Fences, Lineage, Options, Run, Shape, decide};
 use crate::error::{Trouble, is_lasting};
 use crate::origin::Origin;
 use crate::recreated::{KeepReason, OnRecreated, Recreated, TopicIds};
@@ -53,6 +45,13 @@ pub struct Copying {
     pub tombstone_ms: Option<i64>,
 }
 
+/// The configs of a topic and of its copy, if there is a copy.
+#[derive(Default)]
+struct Configs {
+    in_source: Vec<ConfigValue>,
+    in_target: Vec<ConfigValue>,
+}
+
 /// A selected topic of the source.
 #[derive(Debug)]
 pub struct Topic {
@@ -65,16 +64,9 @@ pub struct Topic {
     pub is_current: bool,
     pub troubles: Vec<Trouble>,
     pub left_behind: Vec<String>,
-    /// Whether the target was fenced only for this run.
-    pub is_borrowed: bool,
+    pub run: Run,
     /// This run has created the copy, and not set all its configs yet.
     is_new: bool,
-    /// This run has found that the topic can go back to its original.
-    is_returning: bool,
-    /// How many partitions the copy of an earlier run had, before this run added any.
-    inherited_partitions: Option<usize>,
-    /// This run has found the copy with records and without an origin.
-    has_expired_origin: bool,
     /// The values that the target has rejected.
     rejected: BTreeMap<String, (String, ClientError)>,
 }
@@ -89,7 +81,7 @@ pub fn target_of(source: &Source, from: &Survey, to: &Survey, topic: &TopicName)
 }
 
 impl Topic {
-    pub const fn new(name: TopicName, target: TopicName) -> Self {
+    pub fn new(name: TopicName, target: TopicName) -> Self {
         Self {
             name,
             target,
@@ -98,11 +90,8 @@ impl Topic {
             is_current: false,
             troubles: Vec::new(),
             left_behind: Vec::new(),
-            is_borrowed: false,
+            run: Run::default(),
             is_new: false,
-            is_returning: false,
-            inherited_partitions: None,
-            has_expired_origin: false,
             rejected: BTreeMap::new(),
         }
     }
@@ -110,7 +99,7 @@ impl Topic {
     pub async fn refresh(&mut self, pass: &Pass<'_>) {
         let before = self.state;
         self.troubles.clear();
-        let outcome = self.decide(pass).await;
+        let outcome = self.step(pass).await;
 
         self.is_current = outcome.is_ok();
         self.state = match &outcome {
@@ -143,122 +132,123 @@ impl Topic {
         Trouble::Topic(self.name.clone(), error)
     }
 
-    async fn decide(&mut self, pass: &Pass<'_>) -> Result<TopicState, Trouble> {
-        let Pass { source, from, to, .. } = *pass;
+    /// Reads what the decision asks for, and carries out its action.
+    async fn step(&mut self, pass: &Pass<'_>) -> Result<TopicState, Trouble> {
+        let Pass { from, to, .. } = *pass;
         let (metadata, copy) = self.metadata(pass)?;
-        let theirs = from.origin(&self.name);
-        let ours = to.origin(&self.target);
+        let mut facts = self.facts(pass, metadata, copy);
+        let mut configs = Configs::default();
+        let partition = |index: usize, name: &TopicName| from.partitions(name).swap_remove(index);
 
-        // A topic that has been in the target before may only go straight back to its original.
-        let returning = theirs.filter(|origin| origin.has_passed(&to.cluster_id));
-        if let Some(origin) = returning
-            && !(origin.came_from(&to.cluster_id) && copy.is_some_and(|copy| origin.ids.is_source(copy)))
-        {
-            return match source.spec.reverse {
-                true => Err(Trouble::NoOriginal(self.name.clone())),
-                false => Ok(TopicState::CameFromTarget),
-            };
-        }
-        if let Some(origin) = ours
-            && returning.is_none()
-            && !origin.ids.is_source(metadata)
-        {
-            return Err(self.recreated(pass, origin).await);
-        }
+        loop {
+            let (run, action) = decide(&facts, self.run);
+            self.run = run;
 
-        let configs = describe(&from.admin, &self.name).await.map_err(|error| self.failed(error))?;
-        let Some(copy) = copy else {
-            self.copying = None;
-            self.has_expired_origin = false;
-            self.create(pass, metadata, &configs).await.map_err(|error| self.failed(error))?;
-            return Err(Trouble::NotReady(self.target.clone()));
-        };
-
-        let in_target = describe(&to.admin, &self.target).await.map_err(|error| self.failed(error))?;
-        let mode = in_target.value(APPEND_OFFSETS);
-        let ids = TopicIds::of(metadata, copy);
-        // An original that has never been this topic's copy has no origin that counts here.
-        let ours = ours.filter(|ours| returning.is_none_or(|theirs| ours.reversals > theirs.reversals));
-        let was_fenced = ours.is_some_and(|ours| ours.fenced == Some(true));
-        // A fenced copy takes only given offsets, so no producer can write it. Somebody has lifted that
-        // fence, and the mirror writes no more.
-        if was_fenced && mode == Some(ASSIGNED) {
-            return self.opened(pass, &ids, &in_target).await;
-        }
-
-        // Origins expire, so `--reverse` doesn't depend on them.
-        if !was_fenced && (returning.is_some() || (source.spec.reverse && ours.is_none())) {
-            // Whether the source's topic is a copy whose fence was lifted, so applications may have used it.
-            let was_opened = configs.value(APPEND_OFFSETS) == Some(ASSIGNED)
-                && returning.is_some_and(|theirs| theirs.fenced != Some(false));
-            // A borrowing run stores an origin without a fence. If the topic has one nevertheless, that run
-            // was killed before it could lift it, and this run takes over that duty.
-            self.is_borrowed |= !source.spec.reverse && mode == Some(GIVEN) && ours.is_some();
-            if !self.is_returning && !self.returns(pass, &ids, &in_target, was_opened).await? {
-                return Ok(TopicState::CameFromTarget);
+            match action {
+                Action::ReadConfigs => {
+                    configs = self.read_configs(pass, copy.is_some()).await?;
+                    facts.fences =
+                        Some(Fences { source: fence(&configs.in_source), copy: fence(&configs.in_target) });
+                    continue;
+                }
+                Action::Compare => {
+                    facts.comparisons = Some(self.compare(pass, &facts.ids, &configs.in_target).await?);
+                    continue;
+                }
+                Action::Copy(lineage) => {
+                    let copy = copy.expect("only a copy that exists is written");
+                    self.copying = Some(self.prepare(pass, metadata, copy, configs, *lineage).await?);
+                    return Ok(TopicState::Mirroring);
+                }
+                Action::LeaveOriginal => return Ok(TopicState::CameFromTarget),
+                Action::LeaveOpened { incomplete } => {
+                    let incomplete = incomplete.into_iter().map(|index| partition(index, &self.name));
+                    self.troubles.extend(incomplete.map(Trouble::Opened));
+                    return Ok(TopicState::Opened);
+                }
+                Action::NoOriginal => return Err(Trouble::NoOriginal(self.name.clone())),
+                Action::NeedsReverse => return Err(Trouble::NeedsReverse(self.name.clone())),
+                Action::Forked { index } => return Err(Trouble::Forked(partition(index, &self.name))),
+                Action::Recreated(origin) => return Err(self.recreated(pass, origin).await),
+                Action::Create => {
+                    self.copying = None;
+                    self.create(pass, metadata, &configs.in_source)
+                        .await
+                        .map_err(|error| self.failed(error))?;
+                }
+                Action::FenceOriginal => self.set_offsets(&to.admin, GIVEN).await?,
+                Action::Grow => self.grow(pass, metadata).await?,
+                Action::ReadOriginsAgain => {}
             }
-            self.is_returning = true;
-            // The original is fenced before anything is copied back. A later pass compares its end again,
-            // which shows a producer's write in between. Without `--reverse`, the session lifts the fence
-            // when it ends.
-            if mode == Some(ASSIGNED) {
-                self.is_borrowed = !source.spec.reverse;
-                self.set_offsets(&to.admin, GIVEN).await?;
-                return Err(Trouble::NotReady(self.target.clone()));
-            }
-        }
 
-        // By default, origins expire just when retention begins to delete. The copy's records then show that
-        // this is no first run. The next pass reads the origins again, since another mirror's first run may
-        // have stored them just after this pass has looked.
-        let is_new_to_run = self.copying.is_none() && !self.has_expired_origin && !self.is_returning;
-        if is_new_to_run && ours.is_none() && mode != Some(ASSIGNED) && to.has_records(&self.target) {
-            self.has_expired_origin = true;
+            // The facts are outdated now, so the next pass goes on.
             return Err(Trouble::NotReady(self.target.clone()));
         }
+    }
 
-        let initial_partitions = match ours.map(|ours| ours.initial_partitions) {
-            // Where the first run began is unknown, so each partition counts from offset 0.
-            None if self.has_expired_origin => 0,
-            None => metadata.partitions.len(),
-            Some(Some(stored)) => stored,
-            Some(None) => *self.inherited_partitions.get_or_insert(copy.partitions.len()),
+    /// The facts that the surveys have.
+    fn facts<'a>(
+        &self,
+        pass: &Pass<'a>,
+        metadata: &TopicMetadata,
+        copy: Option<&TopicMetadata>,
+    ) -> Facts<'a> {
+        let Pass { source, from, to, .. } = *pass;
+        let spec = &source.spec;
+        Facts {
+            options: Options { reverse: spec.reverse, once: spec.once, has_groups: spec.groups.is_some() },
+            source_cluster: &from.cluster_id,
+            target_cluster: &to.cluster_id,
+            ids: TopicIds::of(metadata, copy),
+            source_partitions: metadata.partitions.len(),
+            copy: copy.map(|copy| Shape {
+                partitions: copy.partitions.len(),
+                has_records: to.has_records(&self.target),
+            }),
+            theirs: from.origin(&self.name),
+            ours: to.origin(&self.target),
+            is_copying: self.copying.is_some(),
+            fences: None,
+            comparisons: None,
+        }
+    }
+
+    async fn read_configs(&self, pass: &Pass<'_>, has_copy: bool) -> Result<Configs, Trouble> {
+        let failed = |error| self.failed(error);
+        let in_source = describe(&pass.from.admin, &self.name).await.map_err(failed)?;
+        let in_target = match has_copy {
+            true => describe(&pass.to.admin, &self.target).await.map_err(failed)?,
+            false => Vec::new(),
         };
-        self.grow(pass, metadata, copy).await?;
+        Ok(Configs { in_source, in_target })
+    }
+
+    /// Brings the copy's configs in step, and derives from them how the copy is written.
+    async fn prepare(
+        &mut self,
+        pass: &Pass<'_>,
+        metadata: &TopicMetadata,
+        copy: &TopicMetadata,
+        Configs { in_source, in_target }: Configs,
+        lineage: Lineage<'_>,
+    ) -> Result<Copying, Trouble> {
         // A factor that a move has inflated is corrected by a later pass, so it is worth no request.
         let listed = Reassignments::default();
         let factor = listed.replication_factor(&self.name, metadata);
         let copy_factor = listed.replication_factor(&self.target, copy);
-        let plan = self.plan(pass, factor, &configs, copy_factor, mode == Some(GIVEN));
-        let before = ours.or(returning).and_then(|origin| origin.configs.as_ref());
-        let (in_target, baseline) = self.follow(&to.admin, &plan, in_target, before).await?;
+        let plan = self.plan(pass, factor, &in_source, copy_factor, fence(&in_target) == Fence::Set);
+
+        let (in_target, baseline) =
+            self.follow(&pass.to.admin, &plan, in_target, lineage.last_configs).await?;
         self.note_shortfalls(&plan, &in_target);
 
-        let reversals = match returning {
-            Some(theirs) => theirs.reversals.saturating_add(1),
-            // The source's origin may have expired. The target must still count as a former original.
-            None => ours.map_or(u32::from(self.is_returning), |ours| ours.reversals),
-        };
-
-        let rules = rules(pass, &in_target);
-        let origin = Origin {
-            clusters: theirs.cloned().unwrap_or_default().through(&from.cluster_id, &to.cluster_id),
-            ids,
-            fenced: Some(rules.given_offsets && !self.is_borrowed),
-            reversals,
-            configs: Some(baseline),
-            checked: None,
-            initial_partitions: Some(initial_partitions),
-            first_offset: None,
-        };
-        self.copying = Some(Copying {
-            origin,
-            rules,
+        Ok(Copying {
+            origin: Origin { configs: Some(baseline), ..lineage.origin },
+            rules: rules(pass, &in_target),
             can_trim: in_target.deletes() && !in_target.is_enabled("loggos.protected"),
             follows_start: plan.has_same_retention(&in_target),
-            tombstone_ms: configs.tombstone_ms(),
-        });
-        Ok(TopicState::Mirroring)
+            tombstone_ms: in_source.tombstone_ms(),
+        })
     }
 
     /// The metadata of the topic and of its copy, unless they rule mirroring out.
@@ -284,22 +274,6 @@ impl Topic {
             return Err(Trouble::Itself(self.name.clone()));
         }
         Ok((metadata, copy))
-    }
-
-    /// Notes the partitions whose copies were opened for producers before they were complete.
-    async fn opened(
-        &mut self,
-        pass: &Pass<'_>,
-        ids: &TopicIds,
-        in_target: &[ConfigValue],
-    ) -> Result<TopicState, Trouble> {
-        for (pair, is_same) in self.compare(pass, ids, in_target).await? {
-            let lacks_records = !is_same || pair.in_target.end < pair.in_source.end;
-            if lacks_records {
-                self.troubles.push(Trouble::Opened(pair.source));
-            }
-        }
-        Ok(TopicState::Opened)
     }
 
     fn note_shortfalls(&mut self, plan: &TopicPlan, in_target: &[ConfigValue]) {
@@ -361,13 +335,13 @@ impl Topic {
         Ok(has_grown.then_some(KeepReason::UnknownWriter))
     }
 
-    /// Each partition with its copy, and whether they are equal up to their common end.
+    /// Compares each partition with its copy.
     async fn compare(
         &self,
         pass: &Pass<'_>,
         ids: &TopicIds,
         in_target: &[ConfigValue],
-    ) -> Result<Vec<(Pair, bool)>, Trouble> {
+    ) -> Result<Vec<Comparison>, Trouble> {
         let mut compared = Vec::new();
         let copies = pass.to.partitions(&self.target).len();
         for (index, source) in pass.from.partitions(&self.name).into_iter().enumerate() {
@@ -378,39 +352,13 @@ impl Topic {
                 Err(Trouble::Diverged { .. }) => false,
                 checked => checked.map(|()| true)?,
             };
-            compared.push((pair, is_same));
+            compared.push(Comparison {
+                is_same,
+                source_end: pair.in_source.end,
+                copy_end: pair.in_target.end,
+            });
         }
         Ok(compared)
-    }
-
-    /// Whether the topic goes back to its original. A mere copy never has a record that its original lacks,
-    /// so mirrors in both directions leave it alone.
-    async fn returns(
-        &self,
-        pass: &Pass<'_>,
-        ids: &TopicIds,
-        in_target: &[ConfigValue],
-        was_opened: bool,
-    ) -> Result<bool, Trouble> {
-        let spec = &pass.source.spec;
-        let pairs = self.compare(pass, ids, in_target).await?;
-        // `has_news`: the copy has records that its original lacks. `fork`: the original has records that the
-        // copy lacks, so appending to it can't make the two equal.
-        let has_news =
-            pairs.iter().any(|(pair, is_same)| !is_same || pair.in_source.end > pair.in_target.end);
-        let fork = pairs.iter().find(|(pair, is_same)| !is_same || pair.in_target.end > pair.in_source.end);
-        match fork {
-            Some((pair, _)) if spec.reverse || has_news => Err(Trouble::Forked(pair.source.clone())),
-            // The copy merely lags behind its original.
-            Some(_) => Ok(false),
-            // An endless run would keep the original's producers out, so the user must ask for that.
-            None if has_news && !spec.reverse && !spec.once => Err(Trouble::NeedsReverse(self.name.clone())),
-            // Even without new records, groups may have moved on.
-            None => Ok(spec.reverse
-                || has_news
-                || self.is_borrowed
-                || (spec.once && was_opened && spec.groups.is_some())),
-        }
     }
 
     pub async fn set_offsets(&self, admin: &Admin, mode: &str) -> Result<(), Trouble> {
@@ -424,20 +372,12 @@ impl Topic {
     }
 
     /// Gives the copy the source's partitions.
-    async fn grow(
-        &self,
-        pass: &Pass<'_>,
-        metadata: &TopicMetadata,
-        copy: &TopicMetadata,
-    ) -> Result<(), Trouble> {
-        if copy.partitions.len() >= metadata.partitions.len() {
-            return Ok(());
-        }
+    async fn grow(&self, pass: &Pass<'_>, metadata: &TopicMetadata) -> Result<(), Trouble> {
         let count = i32::try_from(metadata.partitions.len()).unwrap_or(i32::MAX);
         match pass.to.admin.create_partitions(&self.target, count).await {
             // Another mirror may have been quicker.
             Err(error) if error.code() != Some(ErrorCode::INVALID_PARTITIONS) => Err(self.failed(error)),
-            _ => Err(Trouble::NotReady(self.target.clone())),
+            _ => Ok(()),
         }
     }
 
@@ -453,7 +393,7 @@ impl Topic {
         // Only a fenced target that pads gaps keeps the records' times under any config. Another copy gets
         // lenient timestamp configs, but an original on the way back keeps its own.
         if !is_given || pass.gaps.0 != Gaps::Padded {
-            plan.keep_times(!self.is_returning);
+            plan.keep_times(!self.run.is_returning);
         }
         let excluded = pass.source.excluded_configs.as_ref();
         plan.configs.retain(|name, _| excluded.is_none_or(|excluded| !excluded.is_match(name)));
@@ -549,6 +489,14 @@ impl Topic {
 
 async fn describe(admin: &Admin, topic: &TopicName) -> Result<Vec<ConfigValue>, ClientError> {
     admin.describe_configs(&ConfigOwner::Topic(topic.clone())).await
+}
+
+fn fence(configs: &[ConfigValue]) -> Fence {
+    match configs.value(APPEND_OFFSETS) {
+        Some(GIVEN) => Fence::Set,
+        Some(ASSIGNED) => Fence::Lifted,
+        _ => Fence::Unsupported,
+    }
 }
 
 fn rules(pass: &Pass<'_>, configs: &[ConfigValue]) -> Rules {

@@ -143,7 +143,7 @@ impl Session<'_> {
         // Topics that were fenced only for this run go back to their producers.
         let admin = Admin::new(self.to.clone());
         let mut failures = Vec::new();
-        for topic in self.topics.values().filter(|topic| topic.is_borrowed) {
+        for topic in self.topics.values().filter(|topic| topic.run.is_borrowed) {
             failures.extend(topic.set_offsets(&admin, ASSIGNED).await.err());
         }
 
