@@ -78,7 +78,7 @@ struct Requests {
     broken: Option<ClientError>,
     /// The time of the last request or response.
     used: Instant,
-    /// When a part of an unfinished frame was last read or written.
+    /// When a part of an unfinished frame was last read or written, or when a later throttle time ends.
     progressed: Option<Instant>,
     has_response: bool,
 }
@@ -166,6 +166,12 @@ impl Connection {
     pub(crate) fn disconnect(&self, reason: &str) -> ClientError {
         self.shared.fail(self.shared.disconnected(reason));
         self.shared.broken()
+    }
+
+    /// The broker reads no further request for `throttle_time`, so the timeouts of the requests in flight
+    /// start again after that time.
+    pub(crate) fn expect_silence(&self, throttle_time: Duration) {
+        self.shared.note_progress_until(deadline_after(throttle_time));
     }
 
     /// Whether the connection has failed. A broken connection never works again.
@@ -412,7 +418,12 @@ impl Shared {
 
     /// A part of a frame was read or written, and more of it is to come.
     fn note_progress(&self) {
-        self.state.lock().progressed = Some(Instant::now());
+        self.note_progress_until(Instant::now());
+    }
+
+    fn note_progress_until(&self, end: Instant) {
+        let mut state = self.state.lock();
+        state.progressed = state.progressed.max(Some(end));
     }
 
     fn register(&self, waiting: Waiting) -> Result<i32, ClientError> {

@@ -25,6 +25,18 @@ impl Cluster {
         batch: &Batch,
         timeout: Duration,
     ) -> Result<PartitionProduceResponse, ClientError> {
+        let (response, _) = self.produce_batch_with_throttle(partition, batch, timeout).await?;
+        Ok(response)
+    }
+
+    /// As [`produce_batch`](Self::produce_batch), with the response's `throttle_time_ms`.
+    #[doc(hidden)]
+    pub async fn produce_batch_with_throttle(
+        &self,
+        partition: &TopicPartition,
+        batch: &Batch,
+        timeout: Duration,
+    ) -> Result<(PartitionProduceResponse, Duration), ClientError> {
         let leader = self.known().leader(&partition.topic, partition.partition);
         let leader = leader.ok_or_else(|| ClientError::NoLeader { partition: partition.clone() })?;
         let connection = self.connection(leader, Lane::Produce).await?;
@@ -39,7 +51,12 @@ impl Cluster {
             // The connection stays open for the requests of other partitions.
             error = self.leader_replaced(leader, &partitions, Duration::ZERO) => return Err(error),
         };
-        produce::only_result(response).ok_or_else(omitted)
+
+        let throttle_time = Duration::from_millis(u64::try_from(response.throttle_time_ms).unwrap_or(0));
+        if !throttle_time.is_zero() {
+            connection.expect_silence(throttle_time);
+        }
+        Ok((produce::only_result(response).ok_or_else(omitted)?, throttle_time))
     }
 }
 

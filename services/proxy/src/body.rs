@@ -1,4 +1,4 @@
-//! Reads and decompresses a request's body, within the limits on its size and on all bodies together.
+//! Reads and decompresses a request's body, within the limits on its size, on its user's bodies and on all.
 
 use std::io::Read;
 use std::time::Duration;
@@ -20,13 +20,31 @@ const INFLATE_STEP: usize = 64 << 10;
 /// announced length reserves nothing.
 struct Buffer {
     bytes: Vec<u8>,
+    shared: Held,
+    /// Present if the user has logged in.
+    of_user: Option<Held>,
+}
+
+/// The bytes that a buffer has taken from a budget.
+struct Held {
     memory: Memory,
-    held: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
+}
+
+impl Held {
+    fn new(memory: &Memory) -> Self {
+        Self { permit: memory.take(0).expect("nothing is always available"), memory: memory.clone() }
+    }
+
+    fn grow(&mut self, bytes: usize) -> Option<()> {
+        self.permit.merge(self.memory.take(bytes)?);
+        Some(())
+    }
 }
 
 impl Buffer {
-    fn new(memory: Memory) -> Self {
-        Self { bytes: Vec::new(), held: memory.take(0).expect("nothing is always available"), memory }
+    fn new(shared: &Memory, of_user: Option<&Memory>) -> Self {
+        Self { bytes: Vec::new(), shared: Held::new(shared), of_user: of_user.map(Held::new) }
     }
 
     fn push(&mut self, chunk: &[u8]) -> Result<()> {
@@ -34,14 +52,17 @@ impl Buffer {
             return Err(Error::TooLarge);
         }
 
-        let permit = self.memory.take(chunk.len()).ok_or(Error::Busy("bytes"))?;
-        self.held.merge(permit);
+        if let Some(of_user) = &mut self.of_user {
+            of_user.grow(chunk.len()).ok_or(Error::Busy("bytes of this user"))?;
+        }
+        self.shared.grow(chunk.len()).ok_or(Error::Busy("bytes"))?;
+
         self.bytes.extend_from_slice(chunk);
         Ok(())
     }
 
     fn inflate(self) -> Result<Self> {
-        let mut plain = Self::new(self.memory.clone());
+        let mut plain = Self::new(&self.shared.memory, self.of_user.as_ref().map(|held| &held.memory));
         let mut chunk = vec![0; INFLATE_STEP];
         let mut decoder = flate2::bufread::MultiGzDecoder::new(&self.bytes[..]);
         loop {
@@ -69,7 +90,7 @@ pub async fn read(call: &Call, body: Body) -> Result<Bytes> {
         return Err(Error::TooLarge);
     }
 
-    let mut buffer = Buffer::new(call.proxy.requests.clone());
+    let mut buffer = Buffer::new(&call.proxy.requests, call.share.as_ref().map(|share| &share.requests));
     let mut chunks = body.into_data_stream();
     let receive = async {
         while let Some(chunk) = chunks.next().await {
@@ -93,11 +114,12 @@ mod tests {
     use std::io::Write;
 
     use super::*;
+    use crate::state::UserShare;
 
     fn inflated(memory: &Memory, plain: &[u8]) -> Result<Buffer> {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(plain).unwrap();
-        let mut packed = Buffer::new(memory.clone());
+        let mut packed = Buffer::new(memory, None);
         packed.push(&encoder.finish().unwrap())?;
         packed.inflate()
     }
@@ -108,7 +130,7 @@ mod tests {
         let zeros = vec![0; BODY_MAX + 1];
         assert!(matches!(inflated(&memory, &zeros), Err(Error::TooLarge)));
         let full = || {
-            let mut buffer = Buffer::new(memory.clone());
+            let mut buffer = Buffer::new(&memory, None);
             buffer.push(&zeros[1..]).map(|()| buffer)
         };
         let held: Vec<_> = std::iter::from_fn(|| full().ok()).collect();
@@ -116,5 +138,24 @@ mod tests {
         assert!(matches!(inflated(&memory, b"tea"), Err(Error::Busy(_))));
         drop(held);
         assert_eq!(inflated(&memory, b"tea").unwrap().bytes, b"tea");
+    }
+
+    #[test]
+    fn a_user_with_a_login_gets_half_of_the_memory() {
+        let memory = Memory::default();
+        let [ann, bob] = [UserShare::default(), UserShare::default()];
+        let zeros = vec![0; BODY_MAX];
+        let fill = |share: &UserShare| {
+            let full = || {
+                let mut buffer = Buffer::new(&memory, Some(&share.requests));
+                buffer.push(&zeros).ok().map(|()| buffer)
+            };
+            Vec::from_iter(std::iter::from_fn(full))
+        };
+
+        let held = [fill(&ann), fill(&bob)];
+        assert_eq!(held.each_ref().map(Vec::len), [2, 2]);
+        drop(held);
+        assert_eq!(fill(&ann).len(), 2);
     }
 }

@@ -9,6 +9,7 @@
 //! | `state`, `call`, `error` | the limits that requests share; a request's user and parameters; errors |
 //! | `topics` | topics and partitions |
 //! | `produce`, `body`, `formats`, `writer` | the handlers; the body; its records; their batches |
+//! | `pacer` | when a throttled user's next batch is sent |
 //! | `consume`, `cursor`, `reader`, `page` | the handlers; positions; fetches; records as JSON |
 
 mod body;
@@ -17,6 +18,7 @@ mod consume;
 mod cursor;
 mod error;
 mod formats;
+mod pacer;
 mod page;
 mod produce;
 mod reader;

@@ -130,7 +130,7 @@ pub async fn plain(call: Call, body: Body) -> Result<Response> {
 }
 
 async fn write(call: &Call, topic: &TopicName, records: &Records, ids: [Option<i32>; 2]) -> Result<Response> {
-    let written = writer::write(&call.cluster, topic, records).await?;
+    let written = writer::write(call, topic, records).await?;
 
     let reasons: Vec<String> =
         written.iter().map(|one| one.failure.iter().map(Error::to_string).collect()).collect();

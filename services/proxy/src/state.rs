@@ -1,11 +1,16 @@
 //! What the proxy keeps between requests: a client for each user, and its limits.
 
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use axum::http::Extensions;
+use loggos_client::BrokerId;
 use loggos_runtime::http::{Backend, SharedClusters, Slots, User};
 use loggos_schema_registry::{Access, Store};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::pacer::Pacer;
 
 /// The bytes of the requests in flight, and likewise of the responses.
 const IN_FLIGHT_BYTES: usize = 64 << 20;
@@ -31,6 +36,7 @@ pub struct Proxy {
     pub readers: Slots,
     pub requests: Memory,
     pub responses: Memory,
+    pub shares: UserShares,
 }
 
 impl Proxy {
@@ -43,6 +49,7 @@ impl Proxy {
             readers,
             requests: Memory::default(),
             responses: Memory::default(),
+            shares: UserShares::default(),
         }
     }
 }
@@ -61,5 +68,47 @@ impl Memory {
     /// It never waits: requests that each held a part and waited for more would block each other.
     pub fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.0).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
+    }
+}
+
+/// What all requests of one user with a login have in common, from whichever host they come.
+pub struct UserShare {
+    /// The user's half of [`Proxy::requests`]. A body counts against both.
+    pub requests: Memory,
+    /// Each broker applies a quota by itself.
+    pacers: Mutex<BTreeMap<BrokerId, Arc<Pacer>>>,
+}
+
+impl Default for UserShare {
+    fn default() -> Self {
+        Self { requests: Memory(Arc::new(Semaphore::new(IN_FLIGHT_BYTES / 2))), pacers: Mutex::default() }
+    }
+}
+
+impl UserShare {
+    pub fn pacer(&self, broker: BrokerId) -> Arc<Pacer> {
+        Arc::clone(self.pacers.lock().entry(broker).or_default())
+    }
+
+    /// Whether a batch is in flight, or a throttle time has yet to end.
+    fn is_pacing(&self) -> bool {
+        self.pacers.lock().values().any(|pacer| Arc::strong_count(pacer) > 1 || pacer.is_throttled())
+    }
+}
+
+/// The shares by the users' names.
+#[derive(Default)]
+pub struct UserShares(Mutex<HashMap<String, Arc<UserShare>>>);
+
+impl UserShares {
+    /// `None` without a login, because anonymous callers can't be distinguished.
+    pub fn of(&self, user: &User) -> Option<Arc<UserShare>> {
+        let name = user.name()?;
+        let mut shares = self.0.lock();
+        if !shares.contains_key(&name) {
+            // An idle share equals a new share.
+            shares.retain(|_, share| Arc::strong_count(share) > 1 || share.is_pacing());
+        }
+        Some(Arc::clone(shares.entry(name).or_default()))
     }
 }

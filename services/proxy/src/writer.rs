@@ -14,21 +14,27 @@ use loggos_client::{ClientError, Cluster, ErrorCode, Message, PartitionId, Topic
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::kafka::StrBytes;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
+use loggos_protocol::kafka::messages::produce_response::PartitionProduceResponse;
 use loggos_protocol::kafka::messages::{self, MetadataRequest};
 use loggos_protocol::kafka::produce::FAILED_AFTER_APPEND;
 use loggos_runtime::options::now;
 use tokio::time::Instant;
 
+use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::formats::{Addressed, Records};
+use crate::pacer::{Turn, Uncancellable};
 use crate::topics;
 
 /// Just below the default of `max.message.bytes`. Batches shrink if the topic takes less.
 const BATCH_BYTES: usize = 1_000_000;
 /// After an invalid record. A response names only so many, and the rest of their batch is sent again.
 const SUSPECT_BATCH_BYTES: usize = 16 << 10;
-/// How long a batch is retried, and how long its acknowledgement may take.
+/// How long a batch is retried after it was first sent, and how long its acknowledgement may take.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a batch waits for its turn while the broker neither acknowledges nor throttles the batches ahead.
+/// Longer than the response to such a batch may take.
+const TURN_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// What became of a partition's records.
 pub struct Written {
@@ -59,7 +65,7 @@ impl Written {
 }
 
 /// An error means that nothing was written.
-pub async fn write(cluster: &Cluster, name: &TopicName, records: &Records) -> Result<Vec<Written>> {
+pub async fn write(call: &Call, name: &TopicName, records: &Records) -> Result<Vec<Written>> {
     let Records { all: records, invalid } = records;
     // A request with nothing but invalid records creates no topic.
     if !invalid.is_empty() && invalid.len() == records.len() {
@@ -67,7 +73,7 @@ pub async fn write(cluster: &Cluster, name: &TopicName, records: &Records) -> Re
     }
 
     let highest = records.iter().filter_map(|(partition, _)| *partition).max();
-    let topic = look_up(cluster, name, highest).await?;
+    let topic = look_up(&call.cluster, name, highest).await?;
 
     // Records without a key stay together, and so in order.
     let led = topic.partitions.iter().filter(|(_, partition)| partition.leader.is_some());
@@ -100,7 +106,7 @@ pub async fn write(cluster: &Cluster, name: &TopicName, records: &Records) -> Re
 
     let write = |mut written: Written| async move {
         let target = TopicPartition { topic: name.clone(), partition: written.partition };
-        written.failure = write_partition(cluster, &target, records, &mut written).await.err();
+        written.failure = write_partition(call, &target, records, &mut written).await.err();
         written
     };
     let mut written = join_all(known.into_iter().map(write)).await;
@@ -135,23 +141,29 @@ fn wire_name(name: &TopicName) -> messages::TopicName {
 
 /// An invalid record fails alone. Any other failure stops it, so that a retry of the rest keeps the order.
 async fn write_partition(
-    cluster: &Cluster,
+    call: &Call,
     target: &TopicPartition,
     records: &[Addressed],
     written: &mut Written,
 ) -> Result<()> {
+    let cluster = &call.cluster;
     let new_retry = || cluster.retry("writing records from HTTP").within(TIMEOUT);
     let mut limit = BATCH_BYTES;
-    let mut retry = new_retry();
+    let mut retry = None;
     while written.offsets.len() < written.indexes.len() {
         let rest = &written.indexes[written.offsets.len()..];
         let batch = first_batch(rest.iter().map(|index| &records[*index].1), limit);
         let count = i64::from(batch.header.record_count);
+        let batch_bytes = batch.len();
 
-        let error = match cluster.produce_batch(target, &batch, TIMEOUT).await {
+        let turn = wait_for_turn(call, target, batch_bytes).await?;
+        // The wait for a throttle is no failure, so the time for retries begins only now.
+        let batch_retry = retry.get_or_insert_with(new_retry);
+
+        let error = match send(cluster, target, batch, turn).await {
             Ok(response) if response.error_code == 0 => {
                 written.offsets.extend(response.base_offset..response.base_offset + count);
-                retry = new_retry();
+                retry = None;
                 continue;
             }
             Ok(response) if response.error_message.as_deref() == Some(FAILED_AFTER_APPEND) => {
@@ -170,7 +182,7 @@ async fn write_partition(
         };
 
         if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) && count > 1 {
-            limit = batch.len() / 2;
+            limit = batch_bytes / 2;
             continue;
         } else if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) {
             written.invalid.insert(rest[0], error.to_string());
@@ -199,9 +211,48 @@ async fn write_partition(
         if error.outcome_unknown() {
             return Err(Error::Unavailable(format!("the records may or may not have been written: {error}")));
         }
-        retry.failed(error).await?;
+        batch_retry.failed(error).await?;
     }
     Ok(())
+}
+
+/// Queues a batch behind its user's other batches for the partition's leader. Users without a login, and
+/// partitions without a leader, have no queue.
+async fn wait_for_turn(call: &Call, target: &TopicPartition, bytes: usize) -> Result<Option<Turn>> {
+    let Some(share) = &call.share else { return Ok(None) };
+    let leader = || call.cluster.known().leader(&target.topic, target.partition);
+
+    while let Some(broker) = leader() {
+        let Some(turn) = share.pacer(broker).turn(bytes, TURN_TIMEOUT).await else {
+            let why = format!("broker {broker} acknowledges no records, so these records were not sent");
+            return Err(Error::Unavailable(why));
+        };
+
+        // A new leader has a queue of its own.
+        if leader() == Some(broker) {
+            return Ok(Some(turn));
+        }
+    }
+    Ok(None)
+}
+
+/// Sends a batch once, and tells its queue about the response.
+async fn send(
+    cluster: &Cluster,
+    target: &TopicPartition,
+    batch: Batch,
+    turn: Option<Turn>,
+) -> std::result::Result<PartitionProduceResponse, ClientError> {
+    let Some(turn) = turn else { return cluster.produce_batch(target, &batch, TIMEOUT).await };
+
+    let cluster = cluster.clone();
+    let target = target.clone();
+    let exchange = async move {
+        let (response, throttle_time) = cluster.produce_batch_with_throttle(&target, &batch, TIMEOUT).await?;
+        turn.end_with_response(throttle_time, response.error_code == 0);
+        Ok(response)
+    };
+    Uncancellable::new(exchange).await
 }
 
 /// The first messages that fit into `limit` bytes; at least one.

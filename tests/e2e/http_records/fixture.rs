@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use loggos_harness::{DEADLINE, STEADY, Server, binary};
@@ -165,6 +166,10 @@ impl Site {
 
     /// Creates a user of a secured server.
     pub fn user(&self, name: &str, grants: &str) -> Http {
+        self.user_with_timeout(name, grants, DEADLINE)
+    }
+
+    pub fn user_with_timeout(&self, name: &str, grants: &str, timeout: Duration) -> Http {
         let dir = tempfile::tempdir().expect("a directory");
         let [password, output] =
             ["password", "output"].map(|file| dir.path().join(file).display().to_string());
@@ -175,7 +180,7 @@ impl Site {
         let roots = store.expect("a setting").expect("a store").certificates().expect("certificates");
         Http {
             url: format!("https://{}", self.server.addresses().http),
-            agent: loggos_trust::https::agent(&roots, DEADLINE),
+            agent: loggos_trust::https::agent(&roots, timeout),
             login: Some(format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{PASSWORD}")))),
         }
     }

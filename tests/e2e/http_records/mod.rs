@@ -8,3 +8,4 @@ pub mod fixture;
 mod interop;
 mod openapi;
 mod produce;
+mod quotas;
