@@ -367,6 +367,20 @@ fn a_controller_with_an_authorizer_warns_of_its_open_registry() {
 }
 
 #[test]
+fn only_settings_of_kafka_cause_the_warning_about_its_acls() {
+    let warns = |files: &[(&str, &str)], own: &str| {
+        translated(files, &format!("--secure=true\n{own}")).problems().concat().contains("enforced no ACLs")
+    };
+    let own = "set listeners=SASL_SSL://:9092,SSL://:9093";
+    assert!(!warns(&[], own));
+    assert!(!warns(&[], &format!("{own}\nKAFKA_HEAP_OPTS=-Xmx1G")));
+
+    assert!(warns(&server("log.dirs=/x"), own));
+    assert!(warns(&server("listeners=SSL://:9093"), ""));
+    assert!(warns(&[], "KAFKA_LISTENERS=SSL://:9093"));
+}
+
+#[test]
 fn a_zookeeper_container_keeps_its_name_and_its_limit() {
     let own =
         "ZOO_MY_ID=1\nZOO_SERVERS=0.0.0.0:1:2,b:1:2,c:1:2\nHOSTNAME=a\nJVMFLAGS=-Djute.maxbuffer=0x400000";

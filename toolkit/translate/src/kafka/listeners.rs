@@ -46,6 +46,8 @@ impl Listener {
 pub(super) struct Listeners {
     pub origin: Origin,
     pub clients: Vec<Listener>,
+    /// Whether Kafka's file or variables describe a listener for clients, even if `--set` replaces it.
+    pub describes_kafka: bool,
     /// Where this node's controller listens.
     pub controller: Option<Listener>,
     /// Whether controllers require TLS or SASL.
@@ -168,7 +170,8 @@ fn split_off_controller(
     // The broker refuses a listener of this name, so it counts as the controller's even if it isn't listed.
     controller_names.push("CONTROLLER".to_owned());
     clients.retain(|listener| !controller_names.contains(&listener.name));
-    Listeners { origin, clients, controller, is_controller_secured, controller_names }
+    let describes_kafka = !clients.is_empty();
+    Listeners { origin, clients, describes_kafka, controller, is_controller_secured, controller_names }
 }
 
 fn check_clients(translator: &mut Translator<'_>, found: &Listeners, listed: Option<&Setting>) {

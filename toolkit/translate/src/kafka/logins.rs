@@ -43,7 +43,10 @@ pub(super) fn translate(translator: &mut Translator<'_>, listeners: &Listeners, 
     super_users(translator, listeners);
 
     let decides = ["authorizer.class.name", "allow.everyone.if.no.acl.found"];
-    if (listeners.is_controller_secured || listeners.is_any_secured() && translator.given("secure").is_some())
+    // Listeners that only `--set` names were never those of a Kafka.
+    let replaces_kafka =
+        listeners.describes_kafka && listeners.is_any_secured() && translator.given("secure").is_some();
+    if (listeners.is_controller_secured || replaces_kafka)
         && decides.iter().all(|key| value(translator, key).is_none())
     {
         let text = "Kafka enforced no ACLs, and --secure does; create them, or give --set \
