@@ -1,6 +1,7 @@
 //! Turns a model into a response: JSON for `/api`, or a page with the frame that all pages share.
 
 use axum::Json;
+use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 use serde_json::{Value, json};
@@ -58,7 +59,12 @@ pub fn error(request: &Request, error: &Error) -> Response {
     let body = html! {
         h1 { (title) }
         .finding.critical role="alert" { p { (error.message) } }
-        button.scripted #back { "Back" }
+        .row {
+            button.scripted #back { "Back" }
+            @if error.status == StatusCode::NOT_FOUND {
+                a.button href="./" { "Go to the start page" }
+            }
+        }
     };
     (error.status, page(request, title, body)).into_response()
 }

@@ -8,6 +8,24 @@ use loggos_harness::{
 };
 use tempfile::TempDir;
 
+use crate::http_records::fixture::Site;
+
+#[test]
+fn a_wrong_address_leads_to_the_start_page() {
+    let site = Site::open(&[]);
+    let page = |path: &str, accept: &str| {
+        let (status, body) = site.http.call("GET", path, &[("Accept", accept)], "");
+        assert_eq!(status, 404, "{path}");
+        body.as_str().expect("text").to_owned()
+    };
+
+    assert_eq!(page("/wrong", "*/*"), "There is no page at this address. The path / lists all pages.\n");
+    for (path, link) in [("/wrong", "./"), ("/very/wrong/", "./../../"), ("/ui/wrong", "./")] {
+        let html = page(path, "text/html");
+        assert!(html.contains(&format!("href=\"{link}\">Go to the start page")), "{html}");
+    }
+}
+
 #[test]
 fn health_readiness_and_metrics_are_served() {
     let server = Server::start(&[]);

@@ -28,7 +28,7 @@ use crate::request::{Error, Request, Result, number};
 
 pub fn show<'a>(request: &'a Request, path: &[&str]) -> Result<BoxFuture<'a, Result<Response>>> {
     let broker = |id| number("broker", id).map(BrokerId::new);
-    let no_page = || Error::not_found("there is no such page");
+    let no_page = || Error::not_found("There is no page at this address.");
     Ok(match *path {
         [] | ["now"] => now::show(request).boxed(),
         ["topics"] => topics::list(request).boxed(),

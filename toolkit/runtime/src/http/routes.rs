@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::get;
 use loggos_boxed::boxed;
 use loggos_trust::Trust;
@@ -259,9 +259,8 @@ impl Shared {
             role.routes = role.routes.merge(Router::clone(&api));
         }
 
-        let unknown = (StatusCode::NOT_FOUND, "there is no such page; / names those that there are\n");
         // Without `with_state`, each request would build its route again.
-        role.routes = role.routes.fallback(unknown).with_state(());
+        role.routes = role.routes.fallback(not_found).with_state(());
 
         self.role.set(role);
         self.ready.wait("");
@@ -491,6 +490,28 @@ fn not_ready(why: &str) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n"))
 }
 
+fn is_browser(headers: &HeaderMap) -> bool {
+    let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    accepted.is_some_and(|types| types.contains("text/html"))
+}
+
+async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
+    const MESSAGE: &str = "There is no page at this address.";
+    let vary = [(header::VARY, "Accept")];
+    if !is_browser(&headers) {
+        return (StatusCode::NOT_FOUND, vary, format!("{MESSAGE} The path / lists all pages.\n"))
+            .into_response();
+    }
+
+    // The link is relative, because a proxy may serve this port under a prefix.
+    let start = "../".repeat(uri.path().matches('/').count().saturating_sub(1));
+    let page = format!(
+        "<!DOCTYPE html><html lang=\"en\"><title>Not Found · Loggos</title><h1>Not Found</h1>\
+         <p>{MESSAGE} <a href=\"./{start}\">Go to the start page</a>.</p></html>"
+    );
+    (StatusCode::NOT_FOUND, vary, Html(page)).into_response()
+}
+
 /// Sends browsers to the console, and lists the routes for other clients.
 async fn index(State(shared): State<Shared>, headers: HeaderMap) -> Response {
     let vary = [(header::VARY, "Accept")];
@@ -503,8 +524,7 @@ async fn index(State(shared): State<Shared>, headers: HeaderMap) -> Response {
     }
 
     if shared.console.get().is_some_and(|console| console.pages.is_some()) {
-        let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
-        if accepted.is_some_and(|types| types.contains("text/html")) {
+        if is_browser(&headers) {
             return (vary, Redirect::temporary("ui/")).into_response();
         }
         pages.extend([
