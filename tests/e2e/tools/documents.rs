@@ -5,10 +5,10 @@
 
 use std::fs;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::mpsc;
 
-use loggos_harness::{ANY_PORT, Addresses, DEADLINE, Process, STEADY, binary, root, until};
+use loggos_harness::{ANY_PORT, Addresses, DEADLINE, Process, STEADY, binary, eventually, root, until};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::support::scratch::Scratch;
@@ -19,6 +19,8 @@ enum Step<'a> {
     Run(&'a str),
     /// `loggos` without arguments, in the background.
     Serve,
+    /// A consumer that goes on in the background.
+    Consume,
     /// It needs other hosts, so only its flags are parsed.
     Parse,
     /// It builds or installs something, or runs another project's program.
@@ -28,8 +30,10 @@ enum Step<'a> {
 fn step(line: &str) -> Option<Step<'_>> {
     Some(match line {
         "loggos" | "cargo run" => Step::Serve,
+        "loggos consume orders --group billing --from beginning" => Step::Consume,
         "loggos serve --servers a:2888,b:2888,c:2888" => Step::Parse,
         "make test"
+        | "docker compose up --build"
         | "cargo install --locked --path ."
         | "seq 1 1000 | kcat -b 127.0.0.1:9092 -P -t orders -X acks=all"
         | "kcat -b 127.0.0.1:9092 -C -t orders -o beginning -e"
@@ -76,7 +80,8 @@ fn shell_lines(markdown: &str) -> impl Iterator<Item = &str> {
 }
 
 /// A reader's shell, and the server that the document has started.
-struct Terminal {
+pub(super) struct Terminal {
+    consumer: Option<Process>,
     server: Option<Process>,
     addresses: Addresses,
     /// The stdout of the document's commands.
@@ -85,18 +90,19 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn follow(document: &str) -> Self {
+    pub(super) fn follow(document: &str) -> Self {
         let (dir, addresses) = (Scratch::new(), Addresses::free());
         fs::create_dir_all(dir.path("target/debug")).expect("a directory");
         let binary = binary().canonicalize().expect("the binary");
         std::os::unix::fs::symlink(binary, dir.path("target/debug/loggos")).expect("a link");
-        let mut terminal = Self { server: None, addresses, output: String::new(), dir };
+        let mut terminal = Self { consumer: None, server: None, addresses, output: String::new(), dir };
         let markdown = fs::read_to_string(root().join(document)).expect("the document");
         for line in shell_lines(&markdown) {
             match step(line).unwrap_or_else(|| panic!("{document}: say in {} how to test `{line}`", file!()))
             {
                 Step::Run(command) => terminal.output += &terminal.run(command),
                 Step::Serve => terminal.serve(),
+                Step::Consume => terminal.consume(line),
                 Step::Parse => drop(terminal.run(&format!("{line} --help"))),
                 Step::Skip => {}
             }
@@ -111,10 +117,17 @@ impl Terminal {
         command.env("PATH", format!("{}:{inherited}", self.dir.path("target/debug").display()));
         command.env("HOME", self.dir.path(".")).env("LOGGOS_BOOTSTRAP", self.addresses.kafka.to_string());
         command.env("LOGGOS_HTTP", self.addresses.http.to_string());
+        command.env("LOGGOS_REGISTRY", self.addresses.coordinator.expect("a combined server").to_string());
         command
     }
 
     fn run(&self, line: &str) -> String {
+        let output = self.output_of(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).expect("text")
+    }
+
+    pub(super) fn output_of(&self, line: &str) -> Output {
         let mut shell = self.command("bash");
         shell.args(["-o", "pipefail", "-c", line]).stdout(Stdio::piped()).stderr(Stdio::piped());
         let shell = shell.process_group(0).spawn().expect("a shell");
@@ -127,9 +140,17 @@ impl Terminal {
             panic!("{line}: it didn't end within {DEADLINE:?}");
         };
 
-        let output = output.expect("its output");
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).expect("text")
+        output.expect("its output")
+    }
+
+    /// Returns once the consumer has committed, as it has by the time a reader goes on.
+    fn consume(&mut self, line: &str) {
+        let mut command = self.command("loggos");
+        command.args(line.split(' ').skip(1)).stdout(Stdio::null());
+        self.consumer = Some(Process::start_watched(&mut command));
+
+        let committed = "loggos registry get /consumers/billing/offsets/orders/0";
+        eventually("the consumer has committed", || self.output_of(committed).status.success());
     }
 
     fn serve(&mut self) {

@@ -7,6 +7,7 @@ mod apply;
 mod balance;
 mod cluster_choice;
 mod command_line;
+mod concepts;
 mod config_files;
 mod deleting;
 mod doctor;
