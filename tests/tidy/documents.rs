@@ -158,6 +158,22 @@ fn comments_cite_only_decisions_that_exist() {
 }
 
 #[test]
+fn the_index_has_every_decision_with_its_title() {
+    const DIRECTORY: &str = "docs/internals/decisions";
+    let index = fs::read_to_string(root().join(DIRECTORY).join("README.md")).expect("the index");
+    let mut decisions = read_all("md");
+    decisions.retain(|path, _| path.starts_with(DIRECTORY) && !path.ends_with("README.md"));
+    assert!(!decisions.is_empty());
+
+    for (path, text) in decisions {
+        let heading = text.lines().next().and_then(|line| line.strip_prefix("# ")?.split_once(": "));
+        let (number, title) = heading.expect("a decision begins with its number and title");
+        let row = format!("| [{number}]({}) | {title} |", path.file_name().expect("a file").display());
+        assert!(index.contains(&row), "{DIRECTORY}/README.md lacks the row\n{row}");
+    }
+}
+
+#[test]
 fn dead_links_are_found() {
     let (here, text) =
         (root().join("README.md"), "[a](docs) [b](nowhere.md#part) [c](https://loggos.invalid)");
