@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_boxed::boxed;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerId, GroupId, TransactionalId};
 use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
@@ -29,6 +30,22 @@ impl Key {
         match self {
             Self::Group(group) => (0, "group", group.as_str()),
             Self::Transaction(id) => (1, "transactional id", id.as_str()),
+        }
+    }
+
+    pub fn resource(&self) -> Resource<'_> {
+        match self {
+            Self::Group(group) => Resource::group(group.as_str()),
+            Self::Transaction(id) => Resource::transactional_id(id.as_str()),
+        }
+    }
+
+    /// The right that a group's member or a transactional producer needs. It includes Describe, which the
+    /// lookup of the coordinator needs.
+    const fn member_operation(&self) -> Operation {
+        match self {
+            Self::Group(_) => Operation::Read,
+            Self::Transaction(_) => Operation::Write,
         }
     }
 
@@ -96,7 +113,8 @@ impl CoordinatorLink {
             Some(broker) => broker,
             None => {
                 let response = cluster.call_any(&self.key.request(true), Some(BATCHED_VERSION)).await?;
-                self.key.coordinator(&response, true)?
+                let found = self.key.coordinator(&response, true);
+                found.map_err(|error| error.needing(self.key.member_operation(), self.key.resource()))?
             }
         };
         if !cluster.known().brokers.contains_key(&broker) {

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use loggos_protocol::acl::{Operation, Resource, ResourceType};
 use loggos_protocol::batch::BatchError;
 use loggos_protocol::error::WireError;
-use loggos_protocol::ids::{Offset, TopicPartition};
+use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use thiserror::Error;
 
@@ -143,6 +144,40 @@ impl ClientError {
         Self::Refused { what: what.into(), code, message: None }
     }
 
+    /// Names the missing right, if this is a denial for that type of resource without a message. Many
+    /// responses have no field for a message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needing(mut self, operation: Operation, resource: Resource<'_>) -> Self {
+        let denial = match resource.resource_type {
+            ResourceType::Topic => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            ResourceType::Group => ErrorCode::GROUP_AUTHORIZATION_FAILED,
+            ResourceType::TransactionalId => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+            _ => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
+        };
+
+        if let Self::Refused { code, message, .. } = &mut self
+            && *code == denial
+            && message.as_deref().is_none_or(str::is_empty)
+        {
+            *message = Some(format!("this user may not {} {resource}", operation.word()));
+        }
+        self
+    }
+
+    /// The error that Metadata reports for a topic. `may_create` is whether the request would create it.
+    pub(crate) fn of_topic(topic: &TopicName, code: ErrorCode, may_create: bool) -> Self {
+        let message = (code == ErrorCode::TOPIC_AUTHORIZATION_FAILED).then(|| match may_create {
+            true => format!(
+                "this user may not write topic {topic}, or it is absent and the user may not create it"
+            ),
+            false => {
+                format!("this user may not describe topic {topic}, which the rights read and write include")
+            }
+        });
+        Self::Refused { what: format!("topic '{topic}'"), code, message }
+    }
+
     /// The rejection of a client that has not tried to log in.
     pub(crate) fn login_required(address: &str) -> Self {
         let message = "the cluster requires TLS and a login: use a client config with security.protocol=SASL_SSL, \
@@ -227,5 +262,23 @@ impl ClientError {
             ),
             _ => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_denial_names_the_right_on_its_type_of_resource() {
+        let explained = |code| {
+            let error =
+                ClientError::refused("committing", code).needing(Operation::Read, Resource::group("g"));
+            error.needing(Operation::AlterConfigs, Resource::topic("t")).to_string()
+        };
+
+        assert!(explained(ErrorCode::GROUP_AUTHORIZATION_FAILED).contains("may not read group g; "));
+        assert!(explained(ErrorCode::TOPIC_AUTHORIZATION_FAILED).contains("may not alter-configs topic t; "));
+        assert!(!explained(ErrorCode::NON_EMPTY_GROUP).contains("may not"));
     }
 }

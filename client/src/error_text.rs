@@ -3,7 +3,7 @@
 use loggos_protocol::kafka::ErrorCode;
 
 const RETRY: &str = "try again, and run `loggos doctor` if it lasts";
-const ACLS: &str = "`loggos why` shows the missing ACL, and `loggos acl allow` grants it";
+const ACLS: &str = "an administrator can check that with `loggos why`, and grant it with `loggos acl allow`";
 const SERVER_LOG: &str = "the broker's log has the cause";
 
 /// What happened and what to do, followed by the code's name. A broker's `message` replaces the general

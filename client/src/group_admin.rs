@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::slice::from_ref;
 
 use loggos_boxed::boxed;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::group_names::{GroupKind, GroupState};
@@ -216,10 +217,15 @@ impl Admin {
         let what = &format!("deleting offsets of group '{group}'");
         self.on_coordinator(Key::Group(group.clone()), |broker| async move {
             let response = broker.call(request).await?;
-            check(response.error_code, what)?;
+            check(response.error_code, what)
+                .map_err(|error| error.needing(Operation::Delete, Resource::group(group.as_str())))?;
 
-            let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
-            results.try_for_each(|one| check(one.error_code, what))
+            for topic in &response.topics {
+                let result = topic.partitions.iter().try_for_each(|one| check(one.error_code, what));
+                result
+                    .map_err(|error| error.needing(Operation::Read, Resource::topic(topic.name.as_str())))?;
+            }
+            Ok(())
         })
         .await
     }
@@ -235,6 +241,7 @@ impl Admin {
             let result = broker.call(request).await?.results.pop();
             let code = result.map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |result| result.error_code);
             check(code, format_args!("deleting group '{group}'"))
+                .map_err(|error| error.needing(Operation::Delete, Resource::group(group.as_str())))
         })
         .await
     }
@@ -401,7 +408,9 @@ impl BrokerAdmin<'_> {
 
         let response = self.call(&request).await?;
         let mut codes = response.members.iter().map(|member| member.error_code).chain([response.error_code]);
-        codes.try_for_each(|code| check(code, "removing the member"))
+        codes
+            .try_for_each(|code| check(code, "removing the member"))
+            .map_err(|error| error.needing(Operation::Read, Resource::group(id.as_str())))
     }
 }
 
@@ -486,8 +495,14 @@ async fn send_commit(
     request: &OffsetCommitRequest,
 ) -> Result<(), ClientError> {
     let response = broker.call(request).await?;
-    let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
-    results.try_for_each(|one| check(one.error_code, format_args!("setting the offsets of group '{id}'")))
+    for topic in &response.topics {
+        for partition in &topic.partitions {
+            check(partition.error_code, format_args!("setting the offsets of group '{id}'"))
+                .map_err(|error| error.needing(Operation::Read, Resource::group(id.as_str())))
+                .map_err(|error| error.needing(Operation::Read, Resource::topic(topic.name.as_str())))?;
+        }
+    }
+    Ok(())
 }
 
 /// A group in `broker`'s response to DescribeGroups.

@@ -141,7 +141,7 @@ impl Metadata {
     pub(crate) fn require_topic(&self, topic: &TopicName) -> Result<&TopicMetadata, ClientError> {
         let known = self.topics.get(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         let known = known.and_then(|known| known.error.ok().map(|()| known));
-        known.map_err(|code| ClientError::refused(format!("topic '{topic}'"), code))
+        known.map_err(|code| ClientError::of_topic(topic, code, false))
     }
 
     /// A partition's leader, or why it has none.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use loggos_boxed::boxed;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{
     BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicName, TopicPartition,
@@ -287,7 +288,8 @@ impl SimpleConsumer {
         if ErrorCode::new(data.error_code) == ErrorCode::OFFSET_OUT_OF_RANGE {
             return Err(self.out_of_range(partition, offset).await);
         }
-        check(data.error_code, format_args!("reading {partition} at offset {offset}"))?;
+        check(data.error_code, format_args!("reading {partition} at offset {offset}"))
+            .map_err(|error| error.needing(Operation::Read, Resource::topic(partition.topic.as_str())))?;
         FetchedBatches::new(&self.config, offset, data)
     }
 

@@ -41,8 +41,16 @@ pub(super) fn guard(
         return Verdict::Deny(DescribeClusterResponse::failed(denial));
     }
 
-    Verdict::amend(|response: &mut DescribeClusterResponse, access| {
-        restrict(&mut response.cluster_authorized_operations, access, Resource::CLUSTER);
+    let is_inspection = request.unknown_tagged_fields.contains_key(&facts::EXTRA_TAG);
+    Verdict::amend(move |response: &mut DescribeClusterResponse, access| {
+        let operations = &mut response.cluster_authorized_operations;
+        restrict(operations, access, Resource::CLUSTER);
+
+        // Kafka reports no operation without Describe. An inspection would then not request the configs that
+        // its user may read.
+        if is_inspection && *operations >= 0 && access.allows(Operation::DescribeConfigs, Resource::CLUSTER) {
+            *operations |= 1 << Operation::DescribeConfigs.code();
+        }
     })
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use loggos_boxed::boxed;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerId, Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::messages::ListOffsetsRequest;
 use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -105,7 +106,8 @@ impl<'a> BrokerAdmin<'a> {
         for topic in self.call(&request).await?.topics {
             for found in topic.partitions {
                 let id = partition_of(&topic.name, found.partition_index);
-                let result = check(found.error_code, format_args!("listing the offsets of {id}"));
+                let result = check(found.error_code, format_args!("listing the offsets of {id}"))
+                    .map_err(|error| error.needing(Operation::Describe, Resource::topic(id.topic.as_str())));
                 let listed = (Offset::new(found.offset), Timestamp::new(found.timestamp));
                 results.insert(id, result.map(|()| listed));
             }

@@ -1,6 +1,7 @@
 //! Requests to the coordinator of a group or of a transactional id, retried while it moves.
 
 use loggos_boxed::boxed;
+use loggos_protocol::acl::Operation;
 use loggos_protocol::ids::{BrokerId, GroupId};
 use loggos_protocol::kafka::{ApiKey, ErrorCode};
 
@@ -26,7 +27,9 @@ impl BrokerAdmin<'_> {
     async fn find_coordinator(self, key: &Key) -> Result<BrokerId, ClientError> {
         let connection = self.connection().await?;
         let is_batched = connection.version_of(ApiKey::FindCoordinator) >= Some(BATCHED_VERSION);
-        key.coordinator(&connection.call(&key.request(is_batched), self.timeout).await?, is_batched)
+        let response = connection.call(&key.request(is_batched), self.timeout).await?;
+        key.coordinator(&response, is_batched)
+            .map_err(|error| error.needing(Operation::Describe, key.resource()))
     }
 }
 

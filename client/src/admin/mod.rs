@@ -22,6 +22,7 @@ mod coordinator;
 mod pause;
 mod quotas;
 mod reassignment;
+mod rights;
 mod share;
 mod transaction;
 mod undoable;
@@ -31,6 +32,7 @@ mod users;
 use std::collections::BTreeMap;
 
 use loggos_boxed::boxed;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::create_partitions_request::CreatePartitionsTopic;
 use loggos_protocol::kafka::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -57,6 +59,8 @@ pub(crate) use broker::only;
 pub use broker::{BrokerAdmin, EARLIEST, LATEST, Results};
 pub use loggos_protocol::kafka::group_pause::{GroupPause, PauseHolder};
 pub use reassignment::{Election, Outcome, Reassignment};
+#[doc(hidden)]
+pub use rights::AuthorizedOperations;
 pub use share::{ShareOffset, ShareOffsets};
 pub use transaction::{ActiveProducer, TransactionDescription, TransactionListing, UNFINISHED_STATES};
 #[doc(hidden)]
@@ -363,7 +367,8 @@ impl Admin {
         let Some(result) = response.topics.iter().flat_map(|topic| &topic.partitions).next() else {
             return Err(ClientError::refused(what, ErrorCode::UNKNOWN_SERVER_ERROR));
         };
-        check(result.error_code, what)?;
+        check(result.error_code, what)
+            .map_err(|error| error.needing(Operation::Delete, Resource::topic(partition.topic.as_str())))?;
         Ok(Offset::new(result.low_watermark))
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use loggos_boxed::boxed;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::error::WireError;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -50,7 +51,8 @@ impl Admin {
             .with_unknown_tagged_field(Throttled::TAG, Default::default());
         let connection = self.broker(broker).connection().await?;
         let response = connection.call(&request, self.cluster.config().request_timeout).await?;
-        check(response.error_code, "listing throttled clients")?;
+        check(response.error_code, "listing throttled clients")
+            .map_err(|error| error.needing(Operation::DescribeConfigs, Resource::CLUSTER))?;
 
         let list =
             response.unknown_tagged_fields.get(&Throttled::TAG).and_then(|bytes| Throttled::decode(bytes));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_boxed::boxed;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{
     BrokerId, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition, TransactionalId,
 };
@@ -117,6 +118,7 @@ impl Admin {
         self.on_coordinator(Key::Transaction(id.clone()), |broker| async move {
             let code = broker.call(request).await?.error_code;
             check(code, format_args!("fencing transactional id '{id}'"))
+                .map_err(|error| error.needing(Operation::Write, Resource::transactional_id(id.as_str())))
         })
         .await?;
         Ok(before)
@@ -209,6 +211,7 @@ impl Admin {
             .find_map(|topic| topic.partitions.first());
         let code = result.map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |result| result.error_code);
         check(code, format_args!("aborting a transaction in {}", open.partition))
+            .map_err(|error| error.needing(Operation::Alter, Resource::CLUSTER))
     }
 }
 
@@ -246,7 +249,8 @@ impl BrokerAdmin<'_> {
         let response = self.call(&DescribeTransactionsRequest::default().with_transactional_ids(ids)).await?;
         let results = response.transaction_states.iter().map(|found| {
             let id = TransactionalId::new(found.transactional_id.as_str());
-            let result = check(found.error_code, format_args!("describing transactional id '{id}'"));
+            let result = check(found.error_code, format_args!("describing transactional id '{id}'"))
+                .map_err(|error| error.needing(Operation::Describe, Resource::transactional_id(id.as_str())));
             (id.clone(), result.map(|()| description_of(id, self.id(), found)))
         });
         Ok(results.collect())
@@ -298,7 +302,8 @@ fn producers_in(
     partition: &TopicPartition,
     described: &PartitionResponse,
 ) -> Result<Vec<ActiveProducer>, ClientError> {
-    check(described.error_code, format_args!("describing the producers of {partition}"))?;
+    check(described.error_code, format_args!("describing the producers of {partition}"))
+        .map_err(|error| error.needing(Operation::Read, Resource::topic(partition.topic.as_str())))?;
     let producers = described.active_producers.iter().map(|state| ActiveProducer {
         partition: partition.clone(),
         producer_id: ProducerId::new(state.producer_id.0),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::future::join_all;
 use loggos_boxed::boxed;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerId, Offset, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DeleteRecordsRequest;
@@ -122,7 +123,9 @@ impl Admin {
                 let id = PartitionId::new(result.partition_index);
                 match check(result.error_code, format!("deleting records of {topic}-{id}")) {
                     Ok(()) => _ = pending.remove(&id),
-                    Err(error) => errors.push(error),
+                    Err(error) => {
+                        errors.push(error.needing(Operation::Delete, Resource::topic(topic.as_str())))
+                    }
                 }
             }
         }

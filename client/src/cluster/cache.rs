@@ -99,6 +99,9 @@ impl Cluster {
             let error = match retry.attempt(self.refresh(std::slice::from_ref(topic))).await {
                 Ok(known) => match known.require_topic(topic) {
                     Ok(_) => return Ok(known),
+                    Err(ClientError::Refused { code, .. }) => {
+                        ClientError::of_topic(topic, code, self.inner.config.auto_create_topics)
+                    }
                     Err(error) => error,
                 },
                 Err(error) if error.outcome_unknown() => ClientError::Unreachable { last: error.to_string() },

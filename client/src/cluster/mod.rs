@@ -122,6 +122,18 @@ impl Cluster {
         &self.inner.security
     }
 
+    /// Whether the client has TLS or SASL, and so may be a user whose denials are audited.
+    #[cfg(feature = "security")]
+    pub(crate) fn may_log_in(&self) -> bool {
+        let settings = self.inner.security.settings();
+        settings.tls.is_some() || settings.sasl.is_some()
+    }
+
+    #[cfg(not(feature = "security"))]
+    pub(crate) const fn may_log_in(&self) -> bool {
+        false
+    }
+
     /// Dials each broker at the `host:port` that `address` returns, if any, instead of its advertised one.
     /// Call it once, before the first request.
     pub fn redirect(&self, address: impl Fn(BrokerId) -> Option<String> + Send + Sync + 'static) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::ProduceResponse;
 use loggos_protocol::kafka::messages::produce_response::PartitionProduceResponse;
@@ -252,11 +253,12 @@ fn is_written(result: &PartitionProduceResponse) -> bool {
 }
 
 fn rejection(partition: &TopicPartition, result: &PartitionProduceResponse) -> ClientError {
-    ClientError::Refused {
+    let error = ClientError::Refused {
         what: format!("writing to {partition}"),
         code: ErrorCode::new(result.error_code),
         message: result.error_message.as_ref().map(ToString::to_string),
-    }
+    };
+    error.needing(Operation::Write, Resource::topic(partition.topic.as_str()))
 }
 
 fn classify(error: ClientError, idempotent: bool) -> Failure {

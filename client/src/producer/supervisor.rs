@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::{ProducerEpoch, ProducerId, TopicName, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{self, InitProducerIdRequest};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -15,7 +16,7 @@ use super::sender::send_to;
 use super::shared::{PRODUCING, Shared};
 use crate::deadline::bounded;
 use crate::error::ClientError;
-use crate::wire::check;
+use crate::wire::{check_with, wire_text};
 
 /// The interval of refreshes while records have no leader.
 const LEADER_CHECK: Duration = Duration::from_millis(100);
@@ -130,7 +131,10 @@ async fn init_producer_id(shared: &Shared) -> Result<(), ClientError> {
         }
         Err(error) => return Err(error),
     };
-    check(response.error_code, "requesting a producer id")?;
+    // The response has no message, and its code speaks of the cluster, although Write on any topic is enough.
+    let is_denied = response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED.raw();
+    let message = is_denied.then(|| wire_text("this user may not write any topic"));
+    check_with(response.error_code, message, "requesting a producer id")?;
 
     let id = ProducerId::new(response.producer_id.0);
     let epoch = ProducerEpoch::new(response.producer_epoch);

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{GroupId, TopicPartition, TransactionalId};
 use loggos_protocol::kafka::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use loggos_protocol::kafka::messages::{
@@ -134,6 +135,7 @@ impl Coordinators {
         };
         self.send(None, &format!("adding {partition}"), &request, ADD_PARTITIONS_VERSION, code)
             .await
+            .map_err(|error| error.needing(Operation::Write, Resource::topic(partition.topic.as_str())))
             .map(drop)
     }
 
@@ -217,7 +219,14 @@ impl Coordinators {
             let error = match retry.attempt(link.send(cluster, request, max_version, timeout)).await {
                 Ok(response) => match ErrorCode::new(code(&response)) {
                     ErrorCode::NONE => return Ok(response),
-                    code => ClientError::refused(format!("{what} for transactional id '{id}'"), code),
+                    code => {
+                        let error = ClientError::refused(format!("{what} for transactional id '{id}'"), code);
+                        let error = error.needing(Operation::Write, Resource::transactional_id(id.as_str()));
+                        match group {
+                            Some(group) => error.needing(Operation::Read, Resource::group(group.as_str())),
+                            None => error,
+                        }
+                    }
                 },
                 Err(error) => error,
             };

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use loggos_client::Cluster;
+use loggos_client::{Admin, Cluster, TopicName};
+use loggos_protocol::acl::Operation;
 use loggos_schema::limits::REFERENCED_SCHEMAS;
 use loggos_schema::{Guid, Schema, SchemaId, Strictness};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::OnceCell;
 
 use crate::choice::{Usage, choose};
 use crate::error::Error;
@@ -16,6 +18,7 @@ use crate::remote::{Remote, RemoteError, parse_response, path_segment};
 use crate::rights::{Rights, Unrestricted};
 use crate::state::{Catalog, Lookup};
 use crate::store::Store;
+use crate::topic::TOPIC;
 use crate::{register, subject, tagged};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,18 +81,34 @@ pub enum Source {
 pub struct Brokers {
     cluster: Cluster,
     have_responded: AtomicBool,
+    /// Whether the user can't read `_schemas`, and the brokers serve schemas instead.
+    are_needed: OnceCell<bool>,
+}
+
+impl Brokers {
+    /// Whether to leave `_schemas` alone, because trying it would only leave a denial in the audit log.
+    async fn are_preferred(&self) -> bool {
+        let are_needed = async || {
+            let admin = Admin::new(self.cluster.clone());
+            admin.lacks_on_topic(&TopicName::from(TOPIC), Operation::Read).await
+                && matches!(tagged::get(&self.cluster, "/schemas/types").await, Ok(Some(_)))
+        };
+        self.have_responded.load(Relaxed) || *self.are_needed.get_or_init(are_needed).await
+    }
 }
 
 impl Source {
     pub fn of(cluster: &Cluster) -> Self {
-        Self::Cluster(Store::of(cluster), Brokers { cluster: cluster.clone(), have_responded: false.into() })
+        let brokers =
+            Brokers { cluster: cluster.clone(), have_responded: false.into(), are_needed: OnceCell::new() };
+        Self::Cluster(Store::of(cluster), brokers)
     }
 
     /// The schema of an id in a record of the topic of `subject`, or without one the subject's latest.
     pub async fn fetch(&self, subject: &str, id: Option<(SchemaId, Usage)>) -> Result<Resolved, DecodeError> {
         let api = match self {
             Self::Store(store, rights) => return Ok(stored(store, subject, id, &**rights).await?),
-            Self::Cluster(_, brokers) if brokers.have_responded.load(Relaxed) => Api::Brokers(brokers),
+            Self::Cluster(_, brokers) if brokers.are_preferred().await => Api::Brokers(brokers),
             // This store reads `_schemas` as the tool's user, who sees every schema if that succeeds.
             Self::Cluster(store, brokers) => match stored(store, subject, id, &Unrestricted).await {
                 Err(Error::TopicDenied(_)) => Api::Brokers(brokers),
@@ -140,7 +159,7 @@ enum Api<'a> {
 
 impl Api<'_> {
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, DecodeError> {
-        let Brokers { cluster, have_responded } = match self {
+        let Brokers { cluster, have_responded, .. } = match self {
             Self::Remote(remote) => return Ok(remote.get(path).await?),
             Self::Brokers(brokers) => brokers,
         };

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use loggos_boxed::boxed;
 use loggos_client::ClientError;
-use loggos_client::admin::{BrokerAdmin, ConfigOwner};
+use loggos_client::admin::ConfigOwner;
 use loggos_planner::messages::{self, Status};
+use loggos_protocol::acl::Operation;
 use loggos_protocol::address;
 use loggos_protocol::facts::{ClientFacts, Points, Query, Series};
 use loggos_protocol::ids::{BrokerId, TopicPartition};
@@ -98,6 +99,10 @@ impl Inspector {
     /// The balancer's status; `None` without a balancer or a quorum, or if the user may not see it.
     #[boxed]
     pub async fn balance(&self) -> Option<&Status> {
+        if self.lacks_cluster_permission(Operation::Describe) {
+            return None;
+        }
+
         let query = || async {
             let cut_off = self.cut_off();
             let can_respond = |id: &BrokerId| self.extra.contains_key(id) && !cut_off.contains(id);
@@ -121,7 +126,7 @@ impl Inspector {
 
     /// Measures the reassignments of a cluster without a balancer.
     async fn moves_by_sizes(&self) -> Option<Moves> {
-        let moving = self.call(self.any_broker(), BrokerAdmin::reassignments).await;
+        let moving = self.reassignments().await;
         let moving = moving.filter(|moving| !moving.is_empty())?;
 
         let mut sizes = BTreeMap::<TopicPartition, BTreeMap<BrokerId, i64>>::new();

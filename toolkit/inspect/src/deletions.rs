@@ -7,14 +7,12 @@ use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::{Admin, ConfigOwner};
 use loggos_protocol::acl::Operation;
-use loggos_protocol::ids::{BrokerId, GroupId, TopicName};
+use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::internal::OFFSETS_TOPIC_ID;
-use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
-use loggos_protocol::kafka::messages::{DescribeGroupsRequest, MetadataRequest};
-use loggos_protocol::kafka::{ApiKey, ErrorCode, OFFSETS_TOPIC};
+use loggos_protocol::kafka::{ErrorCode, OFFSETS_TOPIC};
 
 use crate::groups::Scope;
-use crate::inspector::{Inspector, wire_text};
+use crate::inspector::Inspector;
 use crate::model::config::Config;
 use crate::model::group::Group;
 use crate::model::humanize::count;
@@ -23,15 +21,6 @@ use crate::previews::OffsetRange;
 
 const TIERING: &str = "remote.storage.enable";
 const DELETION_ENABLED: &str = "delete.topic.enable";
-/// The first version of Metadata that reports what the user may do with a topic.
-const AUTHORIZED_OPERATIONS: i16 = 8;
-/// The first version of DescribeGroups that reports what the user may do with a group.
-const GROUP_AUTHORIZED_OPERATIONS: i16 = 3;
-
-/// Whether a response's authorized operations lack one. They are negative if they are not reported.
-fn excludes(operations: i32, operation: Operation) -> bool {
-    operations >= 0 && operations & (1 << operation.code()) == 0
-}
 
 /// What goes with a topic.
 #[derive(Debug)]
@@ -173,45 +162,10 @@ impl Inspector {
         self.lacks_topic_permission(name, Operation::Delete).await
     }
 
-    pub(super) async fn lacks_topic_permission(&self, name: &TopicName, operation: Operation) -> bool {
-        let Ok(connection) = self.cluster.any().await else { return false };
-        if connection.version_of(ApiKey::Metadata) < Some(AUTHORIZED_OPERATIONS) {
-            return false;
-        }
-
-        let topic = MetadataRequestTopic::default().with_name(Some(wire_text(name.as_str())));
-        let request = MetadataRequest::default()
-            .with_topics(Some(vec![topic]))
-            .with_allow_auto_topic_creation(false)
-            .with_include_topic_authorized_operations(true);
-        let Some(response) = self.send(self.any_broker(), &request).await else { return false };
-
-        response.topics.iter().any(|topic| excludes(topic.topic_authorized_operations, operation))
-    }
-
     /// Whether the user is known to lack the permission `delete` on a group.
     #[boxed]
     pub async fn lacks_group_delete_permission(&self, group: &Group) -> bool {
         self.lacks_group_permission(&group.summary.group, group.summary.broker, Operation::Delete).await
-    }
-
-    pub(super) async fn lacks_group_permission(
-        &self,
-        group: &GroupId,
-        coordinator: BrokerId,
-        operation: Operation,
-    ) -> bool {
-        let Ok(connection) = self.cluster.any().await else { return false };
-        if connection.version_of(ApiKey::DescribeGroups) < Some(GROUP_AUTHORIZED_OPERATIONS) {
-            return false;
-        }
-
-        let request = DescribeGroupsRequest::default()
-            .with_groups(vec![wire_text(group.as_str())])
-            .with_include_authorized_operations(true);
-        let Some(response) = self.send(coordinator, &request).await else { return false };
-
-        response.groups.iter().any(|described| excludes(described.authorized_operations, operation))
     }
 
     /// What the consumers of a group do once its offsets are deleted.

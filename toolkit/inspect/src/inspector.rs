@@ -10,11 +10,12 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use loggos_boxed::boxed;
-use loggos_client::admin::{Admin, BrokerAdmin, ConfigOwner, Results};
+use loggos_client::admin::{Admin, AuthorizedOperations, BrokerAdmin, ConfigOwner, Reassignment, Results};
 use loggos_client::metadata::{Metadata, Node};
 use loggos_client::{ClientError, Cluster, Isolation, Lane};
 use loggos_dial::Addresses;
 use loggos_planner::messages::Status;
+use loggos_protocol::acl::Operation;
 use loggos_protocol::facts::{self, Commit, ExtraFacts, Facts, Points, Query, Series};
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::disk_health::DiskHealth;
@@ -39,6 +40,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(11);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The noun for groups in notes on what is missing. A denied group gets a note of its own.
 pub(super) const GROUPS: &str = "groups";
+/// Kafka's resource type for a group's configs.
+pub(super) const GROUP_RESOURCE: i8 = 32;
 
 /// The commits that earlier inspections saw. They show a group's progress where brokers have no facts.
 pub type SeenCommits = Arc<Mutex<BTreeMap<GroupId, BTreeMap<TopicPartition, Commit>>>>;
@@ -58,6 +61,8 @@ pub struct Inspector {
     pub(super) other_clusters: BTreeMap<BrokerId, String>,
     /// The brokers at whose address another broker of this cluster responds, with that broker's id.
     pub(super) other_brokers: BTreeMap<BrokerId, BrokerId>,
+    /// What the user may do on the cluster.
+    pub(super) cluster_operations: AuthorizedOperations,
     /// Why the connections to some brokers have failed.
     pub(super) failures: BTreeMap<BrokerId, String>,
     /// Whether a broker has failed to list or describe its groups.
@@ -83,6 +88,7 @@ impl Inspector {
             extra: BTreeMap::new(),
             other_clusters: BTreeMap::new(),
             other_brokers: BTreeMap::new(),
+            cluster_operations: AuthorizedOperations::UNKNOWN,
             failures: BTreeMap::new(),
             lacks_groups: AtomicBool::new(false),
             advertised: BTreeMap::new(),
@@ -178,6 +184,9 @@ impl Inspector {
             self.now = facts.now;
         }
         self.responsive.insert(id, facts);
+        if response.error_code == 0 {
+            self.cluster_operations = AuthorizedOperations(response.cluster_authorized_operations);
+        }
         if let Some(extra) = extra {
             self.extra.insert(id, extra);
         }
@@ -419,17 +428,36 @@ impl Inspector {
         owners: &[ConfigOwner],
         keys: &[&str],
     ) -> BTreeMap<String, Vec<Config>> {
-        if owners.is_empty() {
+        let describable = self.with_describable_configs(owners).await;
+        if describable.len() < owners.len() {
+            self.note(BlindSpot::Denied("configs"));
+        }
+        if describable.is_empty() {
             return BTreeMap::new();
         }
 
+        let owners = &describable;
         let results = self.call(broker, |admin| admin.describe_configs(owners, keys, keys.is_empty())).await;
         let found = self.accept_all(results, "configs").into_iter();
         found.map(|(name, configs)| (name, Config::list(&configs))).collect()
     }
 
+    /// The reassignments in progress.
+    pub(super) async fn reassignments(&self) -> Option<BTreeMap<TopicPartition, Reassignment>> {
+        if self.lacks_cluster_permission(Operation::Describe) {
+            self.note(BlindSpot::Denied("details"));
+            return None;
+        }
+        self.call(self.any_broker(), BrokerAdmin::reassignments).await
+    }
+
     /// The disks of the brokers, and the sizes of their replicas.
     pub(super) async fn log_dirs(&self) -> BTreeMap<BrokerId, LogDirs> {
+        if self.lacks_cluster_permission(Operation::Describe) {
+            self.note(BlindSpot::Denied("sizes"));
+            return BTreeMap::new();
+        }
+
         let responses = self.send_to_all(&DiskHealth::request()).await;
         let allowed = responses
             .into_iter()
@@ -447,7 +475,9 @@ async fn ping(cluster: Cluster, broker: BrokerId) -> Result<DescribeClusterRespo
     // Inspections don't produce, so on this lane the ping doesn't queue behind another one's large request.
     let connection = cluster.connection(broker, Lane::Produce).await?;
     let query = Query::default();
-    let request = facts_request(&query).with_unknown_tagged_field(facts::EXTRA_TAG, query.to_bytes());
+    let request = facts_request(&query)
+        .with_unknown_tagged_field(facts::EXTRA_TAG, query.to_bytes())
+        .with_include_cluster_authorized_operations(true);
     connection.call(&request, REQUEST_TIMEOUT).await
 }
 

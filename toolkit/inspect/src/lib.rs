@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `inspector` | queries the brokers that respond, and notes what is missing |
 //! | `blind_spots` | what could not be seen, and the evidence of topics that ACLs hide |
+//! | `rights` | what the user may do, so that no request is sent in vain |
 //! | `topics`, `groups`, `shares`, `brokers`, `tier`, `quorum`, `overview` | collect the models |
 //! | `beginnings` | from where lag counts in a partition without a commit |
 //! | `probes` | the records, transactions and pauses at which groups stand |
@@ -44,6 +45,7 @@ mod probes;
 mod quorum;
 pub mod reassignment;
 pub mod reset;
+mod rights;
 mod shares;
 mod throttles;
 mod tier;

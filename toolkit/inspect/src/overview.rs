@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use loggos_boxed::boxed;
-use loggos_client::admin::{BrokerAdmin, ConfigOwner, Reassignment};
+use loggos_client::admin::{ConfigOwner, Reassignment};
 use loggos_protocol::ids::{GroupId, TopicName, TopicPartition};
 use loggos_protocol::tiering::TierQuery;
 
@@ -176,7 +176,7 @@ impl Inspector {
         if !partitions.any(health::is_under_replicated) {
             return BTreeMap::new();
         }
-        self.call(self.any_broker(), BrokerAdmin::reassignments).await.unwrap_or_default()
+        self.reassignments().await.unwrap_or_default()
     }
 
     /// `min.insync.replicas` of the topics that have replicas out of sync.

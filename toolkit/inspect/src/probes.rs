@@ -9,6 +9,7 @@ use loggos_boxed::boxed;
 use loggos_client::admin::{BrokerAdmin, ConfigOwner};
 use loggos_client::simple::FetchFrom;
 use loggos_client::{ConsumerConfig, Isolation, SimpleConsumer};
+use loggos_protocol::acl::Operation;
 use loggos_protocol::facts::{ClientName, ITEMS_MAX, NextRecord, Probe, ProbeResult, Query};
 use loggos_protocol::ids::{BrokerId, GroupId, ProducerId, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::registry::transaction::TransactionState;
@@ -278,6 +279,13 @@ impl Inspector {
         leader: BrokerId,
         ids: &[TopicPartition],
     ) -> Vec<(TopicPartition, OpenTransaction)> {
+        let topics = Vec::from_iter(ids.iter().map(|id| id.topic.clone()));
+        let denied = self.denied_topics(&topics, Operation::Read).await;
+        let ids = &Vec::from_iter(ids.iter().filter(|id| !denied.contains(&id.topic)).cloned());
+        if ids.is_empty() {
+            return Vec::new();
+        }
+
         let results = self.call(leader, |admin| admin.describe_producers(ids)).await.unwrap_or_default();
         let oldest = results.into_iter().filter_map(|(id, producers)| {
             let open = producers.ok()?.into_iter().filter_map(|one| Some((one.transaction_start?, one)));

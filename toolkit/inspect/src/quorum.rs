@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use loggos_protocol::acl::Operation;
 use loggos_protocol::address;
 use loggos_protocol::facts::{SERVER_TAG, ServerFacts};
 use loggos_protocol::internal::METADATA_TOPIC;
@@ -23,6 +24,10 @@ pub(super) const UNKNOWN_VOTERS: &str = "the state of the coordinator's voters i
 impl Inspector {
     /// The ensemble's servers; `None` without a leader, or if the cluster doesn't describe them to this user.
     pub(super) async fn quorum(&self) -> Option<Quorum> {
+        if self.lacks_cluster_permission(Operation::Describe) {
+            return None;
+        }
+
         // A broker without a quorum would respond only at its timeout.
         let cut_off = self.cut_off();
         let broker = self.responsive.keys().find(|id| !cut_off.contains(id))?;

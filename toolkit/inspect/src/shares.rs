@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use loggos_client::admin::{EARLIEST, LATEST};
+use loggos_protocol::acl::Operation;
 use loggos_protocol::facts::{Fetcher, Query, QueueFacts};
 use loggos_protocol::ids::{BrokerId, GroupId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_protocol::kafka::{ErrorCode, redrive};
 
-use crate::inspector::{GROUPS, Inspector, wire_text};
+use crate::inspector::{GROUP_RESOURCE, GROUPS, Inspector, wire_text};
+use crate::model::blind_spot::BlindSpot;
 use crate::model::config::{Config, DEAD_LETTER_TOPIC};
 use crate::model::group::Group;
 
-/// A group's resource type in `DescribeConfigs`.
-const GROUP_RESOURCE: i8 = 32;
 /// How the group configs begin that apply only to other kinds of groups.
 const FOREIGN_PREFIXES: [&str; 2] = ["consumer.", "streams."];
 
@@ -121,6 +121,12 @@ impl Inspector {
     /// The configs that apply to a share group; none if the user may not describe them. This also adds the
     /// dead-letter topic to a group for which no partition's leader has named it.
     pub async fn queue_configs(&self, group: &mut Group) -> Vec<Config> {
+        let summary = &group.summary;
+        if self.lacks_group_permission(&summary.group, summary.broker, Operation::DescribeConfigs).await {
+            self.note(BlindSpot::Denied("configs"));
+            return Vec::new();
+        }
+
         let resource = DescribeConfigsResource::default()
             .with_resource_type(GROUP_RESOURCE)
             .with_resource_name(wire_text(group.summary.group.as_str()))

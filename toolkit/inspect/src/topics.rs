@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
+use loggos_protocol::acl::Operation;
 use loggos_protocol::facts::{Query, Rates};
 use loggos_protocol::ids::{Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
@@ -182,6 +183,10 @@ impl Inspector {
     async fn compaction(&self, name: &TopicName) -> Vec<Compaction> {
         // The admin client would wait for a broker that doesn't respond.
         if self.responsive.len() < self.metadata.brokers.len() {
+            return Vec::new();
+        }
+
+        if self.lacks_cluster_permission(Operation::Describe) {
             return Vec::new();
         }
 

@@ -5,11 +5,14 @@ use std::time::Duration;
 use clap::Args;
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, NewTopic};
 use loggos_inspect::model::config::{DEAD_LETTER_TOPIC, DELIVERY_ORDER};
+use loggos_protocol::acl::Operation;
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::{ErrorCode, group_pause, redrive};
 use loggos_protocol::printable::shell_word;
+use loggos_runtime::described_configs::DescribedConfigs;
 use loggos_runtime::instant::duration;
 use loggos_runtime::options::{pair, topic_name};
+use loggos_runtime::telemetry::complain;
 
 use crate::configs::with_units;
 use crate::{Failure, table};
@@ -98,6 +101,15 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
 
 /// Names the configs that are set on `source`, and that `target` lacks although it gets that group's offsets.
 pub async fn note_on_uncopied(admin: &Admin, source: &GroupId, target: &GroupId) -> Option<String> {
+    for group in [source, target] {
+        if admin.lacks_on_group(group, Operation::DescribeConfigs).await {
+            return Some(format!(
+                "The configs of group '{source}' are not copied, and can't be listed: this user may not \
+                 describe-configs group {group}"
+            ));
+        }
+    }
+
     let both = tokio::try_join!(admin.describe_group_configs(source), admin.describe_group_configs(target));
     let (mut uncopied, present) = match both {
         Ok(both) => both,
@@ -129,21 +141,21 @@ pub async fn note_on_uncopied(admin: &Admin, source: &GroupId, target: &GroupId)
 
 /// Creates the dead-letter topic, or lets an existing one take letters. Returns whether it is new.
 async fn prepare(admin: &Admin, target: &TopicName) -> Result<bool, Failure> {
+    // Write is enough to name a topic that exists, so its creation is not even tried.
+    if admin.list_topics().await?.contains_key(target) {
+        prepare_existing(admin, target).await?;
+        return Ok(false);
+    }
+
     let configs = [
         (TAKES_DEAD_LETTERS.to_owned(), true.to_string()),
         (MAX_BYTES.to_owned(), redrive::LETTER_BYTES_MAX.to_string()),
     ]
     .into();
     let topic = NewTopic { name: target.clone(), partitions: None, replication_factor: None, configs };
-
     match admin.create_topic(&topic).await {
         Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {
-            let owner = ConfigOwner::Topic(target.clone());
-            let has_limit =
-                admin.describe_configs(&owner).await?.iter().any(|one| one.name == MAX_BYTES && one.is_own);
-            let configs = topic.configs.into_iter().filter(|(key, _)| !has_limit || key != MAX_BYTES);
-            let changes = Vec::from_iter(configs.map(|(key, value)| ConfigChange::Set(key, value)));
-            admin.alter_configs(&owner, &changes).await?;
+            prepare_existing(admin, target).await?;
             return Ok(false);
         }
         result => result?,
@@ -152,4 +164,33 @@ async fn prepare(admin: &Admin, target: &TopicName) -> Result<bool, Failure> {
     // The broker that checks the group's config has to know the topic.
     admin.cluster().topic(target).await?;
     Ok(true)
+}
+
+/// Lets an existing topic take dead letters, unless it does already.
+async fn prepare_existing(admin: &Admin, target: &TopicName) -> Result<(), Failure> {
+    if admin.lacks_on_topic(target, Operation::DescribeConfigs).await {
+        complain(&format!(
+            "warning: this user may not describe-configs topic {target}, so it is unknown whether that has \
+             {TAKES_DEAD_LETTERS}=true. Without it, dead letters wait, as `loggos group describe` then shows"
+        ));
+        return Ok(());
+    }
+
+    let owner = ConfigOwner::Topic(target.clone());
+    let configs = admin.describe_configs(&owner).await?;
+    let mut changes = Vec::new();
+    if configs.value(TAKES_DEAD_LETTERS) != Some("true") {
+        changes.push(ConfigChange::Set(TAKES_DEAD_LETTERS.to_owned(), true.to_string()));
+    }
+
+    // The topic takes letters without a higher limit too, so that is raised only if the user may.
+    let has_limit = configs.iter().any(|config| config.name == MAX_BYTES && config.is_own);
+    if !has_limit && !admin.lacks_on_topic(target, Operation::AlterConfigs).await {
+        changes.push(ConfigChange::Set(MAX_BYTES.to_owned(), redrive::LETTER_BYTES_MAX.to_string()));
+    }
+
+    if !changes.is_empty() {
+        admin.alter_configs(&owner, &changes).await?;
+    }
+    Ok(())
 }

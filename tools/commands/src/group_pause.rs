@@ -4,11 +4,12 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
-use loggos_client::admin::{Admin, GroupPause};
+use loggos_client::admin::{Admin, ConfigChange, GroupPause};
 use loggos_inspect::model::pause::until_text;
 use loggos_inspect::pause::{self, Pause, PauseError};
 use loggos_inspect::{Inspector, Uncommitted};
 use loggos_protocol::ids::GroupId;
+use loggos_protocol::kafka::group_pause;
 use loggos_protocol::printable::shell_word;
 use loggos_runtime::instant::duration;
 use loggos_runtime::telemetry::{complain, complain_with_list};
@@ -94,6 +95,10 @@ pub async fn pause(admin: &Admin, group: &GroupId, options: Options) -> Result<(
         return Err(Failure::usage("--for must be at least 1s; `loggos group resume` ends a pause"));
     }
 
+    if pause::is_status_hidden(admin, group).await? {
+        return pause_unseen(admin, group, options.duration).await;
+    }
+
     // Brokers also pause a group that doesn't exist, which would hide a misspelt name.
     admin.describe_group(group).await?;
     let status = admin.group_pause(group).await?;
@@ -135,6 +140,31 @@ pub async fn pause(admin: &Admin, group: &GroupId, options: Options) -> Result<(
     Ok(writeln!(terminal::stdout(), "group {group} is paused {}", until_text(until, status.now))?)
 }
 
+/// Pauses a group that the user may not describe.
+async fn pause_unseen(admin: &Admin, group: &GroupId, duration: Option<Duration>) -> Result<(), Failure> {
+    let now = preview::inspector(admin).await?.now;
+    let until = pause::end_of(now, duration);
+    let change = ConfigChange::Set(group_pause::CONFIG.to_owned(), until.raw().to_string());
+    admin.alter_group_configs(group, &[change]).await?;
+
+    complain(&format!(
+        "warning: this user may not describe group {group}, so it is unknown whether the group exists, when its \
+         members stop, and whether they skip what arrives meanwhile in partitions without a commit"
+    ));
+    Ok(writeln!(terminal::stdout(), "group {group} is paused {}", until_text(until, now))?)
+}
+
+/// Resumes a group that the user may not describe. Its config tells whether it has a pause.
+async fn resume_unseen(admin: &Admin, group: &GroupId) -> Result<(), Failure> {
+    let configs = admin.describe_group_configs(group).await?;
+    if !configs.iter().any(|config| config.name == group_pause::CONFIG && config.is_own) {
+        return Ok(writeln!(terminal::stdout(), "group {group} is not paused")?);
+    }
+
+    admin.alter_group_configs(group, &[ConfigChange::Delete(group_pause::CONFIG.to_owned())]).await?;
+    Ok(writeln!(terminal::stdout(), "group {group} is resumed")?)
+}
+
 /// Says what a pause that is about to begin commits, and what it may lose.
 pub fn announce(uncommitted: &Uncommitted) {
     for note in uncommitted.notes() {
@@ -146,6 +176,10 @@ pub fn announce(uncommitted: &Uncommitted) {
 }
 
 pub async fn resume(admin: &Admin, group: &GroupId) -> Result<(), Failure> {
+    if pause::is_status_hidden(admin, group).await? {
+        return resume_unseen(admin, group).await;
+    }
+
     let status = admin.group_pause(group).await?;
     if status.until.is_none() {
         // This fails for a misspelt name.

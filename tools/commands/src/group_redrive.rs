@@ -14,6 +14,7 @@ use loggos_client::{
 };
 use loggos_inspect::model::config::DEAD_LETTER_TOPIC;
 use loggos_inspect::model::humanize::count;
+use loggos_protocol::acl::Operation;
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
@@ -314,9 +315,13 @@ impl Redrive<'_> {
 
     async fn topic(&mut self, name: &TopicName) -> Result<(TopicId, Option<i64>), ClientError> {
         if !self.topics.contains_key(name) {
-            let own = match self.admin.describe_configs(&ConfigOwner::Topic(name.clone())).await {
-                Err(error) if is_denied(&error) => Vec::new(),
-                own => own?,
+            let own = if self.admin.lacks_on_topic(name, Operation::DescribeConfigs).await {
+                Vec::new()
+            } else {
+                match self.admin.describe_configs(&ConfigOwner::Topic(name.clone())).await {
+                    Err(error) if is_denied(&error) => Vec::new(),
+                    own => own?,
+                }
             };
             let id = self.admin.cluster().topic(name).await?.id;
             self.topics.insert(name.clone(), (id, reopening_age_ms(name, &own, &self.configs)));

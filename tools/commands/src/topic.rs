@@ -13,6 +13,7 @@ use loggos_client::metadata::TopicMetadata;
 use loggos_inspect::model::topic::{Topic, TopicSummary};
 use loggos_inspect::model::{humanize, undo};
 use loggos_inspect::{Inspector, decides_deletion};
+use loggos_protocol::acl::Operation;
 use loggos_protocol::ids::{BrokerId, Offset, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_runtime::options::{Bootstrap, now, pair, topic_name};
@@ -270,6 +271,10 @@ async fn create(options: Create) -> Result<(), Failure> {
             confirm(&format!("topic {name} is there already"))
         }
         Err(error) => Err(error.into()),
+        // Create doesn't include Describe.
+        Ok(()) if admin.lacks_on_topic(&name, Operation::Describe).await => {
+            confirm(&format!("created topic {name}"))
+        }
         Ok(()) => {
             await_metadata(&admin, &name, is_led).await;
             let message = match admin.describe_topic(&name).await {
@@ -308,7 +313,9 @@ async fn undelete(options: Undelete) -> Result<(), Failure> {
 async fn create_fork(bootstrap: &Bootstrap, fork: topic_tier::Fork) -> Result<(), Failure> {
     let admin = bootstrap.admin().await?;
     let report = fork.request(admin.cluster()).await?;
-    await_metadata(&admin, &fork.name, is_led).await;
+    if !admin.lacks_on_topic(&fork.name, Operation::Describe).await {
+        await_metadata(&admin, &fork.name, is_led).await;
+    }
 
     fork.print(&mut terminal::stdout(), &report)?;
     fork.warn(&report);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_request::TopicPartitions;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
@@ -20,11 +21,12 @@ use loggos_protocol::kafka::messages::offset_fetch_request::{
 };
 use loggos_protocol::kafka::messages::{
     self, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, DescribeConfigsRequest,
-    OffsetCommitRequest, OffsetFetchRequest,
+    DescribeGroupsRequest, OffsetCommitRequest, OffsetFetchRequest,
 };
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes, commit_topic_id};
 use tokio::time::{Instant, timeout_at};
 
+use crate::admin::AuthorizedOperations;
 use crate::cluster::Cluster;
 use crate::consumer::prefetch::{Assignment, Baseline, Position, Positions};
 use crate::coordinator_link::{CoordinatorLink, Key};
@@ -131,6 +133,11 @@ impl GroupCoordinator {
 
     /// Reads the group's config, because no heartbeat tells the session timeout.
     pub async fn learn_session_timeout(&mut self) -> Result<(), ClientError> {
+        if self.session_timeout.is_none() && self.may_not_describe_configs().await? {
+            tracing::info!(group = %self.group, "assuming the default session timeout, for lack of DescribeConfigs");
+            return Ok(());
+        }
+
         let resource = DescribeConfigsResource::default()
             .with_resource_type(GROUP_RESOURCE)
             .with_resource_name(wire_text(self.group.as_str()))
@@ -156,6 +163,24 @@ impl GroupCoordinator {
         let millis = config.and_then(|config| config.value.as_ref()?.parse().ok());
         self.session_timeout = millis.map(|millis| (Duration::from_millis(millis), Instant::now()));
         Ok(())
+    }
+
+    /// Whether reading the group's config would leave a denial in the cluster's audit log. A member needs
+    /// only Read on its group. A client without a login doesn't spend a round trip on that.
+    async fn may_not_describe_configs(&mut self) -> Result<bool, ClientError> {
+        if !self.cluster.may_log_in() {
+            return Ok(false);
+        }
+
+        let request = DescribeGroupsRequest::default()
+            .with_groups(vec![messages::GroupId(wire_text(self.group.as_str()))])
+            .with_include_authorized_operations(true);
+        let groups = match self.send(&request, i16::MAX, HEARTBEAT_TIMEOUT).await {
+            Err(ClientError::Unsupported { .. }) => Vec::new(),
+            response => response?.groups,
+        };
+        let mut operations = groups.iter().map(|group| AuthorizedOperations(group.authorized_operations));
+        Ok(operations.any(|operations| operations.lacks(Operation::DescribeConfigs)))
     }
 
     /// The partitions whose topics have been created again. A broker that ignores the id in a commit would
@@ -248,6 +273,8 @@ impl GroupCoordinator {
                     deleted.insert(partition_of(&topic.name, partition.partition_index));
                 } else {
                     check(partition.error_code, format_args!("committing offsets of group '{group}'"))
+                        .map_err(|error| error.needing(Operation::Read, Resource::group(group.as_str())))
+                        .map_err(|error| error.needing(Operation::Read, Resource::topic(topic.name.as_str())))
                         .inspect_err(|_| self.link.invalidate())?;
                 }
             }
@@ -315,10 +342,13 @@ impl GroupCoordinator {
         };
         let mut offsets = BTreeMap::new();
         for group in response.groups {
-            check(group.error_code)?;
+            check(group.error_code)
+                .map_err(|error| error.needing(Operation::Read, Resource::group(group.group_id.as_str())))?;
             for topic in group.topics {
                 for partition in topic.partitions {
-                    check(partition.error_code)?;
+                    check(partition.error_code).map_err(|error| {
+                        error.needing(Operation::Read, Resource::topic(topic.name.as_str()))
+                    })?;
                     if partition.committed_offset >= 0 {
                         let id = partition_of(&topic.name, partition.partition_index);
                         let epoch = LeaderEpoch::new(partition.committed_leader_epoch);

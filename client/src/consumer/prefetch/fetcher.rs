@@ -376,10 +376,7 @@ impl Fetcher {
         let Some(Route { cursor, leader: None }) = self.routes.get(partition) else { return Ok(()) };
         let unknown = || ClientError::UnknownPartition { partition: partition.clone() };
         let topic = metadata.topics.get(&partition.topic).ok_or_else(unknown)?;
-        topic
-            .error
-            .ok()
-            .map_err(|code| ClientError::refused(format!("topic '{}'", partition.topic), code))?;
+        topic.error.ok().map_err(|code| ClientError::of_topic(&partition.topic, code, false))?;
         let known = topic.partitions.get(&partition.partition).ok_or_else(unknown)?;
 
         if self.policy.reset.is_none() && cursor.progress().end.is_none() {

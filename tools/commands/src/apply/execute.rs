@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use loggos_client::admin::{Admin, ConfigChange, NewTopic};
 use loggos_client::{ClientError, ErrorCode};
 use loggos_inspect::wire_text;
-use loggos_protocol::acl::Operation;
+use loggos_protocol::acl::{self, Operation};
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::KafkaRequest;
 use loggos_protocol::kafka::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -15,7 +15,6 @@ use loggos_protocol::kafka::messages::create_partitions_request::CreatePartition
 use loggos_protocol::kafka::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use loggos_protocol::kafka::messages::{
     AlterClientQuotasRequest, AlterUserScramCredentialsRequest, CreatePartitionsRequest, CreateTopicsRequest,
-    DescribeClusterRequest,
 };
 use loggos_protocol::quota::{ClientEntity, QuotaType};
 use loggos_runtime::options::acl_filter;
@@ -153,12 +152,9 @@ async fn send<T: KafkaRequest>(admin: &Admin, request: &T) -> Result<T::Response
 
 /// Requests about ACLs and users have no `validate_only`, but the right that they need can be checked.
 async fn check_may_alter_cluster(admin: &Admin) -> Result<(), ClientError> {
-    let request = DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
-    let operations = send(admin, &request).await?.cluster_authorized_operations;
-
-    let is_reported = operations != i32::MIN;
-    if is_reported && operations & (1 << Operation::Alter.code()) == 0 {
-        return Err(ClientError::refused("changing ACLs and users", ErrorCode::CLUSTER_AUTHORIZATION_FAILED));
+    if admin.cluster_operations().await.lacks(Operation::Alter) {
+        let denial = ClientError::refused("changing ACLs and users", ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
+        return Err(denial.needing(Operation::Alter, acl::Resource::CLUSTER));
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use loggos_client::admin::{Admin, ConfigOwner, ConfigValue};
 use loggos_client::{ClientError, Connection, ErrorCode, Sasl};
 use loggos_config::{Configs, Key, group_key, topic_key};
 use loggos_inspect::wire_text;
-use loggos_protocol::acl::AclFilter;
+use loggos_protocol::acl::{AclFilter, Operation, Resource};
 use loggos_protocol::ids::{PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::PrivateTag;
 use loggos_protocol::kafka::messages::MetadataRequest;
@@ -82,7 +82,10 @@ async fn state_of_topics(admin: &Admin, declaration: &Declaration) -> Result<Sta
         match topic.error.ok() {
             Ok(()) => {}
             Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => continue,
-            Err(code) => return Err(ClientError::refused(format!("topic '{name}'"), code)),
+            Err(code) => {
+                let error = ClientError::refused(format!("topic '{name}'"), code);
+                return Err(error.needing(Operation::Describe, Resource::topic(name.as_str())));
+            }
         }
 
         let settled = topic
@@ -107,6 +110,10 @@ async fn moving_partitions(
     if declaration.topics.values().all(|topic| topic.replication_factor.is_none()) {
         return Ok(Some(BTreeSet::new()));
     }
+    if admin.cluster_operations().await.lacks(Operation::Describe) {
+        return marked_as_moving(admin, declaration).await;
+    }
+
     match admin.reassignments().await {
         Ok(moves) => Ok(Some(moves.into_keys().collect())),
         Err(error) if error.code() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {

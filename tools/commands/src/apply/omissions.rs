@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use loggos_client::admin::Admin;
 use loggos_client::{ClientError, ErrorCode};
-use loggos_protocol::acl::{Acl, AclFilter, Permission};
+use loggos_protocol::acl::{Acl, AclFilter, Operation, Permission, Resource};
 
 use super::declaration::Declaration;
 
@@ -49,6 +49,11 @@ impl Omissions {
 
 /// The users that have a password or an allowing ACL.
 async fn users_with_access(admin: &Admin) -> Result<BTreeSet<String>, ClientError> {
+    if admin.cluster_operations().await.lacks(Operation::Describe) {
+        let denial = ClientError::refused("listing users", ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
+        return Err(denial.needing(Operation::Describe, Resource::CLUSTER));
+    }
+
     let mut users = BTreeSet::from_iter(admin.list_users().await?.into_keys());
 
     let acls = match admin.describe_acls(&AclFilter::default()).await {

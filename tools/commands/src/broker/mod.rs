@@ -22,6 +22,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use loggos_client::Admin;
 use loggos_client::Cluster;
 use loggos_client::admin::ConfigOwner;
 use loggos_inspect::model::balance::replica_list;
@@ -30,6 +31,7 @@ use loggos_inspect::reassignment::DrainPlan;
 use loggos_inspect::{Balancer, Inspector, warn_of_hidden_topics};
 use loggos_planner::BrokerState;
 use loggos_planner::messages::Query;
+use loggos_protocol::acl::Operation;
 use loggos_protocol::ids::BrokerId;
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
@@ -109,8 +111,12 @@ async fn list(Shown { options, json }: Shown<Bootstrap>) -> Result<(), Failure> 
     }
 
     let metadata = cluster.refresh_all().await?;
-    let status = Balancer::any(&cluster).with_timeout(STATES_TIMEOUT).status(Query::default()).await;
-    let states = status.ok().flatten().unwrap_or_default().brokers;
+    let mut status = None;
+    if !Admin::new(cluster.clone()).cluster_operations().await.lacks(Operation::Describe) {
+        let balancer = Balancer::any(&cluster).with_timeout(STATES_TIMEOUT);
+        status = balancer.status(Query::default()).await.ok().flatten();
+    }
+    let states = status.unwrap_or_default().brokers;
 
     let mut rows = Vec::new();
     for one in summaries(&metadata) {

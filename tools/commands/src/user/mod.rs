@@ -21,9 +21,11 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use loggos_client::{Admin, ClientError, ErrorCode};
-use loggos_protocol::acl::{Acl, AclFilter, Permission, WILDCARD};
+use loggos_protocol::acl::{Acl, AclFilter, Operation, Permission, WILDCARD};
 use loggos_protocol::printable;
+use loggos_protocol::quota::{ClientEntity, EntityName};
 use loggos_runtime::options::Bootstrap;
+use loggos_runtime::telemetry::complain;
 use loggos_runtime::terminal;
 use loggos_trust::password::Password;
 use serde_json::{Value, json};
@@ -246,5 +248,43 @@ async fn delete(Named { name, bootstrap }: Named) -> Result<(), Failure> {
     if !had_credentials && acls.is_empty() {
         return Err(unknown(&name));
     }
-    Ok(writeln!(terminal::stdout(), "deleted User:{name} and {} of its ACLs", acls.len())?)
+    writeln!(terminal::stdout(), "deleted User:{name} and {} of its ACLs", acls.len())?;
+
+    for note in notes_on_quotas(&admin, &name).await {
+        complain(&note);
+    }
+    Ok(())
+}
+
+/// Names the quotas of a deleted user. They stay, since a token or a foreign certificate may still carry the
+/// name, and so they also apply to the next user of that name.
+async fn notes_on_quotas(admin: &Admin, name: &str) -> Vec<String> {
+    let unknown = |why: String| vec![format!("any quota of User:{name} stays, and can't be listed: {why}")];
+    if admin.cluster_operations().await.lacks(Operation::DescribeConfigs) {
+        return unknown("this user may not describe-configs cluster".to_owned());
+    }
+    let quotas = match admin.describe_quotas().await {
+        Ok(quotas) => quotas,
+        Err(error) => return unknown(error.to_string()),
+    };
+
+    let own = EntityName::new(Some(name));
+    let mut notes = Vec::new();
+    for (entity, limits) in &quotas {
+        let client_flag = match entity {
+            ClientEntity::User(user) if *user == own => String::new(),
+            ClientEntity::UserClient(user, client) if *user == own => {
+                let id = if let EntityName::Named(id) = client { id.as_str() } else { WILDCARD };
+                format!(" --client-id {}", printable::shell_word(id))
+            }
+            _ => continue,
+        };
+
+        let keys = Vec::from_iter(limits.keys().map(|quota| quota.key())).join(", ");
+        let command = format!("loggos quota delete {}{client_flag}", printable::shell_word(name));
+        notes.push(format!(
+            "the quota of {entity} stays ({keys}), also for a new user of that name; `{command}` removes it"
+        ));
+    }
+    notes
 }
