@@ -62,6 +62,12 @@ impl Rights for Acls {
             security.authorize(&self.0.identity, self.0.address, denied.operation, denied.resource()).await
         })
     }
+
+    fn audit(&self, action: &str, error: Option<&str>) {
+        if let Some(security) = self.1.upgrade() {
+            security.audit.http_command(&self.0.identity, self.0.address, action, error.map(str::to_owned));
+        }
+    }
 }
 
 /// The other end of a connection.
@@ -391,13 +397,9 @@ async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> R
     };
     request.extensions_mut().insert(caller.clone());
 
-    let audited = match route {
-        Route::Cluster(Operation::Alter) => Some(request.uri().path().to_owned()),
-        Route::AsCaller if matches!(request.method().as_str(), "PUT" | "DELETE") => {
-            Some(format!("{} {}", request.method(), request.uri()))
-        }
-        _ => None,
-    };
+    // The routes that act as the caller are audited where they make a change: in a broker or the schema
+    // store.
+    let audited = (route == Route::Cluster(Operation::Alter)).then(|| request.uri().path().to_owned());
 
     let response = if route == Route::AsCaller {
         if let Backend::Broker(broker) = guard.backend() {

@@ -26,11 +26,23 @@ pub struct Decision<T> {
     pub entries: Vec<Entry>,
     /// What appending them needs, if only the state could tell.
     pub needs: Option<Permission>,
+    /// What the audit log says of the entries.
+    pub action: String,
 }
 
 impl<T> Decision<T> {
-    pub const fn new(outcome: T, entries: Vec<Entry>) -> Self {
-        Self { outcome, entries, needs: None }
+    /// The decision of a request that changes nothing.
+    pub const fn unchanged(outcome: T) -> Self {
+        Self { outcome, entries: Vec::new(), needs: None, action: String::new() }
+    }
+}
+
+/// Names a subject, a context or the global scope in the audit log.
+fn scope_text(scope: &str) -> String {
+    match subject::split(scope) {
+        _ if scope.is_empty() => "all subjects".to_owned(),
+        (_, "") => format!("context {scope}"),
+        _ => format!("subject {scope}"),
     }
 }
 
@@ -113,7 +125,10 @@ pub fn delete(
     }
 
     let needs = Some(Permission::on(Operation::Delete, subject));
-    Ok(Decision { outcome: chosen.iter().map(|one| one.version).collect(), entries, needs })
+    let numbers = Vec::from_iter(chosen.iter().map(|one| one.version));
+    let verb = if is_permanent { "permanently delete" } else { "delete" };
+    let action = format!("{verb} schemas of subject {subject}: versions {numbers:?}");
+    Ok(Decision { outcome: numbers, entries, needs, action })
 }
 
 /// The record that keeps a context's ids, and `margin` more, from being given again.
@@ -126,7 +141,8 @@ fn greatest_id(state: &Catalog, context: &str, margin: i32) -> Entry {
 pub fn skip_ids(state: &Catalog, margin: i32) -> Decision<i32> {
     let named = state.greatest_ids.keys().map(String::as_str).filter(|context| !context.is_empty());
     let entries = named.chain([""]).map(|context| greatest_id(state, context, margin)).collect();
-    Decision::new(state.greatest_ids.get("").copied().unwrap_or(0), entries)
+    let outcome = state.greatest_ids.get("").copied().unwrap_or(0);
+    Decision { outcome, entries, needs: None, action: format!("skip {margin} schema ids") }
 }
 
 /// Keeps the ids up to these, by context, from being given.
@@ -141,6 +157,7 @@ pub fn reserve_ids(state: &Catalog, ids: &BTreeMap<String, i32>) -> Result<Decis
         outcome: (),
         entries: entries.collect::<Result<_, _>>()?,
         needs: Some(Permission::ALTER_CLUSTER),
+        action: format!("reserve schema ids up to {}", json!(ids)),
     })
 }
 
@@ -170,7 +187,16 @@ pub fn set_config(state: &Catalog, scope: &str, update: Option<&Config>) -> Resu
         None if own.is_none() && !scope.is_empty() => return Err(Error::SubjectNotFound(scope.to_owned())),
         None => state.tombstones(&key),
     };
-    Ok(Decision::new(state.config(scope), entries))
+
+    let action = match update {
+        Some(update) => {
+            // The other fields are whatever the caller has sent.
+            let settings = Config { other: Default::default(), ..update.clone() };
+            format!("alter the schema config of {}: {}", scope_text(scope), json!(settings))
+        }
+        None => format!("delete the schema config of {}", scope_text(scope)),
+    };
+    Ok(Decision { outcome: state.config(scope), entries, needs: None, action })
 }
 
 /// Sets a mode, or without one deletes it. The outcome is the one before.
@@ -201,5 +227,9 @@ pub fn set_mode(
     };
 
     let needs = (mode == Some(Mode::Import)).then_some(Permission::ALTER_CLUSTER);
-    Ok(Decision { outcome: state.mode(scope), entries, needs })
+    let action = match mode {
+        Some(mode) => format!("alter the schema mode of {}: {}", scope_text(scope), json!(mode)),
+        None => format!("delete the schema mode of {}", scope_text(scope)),
+    };
+    Ok(Decision { outcome: state.mode(scope), entries, needs, action })
 }

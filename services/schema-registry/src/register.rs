@@ -22,6 +22,8 @@ use crate::subject;
 
 /// The memory of all versions.
 const TOTAL_BYTES_MAX: usize = 256 << 20;
+/// The memory of one subject's versions, so that a loop of registrations leaves room for other subjects.
+const SUBJECT_BYTES_MAX: usize = 64 << 20;
 /// A schema's references, metadata and rules.
 const EXTRA_BYTES_MAX: usize = 256 << 10;
 /// The most incompatibilities in a response.
@@ -385,7 +387,7 @@ impl Request {
             found => found?,
         };
         if let Some(existing) = existing.filter(|one| given_id < 0 || one.schema.id == given_id) {
-            return Ok(Decision::new(existing.clone(), Vec::new()));
+            return Ok(Decision::unchanged(existing.clone()));
         }
 
         let exhausted = || Error::TooLarge("No version number or id is left");
@@ -424,15 +426,21 @@ impl Request {
         if state.with_id("", SchemaId::Guid(schema.guid)).any(|one| one.schema.text != schema.text) {
             return Err(Error::NotPermitted(format!("Another schema has the GUID {}", schema.guid)));
         }
+        if state.bytes_of(subject) + schema.size() > SUBJECT_BYTES_MAX {
+            return Err(Error::TooLarge(
+                "The subject's versions would exceed 64 MiB; delete some permanently",
+            ));
+        }
         if state.bytes + schema.size() > TOTAL_BYTES_MAX {
             return Err(Error::TooLarge(
                 "All schemas together would exceed 256 MiB; delete some permanently",
             ));
         }
 
+        let action = format!("register a schema in subject {subject}: version {version}, id {}", schema.id);
         let outcome =
             Version { subject: subject.to_owned(), version, is_deleted: false, schema: Arc::new(schema) };
-        Ok(Decision { entries: vec![entry_of(&outcome)], outcome, needs: Some(needs) })
+        Ok(Decision { entries: vec![entry_of(&outcome)], outcome, needs: Some(needs), action })
     }
 
     /// The schema to store as `version`, if it is valid and compatible.

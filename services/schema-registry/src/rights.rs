@@ -22,6 +22,9 @@ pub trait Rights: Send + Sync {
     fn recheck<'a>(&'a self, _denied: &'a Permission) -> BoxFuture<'a, bool> {
         Box::pin(async { false })
     }
+
+    /// Records a change of the schemas as the caller's, with an `error` if its outcome is unknown.
+    fn audit(&self, _action: &str, _error: Option<&str>) {}
 }
 
 impl<F: Fn(Operation, Resource<'_>) -> bool + Send + Sync> Rights for F {
@@ -36,6 +39,29 @@ pub struct Unrestricted;
 impl Rights for Unrestricted {
     fn allows(&self, _: Operation, _: Resource<'_>) -> bool {
         true
+    }
+}
+
+/// Audits a change whose append may have taken effect. It does so on drop, so that neither a timeout nor a
+/// disconnect avoids the entry.
+pub(crate) struct PendingAudit<'a> {
+    pub rights: &'a dyn Rights,
+    /// The change of an append whose outcome is unknown so far.
+    pub action: Option<String>,
+}
+
+impl PendingAudit<'_> {
+    pub fn succeeded(&mut self, action: &str) {
+        self.action = None;
+        self.rights.audit(action, None);
+    }
+}
+
+impl Drop for PendingAudit<'_> {
+    fn drop(&mut self) {
+        if let Some(action) = &self.action {
+            self.rights.audit(action, Some("outcome unknown"));
+        }
     }
 }
 

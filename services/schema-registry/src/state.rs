@@ -218,6 +218,11 @@ impl Catalog {
         self.index.range(key(i32::MIN)..=key(i32::MAX)).map(|(_, version)| &**version)
     }
 
+    /// A subject's part of `bytes`.
+    pub fn bytes_of(&self, subject: &str) -> usize {
+        self.versions(subject).map(size).sum()
+    }
+
     pub fn get(&self, subject: &str, number: i32) -> Option<&Version> {
         self.index.get(&(Term::Subject, Arc::<str>::from(subject), number)).map(|version| &**version)
     }

@@ -19,7 +19,7 @@ use crate::inheritance;
 use crate::model::{Level, NewSchema, Stored, Version};
 use crate::record::Entry;
 use crate::register::{self, Request, View};
-use crate::rights::{Permission, Rights, Unrestricted};
+use crate::rights::{PendingAudit, Permission, Rights, Unrestricted};
 use crate::state::{Catalog, Lookup, Resolution, Selector};
 use crate::subject;
 use crate::topic::{LogId, Topic};
@@ -320,12 +320,14 @@ impl Store {
         let writing = Box::pin(async {
             let mut turn = None;
             let mut uncertain = None::<(i64, Decision<T>)>;
+            let mut audit = PendingAudit { rights, action: None };
             loop {
                 let Loaded { state, topic } = self.0.loaded.lock().clone();
                 // Deciding again would report a deletion that has succeeded as a repeated one.
                 if let Some((offset, earlier)) = uncertain.take_if(|(offset, _)| *offset < state.end)
                     && self.holds(offset, &earlier.entries).await
                 {
+                    audit.succeeded(&earlier.action);
                     return Ok(earlier.outcome);
                 }
 
@@ -348,14 +350,19 @@ impl Store {
                     }
                 }
 
+                let earlier_action = audit.action.replace(decision.action.clone());
                 match self.append(topic.map(|_| offset), &decision.entries).await {
                     Ok(Appended::Yes) => {
+                        audit.succeeded(&decision.action);
                         // The next writer, and the next request of this caller, start from here.
                         let _ = timeout(REFRESH_WAIT, self.catch_up()).await;
                         return Ok(decision.outcome);
                     }
-                    Ok(Appended::ReadOnly) => return Err(Error::NotWritable),
-                    Ok(Appended::Again) => {}
+                    Ok(Appended::ReadOnly) => {
+                        audit.action = earlier_action;
+                        return Err(Error::NotWritable);
+                    }
+                    Ok(Appended::Again) => audit.action = earlier_action,
                     Err(error) => {
                         uncertain = Some((offset, decision));
                         self.recover(last.insert(error)).await?;

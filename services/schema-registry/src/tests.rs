@@ -356,3 +356,26 @@ fn only_a_permanent_deletion_removes_the_config_and_no_import_reuses_its_id() {
     }
     assert_eq!(log.compacted().register("c", fixed(1)).expect("valid").schema.id, 10);
 }
+
+#[test]
+fn a_full_subject_takes_no_further_version_and_leaves_room_for_others() {
+    let large = |number: usize| {
+        let schema = json!({ "type": "fixed", "name": "F", "size": number, "doc": "x".repeat(900_000) });
+        json!({ "schema": schema.to_string() })
+    };
+    let mut log = Log::default();
+    log.set_level("loop", Level::None);
+    let mut count = 0;
+    while log.state.bytes_of("loop") + 900_000 <= 64 << 20 {
+        count += 1;
+        let stored =
+            crate::NewSchema { id: Some(count), ..serde_json::from_value(large(count as usize)).unwrap() };
+        log.state.insert_json("loop", count, stored).unwrap();
+    }
+
+    let refusal = log.register("loop", large(1000)).unwrap_err();
+    assert!(refusal.to_string().contains("64 MiB"), "{refusal}");
+    assert_eq!(log.state.versions("loop").count(), count as usize);
+    assert_eq!(log.register("loop", large(1)).unwrap().version, 1, "a stored version is still found");
+    log.register("other", large(1000)).unwrap();
+}

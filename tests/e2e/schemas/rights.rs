@@ -62,7 +62,8 @@ fn a_user_has_the_subjects_of_its_topics_and_what_these_refer_to() {
 
     admin.ok("PUT /mode/orders-key?force=true", json!({ "mode": "IMPORT" }));
     shop.fails(40301, "POST /subjects/orders-key/versions", json!({ "schema": "\"long\"", "id": 900 }));
-    server.audits(&["PUT /mode/orders-key", "admin"]);
+    server.audits(&["alter the schema mode of subject orders-key", "IMPORT", "admin"]);
+    server.audits(&["register a schema in subject salaries-value: version 2"]);
     server.audits(&["shop", "salaries"]);
     Scratch::new().run(&format!("schema list {}", server.as_server()), 0, &["salaries-value  2"]);
 

@@ -41,6 +41,26 @@ struct InFlight {
     values: Semaphore,
 }
 
+/// A caller's rights, as far as the port allows them.
+struct OnPort {
+    rights: Arc<dyn Rights>,
+    access: Access,
+}
+
+impl Rights for OnPort {
+    fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        is_open(self.access, operation) && self.rights.allows(operation, resource)
+    }
+
+    fn audit(&self, action: &str, error: Option<&str>) {
+        self.rights.audit(action, error);
+    }
+}
+
+fn is_open(access: Access, operation: Operation) -> bool {
+    access.writes || operation == Operation::Describe
+}
+
 /// The routes. They expect an `Arc<dyn Rights>` among a request's extensions.
 pub fn routes(
     store: Store,
@@ -96,24 +116,20 @@ async fn handle(
     let call = Call::new(&head.uri, body)?;
 
     // Only the state tells whether a registration changes anything, so the port limits the rights.
-    let is_open = move |operation: Operation| access.writes || operation == Operation::Describe;
-    let all = Arc::clone(rights);
-    let limited: Arc<dyn Rights> = Arc::new(move |operation: Operation, resource: Resource<'_>| {
-        is_open(operation) && all.allows(operation, resource)
-    });
+    let limited: Arc<dyn Rights> = Arc::new(OnPort { rights: Arc::clone(rights), access });
 
     // This server's ACLs may lag behind a new grant, so a denial is checked again with current ones. The
     // request can be repeated, because each append checks its right first.
     let mut outcome = respond(store, &head.method, &call, &limited).await;
     if let Err(Error::Denied(denied) | Error::SchemaDenied(_, denied)) = &outcome
-        && is_open(denied.operation)
+        && is_open(access, denied.operation)
         && rights.recheck(denied).await
     {
         outcome = respond(store, &head.method, &call, &limited).await;
     }
 
     match outcome {
-        Err(Error::Denied(denied)) if !is_open(denied.operation) => Err(Error::Closed("change")),
+        Err(Error::Denied(denied)) if !is_open(access, denied.operation) => Err(Error::Closed("change")),
         outcome => Ok(([(header::CONTENT_TYPE, content_type)], outcome).into_response()),
     }
 }

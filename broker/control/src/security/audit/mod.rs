@@ -138,7 +138,7 @@ impl Audit {
     /// Records a command that came through the HTTP port.
     pub fn http_command(&self, identity: &Identity, peer: SocketAddr, command: &str, error: Option<String>) {
         let api = "HTTP".to_owned();
-        let actions = vec![printable(command)];
+        let actions = vec![command.to_owned()];
         let errors = Vec::from_iter(error);
         self.record(Event { api, actions, errors, ..Event::new(EventKind::Change, identity, peer) });
     }
