@@ -1,5 +1,6 @@
 //! House rules as tests, one module for each kind. docs/ARCHITECTURE.md has an overview.
 
+mod audit;
 mod builds;
 mod commands;
 mod cycles;

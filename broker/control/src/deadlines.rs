@@ -15,9 +15,9 @@ impl<K, T> Default for Deadlines<K, T> {
     }
 }
 
-impl<K: Ord + Clone, T: Ord + Copy> Deadlines<K, T> {
+impl<K: Ord + Clone, T: Ord + Clone> Deadlines<K, T> {
     pub fn get(&self, key: &K) -> Option<T> {
-        self.by_key.get(key).copied()
+        self.by_key.get(key).cloned()
     }
 
     /// Replaces a key's time, or removes the key.
@@ -26,13 +26,13 @@ impl<K: Ord + Clone, T: Ord + Copy> Deadlines<K, T> {
             self.by_time.remove(&(before, key));
         }
         if let Some(at) = at {
-            self.by_key.insert(key.clone(), at);
+            self.by_key.insert(key.clone(), at.clone());
             self.by_time.insert((at, key.clone()));
         }
     }
 
     pub fn first(&self) -> Option<T> {
-        self.by_time.first().map(|(at, _)| *at)
+        self.by_time.first().map(|(at, _)| at.clone())
     }
 
     /// All keys, earliest first.

@@ -8,7 +8,7 @@ use loggos_protocol::kafka::messages::{AlterConfigsRequest, AlterConfigsResponse
 use super::RequestContext;
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict, take_denied};
-use super::incremental_alter_configs::{action, changes, deny, entity};
+use super::incremental_alter_configs::{actions, changes, deny, entity};
 use super::results::{ApiError, WithError};
 use crate::config::Configs;
 use crate::config::keys::topic::loggos_protected;
@@ -28,7 +28,7 @@ impl Audited for AlterConfigsRequest {
         if self.validate_only {
             return Vec::new();
         }
-        self.resources.iter().map(|resource| action("replace", &as_sets(resource))).collect()
+        self.resources.iter().flat_map(|resource| actions("replace", &as_sets(resource))).collect()
     }
 
     fn errors(response: &AlterConfigsResponse) -> Vec<String> {

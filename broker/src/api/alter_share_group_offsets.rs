@@ -83,8 +83,9 @@ pub(super) async fn handle(
         results.push(TopicResult::new(&topic.topic_name, partitions).with_topic_id(id));
     }
 
+    let group = GroupId::new(request.group_id.as_str());
     let altered = match context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable) {
-        Ok(()) => context.groups.alter_share_offsets(&GroupId::new(request.group_id.as_str()), starts).await,
+        Ok(()) => context.groups.alter_share_offsets(&group, &context.user(), starts).await,
         Err(error) => Err((error.code, error.message)),
     };
     let response = AlterShareGroupOffsetsResponse::default();

@@ -232,7 +232,7 @@ impl<'a> Call<'a> {
     }
 
     /// Markers from brokers end ordinary transactions, and are not audited.
-    fn audits_change(&self) -> bool {
+    pub(super) fn audits_change(&self) -> bool {
         let is_routine = self.context.header.key() == ApiKey::WriteTxnMarkers
             && *self.context.access.principal() == Principal::Server;
         !is_routine && self.context.security.audit.records(EventKind::Change)
@@ -262,7 +262,12 @@ impl<'a> Call<'a> {
         Ok(reasons)
     }
 
-    fn pending_change(&self, actions: Vec<String>, reasons: Vec<String>) -> Option<Box<PendingChange>> {
+    /// The audit event for `actions`, whose outcome is unknown until [`PendingChange::finish`].
+    pub(super) fn pending_change(
+        &self,
+        actions: Vec<String>,
+        reasons: Vec<String>,
+    ) -> Option<Box<PendingChange>> {
         if actions.is_empty() {
             return None;
         }
@@ -283,10 +288,17 @@ impl<'a> Call<'a> {
 }
 
 /// The audit event of a change in progress. It is recorded on drop, so a disconnect can't avoid it.
-struct PendingChange {
+pub(super) struct PendingChange {
     access: Access,
     event: Event,
     transitions: Transitions,
+}
+
+impl PendingChange {
+    /// Records the change, with what has failed of it.
+    pub(super) fn finish(mut self, errors: Vec<String>) {
+        self.event.errors = errors;
+    }
 }
 
 impl Drop for PendingChange {
@@ -307,8 +319,8 @@ impl<T: Handled> Responder<T> {
     }
 
     pub(super) fn reply(self, context: &RequestContext, mut response: T::Response) -> Outcome {
-        if let Some(mut change) = self.change {
-            change.event.errors = T::errors(&response);
+        if let Some(change) = self.change {
+            change.finish(T::errors(&response));
         }
         if let Some(amendment) = self.amendment {
             amendment(&mut response, &context.access);

@@ -53,7 +53,10 @@ pub(super) async fn handle(
     }
 
     let heartbeat = heartbeat(request, context);
-    let reply = context.groups.request(&group, |waiting| Event::ConsumerHeartbeat(heartbeat, waiting)).await;
+    let reply = context
+        .groups
+        .request(&group, &context.user(), |waiting| Event::ConsumerHeartbeat(heartbeat, waiting))
+        .await;
     let error = match reply {
         Ok(Reply::ConsumerHeartbeat(Ok(reply))) => return success(reply),
         Ok(Reply::ConsumerHeartbeat(Err((code, message)))) => {

@@ -19,6 +19,7 @@ use crate::controller::{Admin, AdminError, Entity};
 use crate::dialer::Dialer;
 use crate::facts::Collector;
 use crate::group::ownership::table::Groups;
+use crate::group::{Client, User};
 use crate::listeners::ListenerSpec;
 use crate::metadata::Metadata;
 use crate::offsets_topic::{self, OffsetsTopic};
@@ -231,6 +232,15 @@ impl RequestContext {
     /// The `client.id`, and the client's host as Kafka shows it: `/127.0.0.1`.
     pub(super) fn client_id_and_host(&self) -> (String, String) {
         (self.access.client_id().to_owned(), format!("/{}", self.connection.peer.ip()))
+    }
+
+    /// The user for whom the request creates groups and offsets.
+    pub(super) fn user(&self) -> User {
+        User::of(self.access.principal())
+    }
+
+    pub(super) fn committing_client(&self) -> Client {
+        Client { user: self.user(), connection: self.connection.presence.clone() }
     }
 
     /// Collects the values that the handler changes, for the audit log.

@@ -15,7 +15,8 @@ use loggos_protocol::tiering::{self, FORK_OF, ForkReport, Tagged};
 use loggos_registry::NewTopic;
 use tokio::time::Instant;
 
-use super::audit::{Audited, failure};
+use super::audit::{Audited, config_change, failure};
+use super::describe_configs::TOPIC;
 use super::guard::{Check, TOPIC_DENIED, Verdict, take_denied};
 use super::results::WithError;
 use super::{Context, RequestContext, admin_timeout, names};
@@ -67,11 +68,20 @@ impl Audited for CreateTopicsRequest {
             return Vec::new();
         }
 
-        let action = |topic: &CreatableTopic| match sources(topic).last() {
-            Some(source) => format!("fork topic {source} as {}", topic.name.0),
-            None => format!("create topic {}", topic.name.0),
-        };
-        self.topics.iter().map(action).collect()
+        let mut actions = Vec::new();
+        for topic in &self.topics {
+            let name = topic.name.as_str();
+            actions.push(match sources(topic).last() {
+                Some(source) => format!("fork topic {source} as {name}"),
+                None => format!("create topic {name}"),
+            });
+
+            for config in topic.configs.iter().filter(|config| config.name.as_str() != FORK_OF) {
+                let setting = config_change(TOPIC, &config.name, "=", config.value.as_deref());
+                actions.push(format!("set configs of new topic {name}: {setting}"));
+            }
+        }
+        actions
     }
 
     fn errors(response: &CreateTopicsResponse) -> Vec<String> {
@@ -170,12 +180,13 @@ async fn create(
 
     let mut report = None;
     if !validate_only {
-        context.check_mutation_quota()?;
-        match &source {
-            Some(source) => report = Some(forker.create(&checked, source).await?),
-            None => admin.create_topic(&checked).await?,
-        }
-        context.charge_mutations(checked.topic.replicas.len());
+        let creation = async {
+            match &source {
+                Some(source) => forker.create(&checked, source).await.map(Some),
+                None => admin.create_topic(&checked).await.map(|()| None),
+            }
+        };
+        report = context.create_topic_within_quota(&checked, creation).await?;
         tracing::info!(topic = %checked.topic.name, partitions = checked.topic.replicas.len(), "topic created");
     }
     Ok((checked.topic, report))

@@ -10,7 +10,11 @@ use crate::group::event::{Event, Reply};
 pub(super) async fn handle(context: &RequestContext, request: HeartbeatRequest) -> HeartbeatResponse {
     let group = GroupId::new(request.group_id.0.as_str());
     let caller = names::caller(&request.member_id, &request.group_instance_id, request.generation_id);
-    let code = match context.groups.request(&group, |waiting| Event::Heartbeat(caller, waiting)).await {
+    let code = match context
+        .groups
+        .request(&group, &context.user(), |waiting| Event::Heartbeat(caller, waiting))
+        .await
+    {
         Ok(Reply::Heartbeat(code)) | Err(code) => code,
         Ok(_) => ErrorCode::UNKNOWN_SERVER_ERROR,
     };

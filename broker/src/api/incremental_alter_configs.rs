@@ -12,7 +12,7 @@ use loggos_protocol::kafka::messages::incremental_alter_configs_response::AlterC
 use loggos_protocol::kafka::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use loggos_protocol::tiering::{self, Tagged, Undo};
 
-use super::audit::{Audited, failure};
+use super::audit::{Audited, config_change, failure};
 use super::describe_configs::{
     BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, config_owner, protected_by, without_configs,
 };
@@ -55,11 +55,28 @@ pub(super) fn deny(check: &mut Check<'_>, resource: &AlterConfigsResource) -> Op
     group_configs::deny_topics(check, name, changes)
 }
 
-/// A change in the audit log.
-pub(super) fn action(verb: &str, resource: &AlterConfigsResource) -> String {
-    let keys: Vec<&str> = resource.configs.iter().map(|config| config.name.as_str()).collect();
+/// A resource's changes in the audit log. Each config has an action of its own, because actions are
+/// truncated, and a long value must hide no other config.
+pub(super) fn actions(verb: &str, resource: &AlterConfigsResource) -> Vec<String> {
     let owner = config_owner(resource.resource_type, &resource.resource_name);
-    format!("{verb} configs of {owner}: {}", keys.join(", "))
+    if resource.configs.is_empty() {
+        return vec![format!("{verb} configs of {owner}: none")];
+    }
+
+    let action = |config: &AlterableConfig| {
+        let shown = |operator: &str, value: &str| {
+            config_change(resource.resource_type, &config.name, operator, Some(value))
+        };
+        let change = match change(config) {
+            Ok((_, Change::Set(value))) => shown("=", value),
+            Ok((_, Change::Append(value))) => shown("+=", value),
+            Ok((_, Change::Subtract(value))) => shown("-=", value),
+            Ok((name, Change::Delete)) => format!("{name} (deleted)"),
+            Err(_) => config.name.to_string(),
+        };
+        format!("{verb} configs of {owner}: {change}")
+    };
+    resource.configs.iter().map(action).collect()
 }
 
 impl Audited for IncrementalAlterConfigsRequest {
@@ -67,7 +84,7 @@ impl Audited for IncrementalAlterConfigsRequest {
         if self.validate_only {
             return Vec::new();
         }
-        self.resources.iter().map(|one| action("alter", one)).collect()
+        self.resources.iter().flat_map(|one| actions("alter", one)).collect()
     }
 
     fn errors(response: &IncrementalAlterConfigsResponse) -> Vec<String> {

@@ -51,12 +51,13 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
         supports_skipping_assignment: version >= SKIP_ASSIGNMENT,
     };
 
-    let response = match context.groups.request(&group, |waiting| Event::Join(join, waiting)).await {
-        Ok(Reply::Joined(joined)) => success(joined, version),
-        Ok(Reply::NotJoined(code, id)) => failure(code, id.or(member), version),
-        Ok(_) => failure(ErrorCode::UNKNOWN_SERVER_ERROR, member, version),
-        Err(code) => failure(code, member, version),
-    };
+    let response =
+        match context.groups.request(&group, &context.user(), |waiting| Event::Join(join, waiting)).await {
+            Ok(Reply::Joined(joined)) => success(joined, version),
+            Ok(Reply::NotJoined(code, id)) => failure(code, id.or(member), version),
+            Ok(_) => failure(ErrorCode::UNKNOWN_SERVER_ERROR, member, version),
+            Err(code) => failure(code, member, version),
+        };
 
     let offered: Vec<&str> = request.protocols.iter().map(|offered| offered.name.as_str()).collect();
     let group = group.as_str();

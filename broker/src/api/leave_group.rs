@@ -27,7 +27,7 @@ pub(super) async fn handle(context: &RequestContext, request: LeaveGroupRequest)
     };
 
     let response = LeaveGroupResponse::default();
-    match context.groups.request(&group, |waiting| Event::Leave(leavers, waiting)).await {
+    match context.groups.request(&group, &context.user(), |waiting| Event::Leave(leavers, waiting)).await {
         Ok(Reply::Left(left)) if version >= BATCHED => {
             for member in &request.members {
                 if let Some(reason) = &member.reason {

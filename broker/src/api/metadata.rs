@@ -32,6 +32,9 @@ const RESPONDER_TAG: i32 = PrivateTag::Responder as i32;
 const REASSIGNING_TAG: i32 = PrivateTag::Reassigning as i32;
 /// How long a request waits for a topic that it has created.
 const CREATION_DEADLINE: Duration = Duration::from_secs(5);
+/// The error for a topic whose creation waits for the client's mutation quota. Producers keep their records
+/// and retry after it, whereas they give up on an unknown topic.
+const THROTTLED: ErrorCode = ErrorCode::LEADER_NOT_AVAILABLE;
 
 pub(super) fn guard(request: &mut MetadataRequest, check: &mut Check<'_>) -> Verdict<MetadataResponse> {
     let auto_creates = request.allow_auto_topic_creation;
@@ -261,12 +264,17 @@ async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
         return unknown_code(name);
     }
 
+    // A throttled producer repeats its request at once, which must not cost reads of the registry.
+    if context.check_mutation_quota().is_err() {
+        return THROTTLED;
+    }
+
     let placement = Placement::Automatic { partitions: -1, factor: -1 };
     let spec = TopicSpec { name: name.clone(), placement, configs: Configs::new(), is_internal: false };
     let checked = context.admin.check_auto_created_topic(&spec).await;
     let is_new = checked.is_ok();
     let created = match checked {
-        Ok(topic) => context.admin.create_topic(&topic).await,
+        Ok(topic) => context.create_topic_within_quota(&topic, context.admin.create_topic(&topic)).await,
         Err(error) => Err(error),
     };
 
@@ -283,6 +291,7 @@ async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
             context.wait_for_view(CREATION_DEADLINE, is_seen).await;
         }
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
+        Err(error) if error.code == ErrorCode::THROTTLING_QUOTA_EXCEEDED => return THROTTLED,
         Err(error) => {
             let what = format!("the automatic creation of topic {name}");
             context.log_error_with(error.code, what, error.message);

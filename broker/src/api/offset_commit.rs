@@ -8,18 +8,24 @@ use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::commit_in_place::{
     Commit, CommitOffset, CommitTopic, encode_commit, read_commit,
 };
+use loggos_protocol::kafka::group_pause::Reset;
 use loggos_protocol::kafka::{ErrorCode, commit_topic_id};
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_registry::clock;
 
+use super::audit::failure;
+use super::call::PendingChange;
 use super::guard::Check;
 use super::{Call, Context, EarlyExit, Outcome, Progress, RequestContext, throttling};
 use crate::group::Offsets;
 use crate::group::event::Caller;
 use crate::metadata::TopicView;
+use crate::security::Enforcement;
 
 /// The first version for members of KIP-848 groups.
 const MEMBER_EPOCHS: i16 = 9;
+/// The partitions in one action of the audit log, which truncates long actions.
+const OFFSETS_PER_ACTION: usize = 40;
 
 pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let (commit, is_any_allowed) = call.admit_in_place(|request, check| {
@@ -30,7 +36,44 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     if !is_any_allowed {
         return Err(EarlyExit::Complete(respond(call.context, &commit.topics)));
     }
-    Ok(Progress::pending(store(call.context.clone(), commit)))
+
+    let change = if commit.reset.is_some() { audit_reset(call, &commit) } else { None };
+    Ok(Progress::pending(store(call.context.clone(), commit, change)))
+}
+
+/// The audit event of a commit that a tool has marked as a reset. Consumers' commits are not audited.
+#[cold]
+fn audit_reset(call: &Call<'_>, commit: &Commit) -> Option<Box<PendingChange>> {
+    if !call.audits_change() {
+        return None;
+    }
+
+    let verb = if commit.reset == Some(Reset::AT_LEAST) { "raise" } else { "reset" };
+    let group = commit.group.as_str();
+    let mut actions = Vec::new();
+    for CommitTopic { name, partitions, .. } in &commit.topics {
+        let allowed = partitions.iter().filter(|(_, code)| *code == ErrorCode::NONE);
+        let offsets = Vec::from_iter(allowed.map(|(one, _)| format!("{}={}", one.partition, one.offset)));
+        for some in offsets.chunks(OFFSETS_PER_ACTION) {
+            actions
+                .push(format!("{verb} offsets of group {group:.249} in topic {name}: {}", some.join(", ")));
+        }
+    }
+
+    let access = &call.context.access;
+    let mut reasons = Vec::new();
+    if access.enforcement() != Enforcement::Off {
+        reasons.push(access.ruling(Read, Resource::group(group)).reason);
+    }
+    call.pending_change(actions, reasons)
+}
+
+/// The first error of each topic, for the audit log.
+fn failures(topics: &[CommitTopic]) -> Vec<String> {
+    let first_failure = |topic: &CommitTopic| {
+        topic.partitions.iter().find_map(|(_, code)| failure(topic.name.as_str(), code.raw()))
+    };
+    topics.iter().filter_map(first_failure).collect()
 }
 
 /// Gives the denied partitions their errors. Returns whether any topic is allowed.
@@ -48,23 +91,23 @@ fn authorize(commit: &mut Commit, check: &mut Check<'_>) -> bool {
     is_any_allowed
 }
 
-async fn store(context: RequestContext, commit: Commit) -> Outcome {
+async fn store(context: RequestContext, commit: Commit, change: Option<Box<PendingChange>>) -> Outcome {
     // The first poll happens in the order of the requests: see `RequestOrder::schedule`.
     let turn = context.connection.order.take_turn();
     let Commit { group, generation, member, instance, mut topics, reset } = commit;
     let caller = Caller { member, instance, generation };
     let accepting = || {
         let offsets = valid_offsets(&context, &mut topics);
-        let presence = context.connection.presence.clone();
+        let client = context.committing_client();
         match reset {
-            Some(reset) => Either::Left(context.groups.accept_reset(&group, reset, presence, offsets)),
+            Some(reset) => Either::Left(context.groups.accept_reset(&group, reset, client, offsets)),
             None => {
                 let has_member_epochs = context.version() >= MEMBER_EPOCHS;
                 Either::Right(context.groups.accept_commit(
                     &group,
                     &caller,
                     has_member_epochs,
-                    presence,
+                    client,
                     offsets,
                 ))
             }
@@ -84,6 +127,10 @@ async fn store(context: RequestContext, commit: Commit) -> Outcome {
             };
             context.log_error(*code, format_args!("a commit of group {:?}", group.as_str()));
         }
+    }
+
+    if let Some(change) = change {
+        change.finish(failures(&topics));
     }
     respond(&context, &topics)
 }

@@ -77,7 +77,7 @@ async fn heartbeat(
         client_host,
         at: clock::now(),
     };
-    context.groups.share_heartbeat(group, beat).await
+    context.groups.share_heartbeat(group, &context.user(), beat).await
 }
 
 fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), &'static str> {

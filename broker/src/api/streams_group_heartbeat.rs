@@ -79,7 +79,11 @@ async fn heartbeat(
     let required = context.admin.require(feature).await.map_err(FeatureError::unavailable);
     required.map_err(|error| (error.code, error.message))?;
 
-    match context.groups.request(group, |waiting| Event::StreamsHeartbeat(beat, waiting)).await {
+    match context
+        .groups
+        .request(group, &context.user(), |waiting| Event::StreamsHeartbeat(beat, waiting))
+        .await
+    {
         Ok(Reply::StreamsHeartbeat(Err((code @ ErrorCode::UNKNOWN_MEMBER_ID, _)))) => {
             Err((code, format!("Member {member} is not a member of group {group}.")))
         }
@@ -149,9 +153,7 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
         };
 
         let checked = context.admin.check_auto_created_topic(&spec).await?;
-        context.check_mutation_quota()?;
-        context.admin.create_topic(&checked).await?;
-        context.charge_mutations(checked.topic.replicas.len());
+        context.create_topic_within_quota(&checked, context.admin.create_topic(&checked)).await?;
 
         tracing::info!(topic = %name, partitions = topic.partitions, "internal topic of a streams group created");
         let actions = vec![format!("create topic {name}")];

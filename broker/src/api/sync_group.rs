@@ -26,7 +26,7 @@ pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) 
         assignments: assignments.collect(),
     };
 
-    match context.groups.request(&group, |waiting| Event::Sync(sync, waiting)).await {
+    match context.groups.request(&group, &context.user(), |waiting| Event::Sync(sync, waiting)).await {
         Ok(Reply::Synced(kind, protocol, assignment)) => {
             let response = SyncGroupResponse::default().with_assignment(assignment);
             if context.version() < PROTOCOLS {

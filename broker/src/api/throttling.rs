@@ -10,7 +10,7 @@ use loggos_protocol::kafka::{ApiKey, ErrorCode, RequestHeader};
 use loggos_protocol::quota::QuotaType;
 
 use super::{Connection, Context, Outcome, Progress, RequestContext};
-use crate::controller::AdminError;
+use crate::controller::{AdminError, CheckedTopic};
 use crate::security::Throttle;
 
 /// How long a throttled fetch is held before it gets an empty response, so that later requests get through.
@@ -128,9 +128,25 @@ pub(super) fn stamp_fetch(throttle: &Throttle, header: &RequestHeader, mut outco
 }
 
 impl RequestContext {
-    /// Fails while the client is throttled, if the request's version has an error for that.
+    /// Runs the `creation` of a topic within the client's mutation quota. Every request that creates a topic
+    /// for a client does so here.
+    pub(super) async fn create_topic_within_quota<T>(
+        &self,
+        checked: &CheckedTopic,
+        creation: impl Future<Output = Result<T, AdminError>>,
+    ) -> Result<T, AdminError> {
+        self.check_mutation_quota()?;
+
+        // The charge comes first, or concurrent creations would all pass the check.
+        let partitions = checked.topic.replicas.len();
+        self.charge_mutations(partitions);
+        creation.await.inspect_err(|_| self.throttle.refund(QuotaType::Mutation, partitions as f64))
+    }
+
+    /// Fails while the client is throttled, unless the request has waited for that in [`admit`].
     pub(super) fn check_mutation_quota(&self) -> Result<(), AdminError> {
-        if can_be_rejected(&self.header) && !self.throttle.remaining(QuotaType::Mutation).is_zero() {
+        let has_waited = quota_of(&self.header) == QuotaType::Mutation && !can_be_rejected(&self.header);
+        if !has_waited && !self.throttle.remaining(QuotaType::Mutation).is_zero() {
             let message = "The quota controller_mutation_rate is exceeded; retry later.";
             return Err(AdminError::new(ErrorCode::THROTTLING_QUOTA_EXCEEDED, message));
         }

@@ -51,7 +51,7 @@ pub(super) async fn handle(
         group: GroupId::new(request.group_id.as_str()),
         caller: names::caller(&request.member_id, &request.group_instance_id, request.generation_id),
         offsets: offsets.iter().flatten().cloned().collect(),
-        connection: context.connection.presence.clone(),
+        client: context.committing_client(),
     };
 
     let code = context.transactions.commit_offsets(commit).await.err().unwrap_or_default();

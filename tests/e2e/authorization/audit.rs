@@ -36,7 +36,7 @@ async fn changes_and_denials_are_chained_and_the_topic_is_protected() {
     let has = |words: &[&str]| entries.lines().any(|line| words.iter().all(|word| line.contains(word)));
     assert!(has(&["Server", "create ACL: allow User:shop all topic *"]), "{entries}");
     assert!(has(&["create topic t", "allow User:shop all topic *", "TOPIC_ALREADY_EXISTS"]), "{entries}");
-    assert!(has(&["\"denied\"", "\"count\":2"]) && !has(&["987654321"]), "{entries}");
+    assert!(has(&["\"denied\"", "\"count\":2"]) && has(&["retention.ms=987654321"]), "{entries}");
     assert_eq!(fixture.json("audit verify")["chains"].as_array().map(Vec::len), Some(2));
 
     fixture.scratch.write("copy", format!("\u{feff}{}", entries.replace('\n', "\r\n")));

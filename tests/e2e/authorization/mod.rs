@@ -9,3 +9,4 @@ pub mod fixture;
 mod quotas;
 pub mod requests;
 mod streams_groups;
+mod teams;

@@ -16,6 +16,7 @@
 //! | `delays` | the members that a group waits for, and why |
 //! | `activity` | its recent rebalances and departures |
 //! | `record`, `config` | a group's records in the registry; the configs of the machines |
+//! | `holdings` | how many offsets and share partitions each user's groups hold |
 //! | `offsets` | committed offsets |
 //! | `offsets_topic` | their copy in `__consumer_offsets` |
 //! | `ownership` | the groups that this broker coordinates: claims, I/O, timers |
@@ -31,6 +32,7 @@ mod conversion;
 mod delays;
 mod errors;
 pub mod event;
+mod holdings;
 pub mod machine;
 mod member_run;
 mod offsets;
@@ -44,8 +46,9 @@ pub mod share_membership;
 mod static_members;
 pub mod streams;
 
+pub use holdings::User;
 pub use loggos_registry::Place as TopicNamePartition;
 pub use offsets::committed::Offsets;
-pub use offsets::connection::ClientConnection;
+pub use offsets::connection::{Client, ClientConnection};
 pub use offsets::guards::{CommitGuard, CommitGuards};
 pub(crate) use ownership::pending_offsets::PendingCommit;

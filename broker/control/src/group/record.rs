@@ -9,6 +9,8 @@ use loggos_protocol::registry::group::{ConsumerRecord, RunBy};
 use loggos_protocol::registry::record::Record;
 use serde::{Deserialize, Serialize};
 
+use super::holdings::User;
+
 pub use loggos_protocol::kafka::group_names::GroupKind as Kind;
 
 /// How far a group has followed a pause. It is stored, so that the next coordinator guards its resets too.
@@ -66,6 +68,10 @@ pub struct HeadRecord {
     /// Whether a classic group's last assignments have data of the assignor beside the partitions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_user_data: bool,
+    /// The user who created it. Its offsets and share partitions count as that user's. A coordinator of 0.7.0
+    /// ignores this field, and drops it with its next write.
+    #[serde(default, skip_serializing_if = "User::is_unnamed")]
+    pub creator: User,
 }
 
 impl HeadRecord {
@@ -83,6 +89,7 @@ impl HeadRecord {
             pause: PauseStage::Running,
             pause_end: None,
             has_user_data: false,
+            creator: User::default(),
         }
     }
 }
@@ -176,5 +183,22 @@ mod text_bytes {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
         let text = String::deserialize(deserializer)?;
         STANDARD.decode(text).map(Bytes::from).map_err(serde::de::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_creator_is_one_optional_field() {
+        let mut head = HeadRecord::new(Kind::Classic, Generation::new(1));
+        let without = String::from_utf8(head.to_bytes()).unwrap();
+        assert_eq!(HeadRecord::from_bytes(without.as_bytes()).unwrap(), head);
+
+        head.creator = User::from(Some("shop".to_owned()));
+        let with = String::from_utf8(head.to_bytes()).unwrap();
+        assert_eq!(with.replace(r#","creator":"shop""#, ""), without);
+        assert_eq!(HeadRecord::from_bytes(with.as_bytes()).unwrap(), head);
     }
 }

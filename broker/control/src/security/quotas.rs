@@ -246,6 +246,17 @@ impl Throttle {
         }
     }
 
+    /// Takes back a charge for work that has failed.
+    pub fn refund(&self, quota: QuotaType, amount: f64) {
+        let Some(limit) = self.of(quota) else { return };
+
+        let mut meter = limit.meter.lock();
+        let now = Instant::now();
+        let until = now + capped(quota, meter.bucket.take(-amount, now));
+        let mut current = limit.until.lock();
+        *current = until.min(*current);
+    }
+
     /// What is left of the throttle time.
     pub fn remaining(&self, quota: QuotaType) -> Duration {
         self.of(quota)

@@ -16,7 +16,7 @@ use super::machine::verify;
 use super::service::{Transactions, is_valid_name, unavailable};
 use crate::group::TopicNamePartition;
 use crate::group::event::Caller;
-use crate::group::{ClientConnection, Offsets, PendingCommit};
+use crate::group::{Client, Offsets, PendingCommit};
 
 /// A `require_stable` fetch waits for pending offsets up to this age. Older ones belong to long transactions,
 /// and the wait would delay the heartbeats that follow on the connection.
@@ -57,14 +57,14 @@ pub struct TransactionalCommit {
     pub group: GroupId,
     pub caller: Caller,
     pub offsets: Offsets,
-    pub connection: ClientConnection,
+    pub client: Client,
 }
 
 impl Transactions {
     /// Stores offsets as pending, and returns when they are durable.
     #[boxed]
     pub async fn commit_offsets(&self, commit: TransactionalCommit) -> Result<(), ErrorCode> {
-        let TransactionalCommit { id, producer, mode, group, caller, offsets, connection } = commit;
+        let TransactionalCommit { id, producer, mode, group, caller, offsets, client } = commit;
         if !is_valid_name(group.as_str()) {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
@@ -79,7 +79,7 @@ impl Transactions {
 
         // The guard comes before the read: a marker that passes in between would leave the offsets pending
         // for ever.
-        let guard = self.groups.guard_commit(&group, &caller, producer.id).await?;
+        let guard = self.groups.guard_commit(&group, &caller, &client.user, producer.id).await?;
         let read = self
             .registry
             .transactions(std::slice::from_ref(&id))
@@ -100,7 +100,7 @@ impl Transactions {
                     transactional_id: id,
                     key,
                     offsets,
-                    connection,
+                    client,
                     epoch_per_transaction,
                 },
             )

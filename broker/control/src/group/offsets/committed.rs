@@ -13,6 +13,7 @@ use loggos_registry::GroupFence;
 use parking_lot::Mutex;
 
 use crate::group::TopicNamePartition;
+use crate::group::holdings::{Holding, User};
 use crate::metadata::View;
 
 /// An unchanged offset is written again only if the stored one is older than this.
@@ -33,8 +34,6 @@ pub struct Committed {
     /// moment.
     pub changing: Arc<tokio::sync::Mutex<()>>,
     cache: Mutex<Cache>,
-    /// Counts the offsets of all loaded groups of this broker.
-    offset_count: Arc<AtomicUsize>,
     in_flight: AtomicUsize,
     /// Whether the registry may differ from this cache, so that the group must be reloaded.
     invalid: AtomicBool,
@@ -43,6 +42,8 @@ pub struct Committed {
 #[derive(Debug, Default)]
 struct Cache {
     offsets: Offsets,
+    /// Counts `offsets` among those of all loaded groups of this broker.
+    holding: Holding,
     /// When each offset last moved. A record's own time is also renewed when the same offset is written
     /// again.
     progress: BTreeMap<TopicNamePartition, (Commit, Pace)>,
@@ -114,21 +115,25 @@ impl std::ops::Deref for InFlightGuard {
 }
 
 impl Committed {
-    pub fn new(
+    pub(crate) fn new(
         fence: GroupFence,
         offsets: Offsets,
         topics: BTreeSet<TopicName>,
-        offset_count: Arc<AtomicUsize>,
+        mut holding: Holding,
     ) -> Self {
-        offset_count.fetch_add(offsets.len(), Ordering::Relaxed);
+        holding.add(offsets.len());
         Self {
             fence,
             changing: Arc::default(),
-            offset_count,
-            cache: Mutex::new(Cache { offsets, topics, ..Cache::default() }),
+            cache: Mutex::new(Cache { offsets, holding, topics, ..Cache::default() }),
             in_flight: AtomicUsize::new(0),
             invalid: AtomicBool::new(false),
         }
+    }
+
+    /// Counts the offsets as this user's.
+    pub(crate) fn set_creator(&self, user: &User) {
+        self.cache.lock().holding.set_user(user);
     }
 
     /// All durable records.
@@ -250,14 +255,14 @@ impl Committed {
             Some(value) => {
                 cache.topics.insert(partition.0.clone());
                 if cache.store(partition, value) {
-                    self.offset_count.fetch_add(1, Ordering::Relaxed);
+                    cache.holding.add(1);
                 }
                 false
             }
             None => {
                 cache.progress.remove(partition);
                 if cache.offsets.remove(partition).is_some() {
-                    self.offset_count.fetch_sub(1, Ordering::Relaxed);
+                    cache.holding.subtract(1);
                 }
 
                 let first = (partition.0.clone(), PartitionId::new(i32::MIN));
@@ -281,11 +286,5 @@ impl Committed {
 
     pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.load(Ordering::Acquire) == 0
-    }
-}
-
-impl Drop for Committed {
-    fn drop(&mut self) {
-        self.offset_count.fetch_sub(self.cache.lock().offsets.len(), Ordering::Relaxed);
     }
 }

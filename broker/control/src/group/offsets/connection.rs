@@ -6,6 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::group::holdings::User;
+
+/// The sender of a commit.
+#[derive(Clone, Debug, Default)]
+pub struct Client {
+    pub user: User,
+    pub connection: ClientConnection,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct ClientConnection {
     is_closed: Arc<AtomicBool>,

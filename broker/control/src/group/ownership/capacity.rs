@@ -1,17 +1,17 @@
-//! The limit of offsets. Every coordination server holds the registry in memory, so each broker has a bounded
-//! share of them. At that limit, the groups that have been unused longest are evicted (decision 0057).
+//! The limits of offsets and of share partitions. Every coordination server holds the registry in memory, so
+//! each broker has a bounded share of them. At a limit, the user who fills it gives way (decision 0057).
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{GroupId, Timestamp};
-use loggos_protocol::internal::{self, COPIED_PREFIX};
+use loggos_protocol::internal;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 
-use super::inventory::Usage;
+use super::inventory::{Usage, is_spare};
 use super::table::{Group, Groups, LockedGroup};
+use crate::group::holdings::{Holdings, User};
 use crate::group::offsets::former::{self, Cause};
 
 loggos_metrics::declare! {
@@ -31,10 +31,21 @@ fn share_of(limit: usize, brokers: usize) -> usize {
     limit / brokers.clamp(1, DIVISOR_MAX)
 }
 
-/// The time by which a group is ordered for eviction. A mirror works without its `COPIED_PREFIX` groups, so
-/// they take only spare room: they are evicted first, even while in use, and evict no other group.
+/// The user whose groups are evicted for a commit of `committer`. A loop of new groups so costs others
+/// nothing once it holds a quarter of the limit, or more than anybody else.
+fn user_to_evict<'a>(offsets: &'a Holdings, committer: &'a User, limit: usize) -> &'a User {
+    if offsets.of(committer) > limit / 4 { committer } else { offsets.largest(committer) }
+}
+
+/// The limit of share partitions for a group of `creator`. No share group is evicted, since its queue would
+/// lose its state. So all users but the one who holds most may exceed the limit by a tenth.
+fn share_limit_for(partitions: &Holdings, creator: &User, limit: usize) -> usize {
+    if partitions.largest(creator) == creator { limit } else { limit.saturating_add(limit / 10) }
+}
+
+/// The time by which a group is ordered for eviction. Using a spare group doesn't change its rank.
 fn rank(id: &GroupId, last_used: Timestamp) -> Timestamp {
-    if id.as_str().starts_with(COPIED_PREFIX) { Timestamp::new(0) } else { last_used }
+    if is_spare(id) { Timestamp::new(0) } else { last_used }
 }
 
 impl Group {
@@ -54,9 +65,10 @@ impl Group {
         let last_used = rank(id, last_used.unwrap_or(since));
 
         let is_needed = self.in_use_until > Instant::now() || id.as_str().starts_with(internal::GROUP_PREFIX);
-        let must_stay = has_pending || (is_needed && !id.as_str().starts_with(COPIED_PREFIX));
+        let must_stay = has_pending || (is_needed && !is_spare(id));
         // A share group has no committed offsets, so it is never evicted.
-        Some(Usage { last_used, evictable: if must_stay { 0 } else { self.committed.len() } })
+        let evictable = if must_stay { 0 } else { self.committed.len() };
+        Some(Usage { last_used, evictable, creator: self.head.creator.clone() })
     }
 }
 
@@ -67,18 +79,34 @@ impl Groups {
         let limit = share_of((self.configs)().loggos_group_offsets_max, brokers);
 
         let inventory = self.inventory.lock();
-        (inventory.offsets() + self.offset_count.load(Ordering::Relaxed), limit)
+        (inventory.offsets.total() + self.loaded_offsets.lock().total(), limit)
+    }
+
+    /// Whether a share group of `creator` may get `added` more partitions.
+    pub(crate) fn has_room_for_shares(&self, creator: &User, added: usize) -> bool {
+        let (_, limit) = self.offset_usage();
+        let needed = self.share_partition_count() + added;
+        if needed <= limit {
+            return true;
+        }
+
+        let inventory = self.inventory.lock();
+        let partitions = inventory.share_partitions.plus(&self.loaded_shares.lock());
+        // During a takeover, the user who holds most may still be unknown.
+        inventory.is_complete && needed <= share_limit_for(&partitions, creator, limit)
     }
 
     /// Makes room for a locked group's new offsets. No more are evicted than it adds, so lowering the limit
     /// deletes nothing by itself.
     ///
     /// # Errors
-    /// `INVALID_COMMIT_OFFSET_SIZE` if the offsets are all in use; `COORDINATOR_LOAD_IN_PROGRESS`.
+    /// `INVALID_COMMIT_OFFSET_SIZE` if the user who gives way has too few idle offsets;
+    /// `COORDINATOR_LOAD_IN_PROGRESS`.
     pub(crate) async fn reserve_offsets(
         &self,
         id: &GroupId,
         group: &Group,
+        committer: &User,
         added: usize,
     ) -> Result<(), ErrorCode> {
         if added == 0 {
@@ -87,22 +115,42 @@ impl Groups {
 
         let (count, limit) = self.offset_usage();
         if count + added > limit {
-            if id.as_str().starts_with(COPIED_PREFIX) {
+            if is_spare(id) {
                 return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
             }
             // Boxed, so that the future of every commit doesn't carry its state.
-            Box::pin(self.evict_for(id, added.min(count + added - limit))).await?;
+            Box::pin(self.evict_for(id, committer, added.min(count + added - limit), limit)).await?;
         }
 
         // The next request may need this before the timer has seen the group.
-        let usage = Usage { last_used: rank(id, clock::now()), evictable: group.committed.len() + added };
-        self.inventory.lock().by_usage.set(id, group.machine.is_empty().then_some(usage));
+        let usage = Usage {
+            last_used: rank(id, clock::now()),
+            evictable: group.committed.len() + added,
+            creator: group.head.creator.clone(),
+        };
+        self.inventory.lock().set_usage(id, group.machine.is_empty().then_some(usage));
         Ok(())
     }
 
-    /// Evicts other groups until `needed` offsets are free.
-    async fn evict_for(&self, id: &GroupId, mut needed: usize) -> Result<(), ErrorCode> {
+    /// Evicts other groups, all of one user, until `needed` offsets are free.
+    async fn evict_for(
+        &self,
+        id: &GroupId,
+        committer: &User,
+        mut needed: usize,
+        limit: usize,
+    ) -> Result<(), ErrorCode> {
         let retry = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
+        let creator = {
+            let inventory = self.inventory.lock();
+            // During a takeover, the user who holds most may still be unknown.
+            if !inventory.is_complete {
+                return Err(retry);
+            }
+            let offsets = inventory.offsets.plus(&self.loaded_offsets.lock());
+            user_to_evict(&offsets, committer, limit).clone()
+        };
+
         let mut skipped = BTreeSet::from([id.clone()]);
         let deadline = Instant::now() + EVICTION_TIME_MAX;
         while needed > 0 {
@@ -113,7 +161,7 @@ impl Groups {
                 }
                 // A group that was skipped as locked or busy may be evictable at a retry.
                 let code = if skipped.len() > 1 { retry } else { ErrorCode::INVALID_COMMIT_OFFSET_SIZE };
-                inventory.victim(needed, &skipped).ok_or(code)?
+                inventory.victim(&creator, needed, &skipped).ok_or(code)?
             };
 
             // The holder of its lock may be about to evict our group, so we must not wait for it.
@@ -127,7 +175,8 @@ impl Groups {
             };
 
             // The inventory may be stale, so decide again under the victim's lock. It is deleted only if it
-            // is still empty, has no pending offsets, isn't paused, and wasn't used since it was ranked.
+            // is still empty and of the same user, has no pending offsets, isn't paused, and wasn't used
+            // since it was ranked.
             let mut usage = group.usage(&victim);
             if let Some(usage) = &mut usage
                 && self.was_paused_after(&victim, &group, clock::now())
@@ -135,11 +184,13 @@ impl Groups {
                 usage.evictable = 0;
             }
             match usage {
-                Some(Usage { last_used, evictable }) if evictable > 0 && last_used <= expected.last_used => {
+                Some(Usage { last_used, evictable, creator })
+                    if evictable > 0 && last_used <= expected.last_used && creator == expected.creator =>
+                {
                     self.evict(&victim, group, last_used).await.or(Err(retry))?;
                     needed = needed.saturating_sub(evictable);
                 }
-                usage => self.inventory.lock().by_usage.set(&victim, usage),
+                usage => self.inventory.lock().set_usage(&victim, usage),
             }
         }
         Ok(())
@@ -149,6 +200,7 @@ impl Groups {
         // Logged first, because a deletion that fails or is cancelled may still take effect.
         tracing::warn!(
             group = id.as_str(),
+            creator = group.head.creator.to_string(),
             offsets = group.committed.len(),
             unused_seconds = clock::now().raw().saturating_sub(last_used.raw()) / 1000,
             "evicting the group that has been empty longest, with its offsets; raise loggos.group.offsets.max to keep more"
@@ -167,5 +219,37 @@ mod tests {
     fn growing_beyond_three_brokers_lowers_no_share() {
         let shares = [0, 1, 2, 3, 4, 9, 100].map(|brokers| share_of(600, brokers));
         assert_eq!(shares, [600, 600, 300, 200, 200, 200, 200]);
+    }
+
+    fn user(name: &str) -> User {
+        User::from(Some(name.to_owned()))
+    }
+
+    fn holdings(counts: &[(&str, usize)]) -> Holdings {
+        let mut holdings = Holdings::default();
+        for (name, count) in counts {
+            holdings.add(&user(name), *count);
+        }
+        holdings
+    }
+
+    #[test]
+    fn a_committer_with_over_a_quarter_gives_way_and_otherwise_the_largest_holder() {
+        let offsets = holdings(&[("most", 49), ("over", 26), ("quarter", 25)]);
+        for (committer, evicted) in [("most", "most"), ("over", "over"), ("quarter", "most"), ("new", "most")]
+        {
+            assert_eq!(user_to_evict(&offsets, &user(committer), 100), &user(evicted), "{committer}");
+        }
+
+        let tied = holdings(&[("a", 20), ("b", 20), ("c", 20), ("d", 20), ("e", 20)]);
+        assert_eq!(user_to_evict(&tied, &user("a"), 100), &user("a"));
+    }
+
+    #[test]
+    fn all_but_the_largest_holder_get_a_tenth_more_share_partitions() {
+        let partitions = holdings(&[("most", 60), ("less", 40)]);
+        let limits = ["most", "less", "new"].map(|name| share_limit_for(&partitions, &user(name), 100));
+        assert_eq!(limits, [100, 110, 110]);
+        assert_eq!(share_limit_for(&Holdings::default(), &User::default(), 100), 100);
     }
 }

@@ -1,11 +1,14 @@
 //! The groups without members: a summary of each that is unloaded, and the order in which they expire and are
 //! evicted. Pure.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::{Generation, GroupId, Offset, PartitionId, Timestamp, TopicName};
+use loggos_protocol::internal::COPIED_PREFIX;
 
 use crate::deadlines::Deadlines;
+use crate::group::holdings::{Holdings, User};
 use crate::group::record::{HeadRecord, Kind};
 
 /// The committed offsets of one topic, with their times.
@@ -15,6 +18,7 @@ pub(super) type TopicCommits = Box<[(PartitionId, Offset, Timestamp)]>;
 #[derive(Debug)]
 pub(super) struct Summary {
     pub kind: Kind,
+    pub creator: User,
     pub generation: Generation,
     pub protocol_type: Box<str>,
     pub empty_since: Timestamp,
@@ -47,32 +51,55 @@ impl Summary {
 }
 
 /// An empty group's position in the order of eviction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Usage {
     /// When it last had a member or a commit.
     pub last_used: Timestamp,
     /// The offsets that its eviction frees; none if it must stay.
     pub evictable: usize,
+    pub creator: User,
+}
+
+/// Whether a group takes only spare room. A mirror works without such groups, so they are evicted first, for
+/// any user and even while in use, and evict no other group.
+pub(super) fn is_spare(id: &GroupId) -> bool {
+    id.as_str().starts_with(COPIED_PREFIX)
+}
+
+/// Groups that are evicted for the same requests.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Pool {
+    Spare,
+    CreatedBy(User),
+}
+
+impl Pool {
+    fn of(id: &GroupId, usage: &Usage) -> Self {
+        if is_spare(id) { Self::Spare } else { Self::CreatedBy(usage.creator.clone()) }
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
     /// All empty groups, also the loaded ones.
-    pub by_usage: Deadlines<GroupId, Usage>,
+    by_usage: Deadlines<GroupId, Usage>,
+    /// The evictable groups among them, so that a search visits no group of another user.
+    evictable: BTreeMap<Pool, BTreeSet<(Usage, GroupId)>>,
     /// Whether it has all groups that the live brokers leave to this one.
     pub is_complete: bool,
     unloaded: BTreeMap<GroupId, Box<Summary>>,
     by_retention: BTreeSet<(Timestamp, GroupId)>,
     /// The number of summaries with each topic.
     topics: BTreeMap<TopicName, usize>,
-    offsets: usize,
-    pub share_partitions: usize,
+    /// The committed offsets of the unloaded groups, and their share partitions.
+    pub offsets: Holdings,
+    pub share_partitions: Holdings,
     /// The unloaded share groups.
     pub share_groups: BTreeSet<GroupId>,
 }
 
 impl Inventory {
-    fn count_of(&mut self, kind: Kind) -> &mut usize {
+    fn holdings_of(&mut self, kind: Kind) -> &mut Holdings {
         if kind == Kind::Share { &mut self.share_partitions } else { &mut self.offsets }
     }
 
@@ -85,9 +112,26 @@ impl Inventory {
         self.unloaded.keys()
     }
 
-    /// The number of committed offsets of the unloaded groups.
-    pub const fn offsets(&self) -> usize {
-        self.offsets
+    /// All empty groups, the most recently used first.
+    pub fn most_recently_used(&self) -> impl Iterator<Item = &GroupId> {
+        self.by_usage.iter().rev().map(|(_, id)| id)
+    }
+
+    /// Ranks an empty group, or with `None` takes a group out of the order.
+    pub fn set_usage(&mut self, id: &GroupId, usage: Option<Usage>) {
+        if let Some(before) = self.by_usage.get(id)
+            && let Entry::Occupied(mut pool) = self.evictable.entry(Pool::of(id, &before))
+        {
+            pool.get_mut().remove(&(before, id.clone()));
+            if pool.get().is_empty() {
+                pool.remove();
+            }
+        }
+
+        if let Some(usage) = usage.as_ref().filter(|usage| usage.evictable > 0) {
+            self.evictable.entry(Pool::of(id, usage)).or_default().insert((usage.clone(), id.clone()));
+        }
+        self.by_usage.set(id, usage);
     }
 
     pub fn insert(&mut self, id: &GroupId, mut summary: Summary) {
@@ -98,7 +142,7 @@ impl Inventory {
             *entry.or_default() += 1;
         }
 
-        *self.count_of(summary.kind) += summary.offsets;
+        self.holdings_of(summary.kind).add(&summary.creator, summary.offsets);
         if summary.kind == Kind::Share {
             self.share_groups.insert(id.clone());
         }
@@ -121,7 +165,7 @@ impl Inventory {
             }
         }
 
-        *self.count_of(summary.kind) -= summary.offsets;
+        self.holdings_of(summary.kind).subtract(&summary.creator, summary.offsets);
         self.share_groups.remove(id);
         if let Some(since) = summary.retained_since() {
             self.by_retention.remove(&(since, id.clone()));
@@ -132,7 +176,7 @@ impl Inventory {
     /// Forgets a group that was deleted or has moved.
     pub fn remove(&mut self, id: &GroupId) {
         self.take(id);
-        self.by_usage.set(id, None);
+        self.set_usage(id, None);
     }
 
     /// The unloaded groups with an offset that has been unused since `oldest`, or with none at all.
@@ -149,11 +193,17 @@ impl Inventory {
         self.unloaded.iter().filter(|(_, summary)| reads(summary)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// The group to evict next; `None` if all but the `skipped` together have fewer offsets than `needed`.
-    pub fn victim(&self, needed: usize, skipped: &BTreeSet<GroupId>) -> Option<(Usage, GroupId)> {
-        let candidates =
-            self.by_usage.iter().filter(|(usage, id)| usage.evictable > 0 && !skipped.contains(id));
-        let mut candidates = candidates.peekable();
+    /// The group to evict next, among the spare ones and those of `creator`. `None` if all but the `skipped`
+    /// together have fewer offsets than `needed`.
+    pub fn victim(
+        &self,
+        creator: &User,
+        needed: usize,
+        skipped: &BTreeSet<GroupId>,
+    ) -> Option<(Usage, GroupId)> {
+        let pools = [Pool::Spare, Pool::CreatedBy(creator.clone())];
+        let candidates = pools.iter().filter_map(|pool| self.evictable.get(pool)).flatten();
+        let mut candidates = candidates.filter(|(_, id)| !skipped.contains(id)).peekable();
         let first = *candidates.peek()?;
 
         let mut freed = 0;
@@ -175,6 +225,7 @@ mod tests {
         let commits = times.iter().map(|at| (PartitionId::new(0), Offset::new(0), Timestamp::new(*at)));
         let summary = Summary {
             kind,
+            creator: User::default(),
             generation: Generation::new(0),
             protocol_type: Box::default(),
             empty_since: Timestamp::new(10),
@@ -186,7 +237,10 @@ mod tests {
         };
         inventory.insert(&id.into(), summary);
         let last_used = Timestamp::new(times.iter().copied().fold(10, i64::max));
-        inventory.by_usage.set(&id.into(), Some(Usage { last_used, evictable: times.len() }));
+        inventory.set_usage(
+            &id.into(),
+            Some(Usage { last_used, evictable: times.len(), creator: User::default() }),
+        );
     }
 
     fn inventory() -> Inventory {
@@ -205,17 +259,37 @@ mod tests {
 
     #[test]
     fn the_longest_unused_group_is_evicted_unless_that_is_in_vain() {
-        let victim =
-            |needed, skipped: &str| inventory().victim(needed, &[skipped.into()].into()).map(|(_, id)| id);
+        let victim = |needed, skipped: &str| {
+            inventory().victim(&User::default(), needed, &[skipped.into()].into()).map(|(_, id)| id)
+        };
         assert_eq!([victim(3, ""), victim(4, "")], [Some("b".into()), None]);
         assert_eq!([victim(2, "b"), victim(3, "b")], [Some("a".into()), None]);
+    }
+
+    #[test]
+    fn only_spare_groups_and_those_of_the_chosen_user_are_evicted() {
+        let shop = User::from(Some("shop".to_owned()));
+        let usage = |creator| Some(Usage { last_used: Timestamp::new(90), evictable: 1, creator });
+        let mut inventory = inventory();
+        let victim =
+            |inventory: &Inventory, needed| inventory.victim(&shop, needed, &[].into()).map(|(_, id)| id);
+
+        inventory.set_usage(&"job".into(), usage(shop.clone()));
+        assert_eq!([victim(&inventory, 1), victim(&inventory, 2)], [Some("job".into()), None]);
+
+        let spare = GroupId::new(format!("{COPIED_PREFIX}a"));
+        inventory.set_usage(&spare, usage(User::default()));
+        assert_eq!(victim(&inventory, 2), Some(spare));
     }
 
     #[test]
     fn a_removed_group_leaves_nothing() {
         let mut inventory = inventory();
         inventory.remove(&"b".into());
-        assert_eq!((inventory.offsets(), inventory.readers(&["u".into()].into())), (2, vec!["queue".into()]));
+        assert_eq!(
+            (inventory.offsets.total(), inventory.readers(&["u".into()].into())),
+            (2, vec!["queue".into()])
+        );
         ["a", "queue"].into_iter().for_each(|id| inventory.remove(&id.into()));
         assert_eq!(format!("{inventory:?}"), format!("{:?}", Inventory::default()));
     }

@@ -109,7 +109,7 @@ impl Groups {
         let inventory = self.inventory.lock();
         ids.retain(|id| inventory.get(id).is_none());
 
-        let recent = inventory.by_usage.iter().rev().take(SAMPLED_EMPTY_MAX).map(|(_, id)| id.clone());
+        let recent = inventory.most_recently_used().take(SAMPLED_EMPTY_MAX).cloned();
         let (streams, others): (Vec<GroupId>, Vec<GroupId>) =
             recent.partition(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Streams));
         ids.extend(streams.into_iter().take(SAMPLED_STREAMS_MAX).chain(others));

@@ -133,7 +133,7 @@ impl Groups {
             }
             Ok(group) => {
                 let is_purged = self.purge(id, &group, &self.metadata.view()).await;
-                self.inventory.lock().by_usage.set(id, group.usage(id));
+                self.inventory.lock().set_usage(id, group.usage(id));
                 self.perform(id, group, Event::Topics(self.topics())).await;
                 is_purged
             }

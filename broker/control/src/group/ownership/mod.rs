@@ -16,7 +16,7 @@
 //! | `share_groups` | counts and selects share groups |
 //! | `timer` | sessions and rebalance timeouts; unloads groups without members |
 //! | `inventory` | summaries of the unloaded groups, and the order in which empty ones are evicted |
-//! | `capacity` | the limit of offsets, and eviction |
+//! | `capacity` | the limits of offsets and share partitions, and eviction |
 //! | `listing` | lists and describes groups without loading them |
 
 mod capacity;

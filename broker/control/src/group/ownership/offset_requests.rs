@@ -20,9 +20,10 @@ use super::table::{Groups, LockedGroup, code_of};
 use crate::group::TopicNamePartition;
 use crate::group::classic::state::Phase;
 use crate::group::event::Caller;
+use crate::group::holdings::User;
 use crate::group::member_run;
 use crate::group::offsets::committed::{Committed, Offsets, REFRESH_AFTER_MS, is_current};
-use crate::group::offsets::connection::ClientConnection;
+use crate::group::offsets::connection::{Client, ClientConnection};
 use crate::group::offsets::former::{self, Cause};
 use crate::group::record::{CONSUMER, Change, Kind};
 
@@ -71,10 +72,10 @@ impl Groups {
         &self,
         id: &GroupId,
         caller: &Caller,
-        connection: ClientConnection,
+        client: Client,
         offsets: Offsets,
     ) -> Result<Rejected, ErrorCode> {
-        self.accept_commit(id, caller, false, connection, offsets).await?.durable().await
+        self.accept_commit(id, caller, false, client, offsets).await?.durable().await
     }
 
     /// The first half of [`Groups::commit`]: validates the commit and queues it.
@@ -84,9 +85,10 @@ impl Groups {
         id: &GroupId,
         caller: &Caller,
         has_member_epochs: bool,
-        connection: ClientConnection,
+        client: Client,
         offsets: Offsets,
     ) -> Result<AcceptedCommit, ErrorCode> {
+        let Client { user, connection } = client;
         let mut rejected = Rejected::new();
         let group = match self.lock_group(id).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.generation.raw() < 0 => {
@@ -111,7 +113,7 @@ impl Groups {
         if group.machine.is_empty() && group.outsiders.note_commit(&connection, Instant::now()) {
             log_replaced(id, Cause::OutsideCommit, &group.committed, &changed);
         }
-        self.queue_commit(id, group, changed, rejected).await
+        self.queue_commit(id, group, &user, changed, rejected).await
     }
 
     /// Validates the caller, and returns the group with the offsets that are to be written.
@@ -164,9 +166,10 @@ impl Groups {
         &self,
         id: &GroupId,
         reset: Reset,
-        connection: ClientConnection,
+        client: Client,
         offsets: Offsets,
     ) -> Result<AcceptedCommit, ErrorCode> {
+        let Client { user, connection } = client;
         // A reset that its client has abandoned could undo that client's next one, in either direction.
         if !connection.stays_open().await {
             return Err(ErrorCode::REQUEST_TIMED_OUT);
@@ -183,7 +186,7 @@ impl Groups {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
         if reset == Reset::AT_LEAST {
-            return self.raise_offsets(id, group, offsets).await;
+            return self.raise_offsets(id, group, &user, offsets).await;
         }
         self.check_reset(id, &group, reset)?;
 
@@ -199,7 +202,7 @@ impl Groups {
         }
 
         // Unchanged offsets are written too, because only a write shows that the group is still ours.
-        self.queue_commit(id, group, offsets, Rejected::new()).await
+        self.queue_commit(id, group, &user, offsets, Rejected::new()).await
     }
 
     /// Queues the offsets of those partitions that have none, or a lower one. So it never replaces a member's
@@ -208,6 +211,7 @@ impl Groups {
         &self,
         id: &GroupId,
         group: LockedGroup,
+        user: &User,
         mut offsets: Offsets,
     ) -> Result<AcceptedCommit, ErrorCode> {
         offsets.retain(|partition, record| {
@@ -215,7 +219,7 @@ impl Groups {
             !is_pending && self.stored_offset(&group, partition) < Some(record.offset)
         });
         log_replaced(id, Cause::Reset, &group.committed, &offsets);
-        self.queue_commit(id, group, offsets, Rejected::new()).await
+        self.queue_commit(id, group, user, offsets, Rejected::new()).await
     }
 
     /// Queues validated offsets, except new ones at the limit of offsets.
@@ -223,10 +227,12 @@ impl Groups {
         &self,
         id: &GroupId,
         mut group: LockedGroup,
+        user: &User,
         mut changed: Offsets,
         mut rejected: Rejected,
     ) -> Result<AcceptedCommit, ErrorCode> {
-        if let Err(code) = self.reserve_new(id, &group, &changed).await {
+        group.note_creator(user);
+        if let Err(code) = self.reserve_new(id, &group, user, &changed).await {
             let new = changed.extract_if(.., |partition, _| !group.committed.contains(partition));
             rejected.extend(new.map(|(partition, _)| (partition, code)));
         }
@@ -288,10 +294,11 @@ impl Groups {
         &self,
         id: &GroupId,
         group: &LockedGroup,
+        committer: &User,
         changed: &Offsets,
     ) -> Result<(), ErrorCode> {
         let added = changed.keys().filter(|partition| !group.committed.contains(partition)).count();
-        let reserved = self.reserve_offsets(id, group, added).await;
+        let reserved = self.reserve_offsets(id, group, committer, added).await;
         if reserved == Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE) {
             GROUP_COMMITS_REFUSED_TOTAL.increment(1);
         }

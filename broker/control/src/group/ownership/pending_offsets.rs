@@ -18,8 +18,9 @@ use super::offset_requests::is_member_of_missing;
 use super::table::{Groups, LockedGroup};
 use crate::group::TopicNamePartition;
 use crate::group::event::Caller;
+use crate::group::holdings::User;
 use crate::group::offsets::committed::Offsets;
-use crate::group::offsets::connection::ClientConnection;
+use crate::group::offsets::connection::Client;
 use crate::group::offsets::guards::CommitGuard;
 use crate::group::record::Kind;
 
@@ -33,7 +34,7 @@ pub(crate) struct PendingCommit {
     pub transactional_id: TransactionalId,
     pub key: TransactionKey,
     pub offsets: Offsets,
-    pub connection: ClientConnection,
+    pub client: Client,
     /// Whether the producer follows protocol version 2.
     pub epoch_per_transaction: bool,
 }
@@ -44,6 +45,7 @@ impl Groups {
         &self,
         id: &GroupId,
         caller: &Caller,
+        user: &User,
         producer: ProducerId,
     ) -> Result<CommitGuard, ErrorCode> {
         let mut group = self.lock_group(id).await?;
@@ -54,6 +56,7 @@ impl Groups {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
 
+        group.note_creator(user);
         // A marker at another broker would not cancel this guard. Once the group has a node in the registry,
         // that broker must first take the group over, which fences this broker's writes.
         self.ensure_node(&mut group).await?;
@@ -70,7 +73,7 @@ impl Groups {
             transactional_id,
             key,
             offsets,
-            connection,
+            client: Client { user, connection },
             epoch_per_transaction,
         } = commit;
 
@@ -104,7 +107,7 @@ impl Groups {
         if group.machine.is_empty() {
             group.outsiders.note_commit(&connection, Instant::now());
         }
-        self.reserve_new(id, &group, &offsets).await?;
+        self.reserve_new(id, &group, &user, &offsets).await?;
 
         let mut changes = Vec::with_capacity(offsets.len());
         for (partition, offset) in offsets {

@@ -44,6 +44,7 @@ impl Groups {
         let is_empty = group.machine.is_empty();
         change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
         change.head.pause_end = group.head.pause_end;
+        change.head.creator = group.head.creator.clone();
         // A rebalancing group has no assignments yet. Its owners are written together with them.
         let owners = if change.head.rebalancing { BTreeMap::new() } else { new_owners(group, &change) };
         let members =

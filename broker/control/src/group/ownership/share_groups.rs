@@ -1,7 +1,6 @@
 //! Counts and selects this broker's share groups, from memory.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, Timestamp};
@@ -15,7 +14,7 @@ impl Groups {
     /// Share partitions have a budget of their own, so that they can't keep consumer groups from committing.
     pub fn share_partition_count(&self) -> usize {
         let inventory = self.inventory.lock();
-        inventory.share_partitions + self.share_count.load(Ordering::Relaxed)
+        inventory.share_partitions.total() + self.loaded_shares.lock().total()
     }
 
     /// All share groups that this broker coordinates, and those whose kind it can't tell without waiting.
@@ -45,7 +44,7 @@ impl Groups {
 
     /// The share groups whose assignments depend on their backlogs.
     pub fn lending_share_groups(&self) -> Vec<GroupId> {
-        if self.share_count.load(Ordering::Relaxed) == 0 {
+        if self.loaded_shares.lock().total() == 0 {
             return Vec::new();
         }
         self.select_loaded(&|group| matches!(&group.machine, Machine::Share(state) if state.can_lend()))

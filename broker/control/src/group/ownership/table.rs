@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{BrokerId, GroupId};
@@ -32,6 +32,7 @@ use crate::group::activity::Activity;
 use crate::group::assignor::Topics;
 use crate::group::config::{GroupConfig, config_of};
 use crate::group::event::{Action, Event, Reply, RequestId};
+use crate::group::holdings::{Holding, Holdings, User};
 use crate::group::machine::Machine;
 use crate::group::offsets::committed::{Committed, Offsets, REFRESH_AFTER_MS};
 use crate::group::offsets::committer::Committer;
@@ -106,6 +107,19 @@ impl Group {
         self.machine.is_empty() && self.outsiders.are_running(Instant::now(), IN_USE)
     }
 
+    /// Makes the sender of a request the group's creator, unless the group is stored already.
+    pub(crate) fn note_creator(&mut self, user: &User) {
+        if self.nodes.exist() {
+            return;
+        }
+
+        self.head.creator = user.clone();
+        self.committed.set_creator(user);
+        if let Some(shares) = &mut self.shares {
+            shares.holding.set_user(user);
+        }
+    }
+
     /// Whether it has no state at all.
     pub(crate) fn is_unused(&self) -> bool {
         !self.nodes.exist() && self.responders.is_empty() && self.machine.is_untouched()
@@ -166,9 +180,9 @@ pub struct Groups {
     pub(crate) liveness: Liveness,
     sessions: watch::Receiver<u64>,
     pub(super) timers: Timers<GroupId>,
-    /// The number of stored offsets of the loaded groups, and of their share partitions.
-    pub(crate) offset_count: Arc<AtomicUsize>,
-    pub(crate) share_count: Arc<AtomicUsize>,
+    /// The stored offsets of the loaded groups, and their share partitions. They are locked last.
+    pub(super) loaded_offsets: Arc<Mutex<Holdings>>,
+    pub(crate) loaded_shares: Arc<Mutex<Holdings>>,
     next: AtomicU64,
 }
 
@@ -196,8 +210,8 @@ impl Groups {
             inventory: Mutex::default(),
             listed: Mutex::new((Instant::now(), Vec::new())),
             timers: Timers::default(),
-            offset_count: Arc::default(),
-            share_count: Arc::default(),
+            loaded_offsets: Arc::default(),
+            loaded_shares: Arc::default(),
             next: AtomicU64::new(0),
         }
     }
@@ -352,16 +366,15 @@ impl Groups {
                 return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             }
         };
-        let committed =
-            Arc::new(Committed::new(nodes.fence(), offsets, topics, Arc::clone(&self.offset_count)));
+        let head = (!head.is_empty()).then(|| HeadRecord::from_bytes(&head));
+        let head = head.transpose().map_err(|error| corrupt(id, &error))?;
+
+        let creator = head.as_ref().map(|head| head.creator.clone()).unwrap_or_default();
+        let holding = Holding::new(&self.loaded_offsets, creator);
+        let committed = Arc::new(Committed::new(nodes.fence(), offsets, topics, holding));
 
         let mut is_empty_since_assumed = false;
-        let (machine, head) = if head.is_empty() {
-            let machine = Machine::new(&config);
-            let head = machine.head();
-            (machine, head)
-        } else {
-            let mut head = HeadRecord::from_bytes(&head).map_err(|error| corrupt(id, &error))?;
+        let (machine, head) = if let Some(mut head) = head {
             // An imported group has no such time, and its members need one retention period to return.
             if nodes.members().is_empty() {
                 is_empty_since_assumed = head.empty_since.is_none();
@@ -369,6 +382,10 @@ impl Groups {
                     .get_or_insert_with(|| summary.map_or_else(clock::now, |summary| summary.empty_since));
             }
             (self.restore(id, &config, &head, &mut nodes).await?, head)
+        } else {
+            let machine = Machine::new(&config);
+            let head = machine.head();
+            (machine, head)
         };
 
         tracing::debug!(group = %id, generation = %head.generation, "group claimed");
@@ -425,6 +442,7 @@ impl Groups {
     pub async fn request(
         &self,
         id: &GroupId,
+        user: &User,
         event: impl FnOnce(RequestId) -> Event,
     ) -> Result<Reply, ErrorCode> {
         if id.as_str().is_empty() {
@@ -432,6 +450,8 @@ impl Groups {
         }
 
         let mut group = self.lock_group(id).await?;
+        group.note_creator(user);
+
         let request = RequestId(self.next.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = oneshot::channel();
         group.responders.insert(request, sender);

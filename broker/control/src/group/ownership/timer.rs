@@ -108,7 +108,7 @@ impl Groups {
         }
 
         let usage = group.usage(id);
-        self.inventory.lock().by_usage.set(id, usage);
+        self.inventory.lock().set_usage(id, usage);
         if deadline.is_some() || !group.machine.is_empty() {
             return Next::Wait(deadline.into_iter().chain(group.report_at).min().map(|at| at - now));
         }
@@ -204,6 +204,7 @@ fn summarize(group: &Group) -> Option<Summary> {
     let topics = Vec::from_iter(topics.into_iter().map(|(topic, commits)| (topic, commits[..].into())));
     Some(Summary {
         kind: group.machine.kind(),
+        creator: group.head.creator.clone(),
         generation: group.head.generation,
         protocol_type: group.machine.protocol_type().unwrap_or_default().into(),
         empty_since: group.head.empty_since.unwrap_or_else(clock::now),

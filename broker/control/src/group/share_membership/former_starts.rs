@@ -1,7 +1,5 @@
 //! Logs the start offsets of a share group that a reset or a deletion replaces.
 
-use std::sync::Arc;
-
 use futures::{StreamExt, TryStreamExt};
 use loggos_protocol::ids::{GroupId, Offset};
 use loggos_protocol::registry::path;
@@ -10,6 +8,7 @@ use loggos_share::{Stored, StoredError};
 
 use super::nodes::ShareNodes;
 use crate::group::assignor::TopicIdPartition;
+use crate::group::holdings::Holding;
 use crate::group::offsets::former::{self, Cause};
 use crate::group::ownership::table::Groups;
 
@@ -48,7 +47,7 @@ impl Groups {
     ) -> Result<Vec<(TopicIdPartition, Option<Offset>)>, RegistryError> {
         // The partitions' leaders write the states, perhaps through other coordination servers.
         self.store.session().sync().await?;
-        let mut paths = ShareNodes::load(&self.store, id, Arc::default()).await?.paths();
+        let mut paths = ShareNodes::load(&self.store, id, Holding::default()).await?.paths();
         paths.retain(|partition, _| is_wanted(partition));
 
         let reads =

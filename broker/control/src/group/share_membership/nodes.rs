@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use loggos_protocol::ids::{GroupId, PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path;
@@ -12,6 +11,7 @@ use loggos_registry::{GroupNodes, GroupStore, Op, RegistryError};
 use serde::{Deserialize, Serialize};
 
 use crate::group::assignor::{TopicIdPartition, Topics};
+use crate::group::holdings::Holding;
 use crate::metadata::DeletedTopics;
 
 /// The first values of the nodes to create.
@@ -59,8 +59,8 @@ pub(crate) struct ShareNodes {
     /// Whether the parent of its topics is empty.
     pub(super) lacks_record: bool,
     deleted: Vec<TopicName>,
-    /// Counts the share partitions of all loaded groups of this broker.
-    share_count: Arc<AtomicUsize>,
+    /// Counts the share partitions among those of all loaded groups of this broker.
+    pub(crate) holding: Holding,
     /// The cluster's topics that the nodes and the assignments were last brought in line with.
     pub(super) synced_with: Option<Arc<Topics>>,
     /// Whether new partitions wait because of `loggos.group.offsets.max`.
@@ -71,7 +71,7 @@ impl ShareNodes {
     pub(super) async fn load(
         store: &GroupStore,
         group: &GroupId,
-        share_count: Arc<AtomicUsize>,
+        holding: Holding,
     ) -> Result<Self, RegistryError> {
         let parent = store.session().get(&path::shares(group)).await?;
         let lacks_record = parent.as_ref().is_some_and(|node| node.data.is_empty());
@@ -81,7 +81,7 @@ impl ShareNodes {
             deleted: record.map(|record| record.deleted).unwrap_or_default(),
             group: group.clone(),
             topics: BTreeMap::new(),
-            share_count,
+            holding,
             synced_with: None,
             is_blocked: false,
         };
@@ -95,7 +95,7 @@ impl ShareNodes {
             let partitions: BTreeSet<PartitionId> =
                 names.iter().filter_map(|name| name.parse().ok()).map(PartitionId::new).collect();
 
-            nodes.share_count.fetch_add(partitions.len(), Ordering::Relaxed);
+            nodes.holding.add(partitions.len());
             nodes.topics.insert(id, ShareTopic { node, record, partitions });
         }
         Ok(nodes)
@@ -222,7 +222,7 @@ impl ShareNodes {
                 ShareTopic { node, record, partitions: BTreeSet::new() }
             });
             known.partitions.insert(partition);
-            self.share_count.fetch_add(1, Ordering::Relaxed);
+            self.holding.add(1);
             ops.push(Op::create(path::share_partition(&self.group, &known.node, partition), value));
         }
 
@@ -237,7 +237,7 @@ impl ShareNodes {
         topic: TopicId,
     ) -> Result<bool, RegistryError> {
         let Some(known) = self.topics.remove(&topic) else { return Ok(false) };
-        self.share_count.fetch_sub(known.partitions.len(), Ordering::Relaxed);
+        self.holding.subtract(known.partitions.len());
         store.delete_subtree(claimed, &path::share_topic(&self.group, &known.node)).await?;
         Ok(true)
     }
@@ -263,12 +263,5 @@ impl ShareNodes {
             tracing::info!(group = %self.group, topic = %name, "the share partitions of a deleted topic are removed");
         }
         Ok(())
-    }
-}
-
-impl Drop for ShareNodes {
-    fn drop(&mut self) {
-        let count = self.topics.values().map(|known| known.partitions.len()).sum();
-        self.share_count.fetch_sub(count, Ordering::Relaxed);
     }
 }

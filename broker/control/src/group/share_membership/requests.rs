@@ -26,6 +26,7 @@ use super::state::{ShareHeartbeat, ShareState};
 use super::tombstone::{self, Tombstone};
 use crate::group::assignor::{TopicIdPartition, Topics};
 use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
+use crate::group::holdings::{Holding, User};
 use crate::group::machine::Machine;
 use crate::group::offsets::former::Cause;
 use crate::group::ownership::table::{Group, Groups, LockedGroup, code_of};
@@ -44,18 +45,21 @@ impl Groups {
     pub async fn share_heartbeat(
         &self,
         id: &GroupId,
+        user: &User,
         beat: ShareHeartbeat,
     ) -> Result<HeartbeatReply, Rejection> {
-        let outcome = self.quarantine.catch_async(self.apply_share_heartbeat(id, beat)).await;
+        let outcome = self.quarantine.catch_async(self.apply_share_heartbeat(id, user, beat)).await;
         outcome.map_err(|panicked| (ErrorCode::from(panicked), "The group is being reloaded.".to_owned()))?
     }
 
     async fn apply_share_heartbeat(
         &self,
         id: &GroupId,
+        user: &User,
         beat: ShareHeartbeat,
     ) -> Result<HeartbeatReply, Rejection> {
         let mut group = self.lock_share_group(id, beat.epoch == JOINING).await?;
+        group.note_creator(user);
         let config = self.config(id);
         let mut nodes = self.take_nodes(id, &mut group).await?;
 
@@ -74,7 +78,7 @@ impl Groups {
             _ => Ok(()),
         };
         if admitted.is_ok() {
-            admitted = self.reserve_shares(&missing);
+            admitted = self.reserve_shares(&group, &missing);
         }
         if let Err(rejection) = admitted {
             group.shares = Some(nodes);
@@ -174,9 +178,11 @@ impl Groups {
     pub async fn alter_share_offsets(
         &self,
         id: &GroupId,
+        user: &User,
         starts: BTreeMap<TopicIdPartition, Option<Offset>>,
     ) -> Result<(), Rejection> {
         let mut group = self.lock_share_group(id, true).await?;
+        group.note_creator(user);
         if !self.is_pause_complete(id, &group) {
             group = require_empty(group)?;
         }
@@ -196,7 +202,7 @@ impl Groups {
             }
         }
 
-        if let Err(rejection) = self.reserve_shares(&missing) {
+        if let Err(rejection) = self.reserve_shares(&group, &missing) {
             group.shares = Some(nodes);
             return Err(rejection);
         }
@@ -281,7 +287,7 @@ impl Groups {
         let mut missing =
             nodes.missing(&state_of(group).subscribed_topics(), &topics, is_awaited, &at_zero());
         missing.append(&mut nodes.gained(&topics, &at_zero()));
-        let capacity = self.reserve_shares(&missing);
+        let capacity = self.reserve_shares(group, &missing);
         let was_blocked = std::mem::replace(&mut nodes.is_blocked, capacity.is_err());
         match capacity {
             Ok(()) => {
@@ -312,7 +318,7 @@ impl Groups {
     ) -> Result<ShareNodes, Rejection> {
         let path = path::expired_share_group(id);
         let loaded = futures::try_join!(
-            ShareNodes::load(&self.store, id, Arc::clone(&self.share_count)),
+            ShareNodes::load(&self.store, id, Holding::new(&self.loaded_shares, group.head.creator.clone())),
             self.store.session().get_latest(&path)
         );
         let (mut nodes, tombstone) = loaded.map_err(|error| failed(group, &error))?;
@@ -322,7 +328,7 @@ impl Groups {
             Tombstone::from_bytes(&tombstone.data).map_err(|error| failed(group, &error.into()))?;
         let mut missing = tombstone.nodes(topics);
         missing.retain(|partition, _| nodes.path(*partition).is_none());
-        self.reserve_shares(&missing)?;
+        self.reserve_shares(group, &missing)?;
         self.create_nodes(group, &mut nodes, missing, topics).await?;
 
         let ops = [Op::Delete { path, version: None }];
@@ -367,8 +373,8 @@ impl Groups {
     }
 
     /// Checks that the `missing` nodes fit into this broker's limit. They count only once they are created.
-    fn reserve_shares(&self, missing: &NewNodes) -> Result<(), Rejection> {
-        if missing.is_empty() || self.share_partition_count() + missing.len() <= self.offset_usage().1 {
+    fn reserve_shares(&self, group: &Group, missing: &NewNodes) -> Result<(), Rejection> {
+        if missing.is_empty() || self.has_room_for_shares(&group.head.creator, missing.len()) {
             return Ok(());
         }
 

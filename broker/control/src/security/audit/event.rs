@@ -1,4 +1,4 @@
-//! What an audit entry says. Never config values, passwords or records.
+//! What an audit entry says. Never secrets, passwords or records.
 
 use std::net::SocketAddr;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use loggos_control::group::event::{
     Caller, Event, Join, Joined, MemberInfo, Protocol, Reply, RequestId, Sync,
 };
-use loggos_control::group::{ClientConnection, TopicNamePartition};
+use loggos_control::group::{Client, TopicNamePartition, User};
 use loggos_protocol::ids::{
     Generation, GroupId, LeaderEpoch, MemberId, Offset, PartitionId, Timestamp, TopicId,
 };
@@ -72,13 +72,15 @@ impl Member {
     }
 
     async fn request(&self, event: impl FnOnce(RequestId) -> Event) -> Result<Reply, ErrorCode> {
-        let called = self.world.call(async |groups| match groups.request(&self.group, event).await? {
-            Reply::NotJoined(code, _) | Reply::NotSynced(code) | Reply::Heartbeat(code)
-                if !code.is_none() =>
-            {
-                Err(code)
+        let called = self.world.call(async |groups| {
+            match groups.request(&self.group, &User::default(), event).await? {
+                Reply::NotJoined(code, _) | Reply::NotSynced(code) | Reply::Heartbeat(code)
+                    if !code.is_none() =>
+                {
+                    Err(code)
+                }
+                reply => Ok(reply),
             }
-            reply => Ok(reply),
         });
         called.await
     }
@@ -154,9 +156,7 @@ impl Member {
         self.world.tasks.spawn(async move {
             let offsets = [(partition.clone(), record)].into();
             if world
-                .call(async |groups| {
-                    groups.commit(&group, &caller, ClientConnection::default(), offsets).await
-                })
+                .call(async |groups| groups.commit(&group, &caller, Client::default(), offsets).await)
                 .await
                 .is_ok()
             {
