@@ -43,6 +43,10 @@ const PAUSE: Duration = Duration::from_secs(2);
 const RECOVERED_AFTER: Duration = Duration::from_secs(5);
 /// Bytes read at a time; the entries in them form one batch.
 const CHUNK: usize = 64 * 1024;
+/// How long a batch with a hole in its numbers waits for entries that are out of order.
+const REORDER_WAIT: Duration = Duration::from_millis(500);
+/// A batch of this many items waits for no further entry.
+const HELD_LIMIT: usize = 1_024;
 /// The longest entry, as JSON. Only core dumps are longer.
 const ENTRY_LIMIT: u64 = 64 * 1024 * 1024;
 /// Bytes of `journalctl`'s stderr that are kept.
@@ -245,6 +249,7 @@ impl Follower {
         let mut has_recovered = false;
         let mut previous: Option<Arc<str>> = None;
         let mut items = Vec::new();
+        let mut held_until = None;
         loop {
             if !has_recovered && tokio::time::timeout(RECOVERED_AFTER, stdout.fill_buf()).await.is_err() {
                 self.report_if_empty(position.cursor.as_deref());
@@ -272,6 +277,15 @@ impl Follower {
 
             // Without a whole line in the buffer the next read may block, or end the stream.
             if !items.is_empty() && (has_jumped || !stdout.buffer().contains(&b'\n')) {
+                // The batch's cursor passes the hole for good, so the hole must be filled or counted first.
+                if position.gaps.awaits_entries() && !has_jumped && items.len() < HELD_LIMIT {
+                    let deadline = *held_until.get_or_insert_with(|| Instant::now() + REORDER_WAIT);
+                    if has_output_by(&mut stdout, deadline).await {
+                        continue;
+                    }
+                }
+
+                held_until = None;
                 self.status.faults.clear(&self.input);
                 has_recovered = true;
                 self.report_missing(position.gaps.take_missing());
@@ -402,6 +416,12 @@ impl Follower {
             items.push(Item { origin, ..stamper.item(frame.text, sequence, headers) });
         }
     }
+}
+
+/// Waits for further output. Returns false at its end, and once `deadline` has passed.
+async fn has_output_by(stdout: &mut BufReader<ChildStdout>, deadline: Instant) -> bool {
+    let output = tokio::time::timeout_at(deadline.into(), stdout.fill_buf());
+    Instant::now() < deadline && matches!(output.await, Ok(Ok([_, ..])))
 }
 
 /// An entry with its cursor. Other lines are notes such as "-- No entries --", or half an entry that the next

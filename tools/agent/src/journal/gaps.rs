@@ -7,6 +7,7 @@
 //! A part of a journal has holes by nature. There, each run of `journalctl` begins at the last entry that was
 //! read, and only the absence of that entry shows a loss.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::cursor;
@@ -43,6 +44,10 @@ pub struct Gaps {
     counts_holes_since: Option<Duration>,
     /// The highest number of this numbering so far.
     highest: u64,
+    /// The highest number among the entries that were sent.
+    highest_sent: u64,
+    /// The skipped numbers whose entries may yet come out of order.
+    awaited: BTreeSet<u64>,
     /// The last entry was the one at which this run was asked to begin, so its number is current.
     is_at_start: bool,
     /// When a jump was last checked, unless entries were missing.
@@ -57,7 +62,13 @@ impl Gaps {
 
     /// Judges the first entry of a run that was asked to begin at `last_read`.
     pub fn first(&mut self, last_read: Option<&str>, first: &str) -> Step {
-        self.highest = cursor::sequence_number(first).unwrap_or(0);
+        // This run repeats what the last one has read and not sent.
+        self.missing = Missing::default();
+        self.awaited.clear();
+
+        let number = cursor::sequence_number(first).unwrap_or(0);
+        let came_late = last_read == Some(first) && is_just_below(number, self.highest_sent);
+        self.highest = if came_late { self.highest_sent } else { number };
         self.is_at_start = last_read.is_some_and(|last_read| cursor::is_same_entry(last_read, first));
         if self.is_at_start {
             return Step::Skip;
@@ -69,7 +80,7 @@ impl Gaps {
             || (self.counts_holes_since.is_some() && cursor::is_same_boot(last_read, first));
         let between = if is_comparable { cursor::numbers_between(last_read, first) } else { None };
         match between {
-            Some(entries) => self.missing.entries = self.missing.entries.saturating_add(entries),
+            Some(entries) => self.count(entries),
             None => self.missing.has_unknown = true,
         }
         self.jump_checked_at = None;
@@ -78,6 +89,18 @@ impl Gaps {
 
     /// Judges the entry that follows `previous` in a run. `now` is the time of day.
     pub fn next(&mut self, previous: &str, next: &str, now: Duration, is_following: bool) -> Step {
+        let highest = self.highest;
+        let step = self.judge(previous, next, now, is_following);
+        if step == Step::Restart {
+            self.highest = highest;
+        }
+
+        let overdue = self.awaited.extract_if(.., |number| !is_just_below(*number, self.highest)).count();
+        self.count(overdue as u64);
+        step
+    }
+
+    fn judge(&mut self, previous: &str, next: &str, now: Duration, is_following: bool) -> Step {
         let is_at_start = std::mem::take(&mut self.is_at_start);
         let number = cursor::sequence_number(next).unwrap_or(0);
         let highest = std::mem::replace(&mut self.highest, number);
@@ -87,9 +110,9 @@ impl Gaps {
         };
 
         if number <= highest {
-            if highest - number < REORDER_LIMIT {
+            if is_just_below(number, highest) {
                 self.highest = highest;
-                self.missing.entries = self.missing.entries.saturating_sub(1);
+                self.awaited.remove(&number);
             }
             return Step::Take;
         }
@@ -111,8 +134,15 @@ impl Gaps {
                 return Step::Take;
             }
         }
-        self.missing.entries = self.missing.entries.saturating_add(hole);
+
+        let recent = hole.min(REORDER_LIMIT);
+        self.awaited.extend(number - recent..number);
+        self.count(hole - recent);
         Step::Take
+    }
+
+    const fn count(&mut self, entries: u64) {
+        self.missing.entries = self.missing.entries.saturating_add(entries);
     }
 
     fn check_jump(&mut self, previous: &str, next: &str, now: Duration) -> Step {
@@ -125,10 +155,24 @@ impl Gaps {
         Step::Restart
     }
 
-    /// What was found to be missing since the last call.
+    /// Whether the next entries may fill a hole.
+    pub fn awaits_entries(&self) -> bool {
+        !self.awaited.is_empty()
+    }
+
+    /// What was found to be missing since the last call, with the awaited entries. Call it when the entries
+    /// so far are sent.
     pub fn take_missing(&mut self) -> Missing {
+        let awaited = std::mem::take(&mut self.awaited);
+        self.count(awaited.len() as u64);
+        self.highest_sent = self.highest;
         std::mem::take(&mut self.missing)
     }
+}
+
+/// Whether an entry with this number may be out of order after the one with the number `highest`.
+fn is_just_below(number: u64, highest: u64) -> bool {
+    highest.checked_sub(number).is_some_and(|distance| distance < REORDER_LIMIT)
 }
 
 #[cfg(test)]
@@ -151,15 +195,26 @@ mod tests {
         is_following: bool,
     ) -> u64 {
         let mut gaps = Gaps::new(since);
+        let mut counted = 0;
+        let mut send = |gaps: &mut Gaps| {
+            let missing = gaps.take_missing();
+            counted += missing.entries + u64::from(missing.has_unknown);
+        };
+
+        // Each entry ends a batch, unless the follower holds that back.
         gaps.first(last_read, &journal[0]);
         for pair in journal.windows(2) {
             if gaps.next(&pair[0], &pair[1], NOW, is_following) == Step::Restart {
+                send(&mut gaps);
                 assert_eq!(gaps.first(Some(&pair[0]), &pair[0]), Step::Skip);
                 assert_eq!(gaps.next(&pair[0], &pair[1], NOW, is_following), Step::Take);
             }
+            if !gaps.awaits_entries() {
+                send(&mut gaps);
+            }
         }
-        let missing = gaps.take_missing();
-        missing.entries + u64::from(missing.has_unknown)
+        send(&mut gaps);
+        counted
     }
 
     #[test]
@@ -191,6 +246,28 @@ mod tests {
     fn entries_out_of_order_are_no_hole() {
         let journal = [("system", 5), ("user", 7), ("system", 6), ("system", 8)];
         assert_eq!(count(WHOLE, None, &journal.map(|(file, number)| entry(file, number, 200)), false), 0);
+    }
+
+    #[test]
+    fn a_late_entry_fills_only_its_own_hole() {
+        for (numbers, lost) in [(&[5, 8, 7, 9][..], 1), (&[5, 1_006, 1_005], 999), (&[5, 7, 4, 200], 193)] {
+            let journal = Vec::from_iter(numbers.iter().map(|number| entry("system", *number, 200)));
+            assert_eq!(count(WHOLE, None, &journal, false), lost, "{numbers:?}");
+        }
+    }
+
+    #[test]
+    fn a_run_that_begins_at_a_late_entry_finds_no_hole_after_it() {
+        let [first, early, late, next] = [5, 7, 6, 8].map(|number| entry("system", number, 200 + number));
+        let mut gaps = Gaps::new(WHOLE);
+        gaps.first(None, &first);
+        gaps.next(&first, &early, NOW, false);
+        gaps.next(&early, &late, NOW, false);
+        assert_eq!(gaps.take_missing(), Missing::default());
+
+        gaps.first(Some(&late), &late);
+        gaps.next(&late, &next, NOW, true);
+        assert_eq!(gaps.take_missing(), Missing::default());
     }
 
     #[test]
