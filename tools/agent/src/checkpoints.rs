@@ -89,14 +89,6 @@ impl Checkpoint {
     }
 
     pub fn new(version: u64, path: Arc<str>, state: &ReadProgress) -> Self {
-        Self::encode(version, path, state)
-    }
-
-    pub fn of_scans(version: u64, scans: &Scans) -> Self {
-        Self::encode(version, Arc::default(), &ReadProgress::Cursor(Some(scans)))
-    }
-
-    fn encode<C: Serialize>(version: u64, path: Arc<str>, state: &ReadProgress<C>) -> Self {
         let json = serde_json::to_string(&(version, &path, state))
             .expect("the state has no floats, and its keys are text");
         Self {
@@ -115,6 +107,7 @@ pub struct Restored {
     pub has_scanned: bool,
     /// The patterns of those runs. Releases up to 0.5.0 saved none.
     pub patterns: Option<BTreeSet<Patterns>>,
+    /// `position` saves them.
     pub scans: Scans,
     pub version: u64,
 }
@@ -157,13 +150,6 @@ impl Checkpoints {
                 match decode::<ReadProgress>(line).ok_or_else(unknown)? {
                     (_, path, ReadProgress::Archive(archive)) => {
                         restored.logs.entry(path).or_default().archive = archive
-                    }
-                    (_, path, ReadProgress::Cursor(_)) if path.is_empty() => {
-                        if let Some((_, _, ReadProgress::Cursor(Some(scans)))) =
-                            decode::<ReadProgress<Scans>>(line)
-                        {
-                            restored.scans = scans;
-                        }
                     }
                     (_, path, ReadProgress::Cursor(cursor)) => {
                         restored.logs.entry(path).or_default().cursor = cursor.unwrap_or_default().shrink()

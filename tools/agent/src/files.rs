@@ -90,7 +90,7 @@ pub struct Follower {
     /// The time of day at which that search began, in nanoseconds.
     scanned_at: u64,
     scans: Scans,
-    /// The last version that `scans` was saved with.
+    /// The version of the last checkpoint when `scans` was saved.
     scans_version: u64,
     /// The patterns of this run and all earlier ones, unless they are saved already.
     unsaved_patterns: Option<BTreeSet<Patterns>>,
@@ -210,7 +210,6 @@ impl Follower {
     }
 
     fn follow(&mut self) -> Result<(), Stopped> {
-        // A new pattern begins at the time of the last checkpoint, which the next checkpoint changes.
         if self.scans.has_new() {
             self.save_scans();
         }
@@ -322,9 +321,8 @@ impl Follower {
     }
 
     fn save_scans(&mut self) {
-        self.version += 1;
         self.scans_version = self.version;
-        self.outbox.add_checkpoint(Checkpoint::of_scans(self.version, &self.scans), Save::AtOnce);
+        self.outbox.add_scans(self.scans.clone());
     }
 
     /// Waits until every topic has taken its last batch.
@@ -428,7 +426,9 @@ impl Follower {
 
     /// Counts and logs a lost file, unless this process has done so before.
     fn report_loss(&self, path: &Arc<str>, Loss { id, cause }: Loss) {
-        if !self.status.count_lost_file(id) {
+        // A reload has copied the counters by now, and saves no further cursor. So its thread finds the loss.
+        let is_replaced = self.mode == Mode::Follow && self.run.signals.stop.load(Ordering::Acquire);
+        if is_replaced || !self.status.count_lost_file(id) {
             return;
         }
 

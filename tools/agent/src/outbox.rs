@@ -14,6 +14,8 @@ use tokio::sync::mpsc;
 
 use crate::checkpoints::{Checkpoint, Key};
 use crate::item::{FileBatch, Item, ItemBatch, Origin};
+use crate::position::Update;
+use crate::scans::Scans;
 use crate::tail::Save;
 
 /// The batches are due when they have gained this many items, or this many bytes were read for them.
@@ -69,8 +71,8 @@ impl Route {
 pub struct Outbox {
     routes: BTreeMap<TopicName, Route>,
     /// Checkpoints that wait for no record.
-    checkpoints: Vec<Checkpoint>,
-    checkpoints_to: mpsc::Sender<Vec<Checkpoint>>,
+    checkpoints: Vec<Update>,
+    checkpoints_to: mpsc::Sender<Vec<Update>>,
     /// What was added since the last `send`.
     added_items: usize,
     added_bytes: u64,
@@ -80,7 +82,7 @@ impl Outbox {
     /// `topics` must have the topic of every input.
     pub fn new(
         topics: impl Iterator<Item = (TopicName, mpsc::Sender<FileBatch>)>,
-        checkpoints_to: mpsc::Sender<Vec<Checkpoint>>,
+        checkpoints_to: mpsc::Sender<Vec<Update>>,
     ) -> Self {
         let routes = topics.map(|(topic, batches)| (topic, Route::new(batches))).collect();
         Self { routes, checkpoints: Vec::new(), checkpoints_to, added_items: 0, added_bytes: 0 }
@@ -109,7 +111,7 @@ impl Outbox {
     pub fn add_checkpoint(&mut self, checkpoint: Checkpoint, save: Save) {
         self.added_items += 1;
         let Save::After(topic) = save else {
-            self.checkpoints.push(checkpoint);
+            self.checkpoints.push(Update::Checkpoint(checkpoint));
             return;
         };
 
@@ -124,6 +126,11 @@ impl Outbox {
             Some(last) if matches!(last.origin, Origin::None) => last.origin = origin,
             _ => route.batch.push(Item::position(origin)),
         }
+    }
+
+    /// Adds the scans, which are saved after the earlier checkpoints that wait for no record.
+    pub fn add_scans(&mut self, scans: Scans) {
+        self.checkpoints.push(Update::Scans(scans));
     }
 
     fn route(&mut self, topic: &TopicName) -> &mut Route {

@@ -1,5 +1,5 @@
-//! How far each input is delivered. The positions of journals and spools are kept in a file that is
-//! replaced atomically; those of followed files in `checkpoints`.
+//! How far each input is delivered. The positions of journals and spools, and the scans of patterns, are kept
+//! in a file that is replaced atomically; the positions of followed files in `checkpoints`.
 //!
 //! A restart reads on from the saved positions, so none may pass a record that could still be lost. The
 //! sender reports a position only once each record up to it is acknowledged, rejected for good, or synced in
@@ -21,6 +21,7 @@ use crate::config::Journal;
 use crate::file_identity::{FileId, FileStat, Fingerprint, Span};
 use crate::item::Origin;
 use crate::pattern::normalize;
+use crate::scans::Scans;
 use crate::spool::Cursor;
 use crate::tail;
 
@@ -38,6 +39,16 @@ struct Saved {
     spool: Cursor,
     #[serde(default)]
     spools: BTreeMap<TopicName, Cursor>,
+    /// Releases up to 0.7.0 drop the key. So the archives of the files that they ship count as old later.
+    #[serde(default)]
+    scans: Scans,
+}
+
+/// State of the followed files that has passed no undelivered record.
+#[derive(Debug)]
+pub enum Update {
+    Checkpoint(Checkpoint),
+    Scans(Scans),
 }
 
 /// The position of a file as the first release saved it.
@@ -61,6 +72,7 @@ pub struct Positions {
     journals: BTreeMap<String, String>,
     shared_spool: Cursor,
     spools: BTreeMap<TopicName, Cursor>,
+    scans: Scans,
     dirty: bool,
 }
 
@@ -79,10 +91,11 @@ impl Positions {
 
         let (mut files, mut restored) = Checkpoints::open(dir)?;
         import(saved.files, &mut files, &mut restored);
-        let Saved { clean, journals, spool: shared_spool, spools, .. } = saved;
+        let Saved { clean, journals, spool: shared_spool, spools, scans, .. } = saved;
+        restored.scans = scans.clone();
         // Starting dirty makes the first save clear `clean` on disk, so that a later crash is noticed.
         Ok((
-            Self { dir: dir.to_owned(), files, restored, journals, shared_spool, spools, dirty: true },
+            Self { dir: dir.to_owned(), files, restored, journals, shared_spool, spools, scans, dirty: true },
             clean,
         ))
     }
@@ -136,9 +149,20 @@ impl Positions {
         self.dirty || self.files.is_dirty()
     }
 
-    /// Adds a checkpoint that has passed no undelivered record.
-    pub fn add_checkpoint(&mut self, checkpoint: Checkpoint) {
-        self.files.add(checkpoint);
+    pub fn update(&mut self, update: Update) {
+        match update {
+            Update::Checkpoint(checkpoint) => self.files.add(checkpoint),
+            Update::Scans(scans) => {
+                self.scans = scans;
+                self.dirty = true;
+
+                // A new pattern may begin at the time of the last checkpoint, which the next one changes.
+                // After an error the positions stay dirty, and the next commit reports it.
+                if self.scans.has_new() {
+                    let _ = self.save(false);
+                }
+            }
+        }
     }
 
     /// Writes the added checkpoints without a sync, so that they survive a kill.
@@ -180,6 +204,7 @@ impl Positions {
             journals: self.journals.clone(),
             spool: self.shared_spool,
             spools: self.spools.clone(),
+            scans: self.scans.clone(),
         };
         FsDisk.replace(&self.dir.join(FILE), &serde_json::to_vec(&saved).map_err(io::Error::other)?)?;
         self.dirty = false;
@@ -227,6 +252,18 @@ fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_cutoff_of_a_new_pattern_survives_a_kill_and_is_no_checkpoint() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut scans = Scans::default();
+        scans.add("*.log", 7);
+        Positions::open(dir.path()).unwrap().0.update(Update::Scans(scans.clone()));
+
+        let restored = Positions::open(dir.path()).unwrap().0.take_restored();
+        assert_eq!(restored.scans.cutoffs(), scans.cutoffs());
+        assert_eq!((restored.version, restored.logs.len(), restored.scans.has_new()), (0, 0, false));
+    }
 
     #[test]
     fn a_journal_keeps_its_cursor_across_an_upgrade_and_a_reordering() {

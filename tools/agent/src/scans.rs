@@ -15,9 +15,8 @@ struct Scan {
     last: u64,
 }
 
-/// It is saved as the cursor of the empty path, which releases up to 0.7.0 take for a log that has gone.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(transparent)]
 pub struct Scans {
     /// The patterns of earlier runs stay, so that a run with a mistyped one hides nothing.
     scans: BTreeMap<String, Scan>,
@@ -27,9 +26,11 @@ pub struct Scans {
 }
 
 impl Scans {
-    /// Adds a pattern with the time of the last run, unless it is known.
-    pub fn add(&mut self, pattern: &str, last_run: u64) {
+    /// Adds a pattern with the time of the last run, unless it is known. An idle run leaves a scan, but no
+    /// checkpoint.
+    pub fn add(&mut self, pattern: &str, last_checkpoint: u64) {
         if !self.scans.contains_key(pattern) {
+            let last_run = self.scans.values().map(|scan| scan.last).fold(last_checkpoint, u64::max);
             self.scans.insert(pattern.to_owned(), Scan { first: last_run, last: last_run });
             self.new.insert(pattern.to_owned());
         }

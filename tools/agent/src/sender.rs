@@ -11,10 +11,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::brokers::Brokers;
-use crate::checkpoints::Checkpoint;
 use crate::error::AgentError;
 use crate::leftover::Leftover;
-use crate::position::Positions;
+use crate::position::{Positions, Update};
 use crate::spool::topics::Budget;
 use crate::spooler::is_exhaustion;
 use crate::status::set;
@@ -51,7 +50,7 @@ pub struct Sender {
     budget: Budget,
     positions: Positions,
     /// The checkpoints of files that wait for no record.
-    checkpoints: mpsc::Receiver<Vec<Checkpoint>>,
+    checkpoints: mpsc::Receiver<Vec<Update>>,
     once: bool,
     next_commit: Instant,
 }
@@ -63,7 +62,7 @@ impl Sender {
         topics: Vec<TopicSender>,
         budget: Budget,
         positions: Positions,
-        checkpoints: mpsc::Receiver<Vec<Checkpoint>>,
+        checkpoints: mpsc::Receiver<Vec<Update>>,
         once: bool,
     ) -> Self {
         let brokers = Brokers::new(link.producer.cluster().clone(), Arc::clone(&link.status));
@@ -111,10 +110,15 @@ impl Sender {
     async fn turn(&mut self) -> Result<bool, AgentError> {
         let has_more = self.give_turns().await.map_err(AgentError::Spool)?;
         self.update_gauges();
+        self.commit_if_due()?;
+        Ok(has_more)
+    }
+
+    fn commit_if_due(&mut self) -> Result<(), AgentError> {
         if Instant::now() >= self.next_commit {
             self.commit(false).map_err(AgentError::Positions)?;
         }
-        Ok(has_more)
+        Ok(())
     }
 
     /// Lets each topic send or spool some records. Returns whether one may have more.
@@ -177,9 +181,9 @@ impl Sender {
         }
     }
 
-    fn add_checkpoints(&mut self, checkpoints: Vec<Checkpoint>) {
+    fn add_checkpoints(&mut self, checkpoints: Vec<Update>) {
         for checkpoint in checkpoints {
-            self.positions.add_checkpoint(checkpoint);
+            self.positions.update(checkpoint);
         }
         self.positions.flush_checkpoints();
     }
@@ -387,13 +391,13 @@ impl Sender {
         self.link.rate_limit = None;
 
         // The inputs go on during the wait, which may be long: sockets are read, and rotations are seen.
-        self.await_outcomes(deadline).await.map_err(AgentError::Spool)?;
+        self.await_outcomes(deadline).await?;
         let mut has_sent = false;
         for topic in &mut self.topics {
             has_sent |= topic.close_live(&mut self.link).await.map_err(AgentError::Spool)?;
         }
         if has_sent {
-            self.await_outcomes(Instant::now() + STOP_TIMEOUT).await.map_err(AgentError::Spool)?;
+            self.await_outcomes(Instant::now() + STOP_TIMEOUT).await?;
         }
 
         for topic in &mut self.topics {
@@ -403,15 +407,18 @@ impl Sender {
     }
 
     /// Waits for the records in flight, so that the next run doesn't send them again.
-    async fn await_outcomes(&mut self, deadline: Instant) -> io::Result<()> {
+    async fn await_outcomes(&mut self, deadline: Instant) -> Result<(), AgentError> {
         loop {
             self.take_checkpoints();
             for topic in &mut self.topics {
                 topic.advance_positions(&mut self.positions);
-                topic.spool_overdue(&self.link)?;
-                topic.finish_batch(&mut self.link).await?;
+                topic.spool_overdue(&self.link).map_err(AgentError::Spool)?;
+                topic.finish_batch(&mut self.link).await.map_err(AgentError::Spool)?;
             }
             self.end_linger().await;
+
+            // Files are read and deleted meanwhile. After a kill, those without a saved end would seem lost.
+            self.commit_if_due()?;
 
             let waiting = self.topics.iter().filter(|topic| topic.in_flight.is_waiting());
             let Some(stalled_for) = waiting.map(|topic| topic.in_flight.stalled_for()).min() else {
@@ -422,7 +429,7 @@ impl Sender {
                 return Ok(());
             }
 
-            let wake = deadline.min(now + (STOP_TIMEOUT - stalled_for));
+            let wake = deadline.min(now + (STOP_TIMEOUT - stalled_for).min(TICK)).min(self.next_commit);
             let _ = timeout_at(wake, poll_fn(|context| self.poll_events(context))).await;
         }
     }

@@ -19,8 +19,8 @@ fn ship_twice() -> Site {
     site.sh("cp a.log a.log.7; : >a.log").until("files_truncated", 1).sh("seq 2 >a.log").gets("a.log", 1..=2);
     site.agent.kill();
 
-    // Only the log's first cursor stays, as if no acknowledgement had reached the agent before the kill.
-    site.sh(r"cd ../state; awk '!/.archive.:/ && !(/log.,..cursor.:/ && seen++)' files.checkpoints >new; mv new files.checkpoints");
+    // Only the first cursor stays, as if no acknowledgement had reached the agent before the kill.
+    site.sh(r"cd ../state; awk '!/.archive.:/ && !(/.cursor.:/ && seen++)' files.checkpoints >new; mv new files.checkpoints");
     site.sh("gzip a.log.8; mv a.log a.log.6; seq 2 >a.log").once();
     site.gets("a.log", [1, 2].repeat(5));
     site
