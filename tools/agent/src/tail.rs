@@ -8,7 +8,8 @@
 //! | `names`, `survey` | where rotated files may be |
 //! | `locating`, `rotation` | which file is which after a change |
 //! | `sightings` | the id of each generation |
-//! | `census` | what each file is to a log, and which files are lost |
+//! | `owners` | which log has a file or its lines |
+//! | `census` | which files are read, passed over or lost |
 //! | `compressed` | archives whose plain files were never seen |
 //! | `unreadable` | rotated files that can't be read yet |
 //! | `succession` | which files are finished, and so are no loss when they go |
@@ -28,6 +29,7 @@ mod inherited;
 mod locating;
 mod log;
 mod names;
+mod owners;
 mod ownership;
 mod reading;
 mod rotation;
@@ -45,11 +47,11 @@ use std::time::Duration;
 
 use loggos_protocol::ids::TopicName;
 
-use self::census::Census;
 pub use self::census::{Cause, Loss};
 use self::log::Log;
 pub use self::log::{Archived, Cursor, Inherited, Saved, Sighting};
 use self::names::Family;
+use self::owners::Owners;
 use self::unreadable::Unreadable;
 use crate::file_identity::{Disk, FileStat, Span, has_compressed_name};
 use crate::input::{Input, Selection, Selector, select};
@@ -130,7 +132,7 @@ pub struct Tail<D> {
     rotated_wait: Duration,
     logs: BTreeMap<Arc<str>, Box<Log>>,
     /// Logs by the inode numbers of their files.
-    owners: BTreeSet<(u64, Arc<str>)>,
+    inodes: BTreeSet<(u64, Arc<str>)>,
     /// Logs by the targets of their symbolic links.
     links: BTreeSet<(Arc<str>, Arc<str>)>,
     /// Logs without a file at their path, by their first line.
@@ -175,7 +177,7 @@ impl<D: Disk> Tail<D> {
             inputs,
             rotated_wait,
             logs: BTreeMap::new(),
-            owners: BTreeSet::new(),
+            inodes: BTreeSet::new(),
             links: BTreeSet::new(),
             departed: BTreeSet::new(),
             queue: VecDeque::new(),
@@ -252,7 +254,7 @@ impl<D: Disk> Tail<D> {
                 }
             }
             (selection, Ok(at)) => {
-                if let Some((owner, _)) = self.census().owner(&at, path)
+                if let Some((owner, _)) = self.owners().owner(&at, path)
                     && links.is_empty()
                 {
                     self.update_rotated_path(&owner, &at);
@@ -376,9 +378,8 @@ impl<D: Disk> Tail<D> {
         *noted = change.max(*noted);
     }
 
-    fn census(&mut self) -> Census<'_> {
-        let Self { logs, owners, inputs, cutoffs, disk, .. } = self;
-        Census { logs, owners, inputs, cutoffs, disk }
+    fn owners(&mut self) -> Owners<'_> {
+        Owners { logs: &self.logs, inodes: &self.inodes, disk: &mut self.disk }
     }
 
     fn report_losses(&mut self, path: &Arc<str>, losses: impl IntoIterator<Item = Loss>) {

@@ -9,12 +9,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::census::{self, Loss};
+use super::census::Loss;
 use super::log::{Cursor, FileState, Log, Saved, Sighting};
 use super::names::Stamp;
+use super::owners::logs_with_inode;
 use super::ownership::Claim;
 use super::rotation::{Findings, Search};
-use super::survey::{Survey, has_rotated_name};
+use super::survey::Survey;
 use super::{Change, Output, Save, Tail, inherited, shortened, sightings};
 use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
 use crate::input::Input;
@@ -123,7 +124,7 @@ impl<D: Disk> Tail<D> {
         let mut touched: Vec<FileId> = log.owned().map(|(at, _)| at.id).collect();
         touched.extend(live.as_ref().map(|(at, _)| at.id));
         touched.extend(log.inherited.iter().map(|file| file.at.id));
-        if let Some((findings, sightings, losses)) =
+        if let Some((findings, sightings)) =
             self.search(&mut log, live.as_ref(), denied.as_ref(), seen_id, &mut touched)
         {
             if findings.truncated {
@@ -136,7 +137,7 @@ impl<D: Disk> Tail<D> {
             for sighting in sightings {
                 self.output.push(Output::Sighting(Arc::clone(path), sighting));
             }
-            self.report_losses(path, losses);
+            self.report_losses(path, findings.losses);
 
             // A newer cursor ends the saved sightings, so that their loss is not reported again.
             if !std::mem::take(&mut log.sightings).is_empty() {
@@ -178,8 +179,8 @@ impl<D: Disk> Tail<D> {
         Ok(Some((at, whole)))
     }
 
-    /// Runs a search on a copy of a log, identifies the new generations, and takes the census. Returns `None`
-    /// if files were rotated meanwhile.
+    /// Runs a search on a copy of a log, and identifies the new generations. Returns `None` if files were
+    /// rotated meanwhile.
     fn search(
         &mut self,
         log: &mut Log,
@@ -187,7 +188,7 @@ impl<D: Disk> Tail<D> {
         denied: Option<&FileStat>,
         seen: Option<FileId>,
         touched: &mut Vec<FileId>,
-    ) -> Option<(Findings, Vec<Sighting>, Vec<Loss>)> {
+    ) -> Option<(Findings, Vec<Sighting>)> {
         let target = self.disk.link_target(&log.path);
         let scheme = log.cursor.scheme;
         let mut survey = Survey::take(log, target.as_deref(), &self.inputs, &mut self.disk);
@@ -202,7 +203,7 @@ impl<D: Disk> Tail<D> {
 
             // A new log leaves a sibling that an input selects to be followed as a log of its own.
             sibling.is_foreign =
-                (is_new && sibling.is_selected) || self.census().is_of_other_log(&sibling.at, &log.path);
+                (is_new && sibling.is_selected) || self.owners().is_of_other_log(&sibling.at, &log.path);
             if !sibling.is_foreign {
                 touched.push(sibling.at.id);
             }
@@ -212,41 +213,44 @@ impl<D: Disk> Tail<D> {
         let restored = if log.is_restored { log.cursor.files.clone() } else { Vec::new() };
         let follows_crash = self.follows_crash && log.is_restored;
         let was_stalled = self.stalled_until.is_some_and(|end| self.now < end + self.idle_after);
-        let disk = &mut self.disk;
+        let before = self.logs.get(&log.path)?;
         let search = Search {
             log,
-            disk,
+            before,
+            logs: &self.logs,
+            inodes: &self.inodes,
+            inputs: &self.inputs,
+            disk: &mut self.disk,
             now: self.now,
             idle_after: if was_stalled { Duration::MAX } else { self.idle_after },
             follows_crash,
-            locations: &survey.locations,
             live,
             denied,
             findings: Findings::default(),
         };
-        let mut findings = search.run(&survey.siblings).ok()?;
+        let outcome = search.run(&mut survey);
+
+        // Another log may need its descriptor after the file's deletion.
+        let distant = survey.distant.iter().map(|file| file.id);
+        touched.extend(distant.filter(|id| logs_with_inode(&self.inodes, id.ino).next().is_none()));
+
+        let mut findings = outcome.ok()?;
         if target.is_some() || seen.is_some() {
             log.cursor.target = target.map(Arc::from);
         }
 
         // Only the first search can give a shortened or a sighted file its former id, and a growing archive
         // may hold that file.
-        let is_missing = log.cursor.files.iter().any(|file| file.state == FileState::Missing);
-        let seeks_file = (follows_crash && is_missing) || !log.sightings.is_empty();
+        let seeks_file = (follows_crash && log.misses_file()) || !log.sightings.is_empty();
         if seeks_file && findings.unreadable.iter().any(|(at, error)| self.may_grow(at, error)) {
             return None;
         }
 
         let disk = &mut self.disk;
-        let before = self.logs.get(&log.path)?;
-        if census::needs_distant(before, log, &survey.locations) {
-            survey.extend(&log.path, census::last_file_now(before, log), &self.inputs, disk);
-            touched.extend(resume_in_copies(log, &survey, disk, self.now));
-        }
-
         let mut sightings = shortened::keep_ids(log, &restored, follows_crash, disk);
         findings.shortened = !sightings.is_empty();
         sightings.extend(sightings::identify(log, disk));
+        sightings.extend(sightings::of_awaited(before, log));
         inherited::resume(log, &saved_order, disk, self.now);
 
         // The findings count only if no file was renamed, and the live file was neither replaced nor
@@ -264,8 +268,8 @@ impl<D: Disk> Tail<D> {
             return None;
         }
 
-        let losses = self.census().losses(log, &survey, &findings.vanished);
-        Some((findings, sightings, losses))
+        findings.losses.extend(Loss::of_unlisted(before, log, survey.files(), &findings.vanished));
+        Some((findings, sightings))
     }
 
     pub(super) fn replace(&mut self, mut log: Box<Log>) {
@@ -325,30 +329,4 @@ impl<D: Disk> Tail<D> {
             self.prune_families();
         }
     }
-}
-
-/// Lets the missing generations go on in their copies among the distant files. Returns the files that it may
-/// have opened.
-fn resume_in_copies(log: &mut Log, survey: &Survey, disk: &mut dyn Disk, now: Duration) -> Vec<FileId> {
-    if log.cursor.files.iter().all(|file| file.state != FileState::Missing) {
-        return Vec::new();
-    }
-
-    let is_rotated = |file: &FileStat| {
-        survey.locations.iter().any(|(_, base)| has_rotated_name(base, split(&file.path).1))
-    };
-    let mut copies =
-        Vec::from_iter(survey.distant.iter().filter(|file| is_rotated(file) && !log.reads(file.id)));
-    let opened = copies.iter().map(|copy| copy.id).collect();
-
-    for file in log.cursor.files.iter_mut().filter(|file| file.state == FileState::Missing) {
-        // A short fingerprint may be of a banner. The oldest file that was written since is the copy then.
-        let is_copy = |copy: &&FileStat| {
-            (file.print.is_distinctive() || copy.mtime >= file.at.mtime) && file.print.matches(copy, disk)
-        };
-        if let Some(index) = copies.iter().position(is_copy) {
-            file.move_to(copies.remove(index), FileState::Rotated, now);
-        }
-    }
-    opened
 }

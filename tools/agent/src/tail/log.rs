@@ -78,7 +78,7 @@ pub enum FileState {
     Live,
     /// Under another name, or deleted and still open.
     Rotated,
-    /// Not found. Newer files wait while it is searched for.
+    /// Not found. Newer files wait while it is searched for, unless it is finished.
     Missing,
 }
 
@@ -158,6 +158,15 @@ pub struct Sighting {
     pub(super) first: Span,
     /// The first bytes.
     pub(super) head: Span,
+    /// Set instead of those bytes if the file couldn't be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) awaited: Option<FileStat>,
+}
+
+impl Sighting {
+    pub(super) const fn new(id: GenerationId, file: &Generation) -> Self {
+        Self { id, file: file.at.id, first: file.print.first, head: file.print.head, awaited: None }
+    }
 }
 
 /// The file in which a generation was before a reload.
@@ -275,7 +284,9 @@ impl Generation {
 impl Log {
     /// A log whose files are yet to be located.
     pub fn new(path: Arc<str>, input: Option<Arc<Input>>, saved: Saved) -> Self {
-        let Saved { mut cursor, archive, sightings } = saved;
+        let Saved { mut cursor, mut archive, mut sightings } = saved;
+        restore_awaited(&mut sightings, &mut archive);
+
         // A compressed file can't grow, and finding its end again would mean decompressing it.
         for file in &mut cursor.files {
             file.at_end |= file.is_finished && file.at.is_compressed();
@@ -329,6 +340,20 @@ impl Log {
         own.any(|old| old.at.id.is(file.id) && old.at.len == file.len && old.at.mtime == file.mtime)
     }
 
+    /// Whether it reads a file, awaits it, or has archived it.
+    pub fn accounts_for(&self, file: &FileStat) -> bool {
+        self.reads(file.id) || self.awaits(file.id) || self.has_archived(file)
+    }
+
+    /// Whether a file that it reads or has read has this id.
+    pub fn has_id(&self, id: GenerationId) -> bool {
+        self.owned().any(|(_, print)| print.generation == Some(id))
+    }
+
+    pub fn misses_file(&self) -> bool {
+        self.cursor.files.iter().any(|file| file.state == FileState::Missing)
+    }
+
     /// Whether a line waits for its end, and will be sent without it after a time.
     pub fn awaits_newline(&self) -> bool {
         self.input.as_ref().is_some_and(|input| input.rules.newline_wait.is_some())
@@ -336,9 +361,9 @@ impl Log {
                 || self.cursor.files.iter().any(|file| file.framer.is_pending()))
     }
 
-    /// Whether reading is blocked until a file has been located.
+    /// Whether a file is yet to be located.
     pub fn is_searching(&self) -> bool {
-        self.is_stale || self.cursor.files.iter().any(|file| file.state == FileState::Missing)
+        self.is_stale || self.misses_file()
     }
 
     /// Whether something will happen to it even if its path doesn't change.
@@ -348,4 +373,16 @@ impl Log {
             || self.cursor.assembler.holds_record()
             || self.cursor.files.iter().any(|file| file.state != FileState::Live)
     }
+}
+
+/// Moves the saved sightings of unreadable files to the archive, unless a later one is of the same file.
+fn restore_awaited(sightings: &mut Vec<Sighting>, archive: &mut Vec<Archived>) {
+    for (index, sighting) in sightings.iter().enumerate() {
+        let Some(at) = &sighting.awaited else { continue };
+        let is_outdated = sightings[index + 1..].iter().any(|later| later.file == at.id);
+        if !is_outdated && archive.iter().all(|old| old.at.id != at.id) {
+            archive.push(Archived::awaited(at.clone()));
+        }
+    }
+    sightings.retain(|sighting| sighting.awaited.is_none());
 }

@@ -34,7 +34,7 @@ impl<D: Disk> Tail<D> {
     /// Decides which log owns the file `at`, which `input` has found.
     pub(super) fn claim(&mut self, at: &FileStat, input: &Arc<Input>) -> Claim {
         let held_since = self.held.remove(&at.path);
-        let owner = self.census().owner(at, &at.path);
+        let owner = self.owners().owner(at, &at.path);
         if owner.is_none() && self.is_rotated_copy(at, held_since) {
             return Claim::Taken;
         }
@@ -72,7 +72,7 @@ impl<D: Disk> Tail<D> {
         } else {
             Claim::Free
         };
-        self.owners.remove(&(id.ino, Arc::clone(&path)));
+        self.inodes.remove(&(id.ino, Arc::clone(&path)));
         self.disk.close(id);
         self.note(&path, Change::Archive);
         self.polled.insert(path);
@@ -199,7 +199,7 @@ impl<D: Disk> Tail<D> {
 
         let Some(log) = self.logs.get(path) else { return };
         for (at, _) in log.owned() {
-            set(&mut self.owners, (at.id.ino, Arc::clone(&log.path)), is_present);
+            set(&mut self.inodes, (at.id.ino, Arc::clone(&log.path)), is_present);
         }
         if let Some(target) = &log.cursor.target {
             set(&mut self.links, (Arc::clone(target), Arc::clone(&log.path)), is_present);

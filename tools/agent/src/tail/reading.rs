@@ -69,8 +69,12 @@ impl Turn<'_> {
 
         let count = self.cursor.files.len();
         for index in 0..count {
-            if self.cursor.files[index].state == FileState::Missing {
-                return Ok(Outcome::Blocked);
+            let file = &self.cursor.files[index];
+            if file.state == FileState::Missing {
+                if self.delays_newer(file) {
+                    return Ok(Outcome::Blocked);
+                }
+                continue;
             }
             if !self.cursor.files[index].at_end {
                 if !self.read_chunk(index, buffer)? {
@@ -104,6 +108,16 @@ impl Turn<'_> {
             self.cursor.assembler.expire(&self.input.rules, self.now, &mut self.records);
         }
         Ok(Outcome::CaughtUp)
+    }
+
+    /// Whether newer files must wait for a missing one. A cleanup deletes finished files all the time, and
+    /// each reload would begin the wait anew.
+    fn delays_newer(&self, missing: &Generation) -> bool {
+        let may_be_rewritten = self
+            .cursor
+            .live()
+            .is_some_and(|live| live.print.position() == 0 && live.print.first == missing.print.first);
+        !missing.is_finished || missing.framer.is_pending() || missing.precedes_gap || may_be_rewritten
     }
 
     /// Returns false if the file no longer matches its fingerprint.

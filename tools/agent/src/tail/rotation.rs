@@ -1,6 +1,5 @@
 //! Works out what has happened to a log's files, by matching what is known against what a survey found: first
-//! by identity, then by contents. A rotated file that matches nothing was written and rotated unseen, and is
-//! queued. Pure.
+//! by identity, then by contents. The files that match nothing go to the census. Pure.
 //!
 //! A *generation* is what the log's path held between two rotations. Its *fingerprint* is its read position,
 //! with the file's first bytes and the bytes before that position. A *sibling* is a file whose name may be a
@@ -12,7 +11,7 @@
 //! - A position follows contents. An inode alone proves nothing, since files are truncated and inodes reused,
 //!   so a generation's fingerprint must match too. An unchanged compressed file is spared that check, and a
 //!   copy that ends before the position is known by its first bytes.
-//! - A sibling is queued from its start only after it has matched neither the archive nor a generation.
+//! - A sibling goes to the census only after it has matched neither the archive nor a generation.
 //! - A generation with data that isn't found stays as `Missing`. Newer files wait until it is found, or until
 //!   `Turn::take_finished` gives it up, which reports a loss unless it was read to its known end.
 //! - Files may move during a search. So `Tail::locate` runs it on a copy of the log's state, and keeps the
@@ -23,20 +22,27 @@
 
 mod archive;
 mod awaited;
+mod distant;
+mod verdicts;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use self::verdicts::{Found, Listed};
+use super::census::Loss;
 use super::log::{Archived, FileState, Generation, Log, Role};
 use super::names::{RotatedName, Stamp};
-use super::survey::{Locations, Sibling, sort_oldest_first};
+use super::survey::{Sibling, Survey, sort_oldest_first};
 use crate::file_identity::{Disk, FileStat, Fingerprint, HEAD_LIMIT, Span};
+use crate::input::Input;
 
 /// Archive entries that are kept although their files weren't found, in case they come back.
 const ABSENT_LIMIT: usize = 8;
 
 /// A sibling that its identity doesn't explain.
-struct Candidate {
+pub struct Candidate {
     sibling: Sibling,
     /// The fingerprint at the sibling's end.
     whole: Fingerprint,
@@ -57,18 +63,24 @@ pub struct Findings {
     pub unreadable: Vec<(FileStat, io::Error)>,
     /// The awaited files that have gone.
     pub vanished: Vec<FileStat>,
+    pub losses: Vec<Loss>,
 }
 
 /// One search for the files of a log.
 pub struct Search<'a> {
+    /// A copy of `before`, which the search changes.
     pub log: &'a mut Log,
+    pub before: &'a Log,
+    /// All logs, and their index by inode numbers.
+    pub logs: &'a BTreeMap<Arc<str>, Box<Log>>,
+    pub inodes: &'a BTreeSet<(u64, Arc<str>)>,
+    pub inputs: &'a [Arc<Input>],
     pub disk: &'a mut dyn Disk,
     pub now: Duration,
     /// A file that wasn't written for this long before its truncation counts as idle.
     pub idle_after: Duration,
     /// This is the log's first search after an unclean stop.
     pub follows_crash: bool,
-    pub locations: &'a Locations,
     /// The file at the log's path, with its fingerprint at its end.
     pub live: Option<&'a (FileStat, Fingerprint)>,
     /// The file at the log's path, if it can't be read.
@@ -79,19 +91,21 @@ pub struct Search<'a> {
 impl Search<'_> {
     /// Brings the log's files and archive up to date. After an error the log is incomplete, and the caller
     /// must discard it.
-    pub fn run(mut self, all: &[Sibling]) -> io::Result<Findings> {
+    pub fn run(mut self, survey: &mut Survey) -> io::Result<Findings> {
         self.findings.is_same_file = self.log.cursor.live().is_some_and(|file| self.is_at_path(&file.at));
         self.findings.known = self.log.cursor.files.iter().map(|file| file.serial).collect();
-        self.locate_by_identity(all)?;
+        self.locate_by_identity(survey)?;
 
         // The siblings that neither a generation nor the archive explains become candidates.
-        let mut siblings = all.to_vec();
+        let all = &survey.siblings;
+        let mut siblings = all.clone();
         siblings.retain(|sibling| {
             sibling.at.len > 0 && !self.is_at_path(&sibling.at) && !self.log.reads(sibling.at.id)
         });
         self.find_awaited(&mut siblings);
         let mut vanished = self.match_archive(&mut siblings);
-        let mut candidates = self.examine(siblings, &mut vanished);
+        let mut listing = Vec::new();
+        let mut candidates = self.examine(siblings, &mut vanished, &mut listing);
         self.sort(&mut candidates, all);
         let has_rotated = candidates.iter().any(|candidate| self.has_rotated_name(&candidate.sibling));
 
@@ -109,13 +123,18 @@ impl Search<'_> {
         self.sort(&mut candidates, all);
         let older = self.older_counter(all);
         for candidate in candidates {
-            self.classify(candidate);
+            if !self.archive_if_copy(&candidate) {
+                listing.push(Listed::of_sibling(&candidate.sibling.clone(), Found::Examined(candidate)));
+            }
         }
-        self.order_queued(all, older);
+
+        let state = self.list_distant(survey, &mut listing);
+        self.take_census(listing, &state)?;
+        self.order_queued(&survey.siblings, older);
         self.extend_live_head();
 
         // If nothing at all is there, the volume may only be unmounted.
-        if self.live.is_some() || !all.is_empty() {
+        if self.live.is_some() || !survey.siblings.is_empty() {
             vanished.drain(..vanished.len().saturating_sub(ABSENT_LIMIT));
             self.log.cursor.cutoff = None;
         }
@@ -141,7 +160,7 @@ impl Search<'_> {
     }
 
     /// Finds each generation at the path, under another name, or behind its open descriptor.
-    fn locate_by_identity(&mut self, siblings: &[Sibling]) -> io::Result<()> {
+    fn locate_by_identity(&mut self, survey: &Survey) -> io::Result<()> {
         let mut files = std::mem::take(&mut self.log.cursor.files);
         let mut has_live = false;
         for file in files.iter_mut().rev() {
@@ -167,7 +186,7 @@ impl Search<'_> {
                     None
                 }
                 None if file.is_truncated() => None,
-                None => self.find_renamed(file, siblings).map(|at| (at, FileState::Rotated)),
+                None => self.find_renamed(file, survey).map(|at| (at, FileState::Rotated)),
             };
             let (at, state) = found.unwrap_or_else(|| (file.at.clone(), FileState::Missing));
             file.move_to(&at, state, self.now);
@@ -184,7 +203,8 @@ impl Search<'_> {
     }
 
     /// The file that has a generation's identity and contents, away from the log's path.
-    fn find_renamed(&mut self, file: &Generation, siblings: &[Sibling]) -> Option<FileStat> {
+    fn find_renamed(&mut self, file: &Generation, survey: &Survey) -> Option<FileStat> {
+        let Survey { siblings, locations, .. } = survey;
         let id = file.at.id;
         let named = siblings.iter().find(|sibling| sibling.at.id.is(id)).map(|sibling| sibling.at.clone());
         // Without a birth time the inode may have been reused, which a short fingerprint can't show. The
@@ -204,7 +224,7 @@ impl Search<'_> {
 
         let at = named
             .or_else(|| self.disk.stat(&file.at.path).ok().filter(|at| at.id.is(id)))
-            .or_else(|| self.locations.iter().find_map(|(directory, _)| self.disk.find(directory, id)))
+            .or_else(|| locations.iter().find_map(|(directory, _)| self.disk.find(directory, id)))
             .or_else(|| self.disk.restat(&file.at).ok())?;
         if at.is_compressed() != file.at.is_compressed() {
             return None;
@@ -224,9 +244,8 @@ impl Search<'_> {
                     && file.at.len == candidate.whole.position()
                     && file.print.head == candidate.whole.head
             });
-            if !is_sought && original.is_some_and(|index| files[index].state == FileState::Rotated) {
-                self.classify(candidate);
-            } else {
+            let is_of_rotated = original.is_some_and(|index| files[index].state == FileState::Rotated);
+            if is_sought || !is_of_rotated || !self.archive_if_copy(&candidate) {
                 candidates.push(candidate);
             }
         }
@@ -296,6 +315,8 @@ impl Search<'_> {
                     if whole.position() < file.print.position() { whole.mark } else { file.print.mark };
                 file.print = Fingerprint { mark, generation: file.print.generation, ..whole };
                 file.move_to(&sibling.at, FileState::Rotated, self.now);
+                // The copy's end is seen here, and a paused log may get no turn before the copy goes too.
+                file.is_finished = whole.position() == file.print.position();
                 self.log.cursor.files[index - 1] = file;
             }
         }
@@ -453,68 +474,35 @@ impl Search<'_> {
         ids.find_map(|id| siblings.iter().find(|sibling| sibling.at.id == id))
     }
 
-    /// Whether a name is evidence enough that the file was once at the log's path.
     fn has_rotated_name(&self, sibling: &Sibling) -> bool {
-        let scheme = sibling.name.scheme;
-        let known = self.log.cursor.scheme;
-        match scheme.stamp {
-            Stamp::Other => false,
-            _ if known == Some(scheme) => true,
-            Stamp::Instance => known.is_none() && sibling.at.is_compressed(),
-            _ => !scheme.infix || (known.is_none() && !sibling.is_selected),
-        }
+        sibling.census_name().is_rotated(&sibling.at, self.log.cursor.scheme)
     }
 
-    /// Decides about a file that continues no generation: it is a copy, an unseen generation, or unrelated.
-    fn classify(&mut self, candidate: Candidate) {
-        let original = self.original_of(&candidate);
+    /// Archives a candidate that is the copy of a generation. Returns whether it is one.
+    fn archive_if_copy(&mut self, candidate: &Candidate) -> bool {
         let Candidate { sibling, whole, copy_of } = candidate;
-        if let Some(file) = original.map(|index| &mut self.log.cursor.files[index]) {
-            let role = Role::CopyOf(file.serial);
-            if file.state == FileState::Rotated && !file.at.is_compressed() && whole.position() > file.at.len
-            {
-                // Of two copies, the longer one is read.
-                let shorter = file.at.clone();
-                file.move_to(&sibling.at, FileState::Rotated, self.now);
-                let print = Fingerprint::take(&shorter, shorter.len, self.disk).unwrap_or_default();
-                self.archive(shorter, print, role);
-            } else {
-                self.archive(sibling.at, whole, role);
-            }
-            return;
-        }
+        let Some(index) = self.original_of(candidate) else {
+            // An earlier search may have taken it for a copy of a generation that has been read as far.
+            let original = self.log.cursor.files.iter().find(|file| Some(file.serial) == *copy_of);
+            let Some(file) = original.filter(|file| whole.position() <= file.print.position()) else {
+                return false;
+            };
+            self.archive(sibling.at.clone(), *whole, Role::CopyOf(file.serial));
+            return true;
+        };
 
-        // An earlier search took it for a copy of a generation that has been read at least as far.
-        let files = &self.log.cursor.files;
-        if let Some(serial) = copy_of
-            && files.iter().any(|file| file.serial == serial && whole.position() <= file.print.position())
-        {
-            self.archive(sibling.at, whole, Role::CopyOf(serial));
-            return;
-        }
-
-        if self.is_unseen_generation(&sibling) {
-            let print = Fingerprint { mark: Span::default(), ..whole };
-            self.log.cursor.add(sibling.at, print, FileState::Rotated, self.now);
+        let file = &mut self.log.cursor.files[index];
+        let role = Role::CopyOf(file.serial);
+        if file.state == FileState::Rotated && !file.at.is_compressed() && whole.position() > file.at.len {
+            // Of two copies, the longer one is read.
+            let shorter = file.at.clone();
+            file.move_to(&sibling.at, FileState::Rotated, self.now);
+            let print = Fingerprint::take(&shorter, shorter.len, self.disk).unwrap_or_default();
+            self.archive(shorter, print, role);
         } else {
-            self.archive(sibling.at, whole, Role::Foreign);
+            self.archive(sibling.at.clone(), *whole, role);
         }
-    }
-
-    /// Whether a sibling that is no copy has been at the log's path.
-    fn is_unseen_generation(&self, sibling: &Sibling) -> bool {
-        // A file created after the one that is being read at the path can't have been there.
-        let has_rotated = self.log.cursor.live().is_none_or(|file| {
-            file.print.position() == 0
-                || (sibling.at.id.birth < file.at.id.birth && sibling.at.mtime >= file.at.id.birth)
-        });
-        sibling.is_awaited || (has_rotated && self.is_new_rotated(sibling))
-    }
-
-    /// Whether a sibling has a rotated name, and is not from before the log was followed.
-    fn is_new_rotated(&self, sibling: &Sibling) -> bool {
-        let is_old = self.log.cursor.cutoff.is_some_and(|cutoff| sibling.at.mtime < cutoff);
-        !is_old && self.has_rotated_name(sibling)
+        true
     }
 
     /// The index of the generation that a candidate is a copy of, by preference one of the same length.

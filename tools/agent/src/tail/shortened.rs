@@ -32,8 +32,7 @@ pub fn keep_ids(
 ) -> Vec<Sighting> {
     let Log { cursor, archive, sightings: saved, .. } = log;
     let files = &mut cursor.files;
-    let may_be_shortened =
-        |id: &GenerationId| follows_crash || saved.iter().any(|sighting| sighting.id == *id);
+    let may_be_shortened = |id: &GenerationId| may_be_shortened(*id, follows_crash, saved);
 
     let mut sightings = Vec::new();
     for old in restored {
@@ -67,9 +66,14 @@ pub fn keep_ids(
     sightings
 }
 
+/// Whether the last stop was unclean, or an earlier run has found the generation `id` shortened.
+pub fn may_be_shortened(id: GenerationId, follows_crash: bool, saved: &[Sighting]) -> bool {
+    follows_crash || saved.iter().any(|sighting| sighting.id == id)
+}
+
 const fn give_id(file: &mut Generation, id: GenerationId) -> Sighting {
     file.print.generation = Some(id);
-    Sighting { id, file: file.at.id, first: file.print.first, head: file.print.head }
+    Sighting::new(id, file)
 }
 
 /// What shows that `file` is the rest of the generation that was in `old_file`, with `old_print`.

@@ -5,11 +5,13 @@
 //! no saved cursor has. A *sighting* closes that gap: it is saved before the generation's first record is
 //! sent, and counts until a later cursor is saved. The next run gives its id to the file with the same
 //! beginning, or else knows that a file has gone.
+//!
+//! A file that can't be read gets a sighting too, since the log's archive waits for earlier records as well.
 
 use std::cmp::Reverse;
 
-use super::log::{FileState, Generation, Log, Sighting};
-use crate::file_identity::{Disk, GenerationId};
+use super::log::{Archived, FileState, Generation, Log, Sighting};
+use crate::file_identity::{Disk, GenerationId, Span};
 
 /// Gives an id to each generation that has data and no id. Returns the sightings to be saved. The saved
 /// sightings that remain in the log are those of files that have gone.
@@ -21,7 +23,7 @@ pub fn identify(log: &mut Log, disk: &mut dyn Disk) -> Vec<Sighting> {
 
     // The saved archive may be newer than the saved cursor.
     let mut saved = std::mem::take(&mut log.sightings);
-    saved.retain(|sighting| log.owned().all(|(_, print)| print.generation != Some(sighting.id)));
+    saved.retain(|sighting| !log.has_id(sighting.id));
 
     // Exact matches go first, so that a short file with a banner takes no other file's sighting.
     for file in unidentified(&mut log.cursor.files) {
@@ -37,9 +39,29 @@ pub fn identify(log: &mut Log, disk: &mut dyn Disk) -> Vec<Sighting> {
         let id = GenerationId::new(log.cursor.last_id, &log.path, &file.at, file.print.first);
         log.cursor.last_id = Some(id);
         file.print.generation = Some(id);
-        new.push(Sighting { id, file: file.at.id, first: file.print.first, head: file.print.head });
+        new.push(Sighting::new(id, file));
     }
     new
+}
+
+/// The sightings of the files that a search from `before` to `after` has begun to await, or has found
+/// renamed.
+pub fn of_awaited(before: &Log, after: &Log) -> Vec<Sighting> {
+    let is_known = |new: &Archived| {
+        before
+            .archive
+            .iter()
+            .any(|old| old.is_awaited && old.at.id == new.at.id && old.at.path == new.at.path)
+    };
+    let new = after.archive.iter().filter(|file| file.is_awaited && !is_known(file));
+    let sightings = new.map(|Archived { at, .. }| Sighting {
+        id: GenerationId::new(None, &after.path, at, Span::default()),
+        file: at.id,
+        first: Span::default(),
+        head: Span::default(),
+        awaited: Some(at.clone()),
+    });
+    sightings.collect()
 }
 
 fn unidentified(files: &mut [Generation]) -> impl Iterator<Item = &mut Generation> {

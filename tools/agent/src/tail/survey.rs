@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::census::Name;
 use super::log::Log;
 use super::names::{Family, RotatedName, Scheme, Stamp, prefixes, split_extension};
 use crate::file_identity::{Disk, FileId, FileStat, uncompressed_name};
@@ -39,6 +40,12 @@ pub struct Sibling {
     pub is_awaited: bool,
 }
 
+impl Sibling {
+    pub const fn census_name(&self) -> Name {
+        Name::Sibling { scheme: self.name.scheme, is_selected: self.is_selected }
+    }
+}
+
 impl Survey {
     /// Lists the siblings of a log. `new_target` is where its path leads now, if that is a link.
     pub fn take(log: &Log, new_target: Option<&str>, inputs: &[Arc<Input>], disk: &mut dyn Disk) -> Self {
@@ -62,6 +69,11 @@ impl Survey {
 
     pub fn files(&self) -> impl Iterator<Item = &FileStat> {
         self.siblings.iter().map(|sibling| &sibling.at).chain(&self.distant)
+    }
+
+    /// Whether rotation may have given a file its name, in whichever directory.
+    pub fn has_rotated_name(&self, file: &FileStat) -> bool {
+        self.locations.iter().any(|(_, base)| has_rotated_name(base, split(&file.path).1))
     }
 
     /// Whether a second survey of the log at `path` finds the same files under the same names.

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use super::verdicts::{Found, Listed};
 use super::{Candidate, Search};
 use crate::file_identity::{FileStat, Fingerprint, NANOS_PER_SECOND};
 use crate::tail::log::{Archived, FileState, Role};
@@ -106,16 +107,32 @@ impl Search<'_> {
         self.log.archive.push(Archived { at, absent: false, ..old });
     }
 
-    /// Reads the unknown siblings. Those that are archived files in a new form go back to the archive.
-    pub(super) fn examine(&mut self, siblings: Vec<Sibling>, vanished: &mut Vec<Archived>) -> Vec<Candidate> {
+    /// Reads the unknown siblings. Those that are archived files in a new form go back to the archive, and
+    /// those that can't or needn't be read go to `listing`.
+    pub(super) fn examine(
+        &mut self,
+        siblings: Vec<Sibling>,
+        vanished: &mut Vec<Archived>,
+        listing: &mut Vec<Listed>,
+    ) -> Vec<Candidate> {
         let mut candidates = Vec::new();
         for sibling in siblings {
-            let id = sibling.at.id;
-            match self.examine_one(sibling.clone(), vanished) {
-                Ok(candidate) => candidates.extend(candidate),
-                Err(error) => self.defer(sibling, error, vanished),
+            let at = &sibling.at;
+            // Some compressors round the time down to the second.
+            let is_old = !sibling.is_awaited
+                && self.log.cursor.cutoff.is_some_and(|cutoff| at.mtime < cutoff - cutoff % NANOS_PER_SECOND);
+            if sibling.is_foreign || (is_old && (at.is_compressed() || vanished.is_empty())) {
+                let end = if at.is_compressed() { 0 } else { at.len };
+                let print = Fingerprint::take(at, end, self.disk).unwrap_or_default();
+                listing.push(Listed::of_sibling(&sibling, Found::Unexamined(print)));
+            } else {
+                match self.examine_one(sibling.clone(), vanished) {
+                    Ok(candidate) => candidates.extend(candidate),
+                    Err(error) if self.explains_unreadable(&sibling, &error, vanished) => {}
+                    Err(error) => listing.push(Listed::of_sibling(&sibling, Found::Unreadable(error))),
+                }
             }
-            self.disk.close(id);
+            self.disk.close(at.id);
         }
         candidates
     }
@@ -126,16 +143,6 @@ impl Search<'_> {
         vanished: &mut Vec<Archived>,
     ) -> io::Result<Option<Candidate>> {
         let at = sibling.at.clone();
-        // Some compressors round the time down to the second.
-        let is_old = !sibling.is_awaited
-            && self.log.cursor.cutoff.is_some_and(|cutoff| at.mtime < cutoff - cutoff % NANOS_PER_SECOND);
-        if sibling.is_foreign || (is_old && (at.is_compressed() || vanished.is_empty())) {
-            let end = if at.is_compressed() { 0 } else { at.len };
-            let print = Fingerprint::take(&at, end, self.disk).unwrap_or_default();
-            self.archive(at, print, Role::Foreign);
-            return Ok(None);
-        }
-
         let same = vanished.iter().position(|old| self.is_repacked(&old.at, &old.print, &at));
         if let Some(index) = same.filter(|index| !matches!(vanished[*index].role, Role::CopyOf(_))) {
             self.keep(vanished.remove(index), at);

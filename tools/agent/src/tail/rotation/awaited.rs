@@ -1,7 +1,7 @@
 //! Keeps the rotated files that can't be read yet. Pure.
 //!
 //! Such a file is *awaited*: the archive lists it, so that newer files need not wait, and each search tries
-//! it again. Whether it was at the log's path is decided when it is first found, since the files that show
+//! it again. The census decides only once whether the file was at the log's path, since the files that show
 //! that move on. It is lost if it goes before it was read.
 
 use std::io;
@@ -66,32 +66,24 @@ impl Search<'_> {
         }
     }
 
-    /// Decides about a sibling that can't be read. It is reported only if the log needs it.
-    pub(super) fn defer(&mut self, sibling: Sibling, error: io::Error, vanished: &mut Vec<Archived>) {
+    /// Whether a sibling that can't be read has gone, or is a known file in a new form. An archived file goes
+    /// back to the archive.
+    pub(super) fn explains_unreadable(
+        &mut self,
+        sibling: &Sibling,
+        error: &io::Error,
+        vanished: &mut Vec<Archived>,
+    ) -> bool {
+        if sibling.is_awaited {
+            return false;
+        }
+
         let at = &sibling.at;
-        let is_incomplete = error.kind() == io::ErrorKind::InvalidData;
-        if !sibling.is_awaited {
-            if let Some(index) = vanished.iter().position(|old| !old.absent && has_time_of(at, &old.at)) {
-                self.keep(vanished.remove(index), sibling.at);
-                return;
-            }
-            if error.kind() == io::ErrorKind::NotFound || self.is_unreadable_copy(at, vanished) {
-                return;
-            }
+        if let Some(index) = vanished.iter().position(|old| !old.absent && has_time_of(at, &old.at)) {
+            self.keep(vanished.remove(index), at.clone());
+            return true;
         }
-
-        // A file with a wrong mode may have been passed over by a release that kept no list of those.
-        let live = self.log.cursor.live();
-        let is_older = !is_incomplete && live.is_some_and(|file| at.id.birth < file.at.id.birth);
-        let is_awaited = self.is_unseen_generation(&sibling) || (is_older && self.is_new_rotated(&sibling));
-        if is_awaited {
-            self.log.archive.push(Archived::awaited(at.clone()));
-        }
-
-        // It may also be the copy of a missing generation.
-        if is_awaited || self.log.cursor.files.iter().any(|file| file.state == FileState::Missing) {
-            self.findings.unreadable.push((sibling.at, error));
-        }
+        error.kind() == io::ErrorKind::NotFound || self.is_unreadable_copy(at, vanished)
     }
 
     /// Whether an archive is, or is becoming, the copy of a file that the log reads or has just finished.

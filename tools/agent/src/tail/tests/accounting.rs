@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::agent::Agent;
 use super::simulation::{LOG, Mode, Setup, Simulation, Step, copy};
+use crate::config::Config;
 
 const SETUP: Setup = Setup {
     mode: Mode::Rename,
@@ -111,6 +112,36 @@ fn a_file_whose_end_was_seen_after_its_rotation_or_deletion_is_no_loss() {
 }
 
 #[test]
+fn a_finished_file_that_has_gone_delays_no_newer_one() {
+    let mut agent = started(SETUP, |disk| write(disk, LOG));
+    rotate(&mut agent.tail.disk, ".1");
+    agent.poll(10, 100);
+
+    let mut committed = agent.commit();
+    agent.tail.disk.perform(Step::Remove(format!("{LOG}.1")));
+    write(&mut agent.tail.disk, LOG);
+    let mut agent = agent.restart(&mut committed);
+    agent.poll(10, 100);
+    assert_eq!(counts(&agent), (12, 0, 0));
+}
+
+#[test]
+fn a_finished_file_stays_so_if_it_is_compressed_while_its_topic_is_paused() {
+    let mut agent = started(SETUP, |disk| write(disk, LOG));
+    rotate(&mut agent.tail.disk, ".1");
+    agent.poll(10, 100);
+
+    let mut committed = agent.commit();
+    compress(&mut agent.tail.disk, &format!("{LOG}.1"), &format!("{LOG}.1.gz"));
+    let mut agent = agent.restart(&mut committed);
+    agent.tail.set_paused(&Config::default().topic_of(None), true);
+    agent.poll(10, 100);
+
+    let agent = restart(agent, |disk| disk.perform(Step::Remove(format!("{LOG}.1.gz"))));
+    assert_eq!(counts(&agent), (6, 0, 0));
+}
+
+#[test]
 fn only_the_archives_from_since_the_last_run_with_a_selected_name_are_read() {
     let archive = |disk: &mut Simulation, path: &str| {
         write(disk, path);
@@ -197,6 +228,30 @@ fn a_rotated_file_that_was_unreadable_is_read_later_or_counted() {
     agent.tail.disk.perform(Step::Remove(format!("{LOG}.1")));
     settle(&mut agent);
     assert_eq!(counts(&agent), (12, 1, 0));
+}
+
+#[test]
+fn an_unreadable_file_that_only_a_killed_run_has_seen_is_read_later_or_counted() {
+    for (is_deleted, expected) in [(false, (18, 0, 0)), (true, (12, 1, 0))] {
+        let mut agent = started(SETUP, |disk| write(disk, LOG));
+        let mut committed = agent.commit();
+        rotate(&mut agent.tail.disk, ".2");
+        let inode = agent.tail.disk.names[LOG];
+        agent.tail.disk.denied.insert(inode);
+        write(&mut agent.tail.disk, LOG);
+        settle(&mut agent);
+        rotate(&mut agent.tail.disk, ".1");
+        write(&mut agent.tail.disk, LOG);
+        settle(&mut agent);
+
+        agent.tail.disk.denied.clear();
+        if is_deleted {
+            agent.tail.disk.perform(Step::Remove(format!("{LOG}.1")));
+        }
+        let mut agent = agent.restart(&mut committed);
+        settle(&mut agent);
+        assert_eq!(counts(&agent), expected);
+    }
 }
 
 #[test]

@@ -81,6 +81,33 @@ fn a_file_that_was_rotated_out_of_sight_is_counted_and_a_single_rotation_is_not(
 }
 
 #[test]
+fn a_file_out_of_sight_that_only_a_killed_run_has_seen_is_read_under_its_id() {
+    for (rotate, lines) in
+        [(rename as Rotate, 2), (rename, 6), (copy_and_truncate, 2), (copy_and_truncate, 6)]
+    {
+        let mut agent = agent_after(6);
+        let mut committed = agent.commit();
+        rotate(&mut agent.tail.disk, "/log/old/app.log-20250601");
+        agent.tail.disk.perform(Step::Write(lines));
+        settle(&mut agent);
+
+        // No run sees the third file, so only that one is skipped.
+        for date in ["20250602", "20250603"] {
+            agent.tail.disk.perform(Step::Write(1));
+            rotate(&mut agent.tail.disk, &format!("/log/old/app.log-{date}"));
+        }
+        let mut agent = agent.restart(&mut committed);
+        settle(&mut agent);
+
+        let disk = &agent.tail.disk;
+        assert_eq!(
+            (agent.delivered.len(), disk.identities.len(), disk.lost_files),
+            (7 + lines, 7 + lines, 1)
+        );
+    }
+}
+
+#[test]
 fn no_file_out_of_sight_goes_uncounted_if_a_rotation_runs_during_the_start() {
     let old = |number: usize| format!("/log/old/app.log.{number}");
     let rotation = |kept: usize| {
@@ -267,12 +294,14 @@ fn a_shortened_file_keeps_its_id_only_after_an_unclean_stop() {
 #[test]
 fn a_shortened_file_keeps_its_id_if_it_is_rotated_before_the_agent_starts() {
     for rotate in [rename, copy_and_truncate] {
-        let agent = restart(agent_after(10), true, |disk| {
-            disk.perform(Step::Shorten(7 * LINE));
-            disk.perform(Step::Write(1));
-            rotate(disk, "/log/app.log.1");
-        });
-        assert_eq!((agent.tail.disk.identities.len(), agent.tail.disk.lost_files), (11, 0));
+        for rotated in ["/log/app.log.1", "/log/old/app.log.1"] {
+            let agent = restart(agent_after(10), true, |disk| {
+                disk.perform(Step::Shorten(7 * LINE));
+                disk.perform(Step::Write(1));
+                rotate(disk, rotated);
+            });
+            assert_eq!((agent.tail.disk.identities.len(), agent.tail.disk.lost_files), (11, 0), "{rotated}");
+        }
     }
 }
 
