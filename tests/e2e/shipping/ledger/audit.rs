@@ -130,9 +130,8 @@ pub fn check(hosts: &[Host], rows: &[Row], end: Tick) -> Vec<String> {
             }
 
             // After a kill the agent may report a file again, and under another name.
-            let may_be_unnamed =
-                |file: &&Generation| !ids.contains_key(&file.created) || may_be_out_of_reach(host, log, file);
-            if other_ids.max(unnamed.min(1)) > log.generations.iter().filter(may_be_unnamed).count() {
+            let unshipped = log.generations.iter().filter(|file| !ids.contains_key(&file.created)).count();
+            if other_ids.max(unnamed.min(1)) > unshipped {
                 violations.push(format!("{} {:?} reports files that it never had", host.name, log.rotation));
             }
 
@@ -181,7 +180,7 @@ pub fn check(hosts: &[Host], rows: &[Row], end: Tick) -> Vec<String> {
 /// Whether the agent can't know that a file had no further lines: the file has gone or was cut, and the agent
 /// has had no time to see its end after its rotation.
 fn may_seem_lost(host: &Host, log: &Log, file: &Generation, end: Tick) -> bool {
-    if log.cut_lines.range(file.lines.clone()).next().is_some() || may_be_out_of_reach(host, log, file) {
+    if log.cut_lines.range(file.lines.clone()).next().is_some() {
         return true;
     }
     let Some(deleted) = file.deleted else { return false };
@@ -191,14 +190,6 @@ fn may_seem_lost(host: &Host, log: &Log, file: &Generation, end: Tick) -> bool {
     let has_had_time =
         host.uptimes(end).any(|up| up.start < deleted && up.start.max(settled) + READ_TICKS <= up.end);
     !has_had_time || host.spool != Spool::Ample
-}
-
-/// Whether a file went out of sight, and the agent went down while its position may have been unsaved or
-/// about to be cut. The agent then reports the file without reading it, although its lines may have arrived.
-fn may_be_out_of_reach(host: &Host, log: &Log, file: &Generation) -> bool {
-    let Some(rotated) = file.rotated else { return false };
-    let unsaved = file.created..rotated + READ_TICKS;
-    log.rotation.is_out_of_sight() && host.downtimes.iter().any(|down| unsaved.contains(&down.start))
 }
 
 /// The index of the line that a row has, if it was written.

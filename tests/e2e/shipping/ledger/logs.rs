@@ -94,7 +94,7 @@ pub struct Generation {
     file: PathBuf,
 }
 
-/// An archive that has only its first half.
+/// An archive that lacks about its second half.
 struct Growing {
     original: PathBuf,
     rest: Vec<u8>,
@@ -210,6 +210,17 @@ impl Log {
 
         file.write_all(text.as_bytes()).expect("written");
         self.generations.last_mut().expect("the live file").lines.end = self.lines.len();
+        self.grow_archive();
+    }
+
+    /// Adds a byte to the incomplete archive. Ticks grow on a busy machine, and the agent takes an archive
+    /// that stands still for a corrupt one.
+    fn grow_archive(&mut self) {
+        let (Some(growing), [.., last, _]) = (&mut self.growing, &self.generations[..]) else { return };
+        if growing.rest.len() > 1 {
+            let mut archive = File::options().append(true).open(&last.file).expect("writable");
+            archive.write_all(&[growing.rest.remove(0)]).expect("written");
+        }
     }
 
     /// Removes the live file's last lines, as a power cut does with those that were not synced.
