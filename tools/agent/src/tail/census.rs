@@ -202,7 +202,9 @@ impl Loss {
             losses.push(Self { id: None, cause: Cause::Gone(0) });
         }
 
-        losses.extend(in_vain.iter().map(|file| Self::of_unread(file, Cause::NeverReadable)));
+        // A sighting shows that an awaited file has become readable since, and stands for that file.
+        let unread = in_vain.iter().filter(|file| before.sightings.iter().all(|seen| seen.file != file.id));
+        losses.extend(unread.map(|file| Self::of_unread(file, Cause::NeverReadable)));
         losses.extend(after.sightings.iter().map(|gone| Self { id: Some(gone.id), cause: Cause::Gone(0) }));
         losses
     }

@@ -231,6 +231,19 @@ fn a_rotated_file_that_was_unreadable_is_read_later_or_counted() {
 }
 
 #[test]
+fn an_awaited_file_that_was_opened_and_deleted_before_a_reload_is_no_loss() {
+    let mut agent = with_denied_file();
+    let mut committed = agent.commit();
+    agent.tail.disk.denied.clear();
+    agent.poll(10, 100);
+    agent.tail.disk.perform(Step::Remove(format!("{LOG}.1")));
+
+    let mut agent = agent.reload(&mut committed);
+    settle(&mut agent);
+    assert_eq!(counts(&agent), (18, 0, 0));
+}
+
+#[test]
 fn an_unreadable_file_that_only_a_killed_run_has_seen_is_read_later_or_counted() {
     for (is_deleted, expected) in [(false, (18, 0, 0)), (true, (12, 1, 0))] {
         let mut agent = started(SETUP, |disk| write(disk, LOG));
