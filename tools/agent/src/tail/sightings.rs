@@ -44,7 +44,7 @@ pub fn identify(log: &mut Log, disk: &mut dyn Disk) -> Vec<Sighting> {
     new
 }
 
-/// The sightings of the files that a search from `before` to `after` has begun to await, or has found
+/// The sightings of the plain files that a search from `before` to `after` has begun to await, or has found
 /// renamed.
 pub fn of_awaited(before: &Log, after: &Log) -> Vec<Sighting> {
     let is_known = |new: &Archived| {
@@ -53,7 +53,10 @@ pub fn of_awaited(before: &Log, after: &Log) -> Vec<Sighting> {
             .iter()
             .any(|old| old.is_awaited && old.at.id == new.at.id && old.at.path == new.at.path)
     };
-    let new = after.archive.iter().filter(|file| file.is_awaited && !is_known(file));
+
+    // An archive that still grows may turn out to be a copy, and no later sighting would say so.
+    let awaited = after.archive.iter().filter(|file| file.is_awaited && !file.at.is_compressed());
+    let new = awaited.filter(|file| !is_known(file));
     let sightings = new.map(|Archived { at, .. }| Sighting {
         id: GenerationId::new(None, &after.path, at, Span::default()),
         file: at.id,
