@@ -178,6 +178,7 @@ fn throttle(table: &Table, partition: &Partition) -> impl FnMut(usize) {
         COMPACTION_READ_BYTES_TOTAL.increment(bytes as u64);
         let limit = table.configs().log_cleaner_io_max_bytes_per_second / table.dirs().open.len() as f64;
         loggos_scheduler::sleep_after(device, last_read.elapsed(), bytes, Some(limit));
+        loggos_scheduler::read_in_background(device);
         last_read = Instant::now();
     }
 }

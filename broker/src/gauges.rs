@@ -27,7 +27,7 @@ loggos_metrics::declare! {
     JOURNAL_USED_RATIO: Gauge(Number) = "loggos_journal_used_ratio",
         "The share of the commit journal that awaits a checkpoint; at 1, appends wait";
     BACKGROUND_PAUSES_TOTAL: Counter(Count) = "loggos_background_pauses_total",
-        "Steps of background work that paused because producers kept the journal busy";
+        "Steps of background or bulk work that paused to let the journal's writes pass";
     DIRECT_WRITE_FALLBACKS_TOTAL: Counter(Count) = "loggos_direct_write_fallbacks_total",
         "Direct writes that had to go through the page cache";
 }

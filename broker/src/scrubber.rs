@@ -106,7 +106,7 @@ impl Scrubber {
             let began = Instant::now();
             let device = log.device();
             let scrubbed = spawn_in_background(move || {
-                loggos_scheduler::split_reads_if_busy(device);
+                loggos_scheduler::read_in_background(device);
                 log.repairer()
                     .scrub(at, CHUNK_BYTES)
                     .and_then(|found| log.repairer().survey().map(|()| found))

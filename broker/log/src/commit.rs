@@ -5,11 +5,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::{self, Journal, Lsn};
 use loggos_storage::reserve::Reserve;
-use loggos_sync::Mutex;
+use loggos_sync::{Instant, Mutex};
 
 use crate::activity::Activity;
 use crate::entry::{Replica, Written};
@@ -51,6 +52,7 @@ pub(super) struct Commit {
     /// The log directory.
     path: PathBuf,
     pub is_inline: bool,
+    opened_at: Instant,
     journal: Journal,
     pub reserve: Reserve,
     syncs: Arc<SyncPool>,
@@ -129,6 +131,7 @@ impl Commit {
         Ok(Self {
             path: path.to_owned(),
             is_inline: options.inline,
+            opened_at: Instant::now(),
             journal,
             reserve,
             syncs,
@@ -149,6 +152,11 @@ impl Commit {
             to_repair: Mutex::default(),
             activity: Activity::default(),
         })
+    }
+
+    /// The time since the directory was opened. It stands still in an inline one, so that seeds replay.
+    pub(super) fn now(&self) -> Duration {
+        if self.is_inline { Duration::ZERO } else { self.opened_at.elapsed() }
     }
 
     pub(super) fn want_checkpoint(&self) {

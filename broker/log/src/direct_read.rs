@@ -71,10 +71,6 @@ impl ReadAhead {
         self.0.segment.device()
     }
 
-    pub const fn bytes(&self) -> usize {
-        self.0.len
-    }
-
     /// This read-ahead as a direct read, if that is better and there is memory for it.
     pub fn direct(&self, previous: &LogSlice) -> Option<DirectRead> {
         let LogSlice { segment, file, position, len, .. } = &self.0;
@@ -104,10 +100,6 @@ impl DirectRead {
     /// A direct read of these bytes, if there is memory for it.
     pub fn of(slice: &LogSlice) -> Option<Self> {
         Reservation::new(slice.len).map(|memory| Self(slice.clone(), memory))
-    }
-
-    pub const fn bytes(&self) -> usize {
-        self.0.len
     }
 
     /// Waits for the disk. After a failure, as without support for direct I/O, it fills the page cache.

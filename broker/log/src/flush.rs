@@ -10,16 +10,20 @@
 //! gaps, and replay never has to scan a segment between two of them.
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::Offset;
+use loggos_storage::contention::Bulk;
 use loggos_storage::journal::Lsn;
 use loggos_sync::Instant;
 
+use crate::backlog_credit::BacklogCredit;
 use crate::entry::Written;
 use crate::policy::FlushPolicy;
+use crate::segment::Segment;
 use crate::{Log, LogError, Recorded, TopicConfig};
 
 /// A log that holds back more than this flushes, whatever its policy says.
@@ -28,10 +32,6 @@ const HELD_BYTES_MAX: usize = 4 << 20;
 const WRITEBACK_BYTES: usize = loggos_storage::contention::STEP_BYTES;
 /// After a fetch, so many appended bytes go through the page cache, where the next fetches find them.
 const CACHED_AFTER_FETCH: usize = 256 << 20;
-/// While bandwidth is scarce, a log with this backlog is worth a sync: three of Java's default batches.
-const BACKLOGGED_FROM: usize = 44 << 10;
-/// Each response empties a backlog, and the next requests refill it. So it counts for this many more bytes.
-const BACKLOGGED_FOR: usize = 256 << 10;
 /// Before a direct write, space is reserved for this many times its size, up to a bound.
 const RESERVED_WRITES: usize = 4;
 const RESERVED_BYTES_MAX: usize = 16 << 20;
@@ -50,8 +50,7 @@ pub(super) struct Unflushed {
     is_watched: bool,
     /// Bytes journalled since the last writeback.
     dirty_bytes: usize,
-    /// For how many more bytes the log counts as backlogged.
-    backlog_credit: usize,
+    backlog_credit: BacklogCredit,
     sync: SegmentSync,
     /// The end of the batches that only a checkpoint can flush.
     gap: Option<Offset>,
@@ -140,7 +139,7 @@ impl Unflushed {
     fn may_bypass(&self, log: &Log, more_bytes: usize) -> bool {
         let commit = &log.commit;
         let is_large = self.backlog(log) + more_bytes >= commit.bypass_threshold;
-        let saves_bandwidth = self.backlog_credit > 0 && commit.throughput.is_bandwidth_scarce();
+        let saves_bandwidth = self.backlog_credit.is_left() && commit.throughput.is_bandwidth_scarce();
         (is_large || saves_bandwidth) && self.gap.is_none() && commit.may_bypass(self.reset_at)
     }
 
@@ -160,11 +159,7 @@ impl Unflushed {
         self.records += u64::try_from(header.record_count).unwrap_or(0).max(1);
         self.bytes += written.batch.len();
 
-        self.backlog_credit = if self.backlog(log) >= BACKLOGGED_FROM {
-            BACKLOGGED_FOR
-        } else {
-            self.backlog_credit.saturating_sub(written.batch.len())
-        };
+        self.backlog_credit.note_append(written.batch.len(), self.backlog(log), || log.commit.now());
         self.held.push(written);
     }
 
@@ -228,9 +223,10 @@ impl Unflushed {
         }
 
         // A new log has no choice yet, so its rate says nothing about the routes.
-        if self.backlog_credit > 0 && log.commit.is_checkpointed(self.reset_at) {
+        if self.backlog_credit.is_left() && log.commit.is_checkpointed(self.reset_at) {
             log.commit.throughput.counts.backlogged.add(self.bytes as u64);
         }
+        log.commit.journal().device().note_journalled(!self.backlog_credit.is_left());
         self.note_dirty(log, self.bytes);
         log.commit.journal_batches(&log.core, self.take());
     }
@@ -309,8 +305,30 @@ impl Log {
         unflushed.is_watched
     }
 
+    /// While small appends arrive, writes out the held batches in steps that let those pass. Makes nothing
+    /// durable.
+    pub(super) fn write_out_held(&self) -> Result<(), LogError> {
+        if !self.device().limits(Bulk::Write) {
+            return Ok(());
+        }
+
+        let first_segment = self.writer.lock().unflushed.held.first().map(|first| first.segment);
+        for segment in first_segment.map(|first| self.segments_from(first)).unwrap_or_default() {
+            segment.write_out_within_budget().map_err(|error| LogError::io("sync", segment.path(), error))?;
+        }
+        Ok(())
+    }
+
+    fn segments_from(&self, base: Offset) -> Vec<Arc<Segment>> {
+        let segments = self.segments.read();
+        segments[segments.partition_point(|segment| segment.base < base)..].to_vec()
+    }
+
     /// The first half of a bypass: makes the held batches durable in their segments. Appends go on meanwhile.
     pub(super) fn sync_held(&self) -> Result<(), LogError> {
+        // This comes first, so that the sync also covers the batches that arrive meanwhile.
+        self.write_out_held()?;
+
         let first_segment = {
             let unflushed = &mut self.writer.lock().unflushed;
             assert_eq!(unflushed.sync, SegmentSync::Queued, "a log has one bypass at a time");
@@ -334,11 +352,7 @@ impl Log {
             first_segment
         };
 
-        let segments = {
-            let segments = self.segments.read();
-            segments[segments.partition_point(|segment| segment.base < first_segment)..].to_vec()
-        };
-        for segment in &segments {
+        for segment in self.segments_from(first_segment) {
             segment.sync().map_err(|error| LogError::io("sync", segment.path(), error))?;
         }
         Ok(())
@@ -356,6 +370,8 @@ impl Log {
         match (synced, std::mem::take(&mut unflushed.sync)) {
             (Ok(()), SegmentSync::Running(covered)) => {
                 debug_assert!(covered == 0 || unflushed.gap.is_none(), "no reference overtakes a gap");
+                unflushed.backlog_credit.note_sync(unflushed.bytes, || self.commit.now());
+
                 let later = unflushed.held.split_off(covered);
                 unflushed.bytes = later.iter().map(|written| written.batch.len()).sum();
                 let durable = std::mem::replace(&mut unflushed.held, later);

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Buf;
 use loggos_protocol::ids::Timestamp;
+use loggos_storage::contention;
 use loggos_storage::disk::{Disk, DiskFile, OpenMode};
 
 /// Bytes of an entry, and of the seal.
@@ -73,7 +74,7 @@ impl Index {
     pub(super) fn load(disk: &dyn Disk, path: &Path, len: u64) -> Option<Self> {
         let file = disk.open(path, OpenMode::default()).ok()?;
         let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
-        file.read_exact_at(&mut bytes, 0).ok()?;
+        read_from_start(file.as_ref(), &mut bytes).ok()?;
 
         let whole = bytes.len() / ENTRY * ENTRY;
         if !is_ascending(&bytes[..whole], len) {
@@ -212,7 +213,7 @@ impl Index {
         let mode = OpenMode { create: true, truncate: self.stored == 0, ..OpenMode::default() };
         let file = disk.open(&self.path, mode)?;
         let mut bytes = vec![0; self.stored * ENTRY];
-        file.read_exact_at(&mut bytes, 0)?;
+        read_from_start(file.as_ref(), &mut bytes)?;
 
         let seal = [
             SEAL_MAGIC.to_be_bytes(),
@@ -235,7 +236,7 @@ impl Index {
         let read = |file: Arc<dyn DiskFile>| {
             let stored = if self.needs_check() { sealed_entries(file.as_ref(), len)? } else { self.stored };
             let mut bytes = vec![0; stored * ENTRY];
-            file.read_exact_at(&mut bytes, 0).map(|()| bytes)
+            read_from_start(file.as_ref(), &mut bytes).map(|()| bytes)
         };
         let bytes = self.open(disk).and_then(read).unwrap_or_default();
 
@@ -259,6 +260,11 @@ impl Index {
     }
 }
 
+/// Reads many entries. Requests wait for the index's lock meanwhile, so the read waits for no other reader.
+fn read_from_start(file: &dyn DiskFile, bytes: &mut [u8]) -> io::Result<()> {
+    contention::in_foreground(|| file.read_exact_at(bytes, 0))
+}
+
 fn stored_entry(file: &dyn DiskFile, at: usize) -> io::Result<IndexEntry> {
     let mut bytes = [0; ENTRY];
     file.read_exact_at(&mut bytes, (at * ENTRY) as u64)?;
@@ -268,7 +274,7 @@ fn stored_entry(file: &dyn DiskFile, at: usize) -> io::Result<IndexEntry> {
 /// The number of entries, if the seal matches them and a segment of `len` bytes.
 fn sealed_entries(file: &dyn DiskFile, len: u64) -> io::Result<usize> {
     let mut bytes = vec![0; file.len()? as usize];
-    file.read_exact_at(&mut bytes, 0)?;
+    read_from_start(file, &mut bytes)?;
 
     let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "an index file is corrupt");
     let at = bytes.len().checked_sub(ENTRY).ok_or_else(corrupt)?;

@@ -4,7 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | `lib`, `log_core` | [`Log`]; the offsets, configs and health that its parts share |
-//! | `writer`, `flush` | appends, and the route by which they are flushed |
+//! | `writer`, `flush`, `backlog_credit` | appends, and the route by which they are flushed |
 //! | `segment_list`, `tail` | [`Segments`]; the positions of the last batches |
 //! | `sync_pool` | the threads that sync appends which bypass the journal |
 //! | `round_pacing` | when the next round of those syncs may begin |
@@ -39,6 +39,7 @@
 
 mod activity;
 mod aside;
+mod backlog_credit;
 mod cached_part;
 mod checkpoint;
 mod checksums;

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use loggos_protocol::batch::HEADER_LEN;
 use loggos_protocol::ids::Offset;
 use loggos_protocol::kafka::fetch_response::Records;
+use loggos_storage::contention::{Bulk, STEP_BYTES};
 use loggos_storage::disk::DiskFile;
 
 use crate::checksums::{Checked, Checksums};
@@ -280,7 +281,10 @@ impl LogSlice {
         if in_segment > 0 && is_ready() {
             return None;
         }
-        Some(ReadAhead(Self { len: bytes.max(READ_AHEAD_BYTES_MIN), ..next }))
+
+        // Within the budget the kernel reads nothing ahead, so less than a step would waste operations.
+        let least = if self.segment.device().limits(Bulk::Read) { STEP_BYTES } else { READ_AHEAD_BYTES_MIN };
+        Some(ReadAhead(Self { len: bytes.max(least), ..next }))
     }
 
     /// Marks these bytes to be checked before they are sent again, because the disk couldn't read them.

@@ -16,11 +16,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use futures::channel::oneshot;
+use loggos_storage::contention::Bulk;
 use loggos_storage::sizing::WINDOW_BYTES_MIN;
 use loggos_sync::thread::{self, JoinHandle};
 use loggos_sync::{Condvar, Instant, Mutex, MutexGuard, unlocked};
 
-use crate::parallel::WAITING_STACK_BYTES;
+use crate::parallel::{self, WAITING_STACK_BYTES};
 use crate::round_pacing::RoundPacing;
 use crate::throughput::Throughput;
 use crate::{Log, LogError};
@@ -181,12 +182,16 @@ impl SyncPool {
         state.round = Some(Round { size, ready: Vec::new(), synced: Vec::new() });
 
         // With all data under way, the first sync's commit also has the other files' new lengths.
-        for log in &logs {
-            watched(state, || {
-                if let Some(active) = log.segments.active() {
-                    active.start_writeback();
-                }
-            });
+        if logs.first().is_some_and(|log| log.device().limits(Bulk::Write)) {
+            watched(state, || write_out_within_budget(&logs));
+        } else {
+            for log in &logs {
+                watched(state, || {
+                    if let Some(active) = log.segments.active() {
+                        active.start_writeback();
+                    }
+                });
+            }
         }
 
         state.round = Some(Round { size, ready: logs, synced: Vec::new() });
@@ -292,6 +297,19 @@ impl SyncPool {
         }
         while self.step() {}
     }
+}
+
+/// Writes out the held batches of a round's logs, several at once so that the device's budget is used.
+fn write_out_within_budget(logs: &[Arc<Log>]) {
+    let rest = Mutex::new(logs.iter());
+    parallel::together(logs.len().min(DEPTH_MAX), || {
+        for log in std::iter::from_fn(|| rest.lock().next()) {
+            // The file remembers the error, so the log's sync fails too and acknowledges nothing.
+            if let Err(error) = log.write_out_held() {
+                log.note_failure(&error);
+            }
+        }
+    });
 }
 
 /// Runs `operation` without the lock, and lists it for [`SyncPool::waits_at`] meanwhile.

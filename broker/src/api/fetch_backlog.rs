@@ -99,8 +99,7 @@ impl Backlog {
                 reads.extract_if(.., |read| read.device().number() == device.number()).collect();
             let Ok(permit) = self.permits(device).try_acquire_owned() else { continue };
             loggos_scheduler::spawn_reading(device, move || {
-                let bytes = own.iter().map(ReadAhead::bytes).sum();
-                loggos_scheduler::paced(device, bytes, || own.into_iter().for_each(ReadAhead::run));
+                own.into_iter().for_each(ReadAhead::run);
                 drop(permit);
             });
         }
@@ -108,9 +107,7 @@ impl Backlog {
 
     pub(super) fn begin_direct_read(&self, key: PartitionKey, read: DirectRead) {
         let (fetched, is_fetched) = oneshot::channel();
-        let reading = loggos_scheduler::spawn_reading(read.device(), move || {
-            loggos_scheduler::paced(read.device(), read.bytes(), || read.run())
-        });
+        let reading = loggos_scheduler::spawn_reading(read.device(), move || read.run());
         let task = tokio::spawn(async move {
             tokio::time::timeout(HOLD, is_fetched).await.ok()?.ok()?;
             reading.await.ok()?

@@ -247,11 +247,10 @@ impl Shares {
         if !slice.trim() {
             let partition = Arc::clone(partition);
             let is_backlog = slice.has_more();
-            let bytes = slice.len();
             let device = partition.log().device();
             let check = move || partition.check(&mut slice).map(|()| slice);
             let checked = if is_backlog {
-                loggos_scheduler::spawn_reading(device, move || loggos_scheduler::paced(device, bytes, check))
+                loggos_scheduler::spawn_reading(device, check)
             } else {
                 tokio::task::spawn_blocking(check)
             };

@@ -251,7 +251,7 @@ impl Uploader {
             let device = partition.log().device();
             let revoke_memory = memory.revoker();
             let next = in_background(WORK_DEADLINE, move || {
-                loggos_scheduler::split_reads_if_busy(device);
+                loggos_scheduler::read_in_background(device);
                 let built = upload.next(rand::random(), clock::now());
                 built.map(|built| (upload, built, memory))
             });

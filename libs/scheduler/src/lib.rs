@@ -61,10 +61,11 @@ pub fn busy_device() -> Option<Device> {
     Device::all().into_iter().find(|device| is_busy(*device))
 }
 
-/// How many steps of background work have paused for acknowledgements.
+/// How many steps of background or bulk work have paused for acknowledgements.
 pub fn pauses() -> u64 {
     // Its regular calls also keep the load from being averaged over a long idle time.
-    Device::all().into_iter().map(|device| with_policy(device, |policy, _| policy.pauses)).sum()
+    let pauses = |device: Device| with_policy(device, |policy, _| policy.pauses) + device.step_waits();
+    Device::all().into_iter().map(pauses).sum()
 }
 
 /// How long background work pauses after a step that `took` so long for so many bytes. `limit` is the work's
@@ -73,19 +74,18 @@ pub fn pause_after(device: Device, took: Duration, bytes: usize, limit: Option<f
     with_policy(device, |policy, now| policy.pause_after(now, took, bytes, limit))
 }
 
-/// Makes the current background job read in small steps, if this device is busy.
-pub fn split_reads_if_busy(device: Device) {
-    contention::split_reads(is_busy(device));
+/// Makes the reads of the current background job take this device's budget for bulk bytes.
+pub fn read_in_background(device: Device) {
+    contention::read_in_background(Some(device));
 }
 
 /// Sleeps for [`pause_after`] on a background thread, which must hold no lock that a request needs.
 pub fn sleep_after(device: Device, took: Duration, bytes: usize, limit: Option<f64>) {
     std::thread::sleep(pause_after(device, took, bytes, limit));
-    split_reads_if_busy(device);
 }
 
 /// Runs a step on a background thread, and sleeps after it.
-pub fn paced<T>(device: Device, bytes: usize, step: impl FnOnce() -> T) -> T {
+fn paced<T>(device: Device, bytes: usize, step: impl FnOnce() -> T) -> T {
     let began = Instant::now();
     let done = step();
     sleep_after(device, began.elapsed(), bytes, None);

@@ -11,7 +11,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinHandle};
 
-use crate::{Device, PerDevice, split_reads_if_busy};
+use crate::{Device, PerDevice, read_in_background};
 
 /// For the coordinator's snapshots and its other files.
 const COORDINATION_BLOCKING_THREADS: usize = 8;
@@ -76,13 +76,14 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     // Boxed, so that tokio's task is compiled for each result type and not for each closure.
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(move || {
         let done = work();
-        contention::split_reads(false);
+        contention::read_in_background(None);
         done
     });
     background().spawn_blocking(work)
 }
 
-/// As [`spawn_blocking`], for reads from `device` of which clients can cause any number.
+/// As [`spawn_blocking`], for reads from `device` of which clients can cause any number. They take the
+/// device's budget, and so need no pauses.
 pub fn spawn_reading<T: Send + 'static>(
     device: Device,
     work: impl FnOnce() -> T + Send + 'static,
@@ -92,7 +93,7 @@ pub fn spawn_reading<T: Send + 'static>(
     let spawn = move |permit| {
         spawn_blocking(move || {
             let _permit = permit;
-            split_reads_if_busy(device);
+            read_in_background(device);
             work()
         })
     };

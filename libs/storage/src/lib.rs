@@ -9,7 +9,7 @@
 //! | [`buffer`] | reused memory for large requests, journal writes and uploads |
 //! | [`pool`] | keeps such memory for a few seconds |
 //! | [`sizing`] | how many bytes in flight the machine can afford |
-//! | [`contention`] | the journals' share of each disk, and background reads in small steps |
+//! | [`contention`] | the journals' share of each disk, and its budget for bulk bytes in flight |
 //! | [`probe`] | whether a disk takes a durable write; scratch files for timing it |
 //! | [`reserve`] | space that is kept for the writes that end a full disk |
 //! | [`space`] | the size and the free space of a file system |

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::contention::Device;
 use crate::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode};
 use crate::write_behind::WriteBehind;
 
@@ -30,7 +31,7 @@ impl ScratchFile {
 
         self.file.enqueue([bytes], self.len);
         self.len += len;
-        self.file.drain_direct()?;
+        self.file.drain_direct(Device::unknown())?;
         self.file.sync_data()
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use loggos_sync::Mutex;
 
+use crate::contention::{Bulk, Device};
 use crate::disk::DiskFile;
 use crate::staging;
 
@@ -95,11 +96,11 @@ impl WriteBehind {
         self.writing.is_locked()
     }
 
-    /// Writes the queued bytes by direct I/O, and waits for the disk.
+    /// Writes the queued bytes by direct I/O within the budget of the file's `device`, and waits for the disk.
     ///
     /// # Errors
     /// The disk's. The bytes stay queued then.
-    pub fn drain_direct(&self) -> io::Result<()> {
+    pub fn drain_direct(&self, device: Device) -> io::Result<()> {
         self.drain(|queue, range| {
             let pages = whole_pages(&range, self.page_bytes());
             if pages.is_empty() {
@@ -107,7 +108,7 @@ impl WriteBehind {
             }
 
             self.write_buffered(queue, range.start..pages.start)?;
-            self.write_pages(queue, pages.clone())?;
+            self.write_pages(device, queue, pages.clone())?;
             self.write_buffered(queue, pages.end..range.end)
         })
     }
@@ -145,14 +146,24 @@ impl WriteBehind {
         self.file.write_all_at(&parts, range.start)
     }
 
-    fn write_pages(&self, queue: &Queue, pages: Range<u64>) -> io::Result<()> {
+    fn write_pages(&self, device: Device, queue: &Queue, pages: Range<u64>) -> io::Result<()> {
         staging::with((pages.end - pages.start) as usize, |staging| {
             pages.clone().step_by(staging.len()).try_for_each(|position| {
                 let len = staging.len().min((pages.end - position) as usize);
                 queue.copy_to(&mut staging[..len], position);
-                self.file.write_direct_at(&staging[..len], position)
+                self.write_in_steps(device, &staging[..len], position)
             })
         })
+    }
+
+    fn write_in_steps(&self, device: Device, pages: &[u8], position: u64) -> io::Result<()> {
+        let mut written = 0;
+        while written < pages.len() {
+            let step = device.begin_step(Bulk::Write, pages.len() - written);
+            self.file.write_direct_at(&pages[written..][..step.bytes()], position + written as u64)?;
+            written += step.bytes();
+        }
+        Ok(())
     }
 }
 
@@ -261,7 +272,7 @@ mod tests {
             for (step, len) in steps {
                 let (bytes, end) = (pattern(len..2 * len), model.len() as u64);
                 match step {
-                    0 => file.drain_direct().expect("written"),
+                    0 => file.drain_direct(Device::unknown()).expect("written"),
                     1 => file.drain_buffered().expect("written"),
                     2 => {
                         model.truncate(end.saturating_sub(len) as usize);
@@ -279,7 +290,7 @@ mod tests {
                 file.read_exact_at(&mut found, from as u64).expect("read");
                 prop_assert!(found == model[from..]);
             }
-            file.drain_direct().expect("written");
+            file.drain_direct(Device::unknown()).expect("written");
             prop_assert!(std::fs::read(dir.path().join("file")).expect("read") == model);
         }
     }
@@ -303,7 +314,7 @@ mod tests {
                 let (large, small) = all.split_at(2_500_000);
                 for part in [large].into_iter().chain(small.chunks(30_011)) {
                     file.enqueue([all.slice_ref(part)], file.len().expect("a length"));
-                    file.drain_direct().expect("written");
+                    file.drain_direct(Device::unknown()).expect("written");
                 }
             });
             while !writer.is_finished() {

@@ -103,7 +103,7 @@ impl SegmentFile {
 
         // A closed file was synced when it was closed, or by `sync_while_closed` above.
         if let Some(file) = self.if_open() {
-            file.drain_direct()
+            file.drain_direct(self.device())
                 .and_then(|()| file.sync_data())
                 .inspect_err(|error| self.invalidate(error))?;
         }
@@ -138,7 +138,7 @@ impl SegmentFile {
         self.check().ok()?;
         let len = self.len();
         if let Some(file) = self.if_open() {
-            file.drain_direct().inspect_err(|error| self.invalidate(error)).ok()?;
+            file.drain_direct(self.device()).inspect_err(|error| self.invalidate(error)).ok()?;
         }
         Some(Unsynced { len, rewrites: *rewrites })
     }

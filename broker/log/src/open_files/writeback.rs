@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use loggos_storage::contention::STEP_BYTES;
+use loggos_storage::contention::{Bulk, STEP_BYTES};
 use loggos_storage::disk::DiskFile;
 use loggos_storage::write_behind::WriteBehind;
 
@@ -14,6 +14,8 @@ use crate::throughput::ByteCount;
 /// The bounds of one writeback, for which timed flushes may wait.
 const WRITEBACK_STEPS: u64 = 4;
 const WRITEBACK_STEP_BYTES_MAX: u64 = 1 << 20;
+/// How often the write-out before a sync catches up with the appends that have arrived meanwhile.
+const WRITE_OUT_PASSES_MAX: usize = 4;
 
 impl SegmentFile {
     /// Sends the unsynced bytes on their way. The following sync reports any error.
@@ -49,6 +51,33 @@ impl SegmentFile {
             let _syncing = self.syncing.lock();
             self.check()?;
             on_step(self.write_out_before(&file, end)?);
+        }
+        Ok(())
+    }
+
+    /// Writes out the unsynced bytes within the device's budget. The following sync would hand the disk all
+    /// of them at once.
+    pub(crate) fn write_out_within_budget(&self) -> io::Result<()> {
+        let Some(file) = self.if_open() else { return Ok(()) };
+        let _syncing = self.syncing.lock();
+        self.check()?;
+
+        for pass in 0..WRITE_OUT_PASSES_MAX {
+            let len = self.len();
+            let mut position = self.written_back.load(Ordering::Acquire);
+            let has_caught_up = pass > 0 && len < position + STEP_BYTES as u64;
+            // The sync writes queued appends directly, and that takes the budget too.
+            if has_caught_up || file.has_queued() {
+                break;
+            }
+
+            while position < len {
+                // No page is written twice if a step ends between two pages.
+                let start = position - position % file.page_bytes();
+                let step = self.device().begin_step(Bulk::Write, (len - start) as usize);
+                position = start + step.bytes() as u64;
+                self.write_out_before(&file, position)?;
+            }
         }
         Ok(())
     }

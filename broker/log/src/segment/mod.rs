@@ -413,6 +413,10 @@ impl Segment {
         self.file.write_out_in_steps(on_step)
     }
 
+    pub(super) fn write_out_within_budget(&self) -> io::Result<()> {
+        self.file.write_out_within_budget()
+    }
+
     fn store_index(&self) -> io::Result<()> {
         let index = &mut self.index.lock().index;
         // The first entry only points at the start, so a small segment needs no file.

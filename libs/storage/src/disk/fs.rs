@@ -15,11 +15,13 @@ use rustix::fs::{AtFlags, CWD, FlockOperation};
 use rustix::io::Errno;
 
 use super::{DirEntry, Disk, DiskFile, FileSystem, OpenMode};
-use crate::contention::{self, Device};
+use crate::contention::{self, Bulk, Device, STEP_BYTES};
 use crate::space::disk_space;
 
 /// `pwritev` takes at most this many parts at once (`IOV_MAX`).
 const PARTS_LIMIT: usize = 1024;
+/// A read up to this size, such as a lookup, costs the disk less than a wait for its budget would.
+const SMALL_READ_BYTES: usize = 32 << 10;
 
 static DIRECT_WRITE_FALLBACKS: AtomicU64 = AtomicU64::new(0);
 
@@ -214,23 +216,41 @@ fn ignore_unsupported(synced: io::Result<()>, path: &Path) -> io::Result<()> {
 struct FsFile(File);
 
 impl FsFile {
-    fn read_in_steps(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+    /// Reads within the device's budget, and so without the kernel's read-ahead.
+    fn read_in_steps(&self, device: Device, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         let is_direct = platform::is_direct(&self.0)?;
-        let mut read = 0;
-        for step in buffer.chunks_mut(contention::STEP_BYTES) {
-            let at = position + read as u64;
-            if !is_direct {
-                // A read of pages that are requested already starts no read-ahead.
-                platform::will_need(&self.0, at, step.len() as u64);
-            }
+        if buffer.len() <= SMALL_READ_BYTES {
+            return self.read_without_read_ahead(buffer, position, is_direct);
+        }
 
-            let count = self.0.read_at(step, at)?;
+        let mut read = 0;
+        while read < buffer.len() {
+            let step = device.begin_step(Bulk::Read, buffer.len() - read);
+            let part = &mut buffer[read..][..step.bytes()];
+            let count = self.read_without_read_ahead(part, position + read as u64, is_direct)?;
             read += count;
-            if count < step.len() {
+            if count < step.bytes() {
                 break;
             }
         }
         Ok(read)
+    }
+
+    fn read_without_read_ahead(
+        &self,
+        buffer: &mut [u8],
+        position: u64,
+        is_direct: bool,
+    ) -> io::Result<usize> {
+        if !is_direct {
+            // A read of pages that are requested already starts no read-ahead. The kernel may cut a longer
+            // request short.
+            for start in (0..buffer.len()).step_by(STEP_BYTES) {
+                let len = STEP_BYTES.min(buffer.len() - start);
+                platform::will_need(&self.0, position + start as u64, len as u64);
+            }
+        }
+        self.0.read_at(buffer, position)
     }
 }
 
@@ -240,10 +260,9 @@ impl DiskFile for FsFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        if contention::splits_reads() {
-            self.read_in_steps(buffer, position)
-        } else {
-            self.0.read_at(buffer, position)
+        match contention::limiting_reads() {
+            Some(device) => self.read_in_steps(device, buffer, position),
+            None => self.0.read_at(buffer, position),
         }
     }
 
@@ -327,8 +346,8 @@ impl DiskFile for FsFile {
     }
 
     fn read_if_cached(&self, buffer: &mut [u8], position: u64) -> Option<bool> {
-        // A miss starts the kernel's read-ahead, which split reads are meant to avoid.
-        if contention::splits_reads() {
+        // A miss starts the kernel's read-ahead, which would escape the budget.
+        if contention::limiting_reads().is_some() {
             return None;
         }
         platform::read_if_cached(&self.0, buffer, position)

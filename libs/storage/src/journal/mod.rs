@@ -52,6 +52,7 @@ use loggos_sync::Mutex;
 use loggos_sync::thread::{self, JoinHandle};
 use thiserror::Error;
 
+use crate::contention::Device;
 use crate::disk::{self, Disk};
 use crate::reserve::{Reserve, SpaceError};
 use files::Files;
@@ -225,6 +226,7 @@ pub struct Journal {
     /// Whether an inline journal's appends wait for [`Journal::write_queued`].
     is_deferred: AtomicBool,
     reader: Reader,
+    device: Device,
     direct: bool,
     limit: usize,
     file_bytes: u64,
@@ -309,6 +311,7 @@ impl Journal {
             inline: None,
             is_deferred: AtomicBool::new(false),
             reader: Reader::of(&files),
+            device: Device::unknown(),
             direct: files.direct(),
             limit: block::entries_capacity(files.file_bytes()),
             file_bytes: options.file_bytes,
@@ -321,6 +324,7 @@ impl Journal {
             journal.inline = Some(Mutex::new(Inline::new(writer)));
         } else {
             let device = disk.device(&dir);
+            journal.device = device;
             let thread = thread::Builder::new()
                 .name(threads::NAME.to_owned())
                 .spawn(move || threads::run(&shared, writer, device))
@@ -328,6 +332,11 @@ impl Journal {
             journal.thread = Mutex::new(Some(thread));
         }
         Ok(journal)
+    }
+
+    /// The device whose bulk work has to let this journal pass. An inline journal delays no such work.
+    pub const fn device(&self) -> Device {
+        self.device
     }
 
     /// The size of each file.

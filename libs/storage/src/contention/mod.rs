@@ -1,5 +1,15 @@
-//! What the scheduler needs of a disk: how busy the journals keep it, and reads and deletions that let
-//! their writes pass (decision 0069).
+//! How busy the journals keep a disk, and bulk work and deletions that let their writes pass (decision 0069).
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | each device's load, and which threads read in the background |
+//! | `budget` | which steps of bulk work go next; pure |
+//! | `sizing` | how many bulk bytes may be in flight; pure |
+//! | `steps` | when the budget applies, and the threads that wait for it |
+
+mod budget;
+mod sizing;
+mod steps;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -11,7 +21,11 @@ use std::time::Duration;
 
 use loggos_sync::Mutex;
 
-/// A disk may serve requests in their order, so a write of the journal can wait for one of this size.
+pub use steps::Step;
+use steps::Steps;
+
+/// The least step of bulk work. A disk may serve requests in their order, so a write of the journal can wait
+/// for a step.
 pub const STEP_BYTES: usize = 128 << 10;
 
 /// Entries are never removed: a process uses a handful of file systems.
@@ -19,7 +33,16 @@ static DEVICES: Mutex<BTreeMap<u64, Device>> = Mutex::new(BTreeMap::new());
 static REMOVE_FILE: OnceLock<fn(&Path) -> io::Result<()>> = OnceLock::new();
 
 thread_local! {
-    static SPLITS_READS: Cell<bool> = const { Cell::new(false) };
+    static BACKGROUND_DEVICE: Cell<Option<Device>> = const { Cell::new(None) };
+}
+
+/// The kinds of work that share a device's budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bulk {
+    /// A read of a backlog, or of other background work.
+    Read,
+    /// A write of batches that bypass the journal.
+    Write,
 }
 
 /// A file system, and the load that acknowledgements put on it. All directories on it share that load.
@@ -31,11 +54,17 @@ struct Load {
     number: Option<u64>,
     appended_bytes: AtomicU64,
     journal_micros: AtomicU64,
+    steps: Steps,
 }
 
 impl Load {
     const fn new(number: Option<u64>) -> Self {
-        Self { number, appended_bytes: AtomicU64::new(0), journal_micros: AtomicU64::new(0) }
+        Self {
+            number,
+            appended_bytes: AtomicU64::new(0),
+            journal_micros: AtomicU64::new(0),
+            steps: Steps::new(),
+        }
     }
 }
 
@@ -90,11 +119,21 @@ pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     REMOVE_FILE.get().map_or_else(|| std::fs::remove_file(path), |remove| remove(path))
 }
 
-/// Makes this thread read [`STEP_BYTES`] at a time, without the kernel's read-ahead.
-pub fn split_reads(splits: bool) {
-    SPLITS_READS.set(splits);
+/// Makes this thread's reads take the budget of `device`, or with `None` no longer. They may wait for other
+/// readers then, so the thread must hold no lock that a request needs.
+pub fn read_in_background(device: Option<Device>) {
+    BACKGROUND_DEVICE.set(device);
 }
 
-pub(crate) fn splits_reads() -> bool {
-    SPLITS_READS.get()
+/// Runs reads that take no budget, because the thread holds a lock that requests need.
+pub fn in_foreground<T>(read: impl FnOnce() -> T) -> T {
+    let device = BACKGROUND_DEVICE.take();
+    let done = read();
+    BACKGROUND_DEVICE.set(device);
+    done
+}
+
+/// The device whose budget this thread's reads have to take now.
+pub(crate) fn limiting_reads() -> Option<Device> {
+    BACKGROUND_DEVICE.get().filter(|device| device.limits(Bulk::Read))
 }

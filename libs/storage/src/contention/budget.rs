@@ -1,0 +1,265 @@
+//! Which steps of bulk work a device has in flight, and which go next (decision 0069). Pure.
+//!
+//! Producers wait for bulk writes, so only other writes count against a write. A reader that hangs, or has
+//! lost its processor, therefore delays no acknowledgement. Reads get what writes leave, and at least one
+//! step, so that a consumer advances beside any backfill.
+
+use std::time::Duration;
+
+use super::Bulk;
+use super::sizing::{Sample, Sizing};
+
+/// A step that has lasted so many times its target no longer counts, so that a hung step stops no other.
+const HUNG_AFTER_TARGETS: u32 = 16;
+/// After this time without a step the size is forgotten, because a volume's limits change with its credits.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ticket(u64);
+
+#[derive(Debug)]
+struct Step<Waker> {
+    ticket: Ticket,
+    kind: Bulk,
+    /// The wanted bytes, and after the admission the granted ones.
+    bytes: usize,
+    admitted_at: Option<Duration>,
+    is_alone: bool,
+    is_limited: bool,
+    waker: Waker,
+}
+
+/// `Waker` is the caller's means to wake the thread of a step. All times count from any fixed moment.
+#[derive(Debug)]
+pub(super) struct Budget<Waker> {
+    sizing: Sizing,
+    /// The waiting and the admitted steps, in the order of their requests. Each belongs to a thread.
+    steps: Vec<Step<Waker>>,
+    requests: u64,
+    last_finished_at: Duration,
+}
+
+impl<Waker> Budget<Waker> {
+    pub(super) const fn new() -> Self {
+        Self {
+            sizing: Sizing::new(Duration::ZERO),
+            steps: Vec::new(),
+            requests: 0,
+            last_finished_at: Duration::ZERO,
+        }
+    }
+
+    /// Queues a step of up to so many `bytes`. [`Budget::admit`] must follow.
+    pub(super) fn request(&mut self, kind: Bulk, bytes: usize, waker: Waker, now: Duration) -> Ticket {
+        if self.steps.is_empty() && now > self.last_finished_at + FORGOTTEN_AFTER {
+            self.sizing = Sizing::new(now);
+        }
+
+        self.requests += 1;
+        let ticket = Ticket(self.requests);
+        self.steps.push(Step {
+            ticket,
+            kind,
+            bytes,
+            admitted_at: None,
+            is_alone: true,
+            is_limited: false,
+            waker,
+        });
+        ticket
+    }
+
+    /// Admits the waiting steps that fit, and wakes each.
+    pub(super) fn admit(&mut self, now: Duration, mut wake: impl FnMut(&Waker)) {
+        let step_bytes = self.sizing.step_bytes();
+        let is_shared = self.steps.len() > 1;
+
+        for kind in [Bulk::Write, Bulk::Read] {
+            while let Some(index) = self.steps.iter().position(|step| step.kind == kind && step.waits()) {
+                let bytes = self.steps[index].bytes.min(step_bytes);
+                if !self.has_room(kind, bytes, now) {
+                    break;
+                }
+
+                let step = &mut self.steps[index];
+                step.is_limited |= bytes < step.bytes;
+                step.bytes = bytes;
+                step.admitted_at = Some(now);
+                wake(&step.waker);
+            }
+        }
+
+        for step in &mut self.steps {
+            step.is_alone &= !is_shared;
+            step.is_limited |= step.waits();
+        }
+    }
+
+    fn has_room(&self, kind: Bulk, bytes: usize, now: Duration) -> bool {
+        let own = self.in_flight(kind, now);
+        let others = match kind {
+            Bulk::Write => 0,
+            Bulk::Read => self.in_flight(Bulk::Write, now),
+        };
+        own == 0 || own + others + bytes <= self.sizing.bytes()
+    }
+
+    fn in_flight(&self, kind: Bulk, now: Duration) -> usize {
+        let hung_after = self.hung_after();
+        let counts = |step: &&Step<Waker>| {
+            step.kind == kind && step.admitted_at.is_some_and(|admitted| now < admitted + hung_after)
+        };
+        self.steps.iter().filter(counts).map(|step| step.bytes).sum()
+    }
+
+    /// After this time, [`Budget::admit`] may make room although no step has finished.
+    pub(super) fn hung_after(&self) -> Duration {
+        self.sizing.target() * HUNG_AFTER_TARGETS
+    }
+
+    /// The bytes of a step, once it is admitted.
+    pub(super) fn granted(&self, ticket: Ticket) -> Option<usize> {
+        let step = self.steps.iter().find(|step| step.ticket == ticket)?;
+        step.admitted_at.map(|_| step.bytes)
+    }
+
+    /// Ends an admitted step, whose I/O `took` so long. [`Budget::admit`] must follow.
+    pub(super) fn finish(&mut self, ticket: Ticket, took: Duration, now: Duration) {
+        let index = self.steps.iter().position(|step| step.ticket == ticket).expect("a step ends once");
+        let step = self.steps.remove(index);
+        assert!(!step.waits(), "only an admitted step ends");
+
+        self.sizing.observe(Sample { took, was_alone: step.is_alone, was_limited: step.is_limited }, now);
+        self.last_finished_at = now;
+    }
+}
+
+impl<Waker> Step<Waker> {
+    const fn waits(&self) -> bool {
+        self.admitted_at.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::contention::STEP_BYTES;
+
+    const MS: Duration = Duration::from_millis(1);
+    const LARGE: usize = 8 << 20;
+
+    /// One queue, which lets a burst through after a rest and adds a latency to each operation.
+    #[derive(Clone, Copy, Debug)]
+    struct Volume {
+        megabytes_per_second: u32,
+        latency: Duration,
+        burst: Duration,
+    }
+
+    /// What threads that always want more got in the second half of a run.
+    #[derive(Debug, Default)]
+    struct Outcome {
+        share_of_bandwidth: f64,
+        share_of_reads: f64,
+        /// The longest that a small write would have queued.
+        longest_queue: Duration,
+    }
+
+    fn run(budget: &mut Budget<usize>, volume: Volume, threads: &[Bulk], from: Duration) -> Outcome {
+        const HALF: Duration = Duration::from_secs(1);
+        let mut now = from;
+        let mut busy_until = Duration::ZERO;
+        let mut in_flight = VecDeque::new();
+        let mut outcome = Outcome::default();
+        let mut tickets: Vec<_> =
+            (0..threads.len()).map(|n| budget.request(threads[n], LARGE, n, now)).collect();
+
+        loop {
+            let mut woken = Vec::new();
+            budget.admit(now, |thread| woken.push(*thread));
+            for thread in woken {
+                let bytes = budget.granted(tickets[thread]).expect("a woken step is admitted");
+                assert_eq!(bytes % STEP_BYTES, 0);
+                let transfer = Duration::from_micros(bytes as u64) / volume.megabytes_per_second;
+                busy_until = busy_until.max(now.saturating_sub(volume.burst)) + transfer;
+                in_flight.push_back((thread, now, busy_until.max(now) + volume.latency));
+
+                if (from + HALF..from + 2 * HALF).contains(&now) {
+                    let share = transfer.div_duration_f64(HALF);
+                    outcome.share_of_bandwidth += share;
+                    outcome.share_of_reads += if threads[thread] == Bulk::Read { share } else { 0.0 };
+                    outcome.longest_queue = outcome.longest_queue.max(busy_until.saturating_sub(now));
+                }
+            }
+
+            let Some((thread, began, ends)) = in_flight.pop_front() else { return outcome };
+            now = ends;
+            budget.finish(tickets[thread], ends - began, now);
+            if now < from + 2 * HALF {
+                tickets[thread] = budget.request(threads[thread], LARGE, thread, now);
+            }
+        }
+    }
+
+    fn volumes() -> impl Strategy<Value = Volume> {
+        let volume = |(megabytes_per_second, micros, burst_ms)| Volume {
+            megabytes_per_second,
+            latency: Duration::from_micros(micros),
+            burst: MS * burst_ms,
+        };
+        (prop_oneof![100..300u32, 300..2000u32], 50..2500u64, prop_oneof![Just(0), Just(100)])
+            .prop_map(volume)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+        #[test]
+        fn any_volume_stays_busy_with_a_short_queue_also_after_a_change(
+            volumes in [volumes(), volumes()],
+            kind in prop_oneof![Just(Bulk::Read), Just(Bulk::Write)],
+            threads in 6..20usize,
+        ) {
+            let mut budget = Budget::new();
+            for (volume, from) in volumes.into_iter().zip([MS * 1000, MS * 5000]) {
+                let outcome = run(&mut budget, volume, &vec![kind; threads], from);
+                prop_assert!(outcome.share_of_bandwidth > 0.85, "{volume:?}: {outcome:?}");
+                prop_assert!(outcome.longest_queue < MS * 6, "{volume:?}: {outcome:?}");
+            }
+        }
+    }
+
+    const CLOUD: Volume = Volume { megabytes_per_second: 125, latency: MS, burst: Duration::ZERO };
+
+    #[test]
+    fn a_lone_thread_gets_larger_steps() {
+        let outcome = run(&mut Budget::new(), CLOUD, &[Bulk::Write], MS);
+        assert!(outcome.share_of_bandwidth > 0.7 && outcome.longest_queue < MS * 4, "{outcome:?}");
+    }
+
+    #[test]
+    fn reads_advance_beside_a_backfill() {
+        let outcome = run(&mut Budget::new(), CLOUD, &[[Bulk::Write; 6], [Bulk::Read; 6]].concat(), MS);
+        assert!((0.2..0.5).contains(&outcome.share_of_reads), "{outcome:?}");
+        assert!(outcome.longest_queue < MS * 6, "{outcome:?}");
+    }
+
+    #[test]
+    fn hung_reads_delay_no_write_and_other_reads_only_briefly() {
+        let mut budget = Budget::new();
+        let reads = [(); 3].map(|waker| budget.request(Bulk::Read, LARGE, waker, MS));
+        budget.admit(MS, |()| {});
+        assert_eq!(reads.map(|read| budget.granted(read)), [Some(STEP_BYTES), Some(STEP_BYTES), None]);
+
+        let writes = [(); 2].map(|waker| budget.request(Bulk::Write, LARGE, waker, MS));
+        budget.admit(MS, |()| {});
+        assert_eq!(writes.map(|write| budget.granted(write)), [Some(STEP_BYTES); 2]);
+        assert_eq!(budget.granted(reads[2]), None);
+
+        budget.admit(MS + budget.hung_after(), |()| {});
+        assert_eq!(budget.granted(reads[2]), Some(STEP_BYTES));
+    }
+}
