@@ -14,6 +14,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::LocalEndpoint;
 use super::departed::KnownSilences;
 use super::fetch_backlog::Backlog;
+use super::fetch_overtaking::Overtaking;
 use super::fetch_pipeline::FetchPipeline;
 use super::fetch_session_cache::FetchSessions;
 use super::request_order::RequestOrder;
@@ -41,6 +42,7 @@ pub struct Connection {
     pub(crate) producer_order: Arc<ProducerOrder>,
     pub(super) fetch_sessions: FetchSessions,
     pub(super) fetch_pipeline: FetchPipeline,
+    pub(crate) overtaking: Overtaking,
     pub(super) backlog: Backlog,
     timer: Mutex<Option<Pin<Box<Sleep>>>>,
     share_sessions: Mutex<Vec<SessionGuard>>,
@@ -68,6 +70,7 @@ impl Connection {
             producer_order: Arc::default(),
             fetch_sessions: FetchSessions::default(),
             fetch_pipeline: FetchPipeline::default(),
+            overtaking: Overtaking::default(),
             backlog: Backlog::new(round_trip),
             timer: Mutex::default(),
             share_sessions: Mutex::default(),

@@ -55,14 +55,15 @@ impl Backlog {
         }
     }
 
-    /// Waits until the response is due, at most for `wait`. Returns the size at which it takes no further
-    /// partition.
+    /// Waits until the response is due, at most for `wait` or until `overtaken`. Returns the size at which
+    /// the response takes no further partition.
     pub(super) async fn begin(
         &self,
         session: &mut Session,
         max_bytes: usize,
         arrived: Instant,
         wait: Duration,
+        overtaken: impl Future<Output = ()>,
     ) -> usize {
         let requested_bytes = || {
             let limits = session.partitions().map(|cached| cached.requested.max_bytes);
@@ -73,7 +74,7 @@ impl Backlog {
             && !wait.is_zero()
         {
             PACED_FETCHES.increment(1);
-            tokio::time::sleep_until(Instant::from_std(due).min(arrived + wait)).await;
+            let _ = tokio::time::timeout_at(Instant::from_std(due).min(arrived + wait), overtaken).await;
         }
 
         if let Some(last) = self.filled_by.lock().take() {

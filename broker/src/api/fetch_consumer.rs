@@ -1,6 +1,5 @@
 //! A consumer's fetch, with its quota or its pacing. A broker that repairs its log reads in the same way.
 
-use std::future::pending;
 use std::sync::atomic::Ordering;
 
 use loggos_protocol::acl::Operation::Read;
@@ -8,6 +7,7 @@ use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::TopicId;
 use loggos_protocol::quota::QuotaType;
 
+use super::fetch_overtaking::Position;
 use super::fetch_read::{collect, look_up, verify_slices};
 use super::fetch_request::{Fetch, FetchError, count_traffic};
 use super::fetch_result::keep_whole_batches;
@@ -22,13 +22,15 @@ use crate::offsets_topic;
 const KAFKA_GO: i16 = 10;
 
 pub(super) fn begin(fetch: Fetch) -> Progress {
+    let position = fetch.context.connection.overtaking.position();
+
     Progress::pending(async move {
-        let outcome = handle(&fetch).await.unwrap_or_else(|error| fetch.fail(&error));
+        let outcome = handle(&fetch, position).await.unwrap_or_else(|error| fetch.fail(&error));
         throttling::stamp_fetch(&fetch.context.throttle, &fetch.context.header, outcome)
     })
 }
 
-async fn handle(fetch: &Fetch) -> Result<Outcome, FetchError> {
+async fn handle(fetch: &Fetch, position: Position) -> Result<Outcome, FetchError> {
     let context = &fetch.context;
     let arrived = fetch.arrived;
     let wait = fetch.max_wait();
@@ -54,15 +56,17 @@ async fn handle(fetch: &Fetch) -> Result<Outcome, FetchError> {
         limits.min_bytes = 0;
     }
 
+    let overtaken = || connection.overtaking.overtaken(position);
     let has_quota = throttle.limit(QuotaType::Fetch).is_some();
     // A quota paces its client already.
     let is_paced = fetch.origin.is_consumer() && !has_quota;
     if is_paced {
-        let enough_bytes = connection.backlog.begin(&mut session, limits.max_bytes, arrived, wait).await;
+        let enough_bytes =
+            connection.backlog.begin(&mut session, limits.max_bytes, arrived, wait, overtaken()).await;
         limits.enough_bytes = enough_bytes.max(limits.min_bytes);
     }
 
-    let mut results = collect(context, &mut session, &limits, arrived + wait, pending()).await;
+    let mut results = collect(context, &mut session, &limits, arrived + wait, overtaken()).await;
     if limits.rack.is_some() {
         connection.is_rack_consumer.store(true, Ordering::Relaxed);
         fetch_redirect::confirm_followers(context, &mut results).await;

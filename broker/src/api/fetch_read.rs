@@ -101,7 +101,8 @@ pub(super) fn find_replica(context: &Context, requested: &FetchPartition) -> Opt
     context.replica(requested.topic(), requested.partition).ok()
 }
 
-/// Reads the due partitions until there is enough data, or until `deadline` or `overtaken`.
+/// Reads the due partitions until there is enough data, or until `deadline` or `overtaken`. A response that
+/// would have nothing but for the tier keeps waiting when it is overtaken.
 ///
 /// The results lack the [idle](CachedPartition::idle) partitions of a consumer's full response.
 pub(super) async fn collect(
@@ -134,7 +135,7 @@ pub(super) async fn collect(
         let watch = Arc::clone(&session.watch);
         tokio::select! {
             biased;
-            () = &mut overtaken => break,
+            () = &mut overtaken, if !is_only_pending => break,
             () = watch.moved() => {}
             () = tokio::time::sleep_until(deadline) => break,
             () = async { tokio::time::sleep(COLD_POLL).await }, if size.is_pending => {}

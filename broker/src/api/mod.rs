@@ -51,6 +51,7 @@ mod fetch;
 mod fetch_backlog;
 mod fetch_consumer;
 mod fetch_follower;
+mod fetch_overtaking;
 mod fetch_pacing;
 mod fetch_pipeline;
 mod fetch_read;

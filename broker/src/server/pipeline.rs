@@ -108,7 +108,7 @@ struct Reader<'a, 'client> {
 impl Reader<'_, '_> {
     async fn read(mut self, stream: &Stream, idle: Duration) -> Result<(), End> {
         let limit = self.context.table.configs().socket_request_max_bytes;
-        let mut received = FrameReader::new(Budget::of_process(), idle);
+        let mut received = FrameReader::new(Budget::of_process(), idle).with_quick_acks();
         let mut is_new = true;
         // One timer serves all requests, because setting one takes a lock that all threads share.
         let mut timer = std::pin::pin!(sleep(idle));
@@ -209,6 +209,7 @@ impl Reader<'_, '_> {
             Ok(request) => request,
             Err(error) => return self.reject(&frame, &error, slot),
         };
+        self.connection.overtaking.note_request(request.header.key());
 
         if !self.gate.is_open_for(request.header.key()) {
             match Box::pin(self.gate.inspect(&request)).await {

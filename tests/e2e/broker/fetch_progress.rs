@@ -118,6 +118,35 @@ fn every_record_arrives_with_any_limits_isolation_level_quota_rack_and_tier() {
     }
 }
 
+/// The fetches would wait for longer than the client does.
+#[test]
+fn another_kind_of_request_ends_the_waits_of_the_fetches_before_it() {
+    let server = Server::start(&[]);
+    let brokers = Brokers::new(&server.bootstrap());
+    brokers.create("t", 1, 1, &[]);
+    let partition = FetchPartition::default().with_partition_max_bytes(1000);
+    let topic = FetchTopic::default().with_topic(name("t")).with_partitions(vec![partition]);
+    let fetch = FetchRequest::default().with_max_wait_ms(120_000).with_min_bytes(1).with_topics(vec![topic]);
+
+    let mut client = Client::connect(&server);
+    let receive_records = |client: &mut Client, later| {
+        let mut response = client.receive_pipelined::<FetchRequest>(12, later).expect("a response");
+        let partition = response.responses.remove(0).partitions.remove(0);
+        assert_eq!(partition.error_code, 0);
+        partition.records.unwrap_or_default()
+    };
+    client.send(12, &fetch).expect("sent");
+    client.send(12, &fetch).expect("sent");
+    client.send(0, &ApiVersionsRequest::default()).expect("sent");
+    client.send(12, &fetch).expect("sent");
+
+    assert!(receive_records(&mut client, 3).is_empty());
+    assert!(receive_records(&mut client, 2).is_empty());
+    client.receive_pipelined::<ApiVersionsRequest>(0, 1).expect("a response");
+    brokers.produce("t", 0, &batch_of(["record"]));
+    assert!(!receive_records(&mut client, 0).is_empty(), "the later fetch has waited");
+}
+
 /// A leader in the rack "far", which is also the coordinator, and its follower in "near", with one record.
 fn leader_and_follower() -> (Server, Server) {
     let leader = Server::start(&[&EAGER[..], &["--broker-id", "1", "--rack", "far"]].concat());

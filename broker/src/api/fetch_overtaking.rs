@@ -1,0 +1,111 @@
+//! Ends the wait of a consumer's Fetch when another kind of request arrives behind it. Responses keep their
+//! order, so that request would otherwise wait for as long as the Fetch does.
+
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::task::AtomicWaker;
+use loggos_protocol::kafka::ApiKey;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// A client fetches again at once, so one that keeps sending other requests would spin without this.
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+
+/// How many requests of other kinds a connection had received before a Fetch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position(u64);
+
+/// The state of one connection.
+#[derive(Default)]
+pub(crate) struct Overtaking {
+    other_requests: AtomicU64,
+    /// One is enough, because a connection handles its fetches one after the other.
+    waiting_fetch: AtomicWaker,
+    last: Mutex<Last>,
+}
+
+/// The last time that a wait was ended.
+#[derive(Clone, Copy, Default)]
+struct Last {
+    /// The fetches before this position wait no more.
+    before: Position,
+    next_allowed_at: Option<Instant>,
+}
+
+impl Overtaking {
+    #[inline]
+    pub(crate) fn note_request(&self, key: ApiKey) {
+        if key != ApiKey::Fetch {
+            self.other_requests.fetch_add(1, Ordering::Release);
+            self.waiting_fetch.wake();
+        }
+    }
+
+    /// The position of a Fetch that arrives now.
+    pub(super) fn position(&self) -> Position {
+        Position(self.other_requests.load(Ordering::Acquire))
+    }
+
+    /// Completes when the Fetch at `position` is to stop waiting.
+    pub(super) async fn overtaken(&self, position: Position) {
+        let last = *self.last.lock();
+        if position < last.before {
+            return;
+        }
+
+        poll_fn(|task| {
+            self.waiting_fetch.register(task.waker());
+            if position < self.position() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+
+        if let Some(allowed_at) = last.next_allowed_at
+            && allowed_at > Instant::now()
+        {
+            // Boxed, so that no other Fetch carries a timer.
+            Box::pin(tokio::time::sleep_until(allowed_at)).await;
+        }
+        let next_allowed_at = Some(Instant::now() + INTERVAL_MIN);
+        *self.last.lock() = Last { before: self.position(), next_allowed_at };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn another_kind_of_request_ends_only_the_fetches_before_it() {
+        let overtaking = Overtaking::default();
+        let earlier = overtaking.position();
+        overtaking.note_request(ApiKey::Fetch);
+        assert!(overtaking.overtaken(earlier).now_or_never().is_none());
+
+        overtaking.note_request(ApiKey::ListOffsets);
+        let later = overtaking.position();
+        for _ in 0..2 {
+            assert!(overtaking.overtaken(earlier).now_or_never().is_some());
+        }
+
+        overtaking.last.lock().next_allowed_at = None;
+        assert!(overtaking.overtaken(later).now_or_never().is_none());
+    }
+
+    /// Load can only make this take longer.
+    #[tokio::test]
+    async fn waits_end_no_more_often_than_the_interval_allows() {
+        let overtaking = Overtaking::default();
+        let began = Instant::now();
+        for _ in 0..3 {
+            let position = overtaking.position();
+            overtaking.note_request(ApiKey::Metadata);
+            overtaking.overtaken(position).await;
+        }
+        assert!(began.elapsed() >= 2 * INTERVAL_MIN);
+    }
+}
