@@ -403,7 +403,10 @@ impl FollowerSession {
     /// The parts of the next response that belong to current streams. Their outcomes go to
     /// [`applied`](Self::applied) before anything else is called.
     pub fn parts_of(&mut self, response: FetchResponse, now: Instant) -> Vec<Part> {
-        let request = self.window.receive(!response.responses.is_empty(), now);
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let record_bytes =
+            partitions.filter_map(|data| data.records.as_ref()).map(|records| records.len()).sum();
+        let request = self.window.receive(!response.responses.is_empty(), record_bytes, now);
         self.session_id = response.session_id;
 
         let mut parts = Vec::new();

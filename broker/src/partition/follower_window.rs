@@ -23,6 +23,9 @@ const UNPIPELINED_FLUSH_TIMEOUT: Duration = Duration::from_millis(20);
 /// The bounds of the depth: the requests for records that are kept in flight.
 const DEPTH_MIN: usize = 2;
 const DEPTH_MAX: usize = 12;
+/// While responses are small, each request is split into so many that share its bytes. An append uses up a
+/// request, so with few of them the next records would wait for the follower to send another.
+const SMALL_REQUESTS_PER_REQUEST: usize = 4;
 /// The depth grows by one for so much round trip, which makes about 70 MB/s.
 const ROUND_TRIP_PER_REQUEST: Duration = Duration::from_millis(15);
 /// So many reports beyond the depth allow records, so that a busy follower needs no other requests.
@@ -53,7 +56,7 @@ pub(super) struct Terms {
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     sent: Instant,
-    allows_records: bool,
+    max_bytes: i32,
     has_starts: bool,
 }
 
@@ -68,6 +71,8 @@ pub(super) struct Window {
     round_trip: Option<Duration>,
     /// The responses since one has had a partition or shortened the round trip, or a request has had news.
     quiet_responses: usize,
+    /// Whether the last response to a request for records would have filled half of a small request.
+    are_responses_large: bool,
     unflushed_bytes: usize,
     /// Until when the request to an older leader waits for the flush.
     flush_deadline: Option<Instant>,
@@ -82,6 +87,7 @@ impl Window {
             received: 0,
             round_trip: None,
             quiet_responses: 0,
+            are_responses_large: false,
             unflushed_bytes: 0,
             flush_deadline: None,
         }
@@ -93,6 +99,10 @@ impl Window {
 
     pub const fn response_bytes(&self) -> i32 {
         (self.bytes / RESPONSES_PER_WINDOW) as i32
+    }
+
+    const fn small_response_bytes(&self) -> i32 {
+        self.response_bytes() / SMALL_REQUESTS_PER_REQUEST as i32
     }
 
     pub fn is_far(&self) -> bool {
@@ -144,9 +154,8 @@ impl Window {
             Terms { header: None, max_bytes: UNPIPELINED_BYTES, min_bytes: 1, max_wait: FETCH_WAIT }
         };
 
-        let allows_records = terms.max_bytes > 0;
         let has_starts = news == News::Starts;
-        self.in_flight.push_back(InFlight { sent: now, allows_records, has_starts });
+        self.in_flight.push_back(InFlight { sent: now, max_bytes: terms.max_bytes, has_starts });
         Some(terms)
     }
 
@@ -154,21 +163,33 @@ impl Window {
         let round_trip = self.round_trip.unwrap_or_default();
         let extra = round_trip.as_millis() / ROUND_TRIP_PER_REQUEST.as_millis();
         let depth = DEPTH_MIN + extra.min((DEPTH_MAX - DEPTH_MIN) as u128) as usize;
-        let limit = match news {
-            News::None => depth,
-            News::Reports => depth + SPARE_REQUESTS,
-            News::Starts => depth + SPARE_REQUESTS + 1,
+        let spare_requests = match news {
+            News::None => 0,
+            News::Reports => SPARE_REQUESTS,
+            News::Starts => SPARE_REQUESTS + 1,
         };
 
-        let allowing = self.in_flight.iter().filter(|request| request.allows_records).count();
-        let allows_records = allowing < limit && self.unflushed_bytes < self.bytes;
+        // A far follower has many requests already, and a partition that starts may have a backlog.
+        let is_far = self.is_far();
+        let is_small = !self.are_responses_large && !is_far && news != News::Starts;
+        let max_bytes = if is_small { self.small_response_bytes() } else { self.response_bytes() };
+
+        // Small requests go by their number. Behind a few large ones the follower would otherwise send nothing
+        // for long, and a leader without a lease needs to hear from its followers.
+        let allowed =
+            self.in_flight.iter().map(|request| request.max_bytes as usize).filter(|bytes| *bytes > 0);
+        let fits = if is_small {
+            allowed.count() < depth * SMALL_REQUESTS_PER_REQUEST + spare_requests
+        } else {
+            allowed.sum::<usize>() <= (depth + spare_requests - 1) * max_bytes as usize
+        };
+        let allows_records = fits && self.unflushed_bytes < self.bytes;
         if !allows_records && news == News::None {
             return None;
         }
 
         // Reports pile up behind a request that waits, and must never find the window closed.
         let is_urgent = news == News::Starts || self.in_flight.len() >= IN_FLIGHT_MAX / 2;
-        let is_far = self.is_far();
         let (min_bytes, max_wait) = if news == News::Starts {
             // Its response measures the round trip, and lets the next partitions start.
             (1, Duration::ZERO)
@@ -182,15 +203,19 @@ impl Window {
         let idle_wait = if is_urgent { Duration::ZERO } else { self.idle_wait() };
         Some(Terms {
             header: Some(Header { received: self.received, is_urgent, is_far, idle_wait }),
-            max_bytes: if allows_records { self.response_bytes() } else { 0 },
+            max_bytes: if allows_records { max_bytes } else { 0 },
             min_bytes,
             max_wait,
         })
     }
 
     /// Notes the response to the oldest request, and returns that request's number.
-    pub fn receive(&mut self, has_partitions: bool, now: Instant) -> u64 {
+    pub fn receive(&mut self, has_partitions: bool, record_bytes: usize, now: Instant) -> u64 {
         let request = self.in_flight.pop_front().expect("a response has a request");
+        if request.max_bytes > 0 {
+            self.are_responses_large = record_bytes >= self.small_response_bytes() as usize / 2;
+        }
+
         let took = now.saturating_duration_since(request.sent);
         let is_shorter = self.round_trip.is_none_or(|shortest| took.as_millis() < shortest.as_millis());
         self.round_trip = Some(self.round_trip.map_or(took, |shortest| shortest.min(took)));
@@ -237,7 +262,7 @@ mod tests {
         let began = Instant::now();
         assert_eq!(fill(&mut window, News::Starts, began), (1, 1));
         let now = began + Duration::from_millis(ms);
-        assert_eq!(window.receive(true, now), 0);
+        assert_eq!(window.receive(true, 1 << 20, now), 0);
         (window, now)
     }
 
@@ -259,7 +284,7 @@ mod tests {
             }
 
             now = arrivals.pop_front().expect("a request is in flight");
-            window.receive(false, now);
+            window.receive(false, 0, now);
             waits.push(window.idle_wait().as_millis());
         }
     }
@@ -279,7 +304,7 @@ mod tests {
         }
 
         let (mut window, now) = idle();
-        window.receive(true, now);
+        window.receive(true, 1 << 20, now);
         assert_eq!(window.idle_wait(), Duration::ZERO);
     }
 
@@ -306,6 +331,23 @@ mod tests {
             let (mut window, now) = after_round_trip(PIPELINED, ms);
             assert_eq!(fill(&mut window, News::None, now), (depth, depth));
             assert_eq!(fill(&mut window, News::Reports, now), (SPARE_REQUESTS, IN_FLIGHT_MAX - depth));
+        }
+    }
+
+    #[test]
+    fn small_responses_get_more_requests_within_the_same_bytes() {
+        let (mut window, now) = after_round_trip(PIPELINED, 0);
+        let allowed = |window: &Window| window.in_flight.iter().map(|request| request.max_bytes).sum::<i32>();
+        fill(&mut window, News::None, now);
+        let usual = allowed(&window);
+
+        for (record_bytes, requests) in [(1_000, 8), (1 << 20, DEPTH_MIN), (0, 8)] {
+            for _ in 0..10 {
+                window.receive(record_bytes > 0, record_bytes, now);
+                fill(&mut window, News::None, now);
+            }
+            assert_eq!(allowed(&window), usual);
+            assert_eq!(window.in_flight.len(), requests);
         }
     }
 
