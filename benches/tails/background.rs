@@ -1,10 +1,6 @@
-//! The latency of acknowledgements at a steady load: calm, beside each kind of background work, and for a
-//! bare writer that syncs the same bytes. Requests are encoded beforehand, so that the client leaves the
-//! processors to the servers. Prints a Markdown table.
-//!
-//! `cargo bench -p loggos-benches --bench tails -- --runs 3 loggos`
+//! Acknowledgements at a steady load: calm, beside each kind of Loggos's background work, and for a bare
+//! writer that syncs the same bytes.
 
-use std::error::Error;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -12,13 +8,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
 use loggos_benches::bare::Requests;
 use loggos_benches::broker::Kind;
 use loggos_benches::cluster::Cluster;
 use loggos_benches::load::{self, Latencies, Shape, TIMEOUT};
 use loggos_benches::raw_disk;
-use loggos_benches::table::{Figures, in_turn};
+use loggos_benches::table::Figures;
 use loggos_harness::wire::{Client, name};
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -34,6 +29,8 @@ use loggos_protocol::kafka::messages::{
 };
 use loggos_protocol::kafka::{KafkaRequest, StrBytes, encode_request};
 
+use crate::{Options, Outcome, ms, note_latencies};
+
 const RECORD_BYTES: usize = 1024;
 /// The records of a steady request, as in a batch of the Java producer, and of one that fills the backlog.
 const STEADY_RECORDS: usize = 15;
@@ -45,37 +42,10 @@ const POLL: Duration = Duration::from_millis(100);
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
-
-#[derive(Parser)]
-struct Options {
-    /// Which builds of Loggos
-    #[arg(value_enum, default_value = "loggos")]
-    kinds: Vec<Kind>,
-    /// Runs of each
-    #[arg(long, default_value_t = 3)]
-    runs: usize,
-    /// The steady load in MB/s
-    #[arg(long, default_value_t = 50.0)]
-    rate: f64,
-    /// Seconds of each phase that doesn't end with its work
-    #[arg(long, default_value_t = 3)]
-    seconds: u64,
-    /// The size of the log that the background work handles
-    #[arg(long, default_value_t = 600)]
-    megabytes: u32,
-    /// Only these kinds of work
-    #[arg(long, value_delimiter = ',', value_parser = WORK.map(|(name, ..)| name))]
-    only: Vec<String>,
-    /// Cargo passes this to every bench
-    #[arg(long, hide = true)]
-    bench: bool,
-}
-
-type Work = fn(&Run<'_>) -> Outcome<Latencies>;
+pub type Work = fn(&Run<'_>) -> Outcome<Latencies>;
 
 /// Each with the servers that it needs. Compaction is the last on one server, because it shrinks the log.
-const WORK: [(&str, usize, Work); 6] = [
+pub const WORK: [(&str, usize, Work); 6] = [
     ("bare-writer", 1, bare_writer),
     ("plain-reader", 1, plain_reader),
     ("backlog", 1, backlog),
@@ -84,36 +54,22 @@ const WORK: [(&str, usize, Work); 6] = [
     ("catch-up", 3, catch_up),
 ];
 
-fn main() {
-    let options = Options::parse();
-    in_turn(options.runs, &options.kinds, Kind::name, |kind, figures| {
-        [1, 3]
-            .into_iter()
-            .try_for_each(|servers| measure(kind, servers, &options, figures))
-            .map_err(|error| error.to_string())
-    });
-}
-
-fn measure(kind: &Kind, servers: usize, options: &Options, figures: &mut Figures) -> Outcome {
-    let is_selected = |name| options.only.is_empty() || options.only.iter().any(|only| only == name);
-    let work: Vec<_> = WORK.into_iter().filter(|work| work.1 == servers && is_selected(work.0)).collect();
+pub fn measure(kind: &Kind, servers: usize, options: &Options, figures: &mut Figures) -> Outcome {
+    let work: Vec<_> = WORK.into_iter().filter(|work| work.1 == servers && options.selects(work.0)).collect();
     if work.is_empty() {
         return Ok(());
     }
     let run = Run::start(kind, servers, options)?;
-    let ms = |latencies: &Latencies, quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
     // The first phase lets the journal prepare its files.
     run.for_a_phase()?;
     let calm = run.for_a_phase()?;
-    figures.note(format!("calm on {servers}: p50 ms"), ms(&calm, 0.5));
-    figures.note(format!("calm on {servers}: p99 ms"), ms(&calm, 0.99));
+    note_latencies(figures, &format!("calm on {servers}"), &calm);
     let mut plain_p99 = None;
     for (name, _, work) in work {
         let began = Instant::now();
         let latencies = work(&run)?;
         figures.note(format!("{name}: seconds"), began.elapsed().as_secs_f64());
-        figures.note(format!("{name}: p50 ms"), ms(&latencies, 0.5));
-        figures.note(format!("{name}: p99 ms"), ms(&latencies, 0.99));
+        note_latencies(figures, name, &latencies);
         figures.note(format!("{name}: p99 against calm"), ms(&latencies, 0.99) / ms(&calm, 0.99));
 
         if name == "plain-reader" {
@@ -127,7 +83,7 @@ fn measure(kind: &Kind, servers: usize, options: &Options, figures: &mut Figures
     Ok(())
 }
 
-struct Run<'a> {
+pub struct Run<'a> {
     options: &'a Options,
     cluster: Cluster,
     /// The address of the server that leads everything.
