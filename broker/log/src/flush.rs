@@ -193,6 +193,10 @@ impl Unflushed {
         } else if self.is_due && self.sync == SegmentSync::Idle {
             if self.may_bypass(log, 0) && log.commit.syncs().request(&log.me) {
                 self.sync = SegmentSync::Queued;
+                // With `loggos.journal=none`, small appends come here too.
+                if !self.backlog_credit.is_left() {
+                    log.device().limit(Bulk::Read);
+                }
             } else {
                 self.journal_held(log);
             }
@@ -226,9 +230,19 @@ impl Unflushed {
         if self.backlog_credit.is_left() && log.commit.is_checkpointed(self.reset_at) {
             log.commit.throughput.counts.backlogged.add(self.bytes as u64);
         }
-        log.commit.journal().device().note_journalled(!self.backlog_credit.is_left());
+        self.limit_bulk_work(log);
         self.note_dirty(log, self.bytes);
         log.commit.journal_batches(&log.core, self.take());
+    }
+
+    /// Lets journalled batches pass the bulk work on their device. Bulk writes yield only to small appends,
+    /// because a log with a backlog wants bandwidth, as they do.
+    fn limit_bulk_work(&self, log: &Log) {
+        let device = log.commit.journal().device();
+        device.limit(Bulk::Read);
+        if !self.backlog_credit.is_left() {
+            device.limit(Bulk::Write);
+        }
     }
 
     fn note_dirty(&mut self, log: &Log, bytes: usize) {
@@ -307,7 +321,7 @@ impl Log {
 
     /// While small appends arrive, writes out the held batches in steps that let those pass. Makes nothing
     /// durable.
-    pub(super) fn write_out_held(&self) -> Result<(), LogError> {
+    fn write_out_held(&self) -> Result<(), LogError> {
         if !self.device().limits(Bulk::Write) {
             return Ok(());
         }
@@ -317,6 +331,14 @@ impl Log {
             segment.write_out_within_budget().map_err(|error| LogError::io("sync", segment.path(), error))?;
         }
         Ok(())
+    }
+
+    /// As [`Log::write_out_held`], ahead of a sync. The file remembers an error, so that sync fails too and
+    /// acknowledges nothing.
+    pub(super) fn write_out_held_ahead(&self) {
+        if let Err(error) = self.write_out_held() {
+            self.note_failure(&error);
+        }
     }
 
     fn segments_from(&self, base: Offset) -> Vec<Arc<Segment>> {

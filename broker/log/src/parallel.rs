@@ -34,18 +34,6 @@ pub(super) fn map<T: Send, R: Send>(
     slots.into_iter().filter_map(|(_, result)| result)
 }
 
-/// Runs `work`, which waits for the disk, on so many `threads` at once. The caller's thread is one of them.
-pub(super) fn together(threads: usize, work: impl Fn() + Sync) {
-    thread::scope(|scope| {
-        for _ in 1..threads {
-            // If a thread can't start, the others do its share.
-            let builder = thread::Builder::new().name("log-writeback".to_owned());
-            let _ = builder.stack_size(WAITING_STACK_BYTES).spawn_scoped(scope, &work);
-        }
-        work();
-    });
-}
-
 /// Repeats `step` on up to `depth()` threads, each until it returns false. The caller's thread is the first.
 /// Each step that ends adds one more, so short work starts few threads, and a rising depth takes effect.
 pub(super) fn overlap(depth: impl Fn() -> usize + Sync, step: impl Fn() -> bool + Sync) {

@@ -8,6 +8,7 @@ use loggos_protocol::batch::{self, BatchHeader};
 use loggos_protocol::error::BatchError;
 use loggos_protocol::ids::Offset;
 use loggos_storage::buffer::Buffer;
+use loggos_storage::contention;
 use loggos_storage::disk::{DIRECT_ALIGNMENT, OpenMode, is_unreadable};
 
 use crate::{LogError, LogSlice, Repairer};
@@ -108,7 +109,8 @@ impl Repairer<'_> {
             return Ok(());
         }
 
-        let cached = LogSlice { position, len, ..slice.clone() }.read().map_err(failed)?;
+        let cached = LogSlice { position, len, ..slice.clone() };
+        let cached = contention::in_foreground(|| cached.read()).map_err(failed)?;
         let file =
             segment.disk().open(path, OpenMode { unshared: true, ..OpenMode::default() }).map_err(failed)?;
         file.write_all_at(&[IoSlice::new(&cached)], position).map_err(failed)?;

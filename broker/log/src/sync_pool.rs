@@ -21,7 +21,7 @@ use loggos_storage::sizing::WINDOW_BYTES_MIN;
 use loggos_sync::thread::{self, JoinHandle};
 use loggos_sync::{Condvar, Instant, Mutex, MutexGuard, unlocked};
 
-use crate::parallel::{self, WAITING_STACK_BYTES};
+use crate::parallel::WAITING_STACK_BYTES;
 use crate::round_pacing::RoundPacing;
 use crate::throughput::Throughput;
 use crate::{Log, LogError};
@@ -71,8 +71,12 @@ struct SyncQueue {
     is_closed: bool,
 }
 
+#[derive(Default)]
 struct Round {
     size: usize,
+    /// While the device's budget applies: the logs that have yet to be written out, and those that are.
+    unwritten: Vec<Arc<Log>>,
+    written: Vec<Arc<Log>>,
     /// The logs whose sync may begin, and those whose sync has returned.
     ready: Vec<Arc<Log>>,
     synced: Vec<Synced>,
@@ -138,6 +142,10 @@ impl SyncPool {
     fn run(self: &Arc<Self>) {
         let state = &mut self.state.lock();
         loop {
+            if let Some(log) = state.round.as_mut().and_then(|round| round.unwritten.pop()) {
+                self.write_out_in_round(state, log);
+                continue;
+            }
             if let Some(log) = state.round.as_mut().and_then(|round| round.ready.pop()) {
                 self.sync_in_round(state, log);
                 continue;
@@ -179,11 +187,11 @@ impl SyncPool {
 
         let logs: Vec<_> = state.queue.drain(..).collect();
         let size = logs.len();
-        state.round = Some(Round { size, ready: Vec::new(), synced: Vec::new() });
+        state.round = Some(Round { size, ..Round::default() });
 
         // With all data under way, the first sync's commit also has the other files' new lengths.
-        if logs.first().is_some_and(|log| log.device().limits(Bulk::Write)) {
-            watched(state, || write_out_within_budget(&logs));
+        let round = if logs.first().is_some_and(|log| log.device().limits(Bulk::Write)) {
+            Round { size, unwritten: logs, ..Round::default() }
         } else {
             for log in &logs {
                 watched(state, || {
@@ -192,11 +200,28 @@ impl SyncPool {
                     }
                 });
             }
-        }
+            Round { size, ready: logs, ..Round::default() }
+        };
 
-        state.round = Some(Round { size, ready: logs, synced: Vec::new() });
+        state.round = Some(round);
         let _ = self.grow_to(state, size.min(DEPTH_MAX));
         self.requested.notify_all();
+    }
+
+    /// Writes out one log of the round. The thread of the last one lets the syncs of all begin.
+    fn write_out_in_round(&self, state: &mut Locked<'_>, log: Arc<Log>) {
+        watched(state, || {
+            let began = Instant::now();
+            log.write_out_held_ahead();
+            self.throughput.note_sync(began.elapsed());
+        });
+
+        let round = state.round.as_mut().expect("a round lasts until all its syncs have returned");
+        round.written.push(log);
+        if round.written.len() == round.size {
+            round.ready = std::mem::take(&mut round.written);
+            self.requested.notify_all();
+        }
     }
 
     /// Syncs one log of the round. The thread of the last one journals the references of all.
@@ -297,19 +322,6 @@ impl SyncPool {
         }
         while self.step() {}
     }
-}
-
-/// Writes out the held batches of a round's logs, several at once so that the device's budget is used.
-fn write_out_within_budget(logs: &[Arc<Log>]) {
-    let rest = Mutex::new(logs.iter());
-    parallel::together(logs.len().min(DEPTH_MAX), || {
-        for log in std::iter::from_fn(|| rest.lock().next()) {
-            // The file remembers the error, so the log's sync fails too and acknowledges nothing.
-            if let Err(error) = log.write_out_held() {
-                log.note_failure(&error);
-            }
-        }
-    });
 }
 
 /// Runs `operation` without the lock, and lists it for [`SyncPool::waits_at`] meanwhile.

@@ -442,7 +442,8 @@ async fn verify_slice(
 
     let Some(mut slice) = result.records.take() else { return Ok(()) };
     let partition = Arc::clone(partition);
-    let is_backlog = slice.has_more();
+    // Producers wait for a follower that reads beyond the high watermark, so its read yields to nothing.
+    let is_backlog = slice.has_more() && cached.requested.offset < partition.high_watermark();
     let device = partition.log().device();
     let check = move || slice.clone().read_isolated(|| partition.check(&mut slice)).map(|()| slice);
     let checked = if is_backlog {

@@ -19,6 +19,8 @@ const DEADLINE: Duration = Duration::from_secs(60);
 struct MixedLoad {
     plan: Plan,
     small: ProduceLoad,
+    /// Small records in another topic, for which the large ones are written out in steps.
+    neighbour: ProduceLoad,
     large: BaseProducer,
 }
 
@@ -33,7 +35,10 @@ impl MixedLoad {
         let large = librdkafka::client(&bootstrap, "message.max.bytes=5000000");
         let plan =
             Plan { bootstrap, topic: "cut".to_owned(), partitions: 1, idempotent: false, record_bytes: 30 };
-        Self { small: ProduceLoad::start(plan.clone()), plan, large }
+
+        loggos_ok(&["topic", "create", "neighbour", "--partitions", "1", "--bootstrap", &plan.bootstrap]);
+        let neighbour = ProduceLoad::start(Plan { topic: "neighbour".to_owned(), ..plan.clone() });
+        Self { small: ProduceLoad::start(plan.clone()), neighbour, plan, large }
     }
 
     /// It reads as a number that the small records never reach.
@@ -96,6 +101,7 @@ fn a_power_cut_during_a_change_of_route_loses_nothing_acknowledged() {
         let Some(cut) = image.snapshot() else { return };
         let acknowledged = load.small.snapshot();
         load.small.abandon();
+        load.neighbour.abandon();
         // The image itself shows the kill alone, with the page cache intact.
         for image in [cut, image] {
             let survivor = Server::start_in(&image.path().join("data"), &[]);
@@ -118,5 +124,6 @@ fn large_appends_resume_after_the_disk_was_full() {
     image.free();
     let after = load.run_both_routes(&server);
     load.small.end();
+    load.neighbour.end();
     assert_eq!(large_records(&server), before + 8 + after);
 }

@@ -205,6 +205,9 @@ impl Inner {
     }
 
     fn write_out_in_steps(&self, log: &Log) -> Result<(), LogError> {
+        // The batches of a bypass would escape the device's budget below.
+        log.write_out_held_ahead();
+
         let on_step = |bytes| {
             self.commit.throughput.counts.written_back.add(bytes);
             self.progress.step();

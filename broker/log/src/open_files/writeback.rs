@@ -1,7 +1,7 @@
 //! Writes back the dirty pages of a segment's file ahead of its sync, so that the sync is short. A writeback
 //! makes nothing durable.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering;
 
 use loggos_storage::contention::{Bulk, STEP_BYTES};
@@ -55,6 +55,30 @@ impl SegmentFile {
         Ok(())
     }
 
+    /// Writes a batch to the page cache. The kernel keeps a large write in large folios and writes a folio
+    /// back as a whole, so while the device's budget applies, no single write exceeds a step.
+    pub(crate) fn write_batch(
+        &self,
+        file: &WriteBehind,
+        header: &[u8],
+        payload: &[u8],
+        position: u64,
+    ) -> io::Result<()> {
+        let is_split = payload.len() > STEP_BYTES && self.device().limits(Bulk::Write);
+        let (first, rest) = payload.split_at(if is_split { STEP_BYTES } else { payload.len() });
+
+        self.after_direct_write(file, || {
+            file.write_all_at(&[IoSlice::new(header), IoSlice::new(first)], position)?;
+
+            let mut position = position + (header.len() + first.len()) as u64;
+            for piece in rest.chunks(STEP_BYTES) {
+                file.write_all_at(&[IoSlice::new(piece)], position)?;
+                position += piece.len() as u64;
+            }
+            Ok(())
+        })
+    }
+
     /// Writes out the unsynced bytes within the device's budget. The following sync would hand the disk all
     /// of them at once.
     pub(crate) fn write_out_within_budget(&self) -> io::Result<()> {
@@ -72,8 +96,8 @@ impl SegmentFile {
             }
 
             while position < len {
-                // No page is written twice if a step ends between two pages.
-                let start = position - position % file.page_bytes();
+                // A step that is aligned like this ends between two folios.
+                let start = position - position % STEP_BYTES as u64;
                 let step = self.device().begin_step(Bulk::Write, (len - start) as usize);
                 position = start + step.bytes() as u64;
                 self.write_out_before(&file, position)?;

@@ -292,9 +292,7 @@ impl Segment {
             file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
             // Readers will get it from the disk, though its first and last page are cached.
             self.unchecked.lock().end = position + len;
-        } else if let Err(error) = self.file.after_direct_write(&file, || {
-            file.write_all_at(&[IoSlice::new(&header), IoSlice::new(payload)], position)
-        }) {
+        } else if let Err(error) = self.file.write_batch(&file, &header, payload, position) {
             if self.file.is_unsynced() {
                 // Some file systems report an earlier write's failure at a later write, and only once.
                 self.file.invalidate(&error);

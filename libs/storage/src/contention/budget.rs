@@ -1,8 +1,8 @@
 //! Which steps of bulk work a device has in flight, and which go next (decision 0069). Pure.
 //!
 //! Producers wait for bulk writes, so only other writes count against a write. A reader that hangs, or has
-//! lost its processor, therefore delays no acknowledgement. Reads get what writes leave, and at least one
-//! step, so that a consumer advances beside any backfill.
+//! lost its processor, therefore delays no acknowledgement. Reads get what writes leave, and at least the
+//! bytes of one step, so that a consumer advances beside any backfill.
 
 use std::time::Duration;
 
@@ -96,12 +96,14 @@ impl<Waker> Budget<Waker> {
     }
 
     fn has_room(&self, kind: Bulk, bytes: usize, now: Duration) -> bool {
-        let own = self.in_flight(kind, now);
-        let others = match kind {
-            Bulk::Write => 0,
-            Bulk::Read => self.in_flight(Bulk::Write, now),
+        let budget = self.sizing.bytes();
+        let share = match kind {
+            Bulk::Write => budget,
+            Bulk::Read => {
+                budget.saturating_sub(self.in_flight(Bulk::Write, now)).max(self.sizing.step_bytes())
+            }
         };
-        own == 0 || own + others + bytes <= self.sizing.bytes()
+        self.in_flight(kind, now) + bytes <= share
     }
 
     fn in_flight(&self, kind: Bulk, now: Duration) -> usize {
@@ -245,6 +247,17 @@ mod tests {
         let outcome = run(&mut Budget::new(), CLOUD, &[[Bulk::Write; 6], [Bulk::Read; 6]].concat(), MS);
         assert!((0.2..0.5).contains(&outcome.share_of_reads), "{outcome:?}");
         assert!(outcome.longest_queue < MS * 6, "{outcome:?}");
+    }
+
+    #[test]
+    fn small_reads_get_the_bytes_of_a_whole_step() {
+        let mut budget = Budget::new();
+        for _ in 0..2 {
+            budget.request(Bulk::Write, LARGE, (), MS);
+        }
+        let reads = [(); 3].map(|waker| budget.request(Bulk::Read, STEP_BYTES / 2, waker, MS));
+        budget.admit(MS, |()| {});
+        assert_eq!(reads.map(|read| budget.granted(read).is_some()), [true, true, false]);
     }
 
     #[test]

@@ -90,12 +90,7 @@ impl Sizing {
 
     fn resize(&mut self, now: Duration) {
         let typical = median_by_time(&mut self.times);
-        // Much quicker steps show that the latency was measured during a stall.
-        if self.bytes == BYTES_MIN || typical < self.latency / 2 {
-            self.latency = typical;
-            self.latency_measured_at = now;
-        }
-
+        self.measure_latency(typical, now);
         if self.target() > TARGET_MIN && now > self.latency_measured_at + LATENCY_VALID_FOR {
             self.bytes = BYTES_MIN;
             return;
@@ -105,6 +100,20 @@ impl Sizing {
         let growth_max = if self.was_limited { GROWTH_MAX } else { 1.0 };
         let factor = self.target().div_duration_f64(typical).min(growth_max);
         self.bytes = ((self.bytes as f64 * factor) as usize).clamp(BYTES_MIN, BYTES_MAX);
+    }
+
+    fn measure_latency(&mut self, typical: Duration, now: Duration) {
+        if self.bytes == BYTES_MIN {
+            self.latency = typical;
+            self.latency_measured_at = now;
+            return;
+        }
+
+        // A stall may have caused that measurement, so the first growth and much quicker steps correct it.
+        // Later the lowest of many times would understate a disk whose latency varies.
+        if self.bytes < 2 * BYTES_MIN || typical < self.latency / 2 {
+            self.latency = self.latency.min(typical);
+        }
     }
 }
 

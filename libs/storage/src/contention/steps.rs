@@ -83,23 +83,19 @@ fn now_ms() -> u64 {
 }
 
 impl Device {
-    /// Notes that batches wait for a journal on this device. Background reads yield to any such batches, and
-    /// bulk writes only to those that are `small`: a producer with a backlog wants bandwidth, like them.
+    /// Makes this kind of bulk work go in steps for a while, because producers wait for the device.
     #[inline]
-    pub fn note_journalled(self, is_small: bool) {
+    pub fn limit(self, kind: Bulk) {
         // A simulated disk must not depend on the real clock.
         if self.number().is_none() {
             return;
         }
 
+        // All network threads come here, so the cache line changes only once in a millisecond.
         let until = now_ms() + APPENDS_EXPECTED_MS;
-        let kinds: &[_] = if is_small { &[Bulk::Read, Bulk::Write] } else { &[Bulk::Read] };
-        for kind in kinds {
-            // All network threads come here, so the cache line changes only once in a millisecond.
-            let limited_until = self.0.steps.limited_until(*kind);
-            if limited_until.load(Ordering::Relaxed) < until {
-                limited_until.store(until, Ordering::Relaxed);
-            }
+        let limited_until = self.0.steps.limited_until(kind);
+        if limited_until.load(Ordering::Relaxed) < until {
+            limited_until.store(until, Ordering::Relaxed);
         }
     }
 
@@ -158,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn only_small_appends_limit_writes_and_none_limit_a_simulated_disk() {
+    fn each_kind_is_limited_by_itself_and_none_on_a_simulated_disk() {
         let until = |device: Device| {
             [Bulk::Read, Bulk::Write]
                 .map(|kind| device.0.steps.limited_until(kind).load(Ordering::Relaxed) > 0)
@@ -166,12 +162,12 @@ mod tests {
         let device = Device::numbered(u64::MAX);
         assert_eq!(device.begin_step(Bulk::Read, LARGE).bytes(), LARGE);
 
-        device.note_journalled(false);
+        device.limit(Bulk::Read);
         assert_eq!(until(device), [true, false]);
-        device.note_journalled(true);
+        device.limit(Bulk::Write);
         assert_eq!(until(device), [true, true]);
 
-        Device::unknown().note_journalled(true);
+        Device::unknown().limit(Bulk::Write);
         assert_eq!(until(Device::unknown()), [false, false]);
     }
 

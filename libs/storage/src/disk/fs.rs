@@ -216,18 +216,26 @@ fn ignore_unsupported(synced: io::Result<()>, path: &Path) -> io::Result<()> {
 struct FsFile(File);
 
 impl FsFile {
-    /// Reads within the device's budget, and so without the kernel's read-ahead.
+    /// Reads within the device's budget. The pages are requested first, since a read of requested pages
+    /// doesn't start the kernel's read-ahead.
     fn read_in_steps(&self, device: Device, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        let is_direct = platform::is_direct(&self.0)?;
+        let is_buffered = !platform::is_direct(&self.0)?;
         if buffer.len() <= SMALL_READ_BYTES {
-            return self.read_without_read_ahead(buffer, position, is_direct);
+            if is_buffered {
+                platform::will_need(&self.0, position, buffer.len() as u64);
+            }
+            return self.0.read_at(buffer, position);
         }
 
         let mut read = 0;
         while read < buffer.len() {
+            let start = position + read as u64;
             let step = device.begin_step(Bulk::Read, buffer.len() - read);
-            let part = &mut buffer[read..][..step.bytes()];
-            let count = self.read_without_read_ahead(part, position + read as u64, is_direct)?;
+            if is_buffered {
+                self.request_blocks(start, start + step.bytes() as u64);
+            }
+
+            let count = self.0.read_at(&mut buffer[read..][..step.bytes()], start)?;
             read += count;
             if count < step.bytes() {
                 break;
@@ -236,21 +244,14 @@ impl FsFile {
         Ok(read)
     }
 
-    fn read_without_read_ahead(
-        &self,
-        buffer: &mut [u8],
-        position: u64,
-        is_direct: bool,
-    ) -> io::Result<usize> {
-        if !is_direct {
-            // A read of pages that are requested already starts no read-ahead. The kernel may cut a longer
-            // request short.
-            for start in (0..buffer.len()).step_by(STEP_BYTES) {
-                let len = STEP_BYTES.min(buffer.len() - start);
-                platform::will_need(&self.0, position + start as u64, len as u64);
-            }
+    /// Requests a range up to the end of its last block of [`STEP_BYTES`], so that a sequential reader costs
+    /// one operation for each block. The kernel may cut a longer request short.
+    fn request_blocks(&self, mut start: u64, end: u64) {
+        while start < end {
+            let block_end = (start + 1).next_multiple_of(STEP_BYTES as u64);
+            platform::will_need(&self.0, start, block_end - start);
+            start = block_end;
         }
-        self.0.read_at(buffer, position)
     }
 }
 
