@@ -1,9 +1,6 @@
 //! The binary: parses the command line, runs a role or a tool, and returns its exit code (0 success, 1
 //! failure, 2 invalid usage).
 
-// Clippy sees `#[boxed]` functions unboxed, and so futures that nest deeper than the default limit.
-#![cfg_attr(clippy, recursion_limit = "256")]
-
 mod address_space;
 mod banner;
 mod cli;

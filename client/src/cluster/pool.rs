@@ -108,7 +108,9 @@ impl Cluster {
             connect: config.connect_timeout,
         };
         let expected = self.expected_at(address);
-        Connection::open_within(address, &config.client_id, security, expected.as_ref(), timeout).await
+        // Clippy sees `#[boxed]` functions unboxed, and without this box its callers' futures nest too deeply.
+        Box::pin(Connection::open_within(address, &config.client_id, security, expected.as_ref(), timeout))
+            .await
     }
 
     /// The first response must come over TLS, which proves that the cluster is the one of these credentials.

@@ -7,9 +7,6 @@
 //! | `monitor` | the metrics of its topics and groups |
 //! | `schema_validation` | checks its produced records against the schema registry |
 
-// Clippy sees `#[boxed]` functions unboxed, and so futures that nest deeper than the default limit.
-#![cfg_attr(clippy, recursion_limit = "256")]
-
 mod api;
 mod http_login;
 mod local;

@@ -31,9 +31,6 @@
 //! All but `dump-log`, `ensemble`, `recover` and `broker retire` are clients like any other: they see Kafka's
 //! wire, or ZooKeeper's, and nothing else.
 
-// Clippy sees `#[boxed]` functions unboxed, and so futures that nest deeper than the default limit.
-#![cfg_attr(clippy, recursion_limit = "256")]
-
 mod apply;
 mod balance;
 mod broker;
