@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 
 use loggos_protocol::batch::{BatchHeader, HEADER_LEN};
 use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::contention::Bulk;
 use loggos_storage::disk::{DiskFile, OpenMode};
 
 use crate::open_files::{OpenFiles, SegmentFile};
@@ -232,6 +233,24 @@ impl CachedPart {
     pub fn remove(&self) {
         if self.is_on_disk {
             let _ = removal::remove_records(self.segment.disk(), self.segment.path(), Evidence::HeldByTier);
+        }
+    }
+
+    /// Writes the file out in steps, for as long as producers need the device. Waits for the disk.
+    pub fn write_out_within_budget(&self) {
+        let device = self.segment.device();
+        let len = self.segment.len();
+        let mut position = 0;
+        // No acknowledgement waits for a part, so its steps count among the reads.
+        while self.is_on_disk && position < len && device.limits(Bulk::Read) {
+            // The cache may just have removed the file.
+            let Ok(file) = self.segment.file() else { return };
+            let step = device.begin_step(Bulk::Read, (len - position) as usize);
+            position += step.bytes() as u64;
+            if let Err(error) = file.write_out(position) {
+                self.failed(error);
+                return;
+            }
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
-use super::Tier;
+use super::{Tier, cache_writeback};
 use crate::log_dirs::Directory;
 use crate::partition::remote_log::cold::{CacheLimits, REQUESTS_MAX};
 use crate::tasks;
@@ -13,16 +13,29 @@ use crate::tasks;
 const THREADS_MAX: usize = 2 * REQUESTS_MAX;
 
 pub(super) async fn run(tier: Arc<Tier>) {
+    let (writeback, writing_out) = cache_writeback::Queue::new();
+    tokio::join!(download(&tier, writeback), writing_out);
+}
+
+async fn download(tier: &Tier, writeback: cache_writeback::Queue) {
+    let finish = |job: Result<Option<_>, _>| {
+        if let Ok(Some(downloaded)) = job {
+            writeback.push(downloaded);
+        }
+    };
+
     let cold = tier.cold();
     let mut running = JoinSet::new();
     loop {
         let pause = cold.next_plan();
         tokio::select! {
             () = cold.changed() => {}
-            Some(_) = running.join_next() => {}
+            Some(job) = running.join_next() => finish(job),
             () = async { tokio::time::sleep(pause.unwrap_or_default()).await }, if pause.is_some() => {}
         }
-        while running.try_join_next().is_some() {}
+        while let Some(job) = running.try_join_next() {
+            finish(job);
+        }
 
         if running.len() < THREADS_MAX {
             let configs = tier.table.configs();

@@ -6,7 +6,7 @@
 //! | `settling` | follows the tiered partitions, and reads their heads |
 //! | `uploader` | uploads parts, in turns |
 //! | `memory`, `window` | how many parts the machine affords in flight, and how many the link takes |
-//! | `downloader` | runs the downloads of cold reads |
+//! | `downloader`, `cache_writeback` | run the downloads of cold reads, and write out those that stay |
 //! | `retention` | evicts and expires |
 //! | `disabling` | keeps a topic's configs until its history is deleted |
 //! | `safeguard` | the snapshots for which deletions and shutdowns wait |
@@ -15,6 +15,7 @@
 //! | `facts` | what tools and the console show |
 
 mod backup;
+mod cache_writeback;
 pub(crate) mod disabling;
 mod downloader;
 mod facts;

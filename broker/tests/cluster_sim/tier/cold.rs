@@ -34,7 +34,9 @@ impl World {
             }
         }
         cold.jobs.extend(cold.reads.plan(LIMITS));
-        cold.jobs.extract_if(.., |_| self.rng.random_bool(0.7)).for_each(Job::run);
+        for job in cold.jobs.extract_if(.., |_| self.rng.random_bool(0.7)) {
+            job.run();
+        }
         self.process(broker).tier.cold = Some(cold);
     }
 

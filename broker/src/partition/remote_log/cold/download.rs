@@ -34,10 +34,14 @@ enum DownloadError {
 }
 
 impl Job {
-    /// Waits for the store and the disk, and wakes the partition's fetches.
-    pub fn run(self) {
+    /// Waits for the store and the disk, and wakes the partition's fetches. Returns the part that it has
+    /// downloaded, if any.
+    pub fn run(self) -> Option<Weak<CachedPart>> {
         match self.0 {
-            Work::Remove(values) => values.iter().filter_map(Value::part).for_each(|part| part.remove()),
+            Work::Remove(values) => {
+                values.iter().filter_map(Value::part).for_each(|part| part.remove());
+                None
+            }
             Work::Download(cold, Start { key, reader, attempt, in_memory }) => {
                 let partition = reader.upgrade();
                 let result = match partition.as_deref() {
@@ -45,11 +49,13 @@ impl Job {
                     None => Err(Failure::Outdated),
                 };
 
+                let downloaded = result.as_ref().ok().and_then(Value::part).map(Arc::downgrade);
                 let has_news = !matches!(result, Err(Failure::Store | Failure::Disk));
                 cold.with_cache(|cache| cache.finish(&key, attempt, result, clock::moment()));
                 if has_news && let Some(partition) = partition {
                     partition.replica.progress.waiters.moved();
                 }
+                downloaded
             }
         }
     }

@@ -107,7 +107,9 @@ impl Twins {
             if jobs.is_empty() {
                 std::thread::sleep(Duration::from_millis(2));
             }
-            jobs.into_iter().for_each(Job::run);
+            for job in jobs {
+                job.run();
+            }
         }
         panic!("still pending");
     }
