@@ -31,6 +31,14 @@ const UNMOUNTED_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 const OPEN_ROTATED_LIMIT: usize = 8;
 const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 
+/// The result of a search during which no file has moved. Both kinds have the sightings to be saved.
+enum Searched {
+    Complete(Findings, Vec<Sighting>),
+    /// The search must be repeated when an archive has stopped growing. The files that it has seen may go
+    /// before that.
+    Postponed(Vec<Sighting>),
+}
+
 impl<D: Disk> Tail<D> {
     /// Starts a log for the file at a selected path, unless the file is another log's.
     pub(super) fn start_log(&mut self, at: &FileStat, input: Arc<Input>) -> io::Result<()> {
@@ -124,27 +132,15 @@ impl<D: Disk> Tail<D> {
         let mut touched: Vec<FileId> = log.owned().map(|(at, _)| at.id).collect();
         touched.extend(live.as_ref().map(|(at, _)| at.id));
         touched.extend(log.inherited.iter().map(|file| file.at.id));
-        if let Some((findings, sightings)) =
-            self.search(&mut log, live.as_ref(), denied.as_ref(), seen_id, &mut touched)
-        {
-            if findings.truncated {
-                self.output.push(Output::Truncated(Arc::clone(path)));
+        match self.search(&mut log, live.as_ref(), denied.as_ref(), seen_id, &mut touched) {
+            Some(Searched::Complete(findings, sightings)) => self.accept(log, findings, sightings),
+            Some(Searched::Postponed(sightings)) => {
+                self.save_sightings(path, &sightings);
+                if let Some(log) = self.logs.get_mut(path) {
+                    log.add_sightings(sightings);
+                }
             }
-            if findings.shortened {
-                self.output.push(Output::Shortened(Arc::clone(path)));
-            }
-            self.set_unreadable(path, &findings.unreadable);
-            for sighting in sightings {
-                self.output.push(Output::Sighting(Arc::clone(path), sighting));
-            }
-            self.report_losses(path, findings.losses);
-
-            // A newer cursor ends the saved sightings, so that their loss is not reported again.
-            if !std::mem::take(&mut log.sightings).is_empty() {
-                self.note(path, Change::Cursor);
-            }
-            log.is_restored = false;
-            self.replace(log);
+            None => {}
         }
 
         if let Some(log) = self.logs.get(path) {
@@ -158,6 +154,35 @@ impl<D: Disk> Tail<D> {
                 self.disk.close(file.at.id);
             }
         }
+    }
+
+    /// Replaces a log by the result of its search.
+    fn accept(&mut self, mut log: Box<Log>, findings: Findings, sightings: Vec<Sighting>) {
+        let path = &Arc::clone(&log.path);
+        if findings.truncated {
+            self.output.push(Output::Truncated(Arc::clone(path)));
+        }
+        if findings.shortened {
+            self.output.push(Output::Shortened(Arc::clone(path)));
+        }
+        self.set_unreadable(path, &findings.unreadable);
+        self.save_sightings(path, &sightings);
+        self.report_losses(path, findings.losses);
+
+        // A newer cursor ends the saved sightings, so that their loss is not reported again.
+        if !std::mem::take(&mut log.sightings).is_empty() {
+            self.note(path, Change::Cursor);
+        }
+        // The saved state may know an awaited file only by such a sighting.
+        if log.is_restored && log.archive.iter().any(|old| old.is_awaited) {
+            self.note(path, Change::Archive);
+        }
+        log.is_restored = false;
+        self.replace(log);
+    }
+
+    fn save_sightings(&mut self, path: &Arc<str>, sightings: &[Sighting]) {
+        self.output.extend(sightings.iter().map(|new| Output::Sighting(Arc::clone(path), new.clone())));
     }
 
     /// The file at a log's path with its fingerprint at its end, unless it is another log's.
@@ -188,7 +213,7 @@ impl<D: Disk> Tail<D> {
         denied: Option<&FileStat>,
         seen: Option<FileId>,
         touched: &mut Vec<FileId>,
-    ) -> Option<(Findings, Vec<Sighting>)> {
+    ) -> Option<Searched> {
         let target = self.disk.link_target(&log.path);
         let scheme = log.cursor.scheme;
         let mut survey = Survey::take(log, target.as_deref(), &self.inputs, &mut self.disk);
@@ -242,15 +267,13 @@ impl<D: Disk> Tail<D> {
         // Only the first search can give a shortened or a sighted file its former id, and a growing archive
         // may hold that file.
         let seeks_file = (follows_crash && log.misses_file()) || !log.sightings.is_empty();
-        if seeks_file && findings.unreadable.iter().any(|(at, error)| self.may_grow(at, error)) {
-            return None;
-        }
+        let must_wait = seeks_file && findings.unreadable.iter().any(|(at, error)| self.may_grow(at, error));
 
         let disk = &mut self.disk;
-        let mut sightings = shortened::keep_ids(log, &restored, follows_crash, disk);
-        findings.shortened = !sightings.is_empty();
-        sightings.extend(sightings::identify(log, disk));
-        sightings.extend(sightings::of_awaited(before, log));
+        let of_shortened = shortened::keep_ids(log, &restored, follows_crash, disk);
+        findings.shortened = !of_shortened.is_empty();
+        let mut sightings = sightings::identify(log, disk);
+        sightings.extend(sightings::of_awaited(before, log, disk));
         inherited::resume(log, &saved_order, disk, self.now);
 
         // The findings count only if no file was renamed, and the live file was neither replaced nor
@@ -267,9 +290,12 @@ impl<D: Disk> Tail<D> {
         if !is_stable {
             return None;
         }
+        if must_wait {
+            return Some(Searched::Postponed(sightings));
+        }
 
         findings.losses.extend(Loss::of_unlisted(before, log, survey.files(), &findings.vanished));
-        Some((findings, sightings))
+        Some(Searched::Complete(findings, [of_shortened, sightings].concat()))
     }
 
     pub(super) fn replace(&mut self, mut log: Box<Log>) {

@@ -308,6 +308,12 @@ impl Log {
         }
     }
 
+    /// Adds sightings that are saved before the first search has ended, as a restart would restore them.
+    pub fn add_sightings(&mut self, sightings: Vec<Sighting>) {
+        self.sightings.extend(sightings);
+        restore_awaited(&mut self.sightings, &mut self.archive);
+    }
+
     /// The files that this log reads or has read, newest first.
     pub fn owned(&self) -> impl Iterator<Item = (&FileStat, &Fingerprint)> {
         let read = self.archive.iter().filter(|old| old.role == Role::Read).map(|old| (&old.at, &old.print));

@@ -9,9 +9,10 @@
 //! A file that can't be read gets a sighting too, since the log's archive waits for earlier records as well.
 
 use std::cmp::Reverse;
+use std::io;
 
 use super::log::{Archived, FileState, Generation, Log, Sighting};
-use crate::file_identity::{Disk, GenerationId, Span};
+use crate::file_identity::{Disk, FileStat, Fingerprint, GenerationId, HEAD_LIMIT, NANOS_PER_SECOND, Span};
 
 /// Gives an id to each generation that has data and no id. Returns the sightings to be saved. The saved
 /// sightings that remain in the log are those of files that have gone.
@@ -44,9 +45,9 @@ pub fn identify(log: &mut Log, disk: &mut dyn Disk) -> Vec<Sighting> {
     new
 }
 
-/// The sightings of the plain files that a search from `before` to `after` has begun to await, or has found
+/// The sightings of the files that a search from `before` to `after` has begun to await, or has found
 /// renamed.
-pub fn of_awaited(before: &Log, after: &Log) -> Vec<Sighting> {
+pub fn of_awaited(before: &Log, after: &Log, disk: &mut dyn Disk) -> Vec<Sighting> {
     let is_known = |new: &Archived| {
         before
             .archive
@@ -54,9 +55,9 @@ pub fn of_awaited(before: &Log, after: &Log) -> Vec<Sighting> {
             .any(|old| old.is_awaited && old.at.id == new.at.id && old.at.path == new.at.path)
     };
 
-    // An archive that still grows may turn out to be a copy, and no later sighting would say so.
-    let awaited = after.archive.iter().filter(|file| file.is_awaited && !file.at.is_compressed());
-    let new = awaited.filter(|file| !is_known(file));
+    // If an archive turned out to be a copy, no later sighting would say so.
+    let awaited = after.archive.iter().filter(|file| file.is_awaited && !is_known(file));
+    let new = awaited.filter(|file| !file.at.is_compressed() || !may_be_copy(&file.at, before, after, disk));
     let sightings = new.map(|Archived { at, .. }| Sighting {
         id: GenerationId::new(None, &after.path, at, Span::default()),
         file: at.id,
@@ -65,6 +66,28 @@ pub fn of_awaited(before: &Log, after: &Log) -> Vec<Sighting> {
         awaited: Some(at.clone()),
     });
     sightings.collect()
+}
+
+/// Whether an archive that can't be read in full may hold a file that the log knows `before` or `after` its
+/// search.
+fn may_be_copy(archive: &FileStat, before: &Log, after: &Log, disk: &mut dyn Disk) -> bool {
+    match Fingerprint::take(archive, 0, disk) {
+        Ok(start) if start.head.len() == HEAD_LIMIT => {
+            let owned = before.owned().chain(after.owned()).map(|(_, print)| print.head);
+            let mut heads = owned.chain(before.sightings.iter().map(|sighting| sighting.head));
+            heads.any(|head| head.len() > 0 && head.is_in(archive, disk).unwrap_or(true))
+        }
+        // The search has compared the archive's time with those of the files that it has found.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            let is_original = |old: &Archived| {
+                old.is_awaited
+                    && old.at.id != archive.id
+                    && old.at.mtime / NANOS_PER_SECOND == archive.mtime / NANOS_PER_SECOND
+            };
+            after.misses_file() || !after.sightings.is_empty() || before.archive.iter().any(is_original)
+        }
+        _ => true,
+    }
 }
 
 fn unidentified(files: &mut [Generation]) -> impl Iterator<Item = &mut Generation> {

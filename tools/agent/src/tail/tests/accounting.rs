@@ -345,3 +345,80 @@ fn a_file_that_only_a_killed_run_has_seen_is_found_in_an_archive_that_still_grow
     settle(&mut agent);
     assert_eq!((counts(&agent), agent.tail.disk.identities.len()), ((12, 0, 0), 12));
 }
+
+/// Rotates as Logback does, and leaves the archive incomplete.
+fn begin_archive(disk: &mut Simulation, suffix: &str) {
+    rotate(disk, ".1234.tmp");
+    copy(disk, ".1234.tmp", suffix);
+    disk.incomplete.insert(disk.names[&format!("{LOG}{suffix}")]);
+}
+
+/// Ends the compression, and deletes the files with these suffixes.
+fn end_archive(disk: &mut Simulation, deleted: &[&str]) {
+    disk.incomplete.clear();
+    for suffix in [".1234.tmp"].iter().chain(deleted) {
+        disk.perform(Step::Remove(format!("{LOG}{suffix}")));
+    }
+}
+
+#[test]
+fn a_file_that_a_killed_run_has_seen_only_in_a_growing_archive_is_read_later_or_counted() {
+    for (deleted, expected) in [(&[][..], (12, 0, 0)), (&[".1.gz"], (6, 1, 0))] {
+        let mut agent = started(SETUP, |disk| write(disk, LOG));
+        let mut committed = agent.commit();
+        let disk = &mut agent.tail.disk;
+        rotate(disk, ".0");
+        disk.clock += SECOND_NANOS;
+        write(disk, LOG);
+        begin_archive(disk, ".1.gz");
+        agent.poll(10, 100);
+
+        end_archive(&mut agent.tail.disk, deleted);
+        let mut agent = agent.restart(&mut committed);
+        settle(&mut agent);
+        assert_eq!(counts(&agent), expected);
+    }
+}
+
+#[test]
+fn a_growing_archive_of_a_missing_file_is_not_counted_beside_that_file() {
+    let mut agent = started(SETUP, |disk| write(disk, LOG));
+    let mut committed = agent.commit();
+    begin_archive(&mut agent.tail.disk, ".1.gz");
+    let mut agent = agent.restart(&mut committed);
+    agent.poll(10, 100);
+
+    end_archive(&mut agent.tail.disk, &[".1.gz"]);
+    let mut agent = agent.restart(&mut committed);
+    (0..2).for_each(|_| settle(&mut agent));
+    assert_eq!(counts(&agent), (6, 1, 0));
+}
+
+#[test]
+fn a_file_that_was_seen_while_the_first_search_waited_for_an_archive_is_read_later_or_counted() {
+    for (is_killed, is_deleted) in [(false, false), (true, false), (false, true), (true, true)] {
+        let mut agent = started(SETUP, |disk| write(disk, LOG));
+        let mut committed = agent.commit();
+        rotate(&mut agent.tail.disk, ".0");
+        write(&mut agent.tail.disk, LOG);
+        settle(&mut agent);
+
+        begin_archive(&mut agent.tail.disk, ".1.gz");
+        write(&mut agent.tail.disk, LOG);
+        let mut agent = agent.restart(&mut committed);
+        (0..3).for_each(|_| agent.poll(10, 100));
+        assert_eq!(agent.tail.disk.sightings.len(), 1);
+
+        let disk = &mut agent.tail.disk;
+        end_archive(disk, &[]);
+        rotate(disk, ".2");
+        if is_deleted {
+            disk.perform(Step::Remove(format!("{LOG}.2")));
+        }
+        if is_killed {
+            agent = agent.restart(&mut committed);
+        }
+        settle(&mut agent);
+        assert_eq!(counts(&agent), if is_deleted { (12, 1, 0) } else { (18, 0, 0) });
+    }
+}
