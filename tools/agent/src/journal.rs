@@ -24,8 +24,8 @@ use bytes::Bytes;
 use loggos_protocol::ids::{Timestamp, TopicName};
 use loggos_runtime::options;
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::process::{ChildStderr, ChildStdout, Command};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+use tokio::process::{ChildStderr, Command};
 use tokio::sync::{mpsc, watch};
 
 use self::gaps::{Gaps, Missing, Step};
@@ -244,7 +244,12 @@ impl Follower {
         Err(io::Error::other(format!("{message} ({exit})").trim_start().to_owned()).into())
     }
 
-    async fn entries(&self, stdout: ChildStdout, position: &mut Position, mode: Mode) -> Result<(), Abort> {
+    async fn entries(
+        &self,
+        stdout: impl AsyncRead + Unpin,
+        position: &mut Position,
+        mode: Mode,
+    ) -> Result<(), Abort> {
         let mut stdout = BufReader::with_capacity(CHUNK, stdout);
         let mut has_recovered = false;
         let mut previous: Option<Arc<str>> = None;
@@ -303,7 +308,7 @@ impl Follower {
     }
 
     /// The next line without its end, or as much as an entry may have.
-    async fn next_line(&self, stdout: &mut BufReader<ChildStdout>) -> io::Result<Option<Vec<u8>>> {
+    async fn next_line(&self, stdout: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Option<Vec<u8>>> {
         let mut line = Vec::new();
         let length = stdout.take(ENTRY_LIMIT).read_until(b'\n', &mut line).await?;
         if length == 0 {
@@ -419,7 +424,7 @@ impl Follower {
 }
 
 /// Waits for further output. Returns false at its end, and once `deadline` has passed.
-async fn has_output_by(stdout: &mut BufReader<ChildStdout>, deadline: Instant) -> bool {
+async fn has_output_by(stdout: &mut BufReader<impl AsyncRead + Unpin>, deadline: Instant) -> bool {
     let output = tokio::time::timeout_at(deadline.into(), stdout.fill_buf());
     Instant::now() < deadline && matches!(output.await, Ok(Ok([_, ..])))
 }
@@ -485,6 +490,57 @@ fn is_of_this_boot(cursor: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Config;
+
+    /// Reads two outputs of `journalctl` with these entry numbers. Returns the sizes of the batches, and the
+    /// entries that count as dropped. Unless the program `has_ended`, it is silent after the second output.
+    async fn read_outputs(outputs: [&[u64]; 2], has_ended: bool) -> (Vec<usize>, u64) {
+        let (batches, mut received) = mpsc::channel(8);
+        let follower = Follower {
+            options: serde_json::from_str("{}").unwrap(),
+            selection: Selection::new(&[], None).unwrap(),
+            filter: Filter::default(),
+            headers: Arc::default(),
+            input: "journal".into(),
+            cursor_key: "journal".into(),
+            since: Duration::ZERO,
+            is_new: false,
+            topic: Config::default().topic_of(None),
+            host: "web1".to_owned(),
+            batches,
+            status: Arc::default(),
+            limit: CHUNK,
+            is_finished: Arc::default(),
+        };
+
+        let entry = |number: &u64| format!("{{\"__CURSOR\":\"s=1;i={number:x};b=1;m=1;t=1;x=0\"}}\n");
+        let [first, second] = outputs.map(|numbers| String::from_iter(numbers.iter().map(entry)));
+        let (writer, silence) = tokio::io::duplex(1);
+        let mut writer = (!has_ended).then_some(writer);
+        let stdout = first.as_bytes().chain(second.as_bytes()).chain(silence);
+        let mut position = Position { cursor: None, gaps: Gaps::new(Some(Duration::ZERO)) };
+
+        let receiving = async {
+            let mut sizes = Vec::new();
+            while sizes.iter().sum::<usize>() < outputs.concat().len() {
+                sizes.push(received.recv().await.unwrap().items.len());
+            }
+            drop(writer.take());
+            sizes
+        };
+        let (outcome, sizes) = tokio::join!(follower.entries(stdout, &mut position, Mode::Follow), receiving);
+        assert!(outcome.is_ok());
+        (sizes, follower.status.records_dropped.load(Ordering::Relaxed))
+    }
+
+    #[tokio::test]
+    async fn a_batch_waits_only_for_a_hole_and_counts_one_that_stays() {
+        for has_ended in [true, false] {
+            assert_eq!(read_outputs([&[1, 2], &[3]], has_ended).await, (vec![2, 1], 0));
+            assert_eq!(read_outputs([&[1, 3], &[2]], has_ended).await, (vec![3], 0));
+            assert_eq!(read_outputs([&[1, 4], &[2]], has_ended).await, (vec![3], 1));
+        }
+    }
 
     #[test]
     fn each_form_of_a_field_is_masked_and_the_cursor_is_not() {
