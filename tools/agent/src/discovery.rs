@@ -87,14 +87,14 @@ impl Discovery {
         all
     }
 
-    /// The patterns that have a match, and reach no directory that can't be listed.
-    pub fn complete_patterns(&self) -> impl Iterator<Item = &str> {
+    /// The patterns that have a match, each with the directories that it reaches and that can't be listed.
+    pub fn matched_patterns(&self) -> impl Iterator<Item = (&str, Vec<String>)> {
         let unlisted = self.status.unread.unreadable_directories();
-        let matched =
-            self.searches.iter().filter(|search| search.example.is_some()).map(|search| &search.pattern);
-        matched
-            .filter(move |pattern| !unlisted.iter().any(|path| pattern.reaches_into(path)))
-            .map(Pattern::text)
+        let matched = self.searches.iter().filter(|search| search.example.is_some());
+        matched.map(move |Search { pattern, .. }| {
+            let reached = unlisted.iter().filter(|path| pattern.reaches_into(path));
+            (pattern.text(), reached.map(ToString::to_string).collect())
+        })
     }
 
     fn patterns(&self) -> impl Iterator<Item = &Pattern> {

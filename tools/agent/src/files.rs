@@ -316,7 +316,7 @@ impl Follower {
 
         // The tail stays one step behind, since the sweep of a directory without inotify takes time.
         self.tail.set_cutoffs(self.scans.cutoffs());
-        self.scans.advance(self.scanned_at, self.discovery.complete_patterns());
+        self.scans.advance(self.scanned_at, self.discovery.matched_patterns());
         self.save_scans();
     }
 

@@ -33,9 +33,8 @@ impl<D: Disk> Tail<D> {
 
         let Some(input) = select(&self.inputs, plain).input() else { return };
         let patterns = input.selector.patterns.iter().filter(|pattern| pattern.matches(plain));
-        let Some(&cutoff) = patterns.filter_map(|pattern| self.cutoffs.get(pattern.text())).max() else {
-            return;
-        };
+        let scans = patterns.filter_map(|pattern| self.cutoffs.get(pattern.text()));
+        let Some(cutoff) = scans.map(|scan| scan.cutoff(plain)).max() else { return };
         if !census::is_since(archive, cutoff) || self.has_other_rules(plain, &input) {
             return;
         }

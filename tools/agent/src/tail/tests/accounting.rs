@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::agent::Agent;
 use super::simulation::{LOG, Mode, Setup, Simulation, Step, copy};
 use crate::config::Config;
+use crate::scans::Scan;
 
 const SETUP: Setup = Setup {
     mode: Mode::Rename,
@@ -27,7 +28,7 @@ fn started(setup: Setup, before: impl FnOnce(&mut Simulation)) -> Agent {
     let now = disk.clock + 1;
 
     let mut agent = Agent::start(disk, BTreeMap::new(), Vec::new());
-    agent.tail.set_cutoffs([(setup.pattern.to_owned(), now)].into());
+    agent.tail.set_cutoffs([(setup.pattern.to_owned(), Scan::first_at(now))].into());
     settle(&mut agent);
     agent
 }
@@ -38,7 +39,7 @@ fn restart(mut agent: Agent, meanwhile: impl FnOnce(&mut Simulation)) -> Agent {
     meanwhile(&mut agent.tail.disk);
 
     let mut agent = agent.restart(&mut committed);
-    agent.tail.set_cutoffs([(agent.tail.disk.setup.pattern.to_owned(), stopped)].into());
+    agent.tail.set_cutoffs([(agent.tail.disk.setup.pattern.to_owned(), Scan::first_at(stopped))].into());
     settle(&mut agent);
     agent
 }
