@@ -139,7 +139,7 @@ impl<D: Disk> Tail<D> {
             return Some(Contents::OfOtherLog);
         }
         let log = self.log_at(plain, input);
-        Some(self.owners().contents(archive, &log, &[]))
+        Some(self.owners().contents(archive, &log, &[], &[]))
     }
 
     /// A copy of the log at `path`, or a new log without files.

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::census::Contents;
-use super::log::{FileState, Log};
+use super::log::{Archived, FileState, Log, Role};
 use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
 
 /// The state of all logs, and the disk on which fingerprints are compared.
@@ -18,26 +18,39 @@ pub struct Owners<'a> {
 
 impl Owners<'_> {
     /// What the fingerprints show about a file that is no sibling of `log`, which is about to read `queued`.
-    pub fn contents(&mut self, file: &FileStat, log: &Log, queued: &[FileStat]) -> Contents {
+    /// A running search holds the log's archive entries without a file apart, as `vanished`.
+    pub fn contents(
+        &mut self,
+        file: &FileStat,
+        log: &Log,
+        vanished: &[Archived],
+        queued: &[FileStat],
+    ) -> Contents {
         if self.is_of_other_log(file, &log.path) {
             return Contents::OfOtherLog;
         }
 
         // A file that can't be read may have lines all the same.
-        let is_known = self.is_blank_or_copy(file, log, queued).unwrap_or(false);
+        let is_known = self.is_blank_or_copy(file, log, vanished, queued).unwrap_or(false);
         self.disk.close(file.id);
         if is_known { Contents::Known } else { Contents::Unknown }
     }
 
-    fn is_blank_or_copy(&mut self, file: &FileStat, log: &Log, queued: &[FileStat]) -> io::Result<bool> {
+    fn is_blank_or_copy(
+        &mut self,
+        file: &FileStat,
+        log: &Log,
+        vanished: &[Archived],
+        queued: &[FileStat],
+    ) -> io::Result<bool> {
         let disk = &mut *self.disk;
         let whole = Fingerprint::take(file, disk.length(file)?, disk)?;
         let found = log.cursor.files.iter().filter(|own| own.state != FileState::Missing);
+        let gone = vanished.iter().filter(|old| old.role == Role::Read).map(|old| &old.print);
+        let mut read = log.owned().map(|(_, print)| print).chain(gone);
         Ok(whole.is_blank()
             || found.map(|own| &own.at).chain(queued).any(|own| whole.matches(own, disk))
-            || log
-                .owned()
-                .any(|(_, print)| print.position() == whole.position() && print.matches(file, disk)))
+            || read.any(|print| print.position() == whole.position() && print.matches(file, disk)))
     }
 
     /// Whether a log other than `except` has this very file, or has had it before its compression.

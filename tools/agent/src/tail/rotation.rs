@@ -128,7 +128,7 @@ impl Search<'_> {
             }
         }
 
-        let state = self.list_distant(survey, &mut listing);
+        let state = self.list_distant(survey, &vanished, &mut listing);
         self.take_census(listing, &state)?;
         self.order_queued(&survey.siblings, older);
         self.extend_live_head();

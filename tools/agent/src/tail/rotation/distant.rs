@@ -9,14 +9,19 @@ use super::Search;
 use super::verdicts::{Found, Listed};
 use crate::file_identity::{FileId, FileStat, HEAD_LIMIT, Span};
 use crate::tail::census::{Contents, Entry, Name, State, Verdict, vanished_blank};
-use crate::tail::log::{FileState, Log};
+use crate::tail::log::{Archived, FileState, Log};
 use crate::tail::owners::Owners;
 use crate::tail::shortened::{is_same_after_boot, may_be_shortened};
 use crate::tail::survey::{Locations, Survey, is_surveyed};
 
 impl Search<'_> {
     /// Adds the distant files to the listing, if they matter. Returns the state for the census.
-    pub(super) fn list_distant(&mut self, survey: &mut Survey, listing: &mut Vec<Listed>) -> State {
+    pub(super) fn list_distant(
+        &mut self,
+        survey: &mut Survey,
+        vanished: &[Archived],
+        listing: &mut Vec<Listed>,
+    ) -> State {
         let seen_until = seen_until(self.before, self.log, &survey.locations);
         let state = State::new(self.log, seen_until.unwrap_or(u64::MAX));
         if seen_until.is_none() && !self.log.misses_file() && vanished_blank(self.before, self.log).is_none()
@@ -49,8 +54,11 @@ impl Search<'_> {
         for entry in entries.into_iter().filter(|entry| entry.verdict(&state) == Verdict::Lost) {
             // A file that was open before a reload is resumed after this search, or is reported by its id.
             let is_inherited = self.log.inherited.iter().any(|file| file.at.id == entry.at.id);
-            entry.contents =
-                if is_inherited { Contents::Known } else { owners.contents(&entry.at, self.log, &queued) };
+            entry.contents = if is_inherited {
+                Contents::Known
+            } else {
+                owners.contents(&entry.at, self.log, vanished, &queued)
+            };
         }
         state
     }

@@ -175,6 +175,23 @@ fn an_archive_of_a_known_file_under_another_name_is_read_from_its_position() {
 }
 
 #[test]
+fn an_archive_in_a_subdirectory_that_is_newer_than_the_last_line_is_no_loss() {
+    for padding in [0, 900] {
+        let mut agent = started(Setup { padding, ..SETUP }, |disk| write(disk, LOG));
+        for day in 10..22 {
+            let rotated = format!("/log/2027/app-2027-01-{day}.log");
+            agent.tail.disk.perform(Step::Rename(LOG.into(), rotated.clone()));
+            write(&mut agent.tail.disk, LOG);
+            agent.poll(10, 100);
+
+            compress(&mut agent.tail.disk, &rotated, &format!("{rotated}.gz"));
+            (0..2).for_each(|_| settle(&mut agent));
+        }
+        assert_eq!(counts(&agent), (78, 0, 0));
+    }
+}
+
+#[test]
 fn an_unseen_archive_of_an_unsupported_format_is_counted() {
     let mut agent = started(SETUP, |_| {});
     agent.tail.first_scan = Some(Vec::new());
