@@ -275,6 +275,7 @@ impl Plan {
                     let emptied = HeadRecord::from_bytes(data).map(|old| {
                         let mut head = HeadRecord::new(old.kind, old.generation);
                         head.protocol_type = old.protocol_type;
+                        head.creator = old.creator;
                         head.to_bytes()
                     });
                     self.groups.insert(path.clone(), emptied.unwrap_or_else(|_| data.clone()));
@@ -418,7 +419,8 @@ fn fit(configs: &mut Configs, wanted: usize, factor: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use loggos_protocol::ids::{GroupId, TopicId};
+    use loggos_control::group::record::Kind;
+    use loggos_protocol::ids::{Generation, GroupId, TopicId};
     use loggos_tier::snapshot::PartitionSnapshot;
 
     use super::*;
@@ -440,7 +442,10 @@ mod tests {
         let replicas = [(partition, (1..=5).map(BrokerId::new).collect())].into();
         let offset =
             OffsetRecord::new(ID, (Offset::new(9), LeaderEpoch::new(3)), String::new(), Timestamp::NONE);
+        let mut head = HeadRecord::new(Kind::Classic, Generation::new(1));
+        head.creator = Some("shop".to_owned()).into();
         let nodes = Nodes::from([
+            ("/consumers/g".to_owned(), head.to_bytes()),
             (path::topic(&name), TopicRecord::new(ID, replicas).to_bytes()),
             (path::topology(&GroupId::new("app")), b"topology".to_vec()),
             (path::topic_config(&name), ConfigRecord::new(configs).to_bytes()),
@@ -475,6 +480,12 @@ mod tests {
             assert!(records.map(|one| (one.offset.raw(), one.leader_epoch.raw())).eq([(offset, epoch)]));
             assert_eq!(note.is_some_and(|note| note.ends_with("g in t-0 from 9 to 5")), end == 5);
         }
+    }
+
+    #[test]
+    fn a_group_keeps_its_creator() {
+        let head = HeadRecord::from_bytes(&plan(1).groups["/consumers/g"]).expect("a head");
+        assert_eq!(head.creator.to_string(), "User:shop");
     }
 
     #[test]

@@ -37,10 +37,28 @@ fn user_to_evict<'a>(offsets: &'a Holdings, committer: &'a User, limit: usize) -
     if offsets.of(committer) > limit / 4 { committer } else { offsets.largest(committer) }
 }
 
-/// The limit of share partitions for a group of `creator`. No share group is evicted, since its queue would
-/// lose its state. So all users but the one who holds most may exceed the limit by a tenth.
-fn share_limit_for(partitions: &Holdings, creator: &User, limit: usize) -> usize {
-    if partitions.largest(creator) == creator { limit } else { limit.saturating_add(limit / 10) }
+/// Decides on `added` share partitions that exceed the limit. No share group is evicted, since its queue
+/// would lose its state. So all users but the one who holds most may exceed the limit by a tenth.
+///
+/// # Errors
+/// `GROUP_MAX_SIZE_REACHED`, at which a member gives up. `COORDINATOR_LOAD_IN_PROGRESS` if the groups that a
+/// takeover has yet to count could show that another user holds most.
+fn admit_shares(
+    partitions: &Holdings,
+    are_all_counted: bool,
+    creator: &User,
+    added: usize,
+    limit: usize,
+) -> Result<(), ErrorCode> {
+    if partitions.total() + added > limit.saturating_add(limit / 10) {
+        Err(ErrorCode::GROUP_MAX_SIZE_REACHED)
+    } else if !are_all_counted {
+        Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+    } else if partitions.largest(creator) == creator {
+        Err(ErrorCode::GROUP_MAX_SIZE_REACHED)
+    } else {
+        Ok(())
+    }
 }
 
 /// The time by which a group is ordered for eviction. Using a spare group doesn't change its rank.
@@ -82,18 +100,16 @@ impl Groups {
         (inventory.offsets.total() + self.loaded_offsets.lock().total(), limit)
     }
 
-    /// Whether a share group of `creator` may get `added` more partitions.
-    pub(crate) fn has_room_for_shares(&self, creator: &User, added: usize) -> bool {
+    /// Checks that a share group of `creator` may get `added` more partitions; errors as [`admit_shares`].
+    pub(crate) fn check_room_for_shares(&self, creator: &User, added: usize) -> Result<(), ErrorCode> {
         let (_, limit) = self.offset_usage();
-        let needed = self.share_partition_count() + added;
-        if needed <= limit {
-            return true;
+        if self.share_partition_count() + added <= limit {
+            return Ok(());
         }
 
         let inventory = self.inventory.lock();
         let partitions = inventory.share_partitions.plus(&self.loaded_shares.lock());
-        // During a takeover, the user who holds most may still be unknown.
-        inventory.is_complete && needed <= share_limit_for(&partitions, creator, limit)
+        admit_shares(&partitions, inventory.is_complete, creator, added, limit)
     }
 
     /// Makes room for a locked group's new offsets. No more are evicted than it adds, so lowering the limit
@@ -248,8 +264,17 @@ mod tests {
     #[test]
     fn all_but_the_largest_holder_get_a_tenth_more_share_partitions() {
         let partitions = holdings(&[("most", 60), ("less", 40)]);
-        let limits = ["most", "less", "new"].map(|name| share_limit_for(&partitions, &user(name), 100));
-        assert_eq!(limits, [100, 110, 110]);
-        assert_eq!(share_limit_for(&Holdings::default(), &User::default(), 100), 100);
+        let admit = |name, added| admit_shares(&partitions, true, &user(name), added, 100);
+        let full = Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
+        assert_eq!([admit("most", 1), admit("less", 10), admit("new", 10)], [full, Ok(()), Ok(())]);
+        assert_eq!([admit("less", 11), admit("new", 11)], [full, full]);
+        assert_eq!(admit_shares(&Holdings::default(), true, &User::default(), 101, 100), full);
+    }
+
+    #[test]
+    fn a_share_group_that_may_get_the_tenth_retries_during_a_takeover() {
+        let admit = |added| admit_shares(&holdings(&[("most", 100)]), false, &user("new"), added, 100);
+        assert_eq!(admit(10), Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
+        assert_eq!(admit(11), Err(ErrorCode::GROUP_MAX_SIZE_REACHED));
     }
 }

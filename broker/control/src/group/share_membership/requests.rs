@@ -374,15 +374,20 @@ impl Groups {
 
     /// Checks that the `missing` nodes fit into this broker's limit. They count only once they are created.
     fn reserve_shares(&self, group: &Group, missing: &NewNodes) -> Result<(), Rejection> {
-        if missing.is_empty() || self.has_room_for_shares(&group.head.creator, missing.len()) {
+        if missing.is_empty() {
             return Ok(());
         }
 
-        let message = format!(
-            "{} more share partitions would exceed loggos.group.offsets.max; raise it, or delete unused groups.",
-            missing.len()
-        );
-        Err((ErrorCode::GROUP_MAX_SIZE_REACHED, message))
+        self.check_room_for_shares(&group.head.creator, missing.len()).map_err(|code| {
+            let message = match code {
+                ErrorCode::GROUP_MAX_SIZE_REACHED => format!(
+                    "{} more share partitions would exceed loggos.group.offsets.max; raise it, or delete unused groups.",
+                    missing.len()
+                ),
+                _ => "The coordinator is still counting the share partitions.".to_owned(),
+            };
+            (code, message)
+        })
     }
 
     /// Replaces a share partition's state. The node's new version fences the leader that had claimed it.
