@@ -102,6 +102,15 @@ impl Admin {
         }
     }
 
+    /// The user's operations on a topic that the user may describe.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn operations_on_visible_topic(&self, topic: &TopicName) -> AuthorizedOperations {
+        let broker = BrokerAdmin::new(&self.cluster, None);
+        let found = broker.topic_operations(Some(std::slice::from_ref(topic))).await;
+        found.and_then(|mut found| found.remove(topic)).unwrap_or(AuthorizedOperations::UNKNOWN)
+    }
+
     /// Whether the user is known to lack an operation on a topic. A topic that a restricted user doesn't see
     /// counts as denied, because only a denial could tell whether it exists.
     #[doc(hidden)]

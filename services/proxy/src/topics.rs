@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::slice::from_ref;
 
 use axum::Json;
-use loggos_client::admin::ConfigOwner;
+use loggos_client::admin::{ConfigOwner, ConfigValue};
 use loggos_client::metadata::{Metadata, PartitionMetadata, TopicMetadata};
 use loggos_client::{
     Admin, BrokerId, ClientError, Cluster, ConsumerConfig, ErrorCode, OffsetSpec, PartitionId,
     SimpleConsumer, TopicName, TopicPartition,
 };
+use loggos_protocol::acl::Operation;
 use serde_json::{Value, json};
 
 use crate::call::Call;
@@ -39,14 +40,24 @@ pub async fn list(call: Call) -> Result<Json<Vec<TopicName>>> {
 pub async fn topic(call: Call) -> Result<Json<Value>> {
     let name = call.topic()?;
     let topic = fresh(&call.cluster, &name).await?;
-    let configs = match Admin::new(call.cluster).describe_configs(&ConfigOwner::Topic(name.clone())).await {
-        Err(error) if error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => Vec::new(),
-        configs => configs?,
-    };
+    let configs = configs_of(&Admin::new(call.cluster), &name).await?;
 
     let configs: BTreeMap<_, _> = configs.into_iter().map(|config| (config.name, config.value)).collect();
     let partitions: Value = topic.partitions.iter().map(describe).collect();
     Ok(Json(json!({ "name": name, "configs": configs, "partitions": partitions })))
+}
+
+/// A topic's configs; none if the user may not describe them.
+async fn configs_of(admin: &Admin, name: &TopicName) -> Result<Vec<ConfigValue>> {
+    // The request would only leave a denial in the audit log.
+    if admin.operations_on_visible_topic(name).await.lacks(Operation::DescribeConfigs) {
+        return Ok(Vec::new());
+    }
+
+    match admin.describe_configs(&ConfigOwner::Topic(name.clone())).await {
+        Err(error) if error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => Ok(Vec::new()),
+        configs => Ok(configs?),
+    }
 }
 
 /// All partitions, or the one in the path.

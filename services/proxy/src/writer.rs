@@ -18,7 +18,7 @@ use loggos_protocol::kafka::messages::produce_response::PartitionProduceResponse
 use loggos_protocol::kafka::messages::{self, MetadataRequest};
 use loggos_protocol::kafka::produce::FAILED_AFTER_APPEND;
 use loggos_runtime::options::now;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::call::Call;
 use crate::error::{Error, Result};
@@ -35,6 +35,9 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a batch waits for its turn while the broker neither acknowledges nor throttles the batches ahead.
 /// Longer than the response to such a batch may take.
 const TURN_TIMEOUT: Duration = Duration::from_secs(35);
+/// How long a request waits for the creation of its topic. Longer than a broker's longest throttle time.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(30);
+const CREATION_BACKOFF: Duration = Duration::from_millis(200);
 
 /// What became of a partition's records.
 pub struct Written {
@@ -128,11 +131,23 @@ async fn look_up(
     let topic = MetadataRequestTopic::default().with_name(Some(wire_name(name)));
     let request =
         MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(true);
-    let response = cluster.any().await?.call(&request, TIMEOUT).await?;
-    if response.topics.iter().any(|topic| topic.error_code == ErrorCode::LEADER_NOT_AVAILABLE.raw()) {
-        return Ok(cluster.topic_until(name, Instant::now() + TIMEOUT).await?);
+
+    // Only a repeated request creates the topic once the user's mutation quota allows that.
+    let deadline = Instant::now() + CREATION_TIMEOUT;
+    loop {
+        let response = cluster.any().await?.call(&request, TIMEOUT).await?;
+        if response.topics.iter().all(|topic| topic.error_code != ErrorCode::LEADER_NOT_AVAILABLE.raw()) {
+            return topics::fresh(cluster, name).await;
+        }
+
+        if Instant::now() >= deadline {
+            return Err(Error::Unavailable(format!(
+                "topic '{name}' is not created yet, perhaps because of the quota controller_mutation_rate; \
+                 nothing was written"
+            )));
+        }
+        sleep(CREATION_BACKOFF).await;
     }
-    topics::fresh(cluster, name).await
 }
 
 fn wire_name(name: &TopicName) -> messages::TopicName {

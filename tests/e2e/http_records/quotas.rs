@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use serde_json::json;
+
 use super::fixture::Site;
 
 /// Each user's requests need over 30 s together, after which a batch in flight would time out. The first
@@ -32,4 +34,22 @@ fn throttled_requests_wait_beyond_the_timeout_and_are_written_once() {
         assert_eq!(records.lines().count(), requests * lines, "{name}");
         assert_eq!(BTreeSet::from_iter(records.lines()).len(), requests * lines, "{name}");
     }
+}
+
+#[test]
+fn a_request_waits_for_the_mutation_quota_and_leaves_no_denial() {
+    let site = Site::secured(&[]);
+    let http = site.user("shop", "--produce shop*");
+    site.run("quota set shop --mutations 0.09");
+
+    // The quota's burst covers only one topic, so the third has to wait for several seconds.
+    for topic in ["shop-1", "shop-2", "shop-3"] {
+        http.lines(topic, 0, "order");
+    }
+    assert_eq!(http.get("/topics/shop-3")["configs"], json!({}));
+
+    site.server.audits(&["User:shop", "create topic shop-3"]);
+    site.run("topic create last");
+    let entries = site.server.audits(&["create topic last"]);
+    assert!(!entries.contains("\"denied\""), "{entries}");
 }
