@@ -23,7 +23,7 @@ pub trait Rights: Send + Sync {
         Box::pin(async { false })
     }
 
-    /// Records a change of the schemas as the caller's, with an `error` if its outcome is unknown.
+    /// Records a change as the caller's, with an `error` if the change has failed or its outcome is unknown.
     fn audit(&self, _action: &str, _error: Option<&str>) {}
 }
 

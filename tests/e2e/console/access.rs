@@ -137,6 +137,11 @@ fn a_user_sees_and_does_only_what_the_acls_allow() {
     alice.expect_status(403, "topics/public/delete", json!({ "confirm": "public" }));
     alice.expect_status(403, "cell/transfer", json!({ "servers": 1 }));
 
+    // The console audits the actions for which no broker does so, also if they fail.
+    admin.request("/api/cell/transfer", Some(json!({ "servers": 77 })));
+    server.audits(&["User:admin", "console: Make server 77 the coordinator's leader"]);
+    server.audits(&["User:alice", "console: Send 3 records of public to inbox"]);
+
     // The brokers filter, so direct requests show no more.
     let sees = |user| {
         let facts = facts_about_hush(&server, user);

@@ -42,7 +42,7 @@ pub fn change(request: &Request, change: &str) -> Result<Plan> {
     let servers: Vec<u16> = request.numbers("servers")?;
     let named = joined(&servers);
     let back = Link::to("cell");
-    match (change, &servers[..]) {
+    let plan = match (change, &servers[..]) {
         ("transfer", &[to]) => {
             let run = async move { operator.transfer(Some(to)).await.map_err(Error::conflict) };
             Ok(Plan::new(format!("Make server {to} the coordinator's leader"), back, run))
@@ -57,7 +57,8 @@ pub fn change(request: &Request, change: &str) -> Result<Plan> {
             Ok(Plan::new(format!("Let only these servers vote: {named}"), back, run))
         }
         _ => Err(Error::invalid("servers", "name one server to lead, or at least one to vote or to remove")),
-    }
+    };
+    plan.map(Plan::audited_here)
 }
 
 pub async fn set_data(request: &Request) -> Result<Plan> {
@@ -76,5 +77,5 @@ pub async fn set_data(request: &Request) -> Result<Plan> {
             .map(drop)
             .map_err(|error| Error::conflict(format!("{path}: {error}")))
     };
-    Ok(Plan::new(title, back, run))
+    Ok(Plan::new(title, back, run).audited_here())
 }

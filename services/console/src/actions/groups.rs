@@ -356,7 +356,7 @@ pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
 
     let title = format!("Remove {} from group {id}", ClientName::new(&member.client_id, &member.host));
     let warning = "The other members take over its partitions. If it is still running, it joins again.";
-    Ok(Plan::new(title, Link::group(&id), run).warning(warning))
+    Ok(Plan::new(title, Link::group(&id), run).audited_here().warning(warning))
 }
 
 pub async fn delete(request: &Request, id: GroupId) -> Result<Plan> {
@@ -399,6 +399,7 @@ pub async fn abort_transaction(request: &Request) -> Result<Plan> {
     let plan = Plan::new(title, Link::to(""), async move { Ok(admin.fence_producer(&id).await.map(drop)?) });
     let steps = transaction.partitions.iter().map(ToString::to_string).collect();
     Ok(plan
+        .audited_here()
         .steps(steps)
         .warning("Its records in these partitions are discarded, and its producer must restart."))
 }

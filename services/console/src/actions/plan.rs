@@ -4,11 +4,13 @@
 //! The parameter `plan` ties a run to its preview. It holds a digest of what must not have changed, and the
 //! offsets to which words such as `end` or `15m` came then.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use loggos_schema_registry::Rights;
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -44,6 +46,8 @@ pub struct Plan {
     obstacle: Option<String>,
     /// A digest of what else must not change, and the parameters that a page adds to keep it so.
     pinned: (u32, Params),
+    /// Whether the console records the run in the audit log.
+    is_audited_here: bool,
     /// The page that shows the result.
     back: Link,
     /// Makes the change, and says how to undo it, if that is possible.
@@ -70,6 +74,7 @@ impl Plan {
             confirm: None,
             obstacle: None,
             pinned: Default::default(),
+            is_audited_here: false,
             back,
             run: run.boxed(),
         }
@@ -104,6 +109,11 @@ impl Plan {
 
     pub fn pinned(self, digest: u32, params: Params) -> Self {
         Self { pinned: (digest, params), ..self }
+    }
+
+    /// Records the run in the audit log, for a change that sends no request which a broker audits.
+    pub fn audited_here(self) -> Self {
+        Self { is_audited_here: true, ..self }
     }
 
     /// Identifies the plan that a user has seen.
@@ -142,7 +152,8 @@ impl Plan {
         let mut undo = None;
         if !is_dry {
             // As a task, so that a closed tab doesn't leave the change half made.
-            undo = tokio::spawn(self.run(request.user.name())).await.map_err(Error::unavailable)??;
+            let run = self.run(request.user.name(), Arc::clone(&request.rights));
+            undo = tokio::spawn(run).await.map_err(Error::unavailable)??;
         }
         if let Some(undo) = &undo {
             model["undo"] = json!(undo);
@@ -172,13 +183,16 @@ impl Plan {
             .or(unconfirmed.map(|name| format!("This destroys data: \"confirm\" must be {name}")))
     }
 
-    async fn run(self, user: Option<String>) -> Result<Option<String>> {
+    async fn run(self, user: Option<String>, rights: Arc<dyn Rights>) -> Result<Option<String>> {
         let late =
             || Error::unavailable("the change hasn't ended within a minute; check whether it was made");
         let outcome = tokio::time::timeout(RUN_TIMEOUT, self.run).await.unwrap_or_else(|_| Err(late()));
 
         let error = outcome.as_ref().err().map(|error| error.message.as_str());
         tracing::info!(target: "audit", reserved = tracing::field::Empty, user, action = self.title, steps = ?self.steps, error, "console action");
+        if self.is_audited_here {
+            rights.audit(&format!("console: {}", self.title), error);
+        }
         outcome
     }
 

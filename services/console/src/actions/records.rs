@@ -117,7 +117,7 @@ pub async fn send(request: &Request, topic: TopicName) -> Result<Plan> {
     // A subject may get a new version between the preview and its confirmation.
     let plan = Plan::new(title, back, deliver(producer, target, vec![(partition, message)]));
     let state = format!("{partition:?}{}", schema_steps.concat());
-    Ok(plan.covering(state).steps([vec![sizes], schema_steps, vec![placement]].concat()))
+    Ok(plan.audited_here().covering(state).steps([vec![sizes], schema_steps, vec![placement]].concat()))
 }
 
 /// The partition of a record to send, among `partitions`, and the preview's step that explains it. An edited
@@ -242,6 +242,7 @@ pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
     };
 
     Ok(Plan::new(title, back, run)
+        .audited_here()
         .steps(steps)
         .pinned(digest.finalize(), pinned)
         .warning("Keys, values and headers are copied exactly; timestamps are new."))
