@@ -130,7 +130,8 @@ pub struct ExtraFacts {
     /// The partitions of the requested share groups that this broker delivers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub shares: BTreeMap<GroupId, Vec<(TopicPartition, ShareFacts)>>,
-    /// What holds for the requested share groups also while they have no members.
+    /// What holds for the requested share groups also while they have no members. Each requested group that
+    /// the client may describe has an entry, whatever its kind and even if it doesn't exist.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub queues: BTreeMap<GroupId, QueueFacts>,
     /// The requested groups that this broker coordinates, and whose pause is in force.

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use loggos_protocol::acl::Operation::{Describe, DescribeConfigs};
+use loggos_protocol::acl::Operation::DescribeConfigs;
 use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{GroupId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_protocol::kafka::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
-use loggos_protocol::kafka::{ErrorCode, group_pause};
 
 use super::guard::{Check, Verdict, take_denied};
 use super::results::WithError;
@@ -48,19 +48,7 @@ pub(super) fn guard(
         let result = DescribeConfigsResult::failed(denial);
         Some(result.with_resource_type(kind).with_resource_name(name.clone()))
     });
-    if !request.unknown_tagged_fields.contains_key(&group_pause::TAG) {
-        return Verdict::append(denied, |response| &mut response.results);
-    }
-
-    // AlterConfigs is enough to pause a group. The tag tells such a user not to request the pause's status.
-    Verdict::amend(move |response: &mut DescribeConfigsResponse, access| {
-        for result in response.results.iter_mut().filter(|result| result.resource_type == GROUP) {
-            if !access.allows(Describe, Resource::group(&result.resource_name)) {
-                result.unknown_tagged_fields.insert(group_pause::TAG, bytes::Bytes::new());
-            }
-        }
-        response.results.extend(denied);
-    })
+    Verdict::append(denied, |response| &mut response.results)
 }
 
 pub(super) async fn handle(

@@ -21,8 +21,7 @@ pub const CONFIG: &str = "loggos.group.paused.until";
 pub const UPTAKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Empty in a DescribeGroups request. Each group of the response then carries its [`GroupPause`] in it. In an
-/// OffsetCommit request it carries a [`Reset`]. If a DescribeConfigs request has it, so has the result of
-/// each group that the client may not describe.
+/// OffsetCommit request it carries a [`Reset`].
 pub const TAG: i32 = PrivateTag::GroupPause as i32;
 
 /// Whether a group is paused, as its coordinator sees it.

@@ -121,6 +121,7 @@ async fn the_manuals_rights_suffice_and_leave_changes_but_no_denials_in_the_audi
     fixture.output("topic create t");
     fixture.output("topic create dlq.queue -c errors.deadletterqueue.group.enable=true");
     fixture.scratch.write("team.toml", "[topics.t]\npartitions = 1\n");
+    fixture.scratch.write("letter", "x\n");
     let tasks = [
         ("topic create fresh -c retention.ms=777777777", "create topic fresh"),
         ("topic describe t", "describe topic t, describe-configs topic t"),
@@ -130,6 +131,12 @@ async fn the_manuals_rights_suffice_and_leave_changes_but_no_denials_in_the_audi
         ("group pause app", "alter-configs group app"),
         ("group resume app", "alter-configs group app"),
         ("group configure queue --dead-letter", "alter-configs group queue, write topic dlq.queue"),
+        (
+            "group reset-offsets queue --share --topic t --to-earliest --execute",
+            "read group queue, read topic t",
+        ),
+        ("produce dlq.queue letter", "write topic dlq.queue"),
+        ("group describe queue", "describe group queue, describe topic t, describe topic dlq.queue"),
         ("apply team.toml --check", "describe topic t, describe-configs topic t"),
         ("broker list", "describe topic t"),
         ("topic delete fresh", "delete topic fresh"),
@@ -139,6 +146,9 @@ async fn the_manuals_rights_suffice_and_leave_changes_but_no_denials_in_the_audi
         fixture.allow(&user, rights).await;
         run_as(&fixture, &user, line, 0, &[]);
     }
+
+    fixture.allow("team", "describe topic t").await;
+    run_as(&fixture, "team", "doctor", 1, &["not all could be checked"]);
 
     let entries = audit_entries(&fixture);
     let has = |words: &[&str]| entries.lines().any(|line| words.iter().all(|word| line.contains(word)));
@@ -161,6 +171,7 @@ async fn refusals_name_the_right_and_a_deleted_user_its_quotas() {
         ("group delete app", "may not delete group app"),
         ("group delete app --topic t", "may not delete group app"),
         ("group pause other", "may not alter-configs group other"),
+        ("group resume other", "may not alter-configs group other"),
         ("consume t --group other --stop-at-end", "group other"),
         ("consume hidden --stop-at-end", "may not describe topic hidden"),
         ("produce t input", "may not write"),

@@ -40,8 +40,6 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(11);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The noun for groups in notes on what is missing. A denied group gets a note of its own.
 pub(super) const GROUPS: &str = "groups";
-/// Kafka's resource type for a group's configs.
-pub(super) const GROUP_RESOURCE: i8 = 32;
 
 /// The commits that earlier inspections saw. They show a group's progress where brokers have no facts.
 pub type SeenCommits = Arc<Mutex<BTreeMap<GroupId, BTreeMap<TopicPartition, Commit>>>>;

@@ -5,18 +5,16 @@ use std::time::Duration;
 use loggos_boxed::boxed;
 use loggos_client::ClientError;
 use loggos_client::admin::{Admin, GroupPause};
-use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::group_pause::{self, Reset};
-use loggos_protocol::kafka::messages::DescribeConfigsRequest;
-use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
+use loggos_protocol::kafka::group_pause::Reset;
 use loggos_runtime::exit::Failure;
 use tokio::time::{Instant, sleep};
 
-use crate::inspector::{GROUP_RESOURCE, wire_text};
+use crate::inspector::{extra_facts_of, extra_facts_request};
 use crate::model::pause::holders;
 use crate::reset::Offsets;
+use crate::rights::{hides, query_of};
 
 /// How long a temporary pause outlasts a process that was killed.
 pub const LEASE: Duration = Duration::from_secs(30);
@@ -64,35 +62,14 @@ pub fn check_pausable(group: &GroupId, status: &GroupPause) -> Result<(), PauseE
     }
 }
 
-/// Whether the user may alter a group's configs, but is known not to be allowed to describe the group. Such a
-/// user can pause and resume it, but sees nothing of that.
+/// Whether the user is known not to be allowed to describe the group. With AlterConfigs, such a user can
+/// pause and resume the group, but sees nothing of that.
 #[boxed]
 pub async fn is_status_hidden(admin: &Admin, group: &GroupId) -> Result<bool, ClientError> {
-    if admin.cluster_operations().await.is_unrestricted() {
-        return Ok(false);
-    }
-
-    let resource = DescribeConfigsResource::default()
-        .with_resource_type(GROUP_RESOURCE)
-        .with_resource_name(wire_text(group.as_str()))
-        .with_configuration_keys(Some(vec![wire_text(group_pause::CONFIG)]));
-    let request = DescribeConfigsRequest::default()
-        .with_resources(vec![resource])
-        .with_unknown_tagged_field(group_pause::TAG, Default::default());
-
     let cluster = admin.cluster();
+    let request = extra_facts_request(&query_of(group));
     let response = cluster.any().await?.call(&request, cluster.config().request_timeout).await?;
-    let Some(result) = response.results.first() else { return Ok(false) };
-
-    // A user without any right on the group is told of the one that a pause needs, and not of Describe.
-    let denied = ErrorCode::GROUP_AUTHORIZATION_FAILED;
-    if result.error_code == denied.raw()
-        && admin.group_coordinator(group).await.is_err_and(|error| error.code() == Some(denied))
-    {
-        let denial = ClientError::refused(format!("pausing or resuming group '{group}'"), denied);
-        return Err(denial.needing(Operation::AlterConfigs, Resource::group(group.as_str())));
-    }
-    Ok(result.unknown_tagged_fields.contains_key(&group_pause::TAG))
+    Ok(extra_facts_of(&response).is_some_and(|facts| hides(&facts, group)))
 }
 
 /// A warning if a consumer that assigns partitions itself would overwrite new offsets.

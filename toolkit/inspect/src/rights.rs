@@ -6,13 +6,30 @@ use std::collections::BTreeSet;
 use futures::FutureExt;
 use loggos_client::admin::{AuthorizedOperations, ConfigOwner};
 use loggos_protocol::acl::Operation;
+use loggos_protocol::facts::{ExtraFacts, Query};
 use loggos_protocol::ids::{BrokerId, GroupId, TopicName};
 
 use crate::inspector::Inspector;
 
+/// The query whose facts tell whether the user may describe a group, without a denial.
+pub(super) fn query_of(group: &GroupId) -> Query {
+    Query { groups: vec![group.clone()], ..Query::default() }
+}
+
+/// Whether the facts for [`query_of`] leave the group out, because the user may not describe it.
+pub(super) fn hides(facts: &ExtraFacts, group: &GroupId) -> bool {
+    !facts.queues.contains_key(group)
+}
+
 impl Inspector {
+    /// Whether the user is known not to be allowed to describe a group, which need not exist.
+    pub(super) async fn is_group_hidden(&self, group: &GroupId) -> bool {
+        let facts = self.extra_facts(self.any_broker(), &query_of(group)).await;
+        facts.is_some_and(|facts| hides(&facts, group))
+    }
+
     /// Whether the user is known to lack an operation on the cluster.
-    pub(super) fn lacks_cluster_permission(&self, operation: Operation) -> bool {
+    pub fn lacks_cluster_permission(&self, operation: Operation) -> bool {
         // Apache Kafka reports no operation at all to a user who may not describe the cluster.
         let is_known = operation == Operation::Describe
             || !self.extra.is_empty()

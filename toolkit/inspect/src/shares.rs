@@ -11,11 +11,13 @@ use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_protocol::kafka::{ErrorCode, redrive};
 
-use crate::inspector::{GROUP_RESOURCE, GROUPS, Inspector, wire_text};
+use crate::inspector::{GROUPS, Inspector, wire_text};
 use crate::model::blind_spot::BlindSpot;
 use crate::model::config::{Config, DEAD_LETTER_TOPIC};
 use crate::model::group::Group;
 
+/// A group's resource type in `DescribeConfigs`.
+const GROUP_RESOURCE: i8 = 32;
 /// How the group configs begin that apply only to other kinds of groups.
 const FOREIGN_PREFIXES: [&str; 2] = ["consumer.", "streams."];
 
@@ -167,6 +169,11 @@ impl Inspector {
         let mut done = BTreeMap::new();
         if firsts != ends {
             let progress = [GroupId::new(format!("{group}{}", redrive::GROUP_SUFFIX))];
+            if self.is_group_hidden(&progress[0]).await {
+                self.note(BlindSpot::Denied("details"));
+                return None;
+            }
+
             let broker =
                 self.call(self.any_broker(), |admin| admin.find_group_coordinator(&progress[0])).await?;
             done =

@@ -151,13 +151,18 @@ async fn pause_unseen(admin: &Admin, group: &GroupId, duration: Option<Duration>
         "warning: this user may not describe group {group}, so it is unknown whether the group exists, when its \
          members stop, and whether they skip what arrives meanwhile in partitions without a commit"
     ));
-    Ok(writeln!(terminal::stdout(), "group {group} is paused {}", until_text(until, now))?)
+    let until = until_text(until, now);
+    Ok(writeln!(
+        terminal::stdout(),
+        "group {group} is being paused {until}; its members may still be running"
+    )?)
 }
 
 /// Resumes a group that the user may not describe. Its config tells whether it has a pause.
 async fn resume_unseen(admin: &Admin, group: &GroupId) -> Result<(), Failure> {
-    let configs = admin.describe_group_configs(group).await?;
-    if !configs.iter().any(|config| config.name == group_pause::CONFIG && config.is_own) {
+    // If this is denied, so is the change below, whose error names the right that a resume needs.
+    let configs = admin.describe_group_configs(group).await;
+    if configs.is_ok_and(|configs| !configs.iter().any(|one| one.name == group_pause::CONFIG && one.is_own)) {
         return Ok(writeln!(terminal::stdout(), "group {group} is not paused")?);
     }
 

@@ -330,6 +330,18 @@ impl Redrive<'_> {
     }
 
     async fn republish(&mut self, source: &TopicPartition, messages: &[Message]) -> Result<(), ClientError> {
+        // The attempt would leave a denial in the audit log, although a redrive can do without Write.
+        let topic = &source.topic;
+        if !messages.is_empty()
+            && !self.options.republish
+            && self.admin.operations_on_visible_topic(topic).await.lacks(Operation::Write)
+        {
+            return Err(ClientError::refused(
+                format!("writing to {source}"),
+                ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            ));
+        }
+
         let cluster = self.admin.cluster();
         let mut deliveries = Vec::new();
         for message in messages {

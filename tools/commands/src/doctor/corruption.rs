@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use loggos_client::metadata::Metadata;
 use loggos_inspect::model::hosts::Hosts;
 use loggos_inspect::{Inspector, Kind};
+use loggos_protocol::acl::Operation;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
 use loggos_protocol::kafka::messages::DescribeLogDirsRequest;
@@ -14,6 +15,10 @@ use loggos_protocol::printable::shell_word;
 use super::check::Check;
 
 pub async fn missing_offsets(inspector: &Inspector, broker: BrokerId) -> Option<Vec<MissingOffsets>> {
+    if inspector.lacks_cluster_permission(Operation::Describe) {
+        return None;
+    }
+
     let request = DescribeLogDirsRequest::default()
         .with_topics(Some(Vec::new()))
         .with_unknown_tagged_field(MISSING_TAG, bytes::Bytes::new());
