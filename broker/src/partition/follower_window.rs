@@ -174,8 +174,8 @@ impl Window {
         let is_small = !self.are_responses_large && !is_far && news != News::Starts;
         let max_bytes = if is_small { self.small_response_bytes() } else { self.response_bytes() };
 
-        // Small requests go by their number. Behind a few large ones the follower would otherwise send nothing
-        // for long, and a leader without a lease needs to hear from its followers.
+        // Small requests go by their number. Behind a few large ones the follower would otherwise send
+        // nothing for long, and a leader without a lease needs to hear from its followers.
         let allowed =
             self.in_flight.iter().map(|request| request.max_bytes as usize).filter(|bytes| *bytes > 0);
         let fits = if is_small {

@@ -96,7 +96,7 @@ impl WriteBehind {
         self.writing.is_locked()
     }
 
-    /// Writes the queued bytes by direct I/O within the budget of the file's `device`, and waits for the disk.
+    /// Writes the queued bytes by direct I/O within the budget of their `device`, and waits for the disk.
     ///
     /// # Errors
     /// The disk's. The bytes stay queued then.
