@@ -108,7 +108,7 @@ impl Cluster {
             connect: config.connect_timeout,
         };
         let expected = self.expected_at(address);
-        // Clippy sees `#[boxed]` functions unboxed, and without this box its callers' futures nest too deeply.
+        // Clippy sees `#[boxed]` functions unboxed. Without this box, the callers' futures nest too deeply.
         Box::pin(Connection::open_within(address, &config.client_id, security, expected.as_ref(), timeout))
             .await
     }
