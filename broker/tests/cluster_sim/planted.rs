@@ -12,29 +12,29 @@ use crate::{FIRST_TIERED, WRONG_CLOCK_SEEDS};
 const SEARCHED_SEEDS: usize = 400;
 
 const BUGS: &[(Bug, Invariant, u64)] = &[
-    (Bug::ExposesUnflushedRecords, Invariant::CandidatesHaveAllAcknowledged, 0),
-    (Bug::IgnoresDivergence, Invariant::RecordsNeverChange, 68),
+    (Bug::ExposesUnflushedRecords, Invariant::CandidatesHaveAllAcknowledged, 4),
+    (Bug::IgnoresDivergence, Invariant::RecordsNeverChange, 28),
     (Bug::KeepsEpochAfterRestart, Invariant::OneLeaderPerEpoch, 0),
     (Bug::ElectsUncleanly, Invariant::CandidatesHaveAllAcknowledged, 0),
     (Bug::TrustsAnyDirectory, Invariant::CandidatesHaveAllAcknowledged, 0),
-    (Bug::TrustsCopies, Invariant::CandidatesHaveAllAcknowledged, 36),
+    (Bug::TrustsCopies, Invariant::CandidatesHaveAllAcknowledged, 44),
     (Bug::ElectsOnAnyDirectory, Invariant::CandidatesHaveAllAcknowledged, 0),
-    (Bug::LeaseNeverEnds, Invariant::NoAcknowledgementAfterExpiry, 132),
+    (Bug::LeaseNeverEnds, Invariant::NoAcknowledgementAfterExpiry, 84),
     (Bug::IgnoresMinInSync, Invariant::AcknowledgedByMinInSync, 12),
-    (Bug::ForgetsEligibleReplicas, Invariant::WritesContinue, 309),
-    (Bug::IgnoresFollowersWithoutLease, Invariant::WritesContinue, 17),
+    (Bug::ForgetsEligibleReplicas, Invariant::WritesContinue, 61),
+    (Bug::IgnoresFollowersWithoutLease, Invariant::WritesContinue, 9),
     (Bug::StaysWithSickDisk, Invariant::WritesContinue, 26),
-    (Bug::TrustsCorruptLogs, Invariant::ClusterHeals, 15),
-    (Bug::ContinuesAcrossRemovals, Invariant::OnlyCommittedIsVisible, 260),
+    (Bug::TrustsCorruptLogs, Invariant::ClusterHeals, 55),
+    (Bug::ContinuesAcrossRemovals, Invariant::OnlyCommittedIsVisible, 100),
     (Bug::CountsSentRecords, Invariant::CandidatesHaveAllAcknowledged, 0),
-    (Bug::ReportsUnflushedRecords, Invariant::AcknowledgedByMinInSync, 32),
+    (Bug::ReportsUnflushedRecords, Invariant::AcknowledgedByMinInSync, 44),
     (Bug::TrustsOwnClock, Invariant::OnlyDueRecordsExpire, 1_000_000_001),
 ];
 
 const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::EvictsBeforeCommit, Invariant::OnlyTieredIsEvicted, 10_000_000_020),
-    (Bug::TrustsShortLog, Invariant::LogStartFollowsDeletions, 10_000_000_030),
-    (Bug::CommitsUnfenced, Invariant::OnlyLeaderMovesHead, 10_000_000_044),
+    (Bug::TrustsShortLog, Invariant::LogStartFollowsDeletions, 10_000_000_090),
+    (Bug::CommitsUnfenced, Invariant::OnlyLeaderMovesHead, 10_000_000_074),
     (Bug::CommitsFailedUploads, Invariant::ReachableObjectsExist, 10_000_000_021),
     (Bug::ForgetsEvictedProducers, Invariant::RetriesAreRecognised, 10_000_000_090),
     (Bug::ServesColdAborted, Invariant::OnlyCommittedIsVisible, 10_000_000_009),
@@ -45,9 +45,9 @@ const TIER_BUGS: &[(Bug, Invariant, u64)] = &[
     (Bug::CollectsKeptSnapshots, Invariant::ReachableObjectsExist, 10_000_000_003),
     (Bug::LeavesOrphans, Invariant::OrphansAreCollected, 10_000_000_002),
     (Bug::ReadsTransactionsAfterTails, Invariant::RestoreIsExact, 10_000_000_003),
-    (Bug::RestoresWholeTails, Invariant::RestoreIsExact, 10_000_000_009),
+    (Bug::RestoresWholeTails, Invariant::RestoreIsExact, 10_000_000_003),
     (Bug::CollectsForks, Invariant::ReachableObjectsExist, 10_000_000_007),
-    (Bug::RestoresWithoutClaim, Invariant::ReachableObjectsExist, 10_000_000_056),
+    (Bug::RestoresWithoutClaim, Invariant::ReachableObjectsExist, 10_000_000_050),
     (Bug::TrustsOwnClock, Invariant::OnlyDueRecordsExpire, 20_000_000_018),
 ];
 

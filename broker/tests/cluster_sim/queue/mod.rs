@@ -201,11 +201,11 @@ fn expired_records_stay_finished_under_a_leader_that_still_has_them() {
 #[cfg_attr(not(debug_assertions), ignore = "planted bugs need debug assertions")]
 fn every_deliberate_bug_of_queues_is_found() {
     let bugs = [
-        (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 24),
+        (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 12),
         (Bug::NeverSweeps, Invariant::QueueSettles, 1),
         (Bug::IgnoresHolds, Invariant::HeldRecordsStay, 0),
         (Bug::ConfirmsUnsentLetters, Invariant::LossesAreCounted, 3),
-        (Bug::ForgetsPendingLetters, Invariant::LettersAreUnique, 3),
+        (Bug::ForgetsPendingLetters, Invariant::LettersAreUnique, 4),
     ];
     assert_bugs_are_caught(
         &bugs,
