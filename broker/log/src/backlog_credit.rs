@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 /// The least backlog that is worth a sync: three of Java's default batches.
-const BACKLOGGED_FROM: usize = 44 << 10;
+pub(super) const BACKLOGGED_FROM: usize = 44 << 10;
 const CREDIT_BYTES: usize = 256 << 10;
 const CREDIT_TIME: Duration = Duration::from_millis(50);
 

@@ -94,13 +94,19 @@ impl Backpressure {
     /// Whether an append needn't wait. On a full disk it is refused at once.
     #[inline]
     pub fn has_capacity(&self) -> bool {
-        self.0.syncs.has_capacity() && (self.0.journal.has_capacity() || self.0.is_full())
+        self.0.syncs.has_capacity() && self.has_journal_capacity()
+    }
+
+    /// Whether a [small append](crate::Log::is_small_append) needn't wait.
+    #[inline]
+    pub fn has_journal_capacity(&self) -> bool {
+        self.0.journal.has_capacity() || self.0.is_full()
     }
 
     /// Returns when the directory has had capacity.
     pub async fn wait(&self) {
         self.0.syncs.wait_for_capacity().await;
-        if !self.0.journal.has_capacity() && !self.0.is_full() {
+        if !self.has_journal_capacity() {
             let (wake, woken) = futures::channel::oneshot::channel::<()>();
             self.0.journal.on_capacity(Box::new(move || drop(wake)));
             let _ = woken.await;

@@ -20,7 +20,7 @@ use loggos_storage::contention::Bulk;
 use loggos_storage::journal::Lsn;
 use loggos_sync::Instant;
 
-use crate::backlog_credit::BacklogCredit;
+use crate::backlog_credit::{BACKLOGGED_FROM, BacklogCredit};
 use crate::entry::Written;
 use crate::policy::FlushPolicy;
 use crate::segment::Segment;
@@ -306,6 +306,17 @@ impl Log {
                 unflushed.start_flush(self);
             }
         });
+    }
+
+    /// Whether an append of `bytes` is small and would go straight to the journal. Such an append adds
+    /// nothing to the backlog of the syncs, and so needn't wait for that. Never blocks.
+    pub fn is_small_append(&self, bytes: usize) -> bool {
+        if bytes >= BACKLOGGED_FROM {
+            return false;
+        }
+
+        let Some(writer) = self.writer.try_lock() else { return false };
+        writer.unflushed.sync == SegmentSync::Idle && !writer.unflushed.may_bypass(self, bytes)
     }
 
     /// Flushes if that is due; returns whether it still waits.

@@ -87,12 +87,23 @@ fn is_for(target: &Target, log: &LogId) -> bool {
 }
 
 fn is_delayed_by(dir: &Directory, checks: &Checks) -> bool {
-    !dir.has_capacity() && checks.candidates().any(|batch| dir.owns(batch.partition.log()))
+    if dir.has_capacity() {
+        return false;
+    }
+
+    let mut logs = checks.candidates().map(|batch| batch.partition.log()).filter(|log| dir.owns(log));
+    if dir.has_journal_capacity() {
+        // Only the syncs of large batches lag, and a small request passes those.
+        let bytes = checks.record_bytes();
+        logs.any(|log| !log.is_small_append(bytes))
+    } else {
+        logs.next().is_some()
+    }
 }
 
 /// Waits for the request's own log directories, and rejects the batches of those that don't admit it.
 async fn wait_for_disks(context: &RequestContext, checks: &mut Checks) {
-    let bytes = checks.batches.iter().map(|batch| batch.records.len()).sum();
+    let bytes = checks.record_bytes();
     for dir in &context.table.dirs().open {
         if !is_delayed_by(dir, checks) || dir.admit(bytes).await {
             continue;

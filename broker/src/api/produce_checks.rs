@@ -131,6 +131,10 @@ impl Checks {
         self.batches.iter().flat_map(|batch| &batch.candidate)
     }
 
+    pub(super) fn record_bytes(&self) -> usize {
+        self.batches.iter().map(|batch| batch.records.len()).sum()
+    }
+
     /// Checks the batches that need neither decompression nor schemas.
     pub(super) fn begin(&mut self) {
         for Requested { records: bytes, candidate, .. } in &mut self.batches {

@@ -127,6 +127,11 @@ impl Directory {
         self.backpressure.has_capacity() && !self.isolation().is_crowded()
     }
 
+    /// Whether a [small append](Log::is_small_append) needn't wait.
+    pub(crate) fn has_journal_capacity(&self) -> bool {
+        self.backpressure.has_journal_capacity() && !self.isolation().is_crowded()
+    }
+
     /// Delays a request of `bytes` while the disk lags. False if its batches for this directory are to be
     /// rejected, so that it keeps neither its connection nor the request budget from the other directories.
     pub(crate) async fn admit(&self, bytes: usize) -> bool {

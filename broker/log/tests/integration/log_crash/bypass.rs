@@ -94,6 +94,26 @@ fn a_small_append_does_not_overtake_a_sync() {
 }
 
 #[test]
+fn only_a_small_append_to_a_log_without_a_sync_passes_the_backlog_of_the_syncs() {
+    let world = World::new();
+    let requested = [(topic_id(1), TopicName::new("quiet"), PartitionId::new(0))];
+    let quiet = world.dir.create(&requested, &TopicConfig::default()).expect("created").remove(0);
+    world.dir.checkpoint().expect("a checkpoint");
+
+    let backpressure = world.dir.backpressure();
+    let mut first = 0;
+    while backpressure.has_capacity() {
+        world.append(first, HUGE).expect("appended");
+        first += HUGE;
+    }
+
+    assert!(backpressure.has_journal_capacity());
+    assert!(quiet.is_small_append(100));
+    assert!(!quiet.is_small_append(BYPASS_BYTES), "the append would join the backlog");
+    assert!(!world.log.is_small_append(100), "the append would wait behind its log's sync");
+}
+
+#[test]
 fn a_replayed_truncation_keeps_what_was_flushed_after_it() {
     let world = World::new();
     world.produce(0, LARGE);
