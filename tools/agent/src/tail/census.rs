@@ -181,7 +181,7 @@ impl Loss {
 
     /// The loss of a generation that its log gives up. There is none if the agent has seen its end.
     pub fn of_generation(file: &Generation) -> Option<Self> {
-        let is_whole = file.at_end || file.is_finished || file.is_superseded;
+        let is_whole = file.is_read() || file.is_superseded;
         (!is_whole).then(|| Self { id: file.print.generation, cause: Cause::Gone(file.print.position()) })
     }
 

@@ -259,6 +259,11 @@ impl Generation {
         self.at.id.ino == NO_INODE
     }
 
+    /// Whether this run or an earlier one has read the file to its end.
+    pub const fn is_read(&self) -> bool {
+        self.at_end || self.is_finished
+    }
+
     /// Its copies in a log's archive.
     pub fn copies<'a>(&self, archive: &'a [Archived]) -> impl Iterator<Item = &'a FileStat> {
         archive.iter().filter(|old| old.role == Role::CopyOf(self.serial)).map(|old| &old.at)
@@ -322,7 +327,7 @@ impl Log {
 
     /// The rotated files that aren't read to their end, oldest first.
     pub fn unread_rotated(&self) -> impl Iterator<Item = &Generation> {
-        self.cursor.files.iter().filter(|file| file.state == FileState::Rotated && !file.at_end)
+        self.cursor.files.iter().filter(|file| file.state == FileState::Rotated && !file.is_read())
     }
 
     /// Whether it is reading a file.

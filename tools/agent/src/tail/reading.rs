@@ -209,7 +209,7 @@ impl Turn<'_> {
             return;
         }
 
-        match earlier.iter_mut().rfind(|file| !file.at_end) {
+        match earlier.iter_mut().rfind(|file| !file.is_read()) {
             Some(unread) => unread.precedes_gap = true,
             None => assembler.end_before_gap(&self.input.rules, &mut self.records),
         }
@@ -247,7 +247,7 @@ impl Turn<'_> {
         self.flush_line(index);
         let file = &self.cursor.files[index];
         let loss = Loss::of_generation(file);
-        if !(file.at_end || file.is_finished) || file.precedes_gap {
+        if !file.is_read() || file.precedes_gap {
             self.note_gap(index);
         }
 

@@ -127,6 +127,49 @@ fn a_finished_file_that_has_gone_delays_no_newer_one() {
 }
 
 #[test]
+fn a_finished_file_that_has_gone_delays_no_newer_one_after_a_power_cut() {
+    let mut agent = started(SETUP, |disk| write(disk, LOG));
+    rotate(&mut agent.tail.disk, ".1");
+    write(&mut agent.tail.disk, LOG);
+    agent.poll(10, 100);
+
+    let mut committed = agent.commit();
+    let disk = &mut agent.tail.disk;
+    disk.perform(Step::Remove(format!("{LOG}.1")));
+    disk.perform(Step::Shorten(5_000));
+
+    let delivered = agent.delivered.len();
+    let mut agent = agent.restart(&mut committed);
+    agent.tail.follows_crash = true;
+    agent.poll(10, 100);
+    assert!(agent.delivered.len() > delivered, "the shortened file is sent again at once");
+}
+
+#[test]
+fn finished_files_leave_their_descriptors_to_an_unread_one_after_a_restart() {
+    let mut agent = started(SETUP, |disk| write(disk, LOG));
+    for day in 1..=8 {
+        rotate(&mut agent.tail.disk, &format!("-2027010{day}"));
+        write(&mut agent.tail.disk, LOG);
+        agent.poll(10, 100);
+    }
+
+    let mut committed = agent.commit();
+    write(&mut agent.tail.disk, LOG);
+    rotate(&mut agent.tail.disk, "-20270109");
+
+    let topic = Config::default().topic_of(None);
+    let mut agent = agent.restart(&mut committed);
+    agent.tail.set_paused(&topic, true);
+    agent.poll(10, 100);
+    agent.tail.disk.perform(Step::Remove(format!("{LOG}-20270109")));
+
+    agent.tail.set_paused(&topic, false);
+    settle(&mut agent);
+    assert_eq!(counts(&agent), (60, 0, 0));
+}
+
+#[test]
 fn a_finished_file_stays_so_if_it_is_compressed_while_its_topic_is_paused() {
     let mut agent = started(SETUP, |disk| write(disk, LOG));
     rotate(&mut agent.tail.disk, ".1");
