@@ -277,7 +277,7 @@ fn losses<'a>(
             host.final_stops.iter().any(|(tick, lines)| *lines > 0 && *tick >= generation.created);
         let may_be_lost = match host.spool {
             _ if may_be_left || log.rotation.is_out_of_sight() => true,
-            Spool::Ample => downtime.is_some(),
+            Spool::Ample => downtime.is_some() || may_have_been_only_open(host, generation),
             Spool::Small("block") => generation.deleted.is_some(),
             Spool::Small(_) => true,
         };
@@ -288,6 +288,16 @@ fn losses<'a>(
         losses.push((missing, generation));
     }
     losses
+}
+
+/// Whether a file was deleted right after a reload, and the agent went down right after that. A reload begins
+/// the wait for an older, missing file anew, so the agent may have had only the file's descriptor.
+fn may_have_been_only_open(host: &Host, file: &Generation) -> bool {
+    let Some(deleted) = file.deleted else { return false };
+    let is_right_after = |earlier: Tick, later: Tick| (earlier..earlier + READ_TICKS).contains(&later);
+
+    host.reloads.iter().any(|reload| is_right_after(*reload, deleted))
+        && host.downtimes.iter().any(|down| is_right_after(deleted, down.start))
 }
 
 /// The ids of a log's files that the agent has reported lost. After a kill it may repeat a report.

@@ -44,6 +44,8 @@ pub struct Host {
     pub logs: [Log; Rotation::ALL.len()],
     /// The ticks at which the agent was down.
     pub downtimes: Vec<Range<Tick>>,
+    /// The ticks at which the agent was told to reload.
+    pub reloads: Vec<Tick>,
     /// Whether `files_lost` of its last run agreed with its log in the end.
     pub has_counted_reports: bool,
     /// The stops after which its disk was gone: the tick, and the most lines that the agent's report covers.
@@ -78,6 +80,7 @@ impl Host {
             name,
             spool,
             downtimes: Vec::new(),
+            reloads: Vec::new(),
             has_counted_reports: false,
             final_stops: Vec::new(),
             index,
@@ -124,6 +127,7 @@ impl Host {
                 self.take_down(is_killed, tick);
             } else if has_new_config && !self.is_stopping {
                 agent.signal(Signal::HUP);
+                self.reloads.push(tick);
             }
         }
 
