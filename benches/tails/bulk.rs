@@ -77,22 +77,22 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Runs `work`, which returns its MB/s, alone and then beside small requests.
-    fn compare(
+    /// Runs `work`, which returns its MB/s, alone and then beside small requests. `prepare` gets a name for
+    /// each of the two, and returns the work's input.
+    fn compare<Input: Send>(
         &self,
         name: &str,
         figures: &mut Figures,
-        prepare: impl Fn() -> io::Result<()>,
-        work: impl Fn() -> io::Result<f64> + Sync,
+        prepare: impl Fn(&str) -> Outcome<Input>,
+        work: impl Fn(Input) -> io::Result<f64> + Sync,
     ) -> Outcome {
-        prepare()?;
-        figures.note(format!("{name} alone: MB/s"), work()?);
+        figures.note(format!("{name} alone: MB/s"), work(prepare("alone")?)?);
 
-        prepare()?;
+        let input = prepare("beside")?;
         let mut latencies = load::latencies();
         let rate = std::thread::scope(|scope| -> Outcome<f64> {
             self.send_small(REQUESTS_PER_TURN)?;
-            let working = scope.spawn(&work);
+            let working = scope.spawn(|| work(input));
             while !working.is_finished() {
                 latencies.add(self.send_small(REQUESTS_PER_TURN)?)?;
             }
@@ -107,11 +107,17 @@ impl Run<'_> {
     /// Consumers read 24 partitions that have left the page cache.
     fn backlog(&self, megabytes: u32, figures: &mut Figures) -> Outcome {
         let bootstrap = &self.broker.bootstrap;
-        let shape = create(self.broker, "old", 24)?;
-        Requests::produce(&shape, LARGE_BATCH)?.send(bootstrap, megabytes, Duration::ZERO)?;
 
-        let evict = || self.rest().and_then(|()| evict_topic(self.broker.dir(), &shape.topic));
-        self.compare("backlog", figures, evict, || {
+        // Each pass has its own topic, because Loggos serves only a backlog's first reader by direct I/O.
+        let fill = |topic: &str| {
+            let shape = create(self.broker, topic, 24)?;
+            Requests::produce(&shape, LARGE_BATCH)?.send(bootstrap, megabytes, Duration::ZERO)?;
+            self.rest()?;
+            evict_topic(self.broker.dir(), topic)?;
+            Ok(shape)
+        };
+
+        self.compare("backlog", figures, fill, |shape| {
             let next_partition = AtomicUsize::new(0);
             let consume = || -> io::Result<()> {
                 loop {
@@ -140,8 +146,8 @@ impl Run<'_> {
         let fill = |time| requests.saturate(&self.broker.bootstrap, 2, 9, time);
         fill(self.phase / 4)?;
 
-        let rest = || self.rest();
-        self.compare("backfill", figures, rest, || {
+        let rest = |_: &str| Ok(self.rest()?);
+        self.compare("backfill", figures, rest, |()| {
             let began = Instant::now();
             let acknowledged = fill(self.phase)?;
             rustix::fs::syncfs(std::fs::File::open(self.broker.dir())?)?;
