@@ -12,7 +12,7 @@ const CREDIT_BYTES: usize = 256 << 10;
 const CREDIT_TIME: Duration = Duration::from_millis(50);
 
 /// Times count from any fixed moment. They are read only when needed, so that a quiet log reads no clock.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BacklogCredit {
     bytes: usize,
     expires_at: Duration,

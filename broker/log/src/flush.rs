@@ -137,9 +137,13 @@ impl Unflushed {
     }
 
     fn may_bypass(&self, log: &Log, more_bytes: usize) -> bool {
+        self.may_bypass_with(self.backlog_credit, log, more_bytes)
+    }
+
+    fn may_bypass_with(&self, credit: BacklogCredit, log: &Log, more_bytes: usize) -> bool {
         let commit = &log.commit;
         let is_large = self.backlog(log) + more_bytes >= commit.bypass_threshold;
-        let saves_bandwidth = self.backlog_credit.is_left() && commit.throughput.is_bandwidth_scarce();
+        let saves_bandwidth = credit.is_left() && commit.throughput.is_bandwidth_scarce();
         (is_large || saves_bandwidth) && self.gap.is_none() && commit.may_bypass(self.reset_at)
     }
 
@@ -309,14 +313,20 @@ impl Log {
     }
 
     /// Whether an append of `bytes` is small and would go straight to the journal. Such an append adds
-    /// nothing to the backlog of the syncs, and so needn't wait for that. Never blocks.
+    /// nothing to the backlog of the syncs, and so needn't wait for that backlog. Never blocks.
     pub fn is_small_append(&self, bytes: usize) -> bool {
         if bytes >= BACKLOGGED_FROM {
             return false;
         }
 
         let Some(writer) = self.writer.try_lock() else { return false };
-        writer.unflushed.sync == SegmentSync::Idle && !writer.unflushed.may_bypass(self, bytes)
+        let unflushed = &writer.unflushed;
+
+        // Only an append grants or expires the credit, so the route depends on the credit after this append.
+        let mut credit = unflushed.backlog_credit;
+        credit.note_append(bytes, unflushed.backlog(self) + bytes, || self.commit.now());
+
+        unflushed.sync == SegmentSync::Idle && !unflushed.may_bypass_with(credit, self, bytes)
     }
 
     /// Flushes if that is due; returns whether it still waits.

@@ -93,7 +93,7 @@ fn is_delayed_by(dir: &Directory, checks: &Checks) -> bool {
 
     let mut logs = checks.candidates().map(|batch| batch.partition.log()).filter(|log| dir.owns(log));
     if dir.has_journal_capacity() {
-        // Only the syncs of large batches lag, and a small request passes those.
+        // Only the syncs lag. A small append goes to the journal, whose own capacity bounds its memory.
         let bytes = checks.record_bytes();
         logs.any(|log| !log.is_small_append(bytes))
     } else {

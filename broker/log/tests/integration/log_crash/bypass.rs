@@ -114,6 +114,29 @@ fn only_a_small_append_to_a_log_without_a_sync_passes_the_backlog_of_the_syncs()
 }
 
 #[test]
+fn an_append_counts_as_small_as_soon_as_its_log_has_spent_the_credit_of_a_burst() {
+    let disk = SimDisk::new(0, Faults::default());
+    let options = LogDirOptions { bypass_bytes: Some(1 << 20), is_bandwidth_scarce: true, ..options() };
+    let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DIR), options, || NOW).expect("opens");
+    let log = create_log(&dir, 0);
+    dir.checkpoint().expect("a checkpoint");
+    let world = World { disk, dir, log };
+    assert!(world.produce(0, 1000), "the burst takes a sync");
+
+    let mut routes = Vec::new();
+    for first in (1000..).step_by(LARGE as usize).take(40) {
+        let bytes = batch_of(0, first..first + LARGE, 0).len();
+        let is_small = world.log.is_small_append(bytes);
+        let has_synced = world.produce(first, LARGE);
+        assert_eq!(is_small, !has_synced, "the append from {first}");
+        routes.push(is_small);
+    }
+
+    routes.dedup();
+    assert_eq!(routes, [false, true]);
+}
+
+#[test]
 fn a_replayed_truncation_keeps_what_was_flushed_after_it() {
     let world = World::new();
     world.produce(0, LARGE);
