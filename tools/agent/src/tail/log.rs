@@ -259,7 +259,7 @@ impl Generation {
         self.at.id.ino == NO_INODE
     }
 
-    /// Whether this run or an earlier one has read the file to its end.
+    /// Whether this run or an earlier one has read the file to its end, and the file hasn't changed since.
     pub const fn is_read(&self) -> bool {
         self.at_end || self.is_finished
     }

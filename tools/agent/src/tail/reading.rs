@@ -209,7 +209,7 @@ impl Turn<'_> {
             return;
         }
 
-        match earlier.iter_mut().rfind(|file| !file.is_read()) {
+        match earlier.iter_mut().rfind(|file| !file.is_read() || file.framer.is_pending()) {
             Some(unread) => unread.precedes_gap = true,
             None => assembler.end_before_gap(&self.input.rules, &mut self.records),
         }

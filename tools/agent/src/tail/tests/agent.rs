@@ -23,11 +23,20 @@ pub struct Agent {
 }
 
 impl Agent {
-    pub fn start(mut disk: Simulation, state: BTreeMap<Arc<str>, Saved>, delivered: Vec<String>) -> Self {
+    pub fn start(disk: Simulation, state: BTreeMap<Arc<str>, Saved>, delivered: Vec<String>) -> Self {
+        let files = Files::with_paths(vec![disk.setup.pattern.into()]);
+        Self::start_with(files, disk, state, delivered)
+    }
+
+    pub fn start_with(
+        files: Files,
+        mut disk: Simulation,
+        state: BTreeMap<Arc<str>, Saved>,
+        delivered: Vec<String>,
+    ) -> Self {
         disk.open.clear();
         disk.trace.push("start".into());
-        let config =
-            Config { files: vec![Files::with_paths(vec![disk.setup.pattern.into()])], ..Config::default() };
+        let config = Config { files: vec![files], ..Config::default() };
         let inputs = crate::input::compile(&config).unwrap();
         let mut tail = Tail::new(disk, inputs, Duration::from_secs(10), state.clone());
         tail.buffer.truncate(2_000);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::agent::{Agent, agent_before_banner, assert_delivers_all};
 use super::simulation::{LOG, Mode, Setup, Simulation, Step, copy};
-use crate::config::Config;
+use crate::config::{Config, Files};
 use crate::tail::{Output, Save, Saved};
 
 #[test]
@@ -102,6 +102,34 @@ fn a_partial_line_ends_at_a_gap_that_was_known_before_the_line_was_read() {
     agent.tail.set_paused(&Config::default().topic_of(None), false);
     agent.poll(10, 100);
     assert_eq!(agent.delivered[7..], [format!("{LOG} front"), format!("{LOG} next")]);
+}
+
+#[test]
+fn an_unended_last_line_of_a_finished_file_begins_no_record_across_a_gap() {
+    let files = || Files { multiline: Some("^begin".into()), ..Files::with_paths(vec![LOG.into()]) };
+    let topic = Config::default().topic_of(None);
+    let mut agent = Agent::start_with(files(), paused_over(0).0.tail.disk, BTreeMap::new(), Vec::new());
+
+    agent.tail.disk.perform(Step::WriteText("begin of the first"));
+    agent.poll(10, 10);
+    agent.tail.disk.perform(Step::Rename(LOG.into(), format!("{LOG}.1")));
+    agent.tail.disk.perform(Step::Reopen);
+    agent.tail.disk.perform(Step::WriteText("begin of the lost\n"));
+    agent.poll(10, 10);
+    let (state, _) = agent.commit();
+
+    let mut disk = agent.tail.disk;
+    disk.perform(Step::Remove(LOG.into()));
+    disk.perform(Step::Reopen);
+    disk.perform(Step::WriteText("rest of the lost\n"));
+    let mut agent = Agent::start_with(files(), disk, state, Vec::new());
+    agent.tail.set_paused(&topic, true);
+    (0..3).for_each(|_| agent.poll(4_000, 10));
+
+    agent.tail.set_paused(&topic, false);
+    (0..5).for_each(|_| agent.poll(4_000, 10));
+    let expected = vec![format!("{LOG} begin of the first"), format!("{LOG} rest of the lost")];
+    assert_eq!((agent.tail.disk.lost_files, agent.delivered), (1, expected));
 }
 
 #[test]
