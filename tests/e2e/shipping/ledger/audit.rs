@@ -290,14 +290,14 @@ fn losses<'a>(
     losses
 }
 
-/// Whether a file was deleted right after a reload, and the agent went down right after that. A reload begins
-/// the wait for an older, missing file anew, so the agent may have had only the file's descriptor.
+/// Whether a file was deleted right after an early reload, and the agent was killed right after that. Such a
+/// reload begins the wait for an older, missing file anew, so the agent may have had only a descriptor.
 fn may_have_been_only_open(host: &Host, file: &Generation) -> bool {
     let Some(deleted) = file.deleted else { return false };
     let is_right_after = |earlier: Tick, later: Tick| (earlier..earlier + READ_TICKS).contains(&later);
 
-    host.reloads.iter().any(|reload| is_right_after(*reload, deleted))
-        && host.downtimes.iter().any(|down| is_right_after(deleted, down.start))
+    host.early_reloads.iter().any(|reload| is_right_after(*reload, deleted))
+        && host.kills.iter().any(|kill| is_right_after(deleted, *kill))
 }
 
 /// The ids of a log's files that the agent has reported lost. After a kill it may repeat a report.

@@ -44,8 +44,10 @@ pub struct Host {
     pub logs: [Log; Rotation::ALL.len()],
     /// The ticks at which the agent was down.
     pub downtimes: Vec<Range<Tick>>,
-    /// The ticks at which the agent was told to reload.
-    pub reloads: Vec<Tick>,
+    /// The ticks of the reloads that came while the agent may have waited for a file missing since its start.
+    pub early_reloads: Vec<Tick>,
+    /// The ticks at which the agent was killed, or lost its power.
+    pub kills: Vec<Tick>,
     /// Whether `files_lost` of its last run agreed with its log in the end.
     pub has_counted_reports: bool,
     /// The stops after which its disk was gone: the tick, and the most lines that the agent's report covers.
@@ -80,7 +82,8 @@ impl Host {
             name,
             spool,
             downtimes: Vec::new(),
-            reloads: Vec::new(),
+            early_reloads: Vec::new(),
+            kills: Vec::new(),
             has_counted_reports: false,
             final_stops: Vec::new(),
             index,
@@ -127,7 +130,7 @@ impl Host {
                 self.take_down(is_killed, tick);
             } else if has_new_config && !self.is_stopping {
                 agent.signal(Signal::HUP);
-                self.reloads.push(tick);
+                self.note_reload(tick);
             }
         }
 
@@ -135,6 +138,13 @@ impl Host {
             self.launch();
             self.started = tick;
             self.downtimes.last_mut().expect("it has been down").end = tick;
+        }
+    }
+
+    fn note_reload(&mut self, tick: Tick) {
+        let waits_since = self.started.max(self.early_reloads.last().copied().unwrap_or(0));
+        if tick < waits_since + READ_TICKS {
+            self.early_reloads.push(tick);
         }
     }
 
@@ -170,6 +180,7 @@ impl Host {
 
         self.is_stopping = true;
         if is_killed {
+            self.kills.push(tick);
             self.agent = None;
         } else if let Some(agent) = &self.agent {
             agent.signal(Signal::TERM);
@@ -179,7 +190,8 @@ impl Host {
     /// Writes, rotates and deletes for one tick.
     ///
     /// A file is deleted only once the agent has had its time for it, so that the audit needs no exemption
-    /// for a slow machine. While the agent is down, that is the time to know which files it will miss.
+    /// for a slow machine. While the agent is down, that is the time to know which files it will miss. An
+    /// early reload can use that time up, which the audit allows for.
     pub fn write(&mut self, faults: &[Fault], tick: Tick) {
         if self.is_replaced || faults.contains(&Fault::PowerCut(self.index)) {
             return;
