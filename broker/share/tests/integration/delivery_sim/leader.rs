@@ -184,6 +184,8 @@ impl Leader {
             (world.rng.random_range(1..=world.policy.max_locks), world.rng.random());
         let (mut portion, mut from, mut total) = (Portion::new(max_records, is_strict), Offset::ZERO, 0);
         self.read_ahead(world, &mut portion);
+        let jobs_before = if world.policy.is_ordered { self.count_jobs(world) } else { 0 };
+
         let mut response = Vec::new();
         while let Some(offset) = self.state.next_offset(from)
             && let Some(found) = world.stable_batch(offset.raw())
@@ -223,6 +225,7 @@ impl Leader {
         assert!(self.state.status().acquired <= 2 * world.policy.max_locks, "locks are bounded");
 
         if world.policy.is_ordered {
+            self.check_share(world, total, jobs_before);
             self.store_locks(world, member, response);
         } else {
             self.delivered[member].extend(response.iter().flat_map(|range| raw(&range.offsets)));

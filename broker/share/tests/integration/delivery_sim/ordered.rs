@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset};
-use loggos_share::{Acquired, KeyHash, KeyedBatch, LogBatch, Portion, len};
+use loggos_share::{Acquired, KeyHash, KeyedBatch, LogBatch, Portion};
 
 use super::leader::{Leader, MEMBERS, name, now};
 use super::model::State;
@@ -74,16 +74,21 @@ impl Leader {
         world.check(before.is_none(), Invariant::KeyOrder, || format!("{offset} passes {before:?}"));
     }
 
-    /// Requires that a fetch leaves the other members their share of the keys.
-    fn check_share(&self, world: &mut World, acquired: &[Acquired]) {
-        let taken: i64 = acquired.iter().map(|range| len(&range.offsets)).sum();
+    /// The records that are held, or first of their key.
+    pub fn count_jobs(&self, world: &World) -> usize {
         let mut keys = BTreeSet::new();
         let mut jobs = 0;
         for (offset, (_, state)) in &self.model.open {
             let is_first = world.key_of(*offset).is_none_or(|key| keys.insert(key));
             jobs += usize::from(is_first) + usize::from(!is_first && matches!(state, State::Held { .. }));
         }
+        jobs
+    }
 
+    /// Requires that a fetch leaves the other members their share of the keys. The share is fixed before the
+    /// fetch finds which records compaction has removed, so the jobs that were known then count too.
+    pub fn check_share(&self, world: &mut World, taken: i64, jobs_before: usize) {
+        let jobs = self.count_jobs(world).max(jobs_before);
         let is_fair = taken as usize <= jobs.div_ceil(MEMBERS) + 1;
         world.check(is_fair, Invariant::KeysAreShared, || format!("a member takes {taken} of {jobs}"));
     }
@@ -92,7 +97,6 @@ impl Leader {
         if acquired.is_empty() {
             return;
         }
-        self.check_share(world, &acquired);
 
         let sequence = self.state.store_locks(&name(member), &acquired, now(world)).expect("it holds them");
         let mut sequence = sequence.expect("the group has order");
