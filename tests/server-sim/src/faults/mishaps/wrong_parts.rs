@@ -9,7 +9,7 @@ use super::parts::{Backup, Held};
 use super::survival::held_records;
 use crate::faults::Faults;
 use crate::kernel::agenda::Host;
-use crate::mishap::{Flaw, Mishap, Stop, Swap};
+use crate::mishap::{Flaw, Mishap, Part, Stop, Swap};
 use crate::oracle::Records;
 use crate::workload::{admin, checks, log_dirs, operator};
 use crate::world::LIVENESS_TIMEOUT;
@@ -77,12 +77,18 @@ impl Faults<'_> {
         self.world.plan.founders == 1
     }
 
-    /// Whether only inode numbers tell a lone server's older part from the right one. These alone refuse no
+    /// Whether no creation time tells a lone server's older part from the right one. Nothing else refuses the
     /// start, so the server goes on from the copy, and the right part is then older.
     fn is_copy_unproven(&self, mishap: &Mishap, swap: &Swap) -> bool {
         let is_from_crashed_run = mishap.stop != Stop::Clean && !swap.copies_after_stop && !swap.restarts;
         let has_birth_times = self.hardware(mishap.victim).has_birth_times;
-        self.is_lone() && swap.has_flaw(Flaw::Older) && is_from_crashed_run && !has_birth_times
+
+        // The operator replaces the files of `coordinator/`, so the directory keeps its creation time.
+        let is_coordinator = |part: Part| matches!(part, Part::Coordinator | Part::Registry);
+        let mut older = swap.parts.iter().filter(|wrong| wrong.flaw == Flaw::Older);
+        let shows_copy = has_birth_times && older.any(|wrong| !is_coordinator(wrong.part));
+
+        self.is_lone() && swap.has_flaw(Flaw::Older) && is_from_crashed_run && !shows_copy
     }
 
     /// Copies the disks, and then lets the cluster do what the copy doesn't know of.
