@@ -1,9 +1,10 @@
 """An exactly-once pipeline."""
 
 import collections
+import time
 
 from application import Application
-from confluent_kafka import OFFSET_BEGINNING, KafkaException, Message, Producer
+from confluent_kafka import OFFSET_BEGINNING, KafkaError, KafkaException, Message, Producer, TopicPartition
 from consumers import FROM_EARLIEST, MANUAL_COMMITS, Member
 from deployment import ClientConfig, Deployment
 from feed import Feed
@@ -12,6 +13,8 @@ from machine import DEADLINE_SECONDS
 OUTPUT_TOPIC = "payments-booked"
 # The application aborts each transaction with such a number, as it would after a failed call to its bank.
 ABORT_INTERVAL = 10
+COORDINATOR_MOVES = {KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE, KafkaError.COORDINATOR_LOAD_IN_PROGRESS}
+RETRY_SECONDS = 0.1
 
 
 class Copier(Member):
@@ -51,10 +54,21 @@ class Copier(Member):
     def abort(self) -> None:
         self.producer.abort_transaction()
 
-        for committed in self.consumer.committed(self.consumer.assignment(), DEADLINE_SECONDS):
+        for committed in self.fetch_committed():
             if committed.offset < 0:
                 committed.offset = OFFSET_BEGINNING
             self.consumer.seek(committed)
+
+    def fetch_committed(self) -> list[TopicPartition]:
+        """librdkafka leaves the retry to the application while a restart moves the group's coordinator."""
+        deadline = time.monotonic() + DEADLINE_SECONDS
+        while True:
+            try:
+                return self.consumer.committed(self.consumer.assignment(), DEADLINE_SECONDS)
+            except KafkaException as failure:
+                if failure.args[0].code() not in COORDINATOR_MOVES or time.monotonic() > deadline:
+                    raise
+            time.sleep(RETRY_SECONDS)
 
 
 class Auditor(Member):
