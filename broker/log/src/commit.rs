@@ -370,11 +370,11 @@ fn observe(journal: &Journal, is_journal_shared: bool, options: &LogDirOptions) 
     let sizes = JOURNAL_ENTRIES.handle();
     let times = JOURNAL_WRITE_SECONDS.handle();
     let measurement = Arc::clone(&throughput);
-    journal.observe(Box::new(move |entries, took| {
-        sizes.record(entries as f64);
-        times.record(took);
+    journal.observe(Box::new(move |write| {
+        sizes.record(write.entries as f64);
+        times.record(write.took);
         if is_measured {
-            measurement.note_journal_write(took);
+            measurement.note_journal_write(write, Instant::now());
         }
     }));
     throughput

@@ -34,7 +34,7 @@ pub(super) struct Sample {
     /// The second copies of journalled bytes.
     pub written_back: u64,
     pub bypassed: u64,
-    /// The time in journal writes that the disk has kept waiting.
+    /// The time in journal writes that held producers back: slow writes, and full ones.
     pub congested: Duration,
 }
 

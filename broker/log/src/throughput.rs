@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use loggos_storage::journal::WriteReport;
 use loggos_storage::sizing::{WINDOW_BYTES_MIN, largest_window_bytes};
 use loggos_sync::{Instant, Mutex};
 
@@ -107,12 +108,15 @@ impl Throughput {
         self.sync_micros.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn note_journal_write(&self, took: Duration) {
+    pub(super) fn note_journal_write(&self, write: WriteReport, now: Instant) {
         let mut history = self.history.lock();
-        if took >= CONGESTED_FROM {
-            history.congested += took;
+
+        // A fast drive ends even the largest write quickly, so there only a full write shows that producers
+        // wait.
+        if write.took >= CONGESTED_FROM || write.is_full {
+            history.congested += write.took;
         }
-        let Some(sample) = self.take_sample(&mut history) else { return };
+        let Some(sample) = self.take_sample(&mut history, now) else { return };
 
         let mut flushed = sample.bypassed;
         if self.is_journal_shared {
@@ -137,8 +141,7 @@ impl Throughput {
     }
 
     /// Ends the current sample, if it is long enough.
-    fn take_sample(&self, history: &mut History) -> Option<Sample> {
-        let now = Instant::now();
+    fn take_sample(&self, history: &mut History, now: Instant) -> Option<Sample> {
         let period = now.duration_since(*history.sample_began.get_or_insert(now));
         let has_enough_bytes = self.counts.bypassed.0.load(Ordering::Relaxed) >= SAMPLE_BYTES;
         let period_min = if has_enough_bytes { SAMPLE_PERIOD / 10 } else { SAMPLE_PERIOD };
@@ -155,5 +158,37 @@ impl Throughput {
             bypassed: self.counts.bypassed.take(),
             congested: std::mem::take(&mut history.congested),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a second of back-to-back journal writes, all for backlogged logs, begins a trial.
+    fn begins_a_trial(took: Duration, is_full: bool) -> bool {
+        const WRITE_BYTES: u64 = 1 << 20;
+        let throughput = Throughput::new(true, usize::MAX);
+        let began = Instant::now();
+        let writes = (2 * SAMPLE_PERIOD).div_duration_f64(took) as u32;
+
+        for write in 0..writes {
+            let now = began + took * write;
+            throughput.counts.journalled.add(WRITE_BYTES);
+            throughput.counts.backlogged.add(WRITE_BYTES);
+            throughput.note_journal_write(WriteReport { entries: 70, took, is_full }, now);
+        }
+        throughput.is_bandwidth_scarce()
+    }
+
+    #[test]
+    fn a_saturated_journal_begins_a_trial_however_fast_its_drive_is() {
+        assert!(begins_a_trial(Duration::from_millis(16), false), "a cloud volume");
+        assert!(begins_a_trial(Duration::from_micros(1400), true), "a fast drive");
+    }
+
+    #[test]
+    fn a_journal_that_keeps_up_begins_no_trial() {
+        assert!(!begins_a_trial(Duration::from_micros(1400), false));
     }
 }

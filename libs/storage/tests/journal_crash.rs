@@ -418,6 +418,31 @@ fn the_writer_thread_groups_waiting_appends_and_acknowledges_in_order() {
 }
 
 #[test]
+fn a_write_is_reported_as_full_only_if_an_append_did_not_fit() {
+    let disk = SimDisk::new(1, Faults::default());
+    let journal = open_with(&disk, JournalOptions { inline: false, ..options(true) }, None).0.expect("opens");
+    let (report, reports) = std::sync::mpsc::channel();
+    journal.observe(Box::new(move |write| report.send((write.entries, write.is_full)).expect("is received")));
+
+    // The first callback holds the journal's thread until three more appends wait, of which two fit.
+    let gate = Arc::new(std::sync::Barrier::new(2));
+    let held = Arc::clone(&gate);
+    let hold = Box::new(move |_| {
+        held.wait();
+        held.wait();
+    });
+    journal.append(vec![entry(0, 100)], hold).expect("fits");
+    gate.wait();
+    for number in 1..4 {
+        journal.append(vec![entry(number, 3000)], Box::new(|_| ())).expect("fits");
+    }
+    gate.wait();
+
+    journal.close();
+    assert_eq!(reports.try_iter().collect::<Vec<_>>(), [(1, false), (2, true), (1, false)]);
+}
+
+#[test]
 fn a_group_that_is_replayed_from_the_page_cache_survives_a_power_cut() {
     let disk = SimDisk::new(1, Faults::default());
     let journal = open(&disk, false, None).0.expect("opens");

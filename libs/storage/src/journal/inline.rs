@@ -24,8 +24,14 @@ impl Inline {
     /// Writes one append at once. Its caller releases by itself, so a lack of space fails only this append.
     pub(super) fn write_now(&mut self, append: Append, released: Lsn) -> (Append, Result<Lsn, JournalError>) {
         let claim = append.claim;
-        let mut group =
-            Group { ticket: 0, in_flight: 0, appends: vec![append], claim: None, exceeds_ring: false };
+        let mut group = Group {
+            ticket: 0,
+            in_flight: 0,
+            appends: vec![append],
+            claim: None,
+            exceeds_ring: false,
+            is_full: false,
+        };
 
         let mut placed = retry(|| self.writer.place(&group, released));
         if claim.is_some() && matches!(placed, Err(JournalError::Closed)) {

@@ -214,8 +214,16 @@ impl JournalError {
 /// of appends unless they are cumulative, and must not block.
 pub type Done = Box<dyn FnOnce(Result<Lsn, JournalError>) + Send>;
 
-/// Receives the number of entries and the duration of each write.
-pub type Observer = Box<dyn Fn(usize, Duration) + Send + Sync>;
+/// What an [`Observer`] learns of each write.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteReport {
+    pub entries: usize,
+    pub took: Duration,
+    /// Whether more appends were waiting than one write can take.
+    pub is_full: bool,
+}
+
+pub type Observer = Box<dyn Fn(WriteReport) + Send + Sync>;
 
 /// The handle of a journal; closing waits for what was appended.
 pub struct Journal {

@@ -103,6 +103,8 @@ pub(super) struct Group {
     pub claim: Option<Claim>,
     /// Whether a change that claims [`Claim::Unbounded`] is in it or after it.
     pub exceeds_ring: bool,
+    /// Whether the next append of the queue did not fit.
+    pub is_full: bool,
 }
 
 impl Queue {
@@ -147,11 +149,12 @@ impl Queue {
         }
 
         assert!(bytes <= self.bytes, "an append is pending until it is acknowledged");
+        let is_full = self.appends.front().is_some_and(|next| bytes + next.bytes > capacity);
         let in_flight = self.in_flight.len();
         let ticket = self.first_ticket + in_flight as u64;
         self.in_flight.push_back(InFlight::default());
         self.barrier = Some(ticket);
-        Group { ticket, in_flight, appends, claim, exceeds_ring }
+        Group { ticket, in_flight, appends, claim, exceeds_ring, is_full }
     }
 
     /// Notes that `group` has its position. Unless it must be written alone, the next one can begin.

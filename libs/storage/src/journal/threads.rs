@@ -12,7 +12,7 @@ use loggos_sync::{Instant, Mutex, MutexGuard, unlocked};
 
 use super::queue::{Group, Queue, Shared};
 use super::writer::Writer;
-use super::{JournalError, Lsn};
+use super::{JournalError, Lsn, WriteReport};
 use crate::contention::Device;
 
 pub(super) const NAME: &str = "journal";
@@ -95,7 +95,8 @@ impl Threads<'_> {
 
             self.device.note_journal_write(began.elapsed(), depth);
             if let Some(observer) = self.shared.observer.get() {
-                observer(group.appends.iter().map(|append| append.entries.len()).sum(), began.elapsed());
+                let entries = group.appends.iter().map(|append| append.entries.len()).sum();
+                observer(WriteReport { entries, took: began.elapsed(), is_full: group.is_full });
             }
             self.shared.finish(&mut queue, group, result);
         }
