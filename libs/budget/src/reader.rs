@@ -23,6 +23,9 @@ pub const SMALL_BYTES: usize = 2 << 10;
 const FIRST_READ_BYTES: usize = 32 << 10;
 /// A frame that lacks more than this gets pooled memory of its own.
 const LARGE_BYTES: usize = 64 << 10;
+/// The most that a frame lacks while Nagle's algorithm holds its rest back: less than the largest TCP
+/// segment, and the part of a TLS record that has arrived.
+const HELD_BACK_BYTES_MAX: usize = 96 << 10;
 /// A frame keeps pace if it would be complete in this time.
 const PACE: Duration = Duration::from_secs(2);
 /// A link is slow if a frame has waited so long for its bytes.
@@ -188,7 +191,11 @@ impl FrameReader {
                 self.release_buffer(len);
             }
 
-            self.acknowledge(stream);
+            // Full segments arrive by themselves, and acknowledging each piece would slow bulk traffic.
+            if len - filled <= HELD_BACK_BYTES_MAX {
+                self.acknowledge(stream);
+            }
+
             let check_at = if now < earned { earned } else { now + STALL_CHECK };
             let readable = timeout_at(check_at, stream.readable()).await;
             self.waited += now.elapsed();
