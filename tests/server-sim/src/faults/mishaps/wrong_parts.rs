@@ -84,9 +84,8 @@ impl Faults<'_> {
         let has_birth_times = self.hardware(mishap.victim).has_birth_times;
 
         // The operator replaces the files of `coordinator/`, so the directory keeps its creation time.
-        let is_coordinator = |part: Part| matches!(part, Part::Coordinator | Part::Registry);
         let mut older = swap.parts.iter().filter(|wrong| wrong.flaw == Flaw::Older);
-        let shows_copy = has_birth_times && older.any(|wrong| !is_coordinator(wrong.part));
+        let shows_copy = has_birth_times && older.any(|wrong| wrong.part != Part::Coordinator);
 
         self.is_lone() && swap.has_flaw(Flaw::Older) && is_from_crashed_run && !shows_copy
     }
