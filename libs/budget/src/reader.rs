@@ -23,9 +23,11 @@ pub const SMALL_BYTES: usize = 2 << 10;
 const FIRST_READ_BYTES: usize = 32 << 10;
 /// A frame that lacks more than this gets pooled memory of its own.
 const LARGE_BYTES: usize = 64 << 10;
-/// The most that a frame lacks while Nagle's algorithm holds its rest back: less than the largest TCP
-/// segment, and the part of a TLS record that has arrived.
+/// The most that a frame lacks while Nagle's algorithm holds its rest back: a TCP segment of up to 64 KiB,
+/// plus the TLS record that the segment completes, rounded up.
 const HELD_BACK_BYTES_MAX: usize = 96 << 10;
+/// A sender that pauses for so long inside a frame may be waiting for a TCP acknowledgement.
+const PAUSE: Duration = Duration::from_millis(1);
 /// A frame keeps pace if it would be complete in this time.
 const PACE: Duration = Duration::from_secs(2);
 /// A link is slow if a frame has waited so long for its bytes.
@@ -170,6 +172,7 @@ impl FrameReader {
         let mut deadline = granted_at + FRAME_TIMEOUT;
         let mut filled_at_grant = 0;
         let mut parked = None;
+        let mut has_paused = false;
 
         loop {
             let now = Instant::now();
@@ -191,15 +194,21 @@ impl FrameReader {
                 self.release_buffer(len);
             }
 
-            // Full segments arrive by themselves, and acknowledging each piece would slow bulk traffic.
-            if len - filled <= HELD_BACK_BYTES_MAX {
+            // Acknowledging each piece would slow bulk traffic. Far from a frame's end, only a sender with a
+            // full send buffer waits for an acknowledgement, and that shows as a pause.
+            let mut check_at = if now < earned { earned } else { now + STALL_CHECK };
+            if has_paused || len - filled <= HELD_BACK_BYTES_MAX {
                 self.acknowledge(stream);
+            } else {
+                check_at = check_at.min(now + PAUSE);
             }
 
-            let check_at = if now < earned { earned } else { now + STALL_CHECK };
             let readable = timeout_at(check_at, stream.readable()).await;
             self.waited += now.elapsed();
-            let Ok(readable) = readable else { continue };
+            let Ok(readable) = readable else {
+                has_paused = true;
+                continue;
+            };
             readable?;
 
             if let Some(_parked) = parked.take() {
@@ -379,6 +388,43 @@ mod tests {
         let slow = FrameReader { waited: PACE, ..FrameReader::new(fast.budget, Duration::MAX) };
         let acquire = |reader: &FrameReader| reader.acquire(Some(Lane::Produce), 1 << 20).now_or_never();
         assert_eq!([&slow, &slow, &fast].map(acquire).map(|permit| permit.is_some()), [true, false, true]);
+    }
+
+    #[cfg(target_os = "linux")]
+    mod on_linux {
+        use super::*;
+
+        #[tokio::test]
+        async fn a_partial_frame_is_acknowledged_near_its_end_and_after_a_pause() {
+            const SENT_BYTES: usize = 2 * SMALL_BYTES;
+
+            for len in [2 * SENT_BYTES, 10 * HELD_BACK_BYTES_MAX] {
+                let mut wire = BytesMut::new();
+                put_frame(&mut wire, &vec![0; len]);
+                let (mut client, stream) = connected().await;
+                client.write_all(&wire[..SENT_BYTES]).await.expect("sent");
+
+                let mut reader = FrameReader::new(budget(2 << 20), Duration::MAX).with_quick_acks();
+                while reader.bytes().len() < SENT_BYTES {
+                    assert!(reader.fill(&stream).await.expect("read"));
+                }
+
+                // The kernel owes no acknowledgement now, so only the reader can turn the option on again.
+                let socket = socket2::SockRef::from(stream.tcp());
+                socket.set_tcp_quickack(false).expect("an option of TCP");
+                let acknowledged = async {
+                    while !socket.tcp_quickack().expect("an option of TCP") {
+                        tokio::time::sleep(PAUSE).await;
+                    }
+                };
+
+                tokio::select! {
+                    () = acknowledged => {}
+                    _ = reader.frame(&stream, len, None) => panic!("the frame is partial"),
+                    () = tokio::time::sleep(FRAME_TIMEOUT) => panic!("no acknowledgement for {len} bytes"),
+                }
+            }
+        }
     }
 
     mod system_tests {
