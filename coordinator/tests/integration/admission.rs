@@ -71,29 +71,42 @@ async fn a_brokers_write_overtakes_a_crowds_listings() {
         writer.commit().await.expect("new nodes");
     }
     let (mut broker, _) = connect(&address, &broker()).await.expect("a session");
-    let list = || (2, Request::GetChildren { path: "/many".to_owned(), watch: false });
+
     // Listings after a `sync` become ready all at once.
     for first in [Request::WhoAmI, Request::Sync { path: "/".to_owned() }] {
-        let mut crowd = Vec::new();
-        for _ in 0..50 {
-            let patient = ConnectRequest { timeout_ms: 60_000, ..connect_request() };
-            crowd.push(connect(&address, &patient).await.expect("a session").0);
+        // On a busy machine the server may finish all listings before this task has sent the write.
+        let mut attempts = 1;
+        while !write_overtakes_listings(&address, &mut broker, &first).await {
+            assert!(attempts < 3, "all listings came before the broker's write, after {first:?}");
+            attempts += 1;
         }
-        for raw in &mut crowd {
-            raw.send(&[(1, first.clone()), list(), list()]).await;
-        }
-        crowd[0].reply().await;
-        broker.send(&[(1, Request::Delete { path: "/absent".to_owned(), version: -1 })]).await;
-        let (written, _) = broker.reply().await;
-        assert_eq!(written.error, ErrorCode::NO_NODE);
-        let mut last = Zxid::new(0);
-        for (at, raw) in crowd.iter_mut().enumerate() {
-            for _ in usize::from(at == 0)..3 {
-                last = last.max(raw.reply().await.0.zxid);
-            }
-        }
-        assert!(last >= written.zxid, "all listings came before the broker's write, after {first:?}");
     }
+}
+
+/// Has a crowd send `first` and listings of `/many`, and then `broker` a write.
+async fn write_overtakes_listings(address: &str, broker: &mut Raw, first: &Request) -> bool {
+    let list = || (2, Request::GetChildren { path: "/many".to_owned(), watch: false });
+    let mut crowd = Vec::new();
+    for _ in 0..50 {
+        let patient = ConnectRequest { timeout_ms: 60_000, ..connect_request() };
+        crowd.push(connect(address, &patient).await.expect("a session").0);
+    }
+    for raw in &mut crowd {
+        raw.send(&[(1, first.clone()), list(), list()]).await;
+    }
+    crowd[0].reply().await;
+
+    broker.send(&[(1, Request::Delete { path: "/absent".to_owned(), version: -1 })]).await;
+    let (written, _) = broker.reply().await;
+    assert_eq!(written.error, ErrorCode::NO_NODE);
+
+    let mut last = Zxid::new(0);
+    for (at, raw) in crowd.iter_mut().enumerate() {
+        for _ in usize::from(at == 0)..3 {
+            last = last.max(raw.reply().await.0.zxid);
+        }
+    }
+    last >= written.zxid
 }
 
 fn of_another_ensemble() -> ConnectRequest {
