@@ -20,6 +20,10 @@ pub struct Assembler {
     /// Set while a runtime's line comes in several fragments: its envelope, and whether it is final.
     #[serde(skip_serializing_if = "Option::is_none")]
     entry: Option<(Box<Envelope>, bool)>,
+    /// The last fragment, if it has ended within a CRI envelope. It waits for the rest of its line. It has no
+    /// text of the program, so dropping it at the end of its file loses nothing.
+    #[serde(rename = "partial-envelope", with = "super::base64_text", skip_serializing_if = "Vec::is_empty")]
+    partial_envelope: Vec<u8>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     streams: Vec<Buffer>,
 }
@@ -87,7 +91,13 @@ impl From<Draft> for Record {
 
 impl Assembler {
     pub fn push(&mut self, rules: &Rules, now: Duration, fragment: Fragment, out: &mut Records) {
-        let Fragment { mut text, offset, ends_line, is_transcoded } = fragment;
+        let Fragment { mut text, mut offset, ends_line, is_transcoded } = fragment;
+        if !self.partial_envelope.is_empty() {
+            let front = std::mem::take(&mut self.partial_envelope);
+            offset = offset.saturating_sub(front.len() as u64);
+            text = [&front[..], &text[..]].concat().into();
+        }
+
         // Each file of a plain log is examined anew: the line that decided may have been the rest of a
         // runtime's.
         let is_undecided = self.detected == Format::Auto || (offset == 0 && self.detected == Format::Plain);
@@ -95,6 +105,12 @@ impl Assembler {
             self.detected = if text.is_empty() { Format::Auto } else { container::detect(&text) };
         }
         let format = if rules.format == Format::Auto { self.detected } else { rules.format };
+
+        let may_be_envelope = !ends_line && format == Format::Cri && self.entry.is_none();
+        if may_be_envelope && container::is_partial_cri_envelope(&text) {
+            self.partial_envelope = text.to_vec();
+            return;
+        }
 
         let entry = self.entry.take().or_else(|| {
             let entry = container::parse(format, &text)?;
@@ -137,6 +153,8 @@ impl Assembler {
     /// The next fragment comes from another file, so it doesn't continue the last one.
     pub fn next_file(&mut self, rules: &Rules, out: &mut Records) {
         self.flush_line(rules, out);
+        self.partial_envelope = Vec::new();
+
         let stream = self.entry.take().map(|(envelope, _)| envelope.stream);
         for buffer in &mut self.streams {
             if buffer.stream == stream {
@@ -150,6 +168,7 @@ impl Assembler {
     pub fn end_before_gap(&mut self, rules: &Rules, out: &mut Records) {
         self.expire(rules, Duration::MAX, out);
         self.entry = None;
+        self.partial_envelope = Vec::new();
         self.streams.clear();
     }
 

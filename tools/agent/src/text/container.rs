@@ -7,6 +7,11 @@ use serde_json::Value;
 use super::Format;
 use crate::filter::Filter;
 
+/// No runtime writes a longer time, stream and tags before a line's text.
+const CRI_ENVELOPE_LIMIT: usize = 128;
+/// Completes the beginning of a time, so that it can be checked like a whole one.
+const SAMPLE_TIME: &[u8] = b"2000-01-01T00:00:00Z";
+
 /// Which output of a container a line came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -100,9 +105,7 @@ pub fn parse(format: Format, line: &Bytes) -> Option<Entry> {
 /// `TIME STREAM TAGS TEXT`, where the first tag is `P` (partial) or `F` (final).
 fn cri(line: &Bytes) -> Option<Entry> {
     let mut fields = line.splitn(4, |byte| *byte == b' ');
-    let time = fields.next().filter(|time| {
-        matches!(time, [b'0'..=b'9', _, _, _, b'-', _, _, b'-', _, _, b'T', _, _, b':', rest @ ..] if rest.len() < 32)
-    })?;
+    let time = fields.next().filter(|time| is_cri_time(time))?;
     let stream = match fields.next()? {
         b"stdout" => Stream::Stdout,
         b"stderr" => Stream::Stderr,
@@ -115,6 +118,26 @@ fn cri(line: &Bytes) -> Option<Entry> {
     };
     let envelope = Envelope { stream, time: str::from_utf8(time).ok()?.to_owned(), attrs: None };
     Some(Entry { envelope, text: line.slice_ref(fields.next().unwrap_or_default()), is_final })
+}
+
+const fn is_cri_time(time: &[u8]) -> bool {
+    matches!(time, [b'0'..=b'9', _, _, _, b'-', _, _, b'-', _, _, b'T', _, _, b':', rest @ ..] if rest.len() < 32)
+}
+
+/// Whether `start` may be a CRI line that ends within its envelope, and so has no text of the program yet.
+pub fn is_partial_cri_envelope(start: &Bytes) -> bool {
+    if start.is_empty() || start.len() > CRI_ENVELOPE_LIMIT {
+        return false;
+    }
+
+    let streams: [&[u8]; 2] = [b"stdout", b"stderr"];
+    match Vec::from_iter(start.split(|byte| *byte == b' '))[..] {
+        [time] => is_cri_time(&[time, SAMPLE_TIME.get(time.len()..).unwrap_or_default()].concat()),
+        [time, stream] => is_cri_time(time) && streams.iter().any(|name| name.starts_with(stream)),
+        [time, stream, []] => is_cri_time(time) && streams.contains(&stream),
+        [_, _, _] => cri(start).is_some(),
+        _ => false,
+    }
 }
 
 /// A JSON object whose `log` ends in a newline unless it is partial.

@@ -203,6 +203,32 @@ fn the_rest_of_an_unterminated_line_is_filtered_together_with_its_beginning() {
     assert_eq!(texts, ["abcdef ke", "y=", "******"]);
 }
 
+#[test]
+fn no_part_of_a_cri_envelope_is_sent_if_the_rest_of_its_file_is_lost() {
+    let rules = rules(None, 99, LongLines::Split);
+    let envelope = format!("{TIME} stdout F ");
+    for length in 1..=envelope.len() {
+        let file = format!("{envelope}a\n{}", &envelope[..length]);
+        expect(&rules, file, &["a"]);
+    }
+
+    // Other lines in a runtime's file are sent as they are.
+    expect(&rules, format!("{envelope}a\n2025 was"), &["a", "2025 was <unterminated>"]);
+    expect(&rules, format!("{envelope}a\n2025-0\n"), &["a", "2025-0"]);
+    expect(&rules, "a\n2025-0", &["a", "2025-0 <unterminated>"]);
+}
+
+#[test]
+fn a_pause_within_a_cri_envelope_splits_no_line() {
+    let rules = rules(None, 99, LongLines::Split);
+    let envelope = format!("{TIME} stderr F:x ");
+    for length in 1..envelope.len() {
+        let (front, back) = envelope.split_at(length);
+        let parts = [format!("{envelope}a\n{front}"), format!("{back}b\n")];
+        assert_eq!(decode_with_pauses(&rules, &[&parts[0], &parts[1]]), ["a", "b"], "{front}");
+    }
+}
+
 proptest! {
     #[test]
     fn no_bytes_cause_a_panic_or_a_record_beyond_the_limit(
