@@ -12,6 +12,7 @@
 //! | `census` | which files are read, passed over or lost |
 //! | `compressed` | archives whose plain files were never seen |
 //! | `unreadable` | rotated files that can't be read yet |
+//! | `denied` | generations whose files may not be opened any more |
 //! | `succession` | which files are finished, and so are no loss when they go |
 //! | `shortened` | files whose end a power cut has removed |
 //! | `inherited` | the files that stay open over a reload |
@@ -24,6 +25,7 @@
 
 mod census;
 mod compressed;
+mod denied;
 mod ending;
 mod inherited;
 mod locating;

@@ -202,8 +202,12 @@ impl Loss {
             losses.push(Self { id: None, cause: Cause::Gone(0) });
         }
 
-        // A sighting shows that an awaited file has become readable since, and stands for that file.
-        let unread = in_vain.iter().filter(|file| before.sightings.iter().all(|seen| seen.file != file.id));
+        // A sighting or a fingerprint shows that an awaited file has been readable, and stands for that file.
+        let was_readable = |file: &FileStat| {
+            before.sightings.iter().any(|seen| seen.file == file.id)
+                || before.cursor.files.iter().any(|known| known.at.id == file.id && !known.print.is_blank())
+        };
+        let unread = in_vain.iter().filter(|file| !was_readable(file));
         losses.extend(unread.map(|file| Self::of_unread(file, Cause::NeverReadable)));
         losses.extend(after.sightings.iter().map(|gone| Self { id: Some(gone.id), cause: Cause::Gone(0) }));
         losses

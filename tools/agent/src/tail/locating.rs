@@ -16,7 +16,7 @@ use super::owners::logs_with_inode;
 use super::ownership::Claim;
 use super::rotation::{Findings, Search};
 use super::survey::Survey;
-use super::{Change, Output, Save, Tail, inherited, shortened, sightings};
+use super::{Change, Output, Save, Tail, denied, inherited, shortened, sightings};
 use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
 use crate::input::Input;
 use crate::pattern::split;
@@ -235,7 +235,8 @@ impl<D: Disk> Tail<D> {
         }
 
         let saved_order = if log.inherited.is_empty() { Vec::new() } else { inherited::saved_order(log) };
-        let restored = if log.is_restored { log.cursor.files.clone() } else { Vec::new() };
+        let unchecked = log.cursor.files.iter().filter(|file| log.is_restored || file.denial.is_some());
+        let unchecked = Vec::from_iter(unchecked.cloned());
         let follows_crash = self.follows_crash && log.is_restored;
         let was_stalled = self.stalled_until.is_some_and(|end| self.now < end + self.idle_after);
         let before = self.logs.get(&log.path)?;
@@ -270,11 +271,12 @@ impl<D: Disk> Tail<D> {
         let must_wait = seeks_file && findings.unreadable.iter().any(|(at, error)| self.may_grow(at, error));
 
         let disk = &mut self.disk;
-        let of_shortened = shortened::keep_ids(log, &restored, follows_crash, disk);
+        let of_shortened = shortened::keep_ids(log, &unchecked, follows_crash, disk);
         findings.shortened = !of_shortened.is_empty();
         let mut sightings = sightings::identify(log, disk);
         sightings.extend(sightings::of_awaited(before, log, disk));
         inherited::resume(log, &saved_order, disk, self.now);
+        denied::mark(log, follows_crash, self.now);
 
         // The findings count only if no file was renamed, and the live file was neither replaced nor
         // truncated. A blank file has no fingerprint to show that, so it must be unchanged.

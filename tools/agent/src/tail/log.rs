@@ -78,8 +78,16 @@ pub enum FileState {
     Live,
     /// Under another name, or deleted and still open.
     Rotated,
-    /// Not found. Newer files wait while it is searched for, unless it is finished.
+    /// Not found. Newer files wait while it is searched for, unless it is finished or has a [`Denial`].
     Missing,
+}
+
+/// A missing generation's file seems to be there, but may not be opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Denial {
+    /// The file has not been readable since an unclean stop, so a power cut may have shortened it.
+    pub follows_crash: bool,
 }
 
 /// The content of a log's path between two rotations.
@@ -97,6 +105,9 @@ pub struct Generation {
     /// The agent has seen its end after it was rotated, deleted or succeeded, and it hasn't changed since.
     #[serde(default, rename = "finished", skip_serializing_if = "std::ops::Not::not")]
     pub is_finished: bool,
+    /// Set only while it is missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub denial: Option<Denial>,
     /// When its `state` last changed.
     #[serde(skip)]
     pub moved: Duration,
@@ -235,6 +246,7 @@ impl Cursor {
                 framer,
                 precedes_gap: false,
                 is_finished: false,
+                denial: None,
                 moved: now,
                 grown: now,
                 at_end: false,
@@ -264,6 +276,16 @@ impl Generation {
         self.at_end || self.is_finished
     }
 
+    pub fn was_denied_since_crash(&self) -> bool {
+        self.denial.is_some_and(|denial| denial.follows_crash)
+    }
+
+    /// Whether its last line waits for an end. The unfinished line of a denied file is kept until that file
+    /// is read on.
+    pub fn awaits_newline(&self) -> bool {
+        self.framer.is_pending() && self.denial.is_none()
+    }
+
     /// Its copies in a log's archive.
     pub fn copies<'a>(&self, archive: &'a [Archived]) -> impl Iterator<Item = &'a FileStat> {
         archive.iter().filter(|old| old.role == Role::CopyOf(self.serial)).map(|old| &old.at)
@@ -282,6 +304,7 @@ impl Generation {
         if self.state != state {
             self.state = state;
             self.moved = now;
+            self.denial = None;
         }
     }
 }
@@ -361,15 +384,16 @@ impl Log {
         self.owned().any(|(_, print)| print.generation == Some(id))
     }
 
+    /// Whether a generation's file has to be searched for.
     pub fn misses_file(&self) -> bool {
-        self.cursor.files.iter().any(|file| file.state == FileState::Missing)
+        self.cursor.files.iter().any(|file| file.state == FileState::Missing && file.denial.is_none())
     }
 
     /// Whether a line waits for its end, and will be sent without it after a time.
     pub fn awaits_newline(&self) -> bool {
         self.input.as_ref().is_some_and(|input| input.rules.newline_wait.is_some())
             && (self.cursor.assembler.holds_line()
-                || self.cursor.files.iter().any(|file| file.framer.is_pending()))
+                || self.cursor.files.iter().any(Generation::awaits_newline))
     }
 
     /// Whether a file is yet to be located.
@@ -382,7 +406,7 @@ impl Log {
         self.is_stale
             || self.awaits_newline()
             || self.cursor.assembler.holds_record()
-            || self.cursor.files.iter().any(|file| file.state != FileState::Live)
+            || self.cursor.files.iter().any(|file| file.state != FileState::Live && file.denial.is_none())
     }
 }
 

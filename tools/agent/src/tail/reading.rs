@@ -70,6 +70,12 @@ impl Turn<'_> {
         let count = self.cursor.files.len();
         for index in 0..count {
             let file = &self.cursor.files[index];
+            if file.denial.is_some() {
+                if !file.is_read() {
+                    self.note_gap(index);
+                }
+                continue;
+            }
             if file.state == FileState::Missing {
                 if self.delays_newer(file) {
                     return Ok(Outcome::Blocked);
@@ -103,7 +109,7 @@ impl Turn<'_> {
             }
         }
 
-        let awaits_line = self.cursor.files.iter().any(|file| file.framer.is_pending());
+        let awaits_line = self.cursor.files.iter().any(Generation::awaits_newline);
         if !awaits_line || self.input.rules.newline_wait.is_none() {
             self.cursor.assembler.expire(&self.input.rules, self.now, &mut self.records);
         }
@@ -199,8 +205,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Lines of this file are lost. A runtime's partial line or a multi-line record that is open at the gap
-    /// must end there, or it would be joined with the first line after the gap.
+    /// Lines of this file are lost or come late. A runtime's partial line or a multi-line record that is open
+    /// at the gap must end there, or it would be joined with the first line after the gap.
     fn note_gap(&mut self, index: usize) {
         let Cursor { files, assembler, reading, .. } = self.cursor;
         let (earlier, later) = files.split_at_mut(index);
@@ -209,7 +215,8 @@ impl Turn<'_> {
             return;
         }
 
-        match earlier.iter_mut().rfind(|file| !file.is_read() || file.framer.is_pending()) {
+        let mut readable = earlier.iter_mut().filter(|file| file.denial.is_none());
+        match readable.rfind(|file| !file.is_read() || file.framer.is_pending()) {
             Some(unread) => unread.precedes_gap = true,
             None => assembler.end_before_gap(&self.input.rules, &mut self.records),
         }
@@ -233,6 +240,7 @@ impl Turn<'_> {
                     && (!file.framer.is_pending() || self.input.rules.newline_wait.is_none())
             }
             FileState::Missing if file.is_superseded => true,
+            FileState::Missing if file.denial.is_some() => false,
             FileState::Missing => {
                 // A shorter, growing file with this head may be a copy that has yet to reach the position.
                 let is_rewritten = self.cursor.live().is_some_and(|live| {

@@ -13,7 +13,8 @@
 //!   copy that ends before the position is known by its first bytes.
 //! - A sibling goes to the census only after it has matched neither the archive nor a generation.
 //! - A generation with data that isn't found stays as `Missing`. Newer files wait until it is found, or until
-//!   `Turn::take_finished` gives it up, which reports a loss unless it was read to its known end.
+//!   `Turn::take_finished` gives it up, which reports a loss unless it was read to its known end. The module
+//!   `denied` exempts a generation whose file may not be opened.
 //! - Files may move during a search. So `Tail::locate` runs it on a copy of the log's state, and keeps the
 //!   result only if a second survey agrees with the first.
 //!

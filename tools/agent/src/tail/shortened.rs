@@ -7,7 +7,7 @@
 //!
 //! No line is skipped, since the file is read from its start. Readers merge records with the same id, offset
 //! and text, though, so a log that was written anew must get a new id. That is why this is done only in the
-//! first search after an unclean stop.
+//! first search after an unclean stop that may open the file.
 
 use super::log::{FileState, Generation, Log, Role, Sighting};
 use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, GenerationId, HEAD_LIMIT};
@@ -22,11 +22,13 @@ enum Evidence {
     FirstLine,
 }
 
-/// Gives the ids of the `restored` and the finished generations that the search has missed to their shortened
-/// files. Returns the sightings to be saved. They make the next run do the same, if this one saves no cursor.
+/// Gives the ids of the finished and the `unchecked` generations that the search has missed to their
+/// shortened files. Unchecked generations were restored or denied before the search.
+///
+/// Returns the sightings to be saved. They make the next run do the same, if this one saves no cursor.
 pub fn keep_ids(
     log: &mut Log,
-    restored: &[Generation],
+    unchecked: &[Generation],
     follows_crash: bool,
     disk: &mut dyn Disk,
 ) -> Vec<Sighting> {
@@ -35,8 +37,11 @@ pub fn keep_ids(
     let may_be_shortened = |id: &GenerationId| may_be_shortened(*id, follows_crash, saved);
 
     let mut sightings = Vec::new();
-    for old in restored {
-        let Some(id) = old.print.generation.filter(may_be_shortened) else { continue };
+    for old in unchecked {
+        let Some(id) = old.print.generation else { continue };
+        if !may_be_shortened(&id) && !old.was_denied_since_crash() {
+            continue;
+        }
 
         let is_missed = |file: &Generation| file.serial == old.serial && file.state == FileState::Missing;
         let Some(missed) = files.iter().position(is_missed) else { continue };

@@ -2,6 +2,7 @@
 
 mod accounting;
 mod agent;
+mod denied;
 mod edges;
 mod histories;
 mod pauses;

@@ -8,7 +8,7 @@ use crate::tail::Output;
 use crate::unread::Reason;
 
 /// The length of a line.
-const LINE: usize = 907;
+pub const LINE: usize = 907;
 const MINUTE_NANOS: u64 = 60_000_000_000;
 const SETUP: Setup =
     Setup { mode: Mode::Rename, pattern: LOG, has_birth: true, compresses: false, banner: 0, padding: 900 };
@@ -16,7 +16,7 @@ const SETUP: Setup =
 type Rotate = fn(&mut Simulation, &str);
 
 /// An agent that has read so many lines.
-fn agent_after(lines: usize) -> Agent {
+pub fn agent_after(lines: usize) -> Agent {
     seeded_agent_after(lines, 0)
 }
 
@@ -29,7 +29,7 @@ fn seeded_agent_after(lines: usize, seed: u64) -> Agent {
 }
 
 /// Starts the agent again after `meanwhile`, and lets it read everything.
-fn restart(mut agent: Agent, follows_crash: bool, meanwhile: impl FnOnce(&mut Simulation)) -> Agent {
+pub fn restart(mut agent: Agent, follows_crash: bool, meanwhile: impl FnOnce(&mut Simulation)) -> Agent {
     let mut committed = agent.commit();
     meanwhile(&mut agent.tail.disk);
 
@@ -39,11 +39,11 @@ fn restart(mut agent: Agent, follows_crash: bool, meanwhile: impl FnOnce(&mut Si
     agent
 }
 
-fn settle(agent: &mut Agent) {
+pub fn settle(agent: &mut Agent) {
     (0..5).for_each(|_| agent.poll(4_000, 100));
 }
 
-fn rename(disk: &mut Simulation, to: &str) {
+pub fn rename(disk: &mut Simulation, to: &str) {
     disk.perform(Step::Rename(LOG.into(), to.into()));
     disk.perform(Step::Reopen);
 }
@@ -54,7 +54,7 @@ fn copy_and_truncate(disk: &mut Simulation, to: &str) {
     disk.perform(Step::Truncate);
 }
 
-fn id_count(agent: &Agent) -> usize {
+pub fn id_count(agent: &Agent) -> usize {
     BTreeSet::from_iter(agent.tail.disk.identities.iter().map(|(_, id, _)| id)).len()
 }
 

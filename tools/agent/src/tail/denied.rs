@@ -1,0 +1,51 @@
+//! Keeps the position and the id of a generation whose file may not be opened. Pure.
+//!
+//! A search can't compare such a file with a fingerprint. So it misses the generation, and the log's archive
+//! awaits the file as an unknown one. Here the two are matched by inode. The generation then stays missing
+//! for as long as its file is awaited, and is neither searched for nor given up. The inode only prolongs the
+//! wait: once the file can be read, its contents decide as in any search.
+
+use std::time::Duration;
+
+use super::log::{Archived, Denial, FileState, Log};
+use super::shortened::is_same_after_boot;
+use crate::file_identity::{FileId, FileStat, Fingerprint, Span};
+
+/// Sets the denial of each generation that a search has missed. Call it when the log's remaining sightings
+/// are those whose files were not found.
+pub fn mark(log: &mut Log, follows_crash: bool, now: Duration) {
+    let Log { cursor, archive, sightings, .. } = log;
+
+    // A sighting ends with the next saved cursor, so the cursor must hold its id from now on.
+    for sighting in std::mem::take(sightings) {
+        let Some(at) = awaited_file(archive, sighting.file) else {
+            sightings.push(sighting);
+            continue;
+        };
+
+        let print = Fingerprint {
+            first: sighting.first,
+            head: sighting.head,
+            mark: Span::default(),
+            generation: Some(sighting.id),
+        };
+        cursor.add(at.clone(), print, FileState::Missing, now);
+    }
+
+    for file in cursor.files.iter_mut().filter(|file| file.state == FileState::Missing) {
+        if let Some(at) = awaited_file(archive, file.at.id) {
+            file.move_to(at, FileState::Missing, now);
+            file.denial = Some(Denial { follows_crash: follows_crash || file.was_denied_since_crash() });
+        } else if file.denial.is_some() {
+            // The usual wait for a missing file begins only now.
+            file.denial = None;
+            file.moved = now;
+        }
+    }
+}
+
+/// The awaited file with this identity. A compressed file may be awaited only because it is incomplete.
+fn awaited_file(archive: &[Archived], id: FileId) -> Option<&FileStat> {
+    let mut awaited = archive.iter().filter(|old| old.is_awaited).map(|old| &old.at);
+    awaited.find(|at| is_same_after_boot(id, at.id) && !at.is_compressed())
+}
