@@ -367,7 +367,7 @@ impl<D: Disk> Tail<D> {
         let Some(log) = self.logs.get_mut(path).filter(|log| !log.is_queued) else { return };
         log.is_queued = true;
         // A decompressor takes memory and can't be reopened cheaply, so its file is read without giving way.
-        let next = log.cursor.files.iter().find(|file| !file.at_end);
+        let next = log.cursor.files.iter().find(|file| file.is_due());
         if next.is_some_and(|file| file.at.is_compressed()) {
             self.queue.push_front(Arc::clone(&log.path));
         } else {

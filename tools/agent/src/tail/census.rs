@@ -202,10 +202,10 @@ impl Loss {
             losses.push(Self { id: None, cause: Cause::Gone(0) });
         }
 
-        // A sighting or a fingerprint shows that an awaited file has been readable, and stands for that file.
+        // A sighting or a generation shows that an awaited file has been readable, and stands for that file.
         let was_readable = |file: &FileStat| {
             before.sightings.iter().any(|seen| seen.file == file.id)
-                || before.cursor.files.iter().any(|known| known.at.id == file.id && !known.print.is_blank())
+                || before.cursor.files.iter().any(|known| known.stands_for(file))
         };
         let unread = in_vain.iter().filter(|file| !was_readable(file));
         losses.extend(unread.map(|file| Self::of_unread(file, Cause::NeverReadable)));

@@ -12,7 +12,7 @@ impl<D: Disk> Tail<D> {
     /// Whether lines that exist now will be read only once their file, or an older one, is identified.
     pub fn awaits_files(&self) -> bool {
         let mut files = self.polled_logs().flat_map(|log| &log.cursor.files);
-        self.unlocated().next().is_some() || files.any(|file| !file.at_end && file.denial.is_none())
+        self.unlocated().next().is_some() || files.any(|file| file.is_due())
     }
 
     /// Whether a line that hasn't grown since `grown_by` will be sent without its end after a wait.

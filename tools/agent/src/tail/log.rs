@@ -276,6 +276,18 @@ impl Generation {
         self.at_end || self.is_finished
     }
 
+    /// Whether more of the file may be read now, or once a search has found it.
+    pub const fn is_due(&self) -> bool {
+        !self.at_end && self.denial.is_none()
+    }
+
+    /// Whether the verdict on this generation covers every line of `file`. A generation that was read is no
+    /// loss, so it can't stand for a file that has grown since.
+    pub fn stands_for(&self, file: &FileStat) -> bool {
+        let hides_lines = self.is_read() && file.len > self.at.len;
+        self.at.id == file.id && !self.print.is_blank() && !hides_lines
+    }
+
     pub fn was_denied_since_crash(&self) -> bool {
         self.denial.is_some_and(|denial| denial.follows_crash)
     }

@@ -9,8 +9,8 @@ use crate::filter::Filter;
 
 /// No runtime writes a longer time, stream and tags before a line's text.
 const CRI_ENVELOPE_LIMIT: usize = 128;
-/// Completes the beginning of a time, so that it can be checked like a whole one.
-const SAMPLE_TIME: &[u8] = b"2000-01-01T00:00:00Z";
+/// How a runtime's time begins, with 0 for any digit.
+const TIME_PATTERN: &[u8] = b"0000-00-00T00:00:00";
 
 /// Which output of a container a line came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +124,13 @@ const fn is_cri_time(time: &[u8]) -> bool {
     matches!(time, [b'0'..=b'9', _, _, _, b'-', _, _, b'-', _, _, b'T', _, _, b':', rest @ ..] if rest.len() < 32)
 }
 
+fn begins_like_time(text: &[u8]) -> bool {
+    text.iter().zip(TIME_PATTERN).all(|(byte, expected)| match expected {
+        b'0' => byte.is_ascii_digit(),
+        _ => byte == expected,
+    })
+}
+
 /// Whether `start` may be a CRI line that ends within its envelope, and so has no text of the program yet.
 pub fn is_partial_cri_envelope(start: &Bytes) -> bool {
     if start.is_empty() || start.len() > CRI_ENVELOPE_LIMIT {
@@ -132,7 +139,7 @@ pub fn is_partial_cri_envelope(start: &Bytes) -> bool {
 
     let streams: [&[u8]; 2] = [b"stdout", b"stderr"];
     match Vec::from_iter(start.split(|byte| *byte == b' '))[..] {
-        [time] => is_cri_time(&[time, SAMPLE_TIME.get(time.len()..).unwrap_or_default()].concat()),
+        [time] => begins_like_time(time),
         [time, stream] => is_cri_time(time) && streams.iter().any(|name| name.starts_with(stream)),
         [time, stream, []] => is_cri_time(time) && streams.contains(&stream),
         [_, _, _] => cri(start).is_some(),

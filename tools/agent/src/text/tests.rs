@@ -214,6 +214,7 @@ fn no_part_of_a_cri_envelope_is_sent_if_the_rest_of_its_file_is_lost() {
 
     // Other lines in a runtime's file are sent as they are.
     expect(&rules, format!("{envelope}a\n2025 was"), &["a", "2025 was <unterminated>"]);
+    expect(&rules, format!("{envelope}a\n5xx"), &["a", "5xx <unterminated>"]);
     expect(&rules, format!("{envelope}a\n2025-0\n"), &["a", "2025-0"]);
     expect(&rules, "a\n2025-0", &["a", "2025-0 <unterminated>"]);
 }

@@ -73,6 +73,27 @@ fn a_denied_file_is_counted_once_if_it_goes() {
 }
 
 #[test]
+fn a_finished_file_that_grows_while_it_is_denied_is_counted_if_it_goes_after_a_kill() {
+    let mut agent = agent_after(10);
+    let inode = agent.tail.disk.names[LOG];
+    agent.tail.disk.perform(Step::Rename(LOG.into(), ROTATED.into()));
+    agent.tail.disk.perform(Step::Create(LOG.into()));
+    agent.poll(10, 100);
+    let mut committed = agent.commit();
+
+    // The program writes on in the rotated file.
+    agent.tail.disk.denied.insert(inode);
+    agent.tail.disk.perform(Step::Write(2));
+    let mut agent = agent.restart(&mut committed);
+    agent.poll(10, 100);
+
+    agent.tail.disk.perform(Step::Remove(ROTATED.into()));
+    let mut agent = agent.restart(&mut committed);
+    settle(&mut agent);
+    assert_eq!((agent.delivered.len(), agent.tail.disk.lost_files), (10, 1));
+}
+
+#[test]
 fn a_denied_file_that_only_a_killed_run_has_read_keeps_its_id() {
     for is_rotated in [false, true] {
         let mut agent = agent_after(10);
