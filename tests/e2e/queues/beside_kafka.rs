@@ -2,9 +2,10 @@
 //! requests as Loggos does. `LOGGOS_SHARE_HISTORY_SEED` replays one history.
 //!
 //! The histories avoid the differences that docs/reference/differences.md lists: they stay below the lock
-//! limit, and have small batches, no transactions and no retention. Two things depend on how Kafka has
-//! grouped the records in its memory, and are compared loosely: how many redelivered records come in one
-//! response, and which of two errors an offset gets that was never delivered.
+//! limit, and have small batches, no transactions and no retention. Once a record has failed often, a member
+//! holds only one record at a time. Two things depend on how Kafka has grouped the records in its memory, and
+//! are compared loosely: how many redelivered records come in one response, and which of two errors an
+//! offset gets that was never delivered.
 
 use std::collections::BTreeSet;
 use std::panic::catch_unwind;
@@ -194,7 +195,11 @@ fn replay(seed: u64, kafka: &str, loggos: &str) {
         let kinds = [ACCEPT, ACCEPT, RELEASE, RELEASE, REJECT, GAP, RENEW];
         let step = match rng.random_range(0..40) {
             0..7 => Step::Produce(rng.random_range(1..9)),
-            7..22 => {
+            // Loggos gives a suspect a member of its own, and Kafka only a fetch.
+            7..22 if has_suspects && held[member].is_empty() => {
+                Step::Fetch { member, max_records: 1, strict: true, acks: Vec::new() }
+            }
+            7..22 if !has_suspects => {
                 let acks = draw_acks(&mut rng, &held[member], end, &kinds[..6]);
                 // Kafka acknowledges and fetches concurrently, so a release may or may not be fetched.
                 let acks = acks.into_iter().filter(|one| !one.types.contains(&RELEASE)).collect();
@@ -205,7 +210,7 @@ fn replay(seed: u64, kafka: &str, loggos: &str) {
                     acks,
                 }
             }
-            22..34 => Step::Acknowledge { member, acks: draw_acks(&mut rng, &held[member], end, &kinds) },
+            7..34 => Step::Acknowledge { member, acks: draw_acks(&mut rng, &held[member], end, &kinds) },
             34 => Step::WrongEpoch { member },
             // Loggos would give these records extra attempts.
             35 if !held[member].is_disjoint(&last_attempts) => Step::Describe,
@@ -215,7 +220,7 @@ fn replay(seed: u64, kafka: &str, loggos: &str) {
         let expected = kafka.take(&step);
         let most = expected.deliveries.iter().map(|(_, count)| *count).max().unwrap_or(0);
         let mut found = match step.clone() {
-            Step::Fetch { member, strict, acks, .. } if most > 0 && has_suspects || most > 1 && !strict => {
+            Step::Fetch { member, strict, acks, .. } if most > 1 && !strict => {
                 loggos.fetch_exactly(member, acks, expected.deliveries.len())
             }
             _ => loggos.take(&step),
