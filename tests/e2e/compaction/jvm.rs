@@ -89,11 +89,14 @@ impl Cluster {
         Self { servers: combined::cluster(&dir, &options.split(' ').collect::<Vec<_>>()), dir }
     }
 
+    pub fn bootstrap(&self) -> String {
+        Vec::from_iter(self.servers.iter().map(Server::bootstrap)).join(",")
+    }
+
     /// Writes a properties file with the cluster's address and the words of `settings`; returns its path.
     pub fn properties(&self, name: &str, settings: &str) -> String {
-        let bootstrap: Vec<_> = self.servers.iter().map(Server::bootstrap).collect();
         let path = self.dir.path().join(format!("{name}.properties"));
-        let text = format!("bootstrap.servers={}\n{}\n", bootstrap.join(","), settings.replace(' ', "\n"));
+        let text = format!("bootstrap.servers={}\n{}\n", self.bootstrap(), settings.replace(' ', "\n"));
         std::fs::write(&path, text).expect("writable");
         path.display().to_string()
     }

@@ -3,7 +3,7 @@
 
 use loggos_harness::brokers::Brokers;
 use loggos_harness::wire::{Client, text};
-use loggos_harness::{Server, until};
+use loggos_harness::{Server, root, until};
 use loggos_protocol::kafka::messages::ListGroupsRequest;
 use rustix::process::Signal;
 
@@ -32,9 +32,8 @@ impl Application {
 
     /// Gives a streams group a standby, and a session timeout like that of the classic members.
     fn configure(&self, group: &str) {
-        let bootstrap: Vec<_> = self.cluster.servers.iter().map(Server::bootstrap).collect();
         let configs = [("streams.session.timeout.ms", "15000"), ("streams.num.standby.replicas", "1")];
-        Brokers::new(&bootstrap.join(",")).configure_group(group, &configs);
+        Brokers::new(&self.cluster.bootstrap()).configure_group(group, &configs);
     }
 
     /// The index of the server that coordinates a group.
@@ -141,7 +140,8 @@ fn smoke_test(protocol: &'static str) {
     let (first, second) = (application.start("first", "process"), application.start("second", "process"));
     first.wait_for("-> RUNNING");
     second.wait_for("-> RUNNING");
-    let mut driver = application.start("driver", "run");
+    let source = root().join("tests/interop/streams/SmokeDriver.java");
+    let mut driver = Program::start(java("streams").arg(source).arg(application.cluster.bootstrap()));
     driver.wait_for(" 3000 records produced");
     let coordinator = application.coordinator("SmokeTest");
     drop(second);
