@@ -35,7 +35,7 @@ pub fn mark(log: &mut Log, follows_crash: bool, now: Duration) {
     for file in cursor.files.iter_mut().filter(|file| file.state == FileState::Missing) {
         // Without birth times, the inode of a deleted file that was read may be that of a new file.
         let may_be_reused = file.is_read() && file.at.id.birth == 0;
-        if let Some(at) = awaited_file(archive, file.at.id).filter(|_| !may_be_reused) {
+        if !may_be_reused && let Some(at) = awaited_file(archive, file.at.id) {
             file.move_to(at, FileState::Missing, now);
             file.denial = Some(Denial { follows_crash: follows_crash || file.was_denied_since_crash() });
         } else if file.denial.is_some() {
