@@ -1,9 +1,9 @@
 //! Keeps the position and the id of a generation whose file may not be opened. Pure.
 //!
-//! A search can't compare such a file with a fingerprint. So it misses the generation, and the log's archive
-//! awaits the file as an unknown one. Here the two are matched by inode. The generation then stays missing
-//! for as long as its file is awaited, and is neither searched for nor given up. The inode only prolongs the
-//! wait: once the file can be read, its contents decide as in any search.
+//! A search can't compare such a file with a fingerprint. So the search misses the generation, and the
+//! log's archive awaits the file as unknown. This module matches generation and file by inode. The generation
+//! then stays missing while the file is awaited, and is neither searched for nor given up. The inode only
+//! prolongs the wait: once the file can be read, the contents decide as in any search.
 
 use std::time::Duration;
 

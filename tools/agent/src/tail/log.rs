@@ -105,7 +105,7 @@ pub struct Generation {
     /// The agent has seen its end after it was rotated, deleted or succeeded, and it hasn't changed since.
     #[serde(default, rename = "finished", skip_serializing_if = "std::ops::Not::not")]
     pub is_finished: bool,
-    /// Set only while it is missing.
+    /// Set only while the generation is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub denial: Option<Denial>,
     /// When its `state` last changed.
@@ -292,8 +292,8 @@ impl Generation {
         self.denial.is_some_and(|denial| denial.follows_crash)
     }
 
-    /// Whether its last line waits for an end. The unfinished line of a denied file is kept until that file
-    /// is read on.
+    /// Whether the file's last line waits for an end. The unfinished line of a denied file is kept until that
+    /// file is read on.
     pub fn awaits_newline(&self) -> bool {
         self.framer.is_pending() && self.denial.is_none()
     }

@@ -20,8 +20,9 @@ pub struct Assembler {
     /// Set while a runtime's line comes in several fragments: its envelope, and whether it is final.
     #[serde(skip_serializing_if = "Option::is_none")]
     entry: Option<(Box<Envelope>, bool)>,
-    /// The last fragment, if it has ended within a CRI envelope. It waits for the rest of its line. It has no
-    /// text of the program, so dropping it at the end of its file loses nothing.
+    /// A fragment that seems to end within a CRI envelope, and waits for the rest of its line. An envelope
+    /// has no text of the program, so the end of the file drops the fragment. Text that only resembles the
+    /// beginning of a time, such as `42` without a newline, is dropped too.
     #[serde(rename = "partial-envelope", with = "super::base64_text", skip_serializing_if = "Vec::is_empty")]
     partial_envelope: Vec<u8>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
