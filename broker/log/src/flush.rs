@@ -101,15 +101,19 @@ impl Unflushed {
         self.gap = Some(end);
     }
 
-    /// Notes that the journal entry at `lsn` has moved the log's end to `end`.
+    /// Notes that the journal entry at `lsn` has moved the log's end to `end`. Requests a gap's checkpoint.
     pub(super) fn reset(&mut self, log: &Log, lsn: Lsn, end: Offset) {
         assert!(self.held.is_empty(), "no batch is journalled after its truncation");
         debug_assert!(lsn > self.reset_at, "truncations are journalled in order");
         self.reset_at = lsn;
+        log.core.is_reset_in_journal.store(true, Ordering::Release);
+
         if self.gap.is_some() {
             self.gap = Some(end);
+            // Only a checkpoint flushes or exposes the kept records. A follower fetches nothing before that,
+            // so no append would request the checkpoint.
+            log.commit.want_checkpoint();
         }
-        log.core.is_reset_in_journal.store(true, Ordering::Release);
     }
 
     /// Decides whether the next `bytes` are appended to the page cache, or wait for a direct write.

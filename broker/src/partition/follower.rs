@@ -340,8 +340,8 @@ fn take_one(part: &Part) -> Result<Outcome, FetchError> {
         _ => Verdict::Serve,
     };
 
-    // The leader has compared only the stream's start with its log, and a stream starts at a flushed log end.
-    // So only a log that still ends there is truncated, and none of it is unflushed.
+    // The leader has compared only the stream's start with its log, so only a log that still ends there is
+    // truncated. That end is flushed, unless the topic exposes appended records.
     let position = if verdict == Verdict::Serve { part.next } else { part.start };
     let may_append = partition.follower.reconcile(position, verdict, start, *epoch)?;
     if !may_append {
