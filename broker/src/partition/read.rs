@@ -123,7 +123,7 @@ impl Partition {
         // The lock keeps role changes and truncations out until the result is complete.
         let _turn = self.replica.shared_turn();
         let leads = match request.origin {
-            FetchOrigin::Repairer => return self.read_flushed(request),
+            FetchOrigin::Repairer => return self.read_for_repair(request),
             FetchOrigin::RackConsumer | FetchOrigin::Verifier => {
                 self.check_replica(request.origin, current_epoch)?
             }
@@ -245,8 +245,10 @@ impl Partition {
         Ok(Read { slice, aborted, ..read })
     }
 
-    fn read_flushed(&self, request: ReadRequest) -> Result<Read, ErrorCode> {
-        let slice = self.log.read(request.offset, self.log.flushed_end(), (request.max_bytes, true));
+    /// Includes records that are exposed before their flush, because a repairing leader may give up the
+    /// offsets for which it gets none.
+    fn read_for_repair(&self, request: ReadRequest) -> Result<Read, ErrorCode> {
+        let slice = self.log.read(request.offset, self.follower.reportable_end(), (request.max_bytes, true));
         Ok(Read { slice: slice.map_err(|error| code_of(&error))?, ..self.empty_read() })
     }
 

@@ -163,21 +163,24 @@ mod tests {
 
     use super::*;
     use crate::config::{BrokerConfig, TopicConfig};
-    use crate::log::LogDirOptions;
+    use crate::log::{Log, LogDirOptions};
     use crate::partition::replication::Role;
+    use crate::partition::{FetchOrigin, ReadRequest};
 
-    #[test]
-    fn a_lone_leader_that_accepts_loss_gives_up_nothing_for_a_passing_read_error() {
-        let me = BrokerId::new(1);
-        let epoch = LeaderEpoch::new(0);
-        let disk = SimDisk::new(0, Faults::default());
+    const EPOCH: LeaderEpoch = LeaderEpoch::new(0);
+
+    fn empty_log(disk: &SimDisk, configs: &[(&str, &str)]) -> (LogDir, Arc<Log>, Arc<TopicConfig>) {
         let options = LogDirOptions { inline: true, journal_bytes: 8 << 20, ..LogDirOptions::default() };
         let dir = LogDir::open(Arc::new(disk.clone()), Path::new("/data"), options, clock::now).unwrap();
-        let configs = [("unclean.leader.election.enable".to_owned(), "true".to_owned())];
-        let config = Arc::new(TopicConfig::new(&configs.into(), &BrokerConfig::default()));
+
+        let configs = configs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let config = Arc::new(TopicConfig::new(&configs.collect(), &BrokerConfig::default()));
         let logs = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
         let log = dir.create(&logs, &config).unwrap().remove(0);
+        (dir, log, config)
+    }
 
+    fn append_record(log: &Log) {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.push(&RecordView {
             key: None,
@@ -185,7 +188,42 @@ mod tests {
             headers: &[],
             timestamp: clock::now(),
         });
-        log.append_as_leader(builder.build(), epoch, clock::now()).unwrap();
+        log.append_as_leader(builder.build(), EPOCH, clock::now()).unwrap();
+    }
+
+    #[test]
+    fn a_replica_supplies_the_records_that_it_exposes_before_their_flush() {
+        let disk = SimDisk::new(0, Faults::default());
+        let (dir, log, config) =
+            empty_log(&disk, &[("loggos.expose", "appended"), ("flush.messages", "10000")]);
+        dir.checkpoint().unwrap();
+        append_record(&log);
+        assert_eq!(log.flushed_end(), Offset::ZERO);
+
+        let partition = Partition::new(BrokerId::new(1), Arc::clone(&log), config, Arc::default());
+        let request = ReadRequest {
+            offset: Offset::ZERO,
+            last_epoch: LeaderEpoch::NONE,
+            is_ahead: false,
+            log_start: Offset::ZERO,
+            max_bytes: 1 << 20,
+            at_least_one: true,
+            origin: FetchOrigin::Repairer,
+            read_committed: false,
+        };
+        let read = partition.read(request, LeaderEpoch::NONE).unwrap();
+
+        let supplied = read.slice.expect("the exposed record");
+        assert_eq!(supplied.len() as u64, log.size());
+    }
+
+    #[test]
+    fn a_lone_leader_that_accepts_loss_gives_up_nothing_for_a_passing_read_error() {
+        let me = BrokerId::new(1);
+        let disk = SimDisk::new(0, Faults::default());
+        let (dir, log, config) = empty_log(&disk, &[("unclean.leader.election.enable", "true")]);
+
+        append_record(&log);
         log.flush();
         dir.checkpoint().unwrap();
         let size = log.size();
@@ -193,7 +231,7 @@ mod tests {
         let partition = Partition::new(me, Arc::clone(&log), config, Arc::default());
         partition.set_role(Role {
             leader: me,
-            leader_epoch: epoch,
+            leader_epoch: EPOCH,
             isr: [me].into(),
             elr: Default::default(),
             successor: None,
