@@ -77,6 +77,8 @@ pub(super) struct Commit {
     is_full: AtomicBool,
     /// Whether a log waits for a checkpoint.
     wants_checkpoint: AtomicBool,
+    /// Whether a log's replication stands still until a checkpoint.
+    wants_urgent_checkpoint: AtomicBool,
     /// The logs that need a repair, and some that did.
     pub to_repair: Mutex<BTreeSet<Replica>>,
     pub activity: Activity,
@@ -155,6 +157,7 @@ impl Commit {
             failed: Mutex::default(),
             is_full: AtomicBool::new(false),
             wants_checkpoint: AtomicBool::new(false),
+            wants_urgent_checkpoint: AtomicBool::new(false),
             to_repair: Mutex::default(),
             activity: Activity::default(),
         })
@@ -172,6 +175,16 @@ impl Commit {
 
     pub(super) fn take_checkpoint_request(&self) -> bool {
         self.wants_checkpoint.swap(false, Ordering::AcqRel)
+    }
+
+    /// Requests a checkpoint without the rest after the previous one, so only rare events may call this.
+    pub(super) fn want_urgent_checkpoint(&self) {
+        self.wants_urgent_checkpoint.store(true, Ordering::Release);
+        self.activity.note();
+    }
+
+    pub(super) fn take_urgent_checkpoint_request(&self) -> bool {
+        self.wants_urgent_checkpoint.swap(false, Ordering::AcqRel)
     }
 
     pub(super) const fn journal(&self) -> &Journal {

@@ -111,8 +111,8 @@ impl Unflushed {
         if self.gap.is_some() {
             self.gap = Some(end);
             // Only a checkpoint flushes or exposes the kept records. A follower fetches nothing before that,
-            // so no append would request the checkpoint.
-            log.commit.want_checkpoint();
+            // so its partition stalls, and no append would request the checkpoint.
+            log.commit.want_urgent_checkpoint();
         }
     }
 

@@ -16,7 +16,7 @@ const TICK_ACTIVE: Duration = Duration::from_millis(100);
 const TICK_IDLE: Duration = Duration::from_secs(2);
 /// The backoff after a failed checkpoint.
 const RETRY: Duration = Duration::from_secs(1);
-/// Checkpoints that logs request take at most one part in this many of the time.
+/// Checkpoints that logs request take at most one part in this many of the time, except for urgent ones.
 const REST_FACTOR: u32 = 10;
 /// How often the journal's size is adapted, besides after each checkpoint.
 const RESIZE_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,6 +99,11 @@ impl Inner {
 
     fn checkpoint_if_due(&self, schedule: &mut Schedule) {
         schedule.is_requested |= self.commit.take_checkpoint_request();
+        if self.commit.take_urgent_checkpoint_request() {
+            schedule.is_requested = true;
+            schedule.rest = Duration::ZERO;
+        }
+
         let since = schedule.last.elapsed();
         let is_due = if schedule.has_failed {
             since >= RETRY
@@ -120,5 +125,59 @@ impl Inner {
         let rest = began.elapsed() * REST_FACTOR;
         *schedule = Schedule { last: Instant::now(), rest, is_requested: false, has_failed: done.is_err() };
         self.remove_leftovers();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use loggos_disk_sim::{Faults, SimDisk};
+    use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+    use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
+
+    use super::*;
+    use crate::{Expose, LogDir, LogDirOptions, TopicConfig};
+
+    const NOW: Timestamp = Timestamp::new(1);
+
+    /// A follower fetches again only once the records that its truncation has kept are flushed or exposed.
+    #[test]
+    fn a_truncated_log_that_never_flushes_gets_its_checkpoint_without_a_rest() {
+        let disk = Arc::new(SimDisk::new(0, Faults::default()));
+        let options = LogDirOptions {
+            inline: true,
+            journal_bytes: 8 << 20,
+            checkpoint_interval: Duration::MAX,
+            ..LogDirOptions::default()
+        };
+        let dir = LogDir::open(disk, Path::new("/data"), options, || NOW).unwrap();
+
+        let config = Arc::new(TopicConfig {
+            flush_messages: u64::MAX,
+            loggos_expose: Expose::Appended,
+            ..TopicConfig::default()
+        });
+        let logs = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
+        let log = dir.create(&logs, &config).unwrap().remove(0);
+        dir.checkpoint().unwrap();
+
+        for _ in 0..3 {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            builder.push(&RecordView { key: None, value: Some(b"v"), headers: &[], timestamp: NOW });
+            log.append_as_leader(builder.build(), LeaderEpoch::new(0), NOW).unwrap();
+        }
+
+        let mut schedule =
+            Schedule { last: Instant::now(), rest: Duration::MAX, is_requested: true, has_failed: false };
+        dir.inner.checkpoint_if_due(&mut schedule);
+        assert_eq!(log.flushed_end(), Offset::ZERO, "an ordinary request waits for the rest");
+
+        log.truncate_to(Offset::new(2)).unwrap();
+        assert!(!log.exposes_appended(&config));
+
+        dir.inner.checkpoint_if_due(&mut schedule);
+        assert_eq!(log.flushed_end(), Offset::new(2));
+        assert!(log.exposes_appended(&config));
     }
 }

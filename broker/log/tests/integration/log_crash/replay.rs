@@ -2,7 +2,6 @@
 //! left empty.
 
 use std::io::IoSlice;
-use std::time::Instant;
 
 use loggos_storage::disk::OpenMode;
 
@@ -105,35 +104,6 @@ fn a_lazy_log_survives_a_kill_after_it_was_recreated_or_truncated() {
             assert_eq!(contents(&open(&disk.after_kill()).expect("opens").logs()[0]), [0, 1, 2, 3]);
         }
     }
-}
-
-/// A follower fetches again only once the records that its truncation has kept are flushed or exposed.
-#[test]
-fn a_log_that_never_flushes_gets_a_checkpoint_after_a_truncation() {
-    let disk = SimDisk::new(0, Faults::default());
-    // Only a requested checkpoint runs.
-    let with_threads = LogDirOptions { inline: false, checkpoint_interval: Duration::MAX, ..options() };
-    let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DIR), with_threads, || NOW).expect("opens");
-
-    let never_flushing =
-        TopicConfig { flush_messages: u64::MAX, loggos_expose: Expose::Appended, ..TopicConfig::default() };
-    let log = create_log(&dir, 0);
-    log.set_config(never_flushing.clone());
-    dir.checkpoint().expect("a checkpoint");
-
-    (0..3).for_each(|_| append_at(&log, NOW));
-    assert_eq!(log.flushed_end(), Offset::ZERO);
-    log.truncate_to(Offset::new(2)).expect("truncated");
-
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while log.flushed_end() < log.log_end() {
-        assert!(Instant::now() < deadline, "no checkpoint was requested after the truncation");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-
-    assert!(log.exposes_appended(&never_flushing));
-    let dir = open(&disk.after_crash(0, Faults::default())).expect("opens");
-    assert_eq!(contents(&find(&dir, 0).expect("there")), [0, 1]);
 }
 
 #[test]
