@@ -101,7 +101,7 @@ impl Unflushed {
         self.gap = Some(end);
     }
 
-    /// Notes that the journal entry at `lsn` has moved the log's end to `end`. Requests a gap's checkpoint.
+    /// Notes that the journal entry at `lsn` has moved the log's end to `end`.
     pub(super) fn reset(&mut self, log: &Log, lsn: Lsn, end: Offset) {
         assert!(self.held.is_empty(), "no batch is journalled after its truncation");
         debug_assert!(lsn > self.reset_at, "truncations are journalled in order");

@@ -245,10 +245,17 @@ impl Partition {
         Ok(Read { slice, aborted, ..read })
     }
 
-    /// Includes records that are exposed before their flush, because a repairing leader may give up the
-    /// offsets for which it gets none.
+    /// Serves flushed and exposed records. That is safe in any role, because the repairer takes only batches
+    /// that its own log had.
     fn read_for_repair(&self, request: ReadRequest) -> Result<Read, ErrorCode> {
-        let slice = self.log.read(request.offset, self.follower.reportable_end(), (request.max_bytes, true));
+        let end = self.follower.reportable_end();
+
+        // A repairing leader may give up offsets for which it gets an empty response.
+        if (end..self.log.log_end()).contains(&request.offset) {
+            return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
+        }
+
+        let slice = self.log.read(request.offset, end, (request.max_bytes, true));
         Ok(Read { slice: slice.map_err(|error| code_of(&error))?, ..self.empty_read() })
     }
 

@@ -192,11 +192,13 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_supplies_the_records_that_it_exposes_before_their_flush() {
+    fn a_replica_never_denies_records_that_it_has_not_flushed() {
         let disk = SimDisk::new(0, Faults::default());
-        let (dir, log, config) =
-            empty_log(&disk, &[("loggos.expose", "appended"), ("flush.messages", "10000")]);
+        let never = i64::MAX.to_string();
+        let configs = [("loggos.expose", "appended"), ("flush.messages", &never), ("flush.ms", &never)];
+        let (dir, log, config) = empty_log(&disk, &configs);
         dir.checkpoint().unwrap();
+        append_record(&log);
         append_record(&log);
         assert_eq!(log.flushed_end(), Offset::ZERO);
 
@@ -211,10 +213,19 @@ mod tests {
             origin: FetchOrigin::Repairer,
             read_committed: false,
         };
-        let read = partition.read(request, LeaderEpoch::NONE).unwrap();
+        let supplied_bytes = || {
+            let read = partition.read(request, LeaderEpoch::NONE)?;
+            Ok(read.slice.map_or(0, |slice| slice.len() as u64))
+        };
+        assert_eq!(supplied_bytes(), Ok(log.size()));
 
-        let supplied = read.slice.expect("the exposed record");
-        assert_eq!(supplied.len() as u64, log.size());
+        // A truncation ends the exposure of the kept record until the next checkpoint.
+        log.truncate_to(Offset::new(1)).unwrap();
+        assert_eq!(supplied_bytes(), Err(ErrorCode::OFFSET_NOT_AVAILABLE));
+        assert!(!RepairResponse::failed(ErrorCode::OFFSET_NOT_AVAILABLE).is_complete());
+
+        dir.checkpoint().unwrap();
+        assert_eq!(supplied_bytes(), Ok(log.size()));
     }
 
     #[test]
