@@ -24,7 +24,6 @@ jobs:
           - lint-features
           - full-size
           - portable
-          - semver
           - conformance
           - older-clients
           - ordered-jobs

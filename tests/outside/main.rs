@@ -1,6 +1,9 @@
-//! Builds two programs outside the workspace and runs them against a server: `released_api.rs`, and the first
-//! program of the client's README. Both take the client by a git URL. At the full size `released_api.rs`
-//! takes it by path, which compiles the client a second time.
+//! Builds two programs outside the workspace and runs them against a server. `readme` is the first program of
+//! the client's README. `released-docs` has the examples and the user docs' Rust of the last release; if that
+//! fails to build or run, repair the client and not those copies.
+//!
+//! Both take the client by a git URL. At the full size `released-docs` takes it by path, which compiles the
+//! client a second time.
 //!
 //! The build is offline and uses the workspace's lock file and target directory, so only our own crates are
 //! compiled.
@@ -101,21 +104,31 @@ async fn workspace_dependencies() -> BTreeMap<String, Value> {
     all
 }
 
+/// The first program of the released README, with all of the release's programs as its modules.
+fn released_docs() -> String {
+    let release = include_str!("../released/last").trim();
+    let programs = Path::new(ROOT).join("tests/released").join(release).join("programs");
+
+    let mut source = "#![allow(dead_code, unused_variables)]\n".to_owned();
+    for entry in fs::read_dir(&programs).expect("the release's programs") {
+        let file = entry.expect("a program").path();
+        let name = file.file_stem().expect("a name").display();
+        source += &format!("#[path = {file:?}]\nmod {name};\n");
+    }
+
+    source + &fs::read_to_string(programs.join("client_readme_1.rs")).expect("the README's first program")
+}
+
 /// Builds both programs, and returns their executables by name.
 #[expect(clippy::print_stderr, reason = "shows whether the built dependencies were reused")]
 async fn build() -> BTreeMap<String, String> {
     let _ = fs::remove_dir_all(SCRATCH);
     let dir = Path::new(SCRATCH).join("programs");
-    let tokio = json!({ "version": "1", "features": ["macros", "rt-multi-thread", "time"] });
+    let tokio = json!({ "version": "1", "features": ["macros", "rt-multi-thread", "signal", "time"] });
     let by_git = json!({ "git": publish().await });
-    let source = |name| sized(by_git.clone(), json!({ "path": Path::new(ROOT).join(name) }));
-    let of_api = json!({ "loggos-client": source("client"), "loggos-protocol": source("protocol"), "tokio": tokio, "futures": "0.3" });
-    package(
-        &dir.join("released-api"),
-        json!({ "dependencies": of_api }),
-        "main.rs",
-        include_str!("released_api.rs"),
-    );
+    let client = sized(by_git.clone(), json!({ "path": Path::new(ROOT).join("client") }));
+    let of_docs = json!({ "loggos-client": client, "tokio": tokio, "futures": "0.3" });
+    package(&dir.join("released-docs"), json!({ "dependencies": of_docs }), "main.rs", &released_docs());
 
     let readme = include_str!("../../client/README.md").split("```").nth(1).expect("a code block");
     let of_readme = json!({ "loggos-client": by_git, "tokio": tokio });
@@ -132,7 +145,7 @@ async fn build() -> BTreeMap<String, String> {
         dev["package"][name] = json!({ "opt-level": 0, "incremental": false });
     }
     let manifest = json!({
-        "workspace": { "members": ["released-api", "readme"] },
+        "workspace": { "members": ["released-docs", "readme"] },
         "dependencies": workspace_dependencies().await,
         "profile": { "dev": dev },
     });
@@ -172,11 +185,10 @@ async fn programs_outside_the_workspace_build_and_run() {
         }
     };
     let addresses = timeout(RUN_DEADLINE, ready).await.expect("the server is ready");
-    let addresses = ["kafka", "coordinator"].map(|name| addresses[name].as_str().expect("an address"));
-    for (name, last_line) in [("released-api", "the released API works"), ("readme", "two pairs of sandals")]
-    {
-        let printed = output(Command::new(&programs[name]).args(addresses), RUN_DEADLINE).await;
-        assert_eq!(printed.lines().last(), Some(last_line));
+    let bootstrap = addresses["kafka"].as_str().expect("an address");
+    for name in ["released-docs", "readme"] {
+        let printed = output(Command::new(&programs[name]).arg(bootstrap), RUN_DEADLINE).await;
+        assert_eq!(printed.lines().last(), Some("two pairs of sandals"), "{name}");
     }
     server.kill().await.expect("the server ends");
 }

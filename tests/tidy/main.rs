@@ -12,7 +12,6 @@ mod imports;
 mod layers;
 mod long_runs;
 mod platform;
-mod published;
 mod removals;
 mod replacements;
 mod sources;
