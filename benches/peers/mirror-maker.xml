@@ -2,13 +2,15 @@
 <!-- Apache Kafka's MirrorMaker 2, measured beside `loggos mirror`: its jars go to target/peers/mirror-maker-4.3.1/lib. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>loggos</groupId>
+  <parent>
+    <groupId>loggos</groupId><artifactId>parent</artifactId><version>1</version>
+    <relativePath>../../tests/interop/pom.xml</relativePath>
+  </parent>
   <artifactId>mirror-maker</artifactId>
-  <version>1</version>
   <packaging>pom</packaging>
   <dependencies>
     <dependency><groupId>org.apache.kafka</groupId><artifactId>connect-mirror</artifactId><version>4.3.1</version></dependency>
     <dependency><groupId>org.apache.kafka</groupId><artifactId>connect-runtime</artifactId><version>4.3.1</version></dependency>
-    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version></dependency>
+    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId></dependency>
   </dependencies>
 </project>

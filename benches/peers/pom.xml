@@ -1,14 +1,17 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Apache Kafka as it is measured beside Loggos: `make bench` copies its jars to target/peers/kafka-4.3.1/lib. -->
+<!-- Apache Kafka as it is measured beside Loggos: `make bench` copies its jars to target/peers/kafka-4.3.1/lib.
+     The Kafka of all three poms here changes only with a new measurement of RESULTS.md, and with docs/reference/differences.md. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>loggos</groupId>
+  <parent>
+    <groupId>loggos</groupId><artifactId>parent</artifactId><version>1</version>
+    <relativePath>../../tests/interop/pom.xml</relativePath>
+  </parent>
   <artifactId>peers</artifactId>
-  <version>1</version>
   <packaging>pom</packaging>
   <dependencies>
     <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId><version>4.3.1</version></dependency>
     <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka-tools</artifactId><version>4.3.1</version></dependency>
-    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version></dependency>
+    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId></dependency>
   </dependencies>
 </project>

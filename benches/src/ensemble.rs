@@ -18,7 +18,7 @@ use crate::{kernel, peer_java};
 pub enum Kind {
     /// `loggos coordinator`.
     Loggos,
-    /// Apache ZooKeeper 3.9.5, with fsync on, like Loggos.
+    /// Apache ZooKeeper as `make setup` pins it, with fsync on, like Loggos.
     ZooKeeper,
 }
 

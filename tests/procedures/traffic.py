@@ -41,7 +41,7 @@ class Application:
         def count_partitions() -> int:
             try:
                 return len(producer.list_topics(timeout=10).topics[self.topic].partitions)
-            except (KafkaException, KeyError):
+            except KafkaException, KeyError:
                 return 0
 
         self.partitions = eventually(f"the application finds {self.topic} at {config['bootstrap.servers']}", count_partitions)
@@ -113,7 +113,7 @@ class LockUsers:
                 while self.is_running:
                     self.write_under_lock(client)
                     time.sleep(0.15)
-            except (KazooException, KazooTimeoutError):
+            except KazooException, KazooTimeoutError:
                 time.sleep(0.1)
             client.stop()
             client.close()

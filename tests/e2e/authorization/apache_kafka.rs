@@ -40,7 +40,7 @@ async fn apache_kafka_tools_manage_acls_and_quotas() {
             "{line}: {printed}"
         );
     };
-    let (acls, configs) = ("org.apache.kafka.tools.AclCommand", "kafka.admin.ConfigCommand");
+    let (acls, configs) = ("org.apache.kafka.tools.AclCommand", "org.apache.kafka.tools.ConfigCommand");
     let producer = "--allow-principal User:shop --producer --topic orders --resource-pattern-type prefixed";
     tool(acls, "boss", &format!("--add {producer}"), "Adding ACLs");
     fixture.run("why shop write orders-eu", 0, &["yes"]);

@@ -130,7 +130,7 @@ fn java_logs_in_in_every_way(jars: &str) {
 
 #[test]
 #[ignore = "many handshakes in a cold JVM: make interop"]
-fn interop_java_4_3_logs_in_in_every_way() {
+fn interop_java_4_logs_in_in_every_way() {
     java_logs_in_in_every_way("java/lib");
 }
 
@@ -228,7 +228,7 @@ fn apache_kafka_tools_manage_users_with_the_file_of_an_administrator() {
         let (succeeded, output) = run_in(&site.dir, &mut command);
         assert!(succeeded && output.contains(words), "{line}: {output}");
     };
-    let configs = "kafka.admin.ConfigCommand --entity-type users --entity-name app";
+    let configs = "org.apache.kafka.tools.ConfigCommand --entity-type users --entity-name app";
     tool(
         &format!("{configs} --alter --add-config SCRAM-SHA-512=[iterations=8192,password=another]"),
         "Completed",

@@ -33,7 +33,7 @@ fn check(dir: &str, protocol: u8) {
 }
 
 #[test]
-fn java_4_3_uses_protocol_2_and_commits_as_flink_does() {
+fn java_4_uses_protocol_2_and_commits_as_flink_does() {
     check("java", 2);
 }
 

@@ -1,4 +1,4 @@
-//! Apache ZooKeeper: Debian's, or the pinned 3.9.5 that `make setup` fetches.
+//! Apache ZooKeeper: Debian's, or the pinned one that `make setup` fetches.
 
 use std::io;
 use std::net::SocketAddr;

@@ -2,12 +2,8 @@
 <!-- Java's Avro, pinned: the oracle for verdicts, printed schemas and bytes. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>loggos</groupId>
+  <parent><groupId>loggos</groupId><artifactId>parent</artifactId><version>1</version></parent>
   <artifactId>avro-peer</artifactId>
-  <version>1</version>
-  <properties>
-    <buildDirectory>target</buildDirectory>
-  </properties>
   <dependencies>
     <dependency>
       <groupId>org.apache.avro</groupId>
@@ -15,7 +11,4 @@
       <version>1.12.2</version>
     </dependency>
   </dependencies>
-  <build>
-    <directory>${buildDirectory}</directory>
-  </build>
 </project>

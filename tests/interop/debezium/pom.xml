@@ -2,23 +2,13 @@
 <!-- Debezium's connector for PostgreSQL, pinned. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>loggos</groupId>
+  <parent><groupId>loggos</groupId><artifactId>parent</artifactId><version>1</version></parent>
   <artifactId>debezium</artifactId>
-  <version>1</version>
-  <properties>
-    <maven.compiler.source>17</maven.compiler.source>
-    <maven.compiler.target>17</maven.compiler.target>
-    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <buildDirectory>target</buildDirectory>
-  </properties>
   <dependencies>
     <dependency>
       <groupId>io.debezium</groupId>
       <artifactId>debezium-connector-postgres</artifactId>
-      <version>3.7.1.Final</version>
+      <version>3.8.0.Final</version>
     </dependency>
   </dependencies>
-  <build>
-    <directory>${buildDirectory}</directory>
-  </build>
 </project>

@@ -2,12 +2,8 @@
 <!-- The last Kafka that lives on ZooKeeper, pinned: its brokers run on our coordinator. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>loggos</groupId>
+  <parent><groupId>loggos</groupId><artifactId>parent</artifactId><version>1</version></parent>
   <artifactId>kafka-on-zookeeper</artifactId>
-  <version>1</version>
-  <properties>
-    <buildDirectory>target</buildDirectory>
-  </properties>
   <dependencies>
     <dependency>
       <groupId>org.apache.kafka</groupId>
@@ -22,10 +18,6 @@
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
     </dependency>
   </dependencies>
-  <build>
-    <directory>${buildDirectory}</directory>
-  </build>
 </project>

@@ -63,7 +63,7 @@ def retried(action):
     while True:
         try:
             return action()
-        except (KafkaException, AssertionError):
+        except KafkaException, AssertionError:
             if time.time() > deadline:
                 raise
             time.sleep(0.3)

@@ -2,28 +2,18 @@
 <!-- Spark and its Kafka connector, pinned. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>loggos</groupId>
+  <parent><groupId>loggos</groupId><artifactId>parent</artifactId><version>1</version></parent>
   <artifactId>spark</artifactId>
-  <version>1</version>
-  <properties>
-    <maven.compiler.source>17</maven.compiler.source>
-    <maven.compiler.target>17</maven.compiler.target>
-    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <buildDirectory>target</buildDirectory>
-  </properties>
   <dependencies>
     <dependency>
       <groupId>org.apache.spark</groupId>
       <artifactId>spark-sql_2.13</artifactId>
-      <version>4.1.4</version>
+      <version>4.3.0</version>
     </dependency>
     <dependency>
       <groupId>org.apache.spark</groupId>
       <artifactId>spark-sql-kafka-0-10_2.13</artifactId>
-      <version>4.1.4</version>
+      <version>4.3.0</version>
     </dependency>
   </dependencies>
-  <build>
-    <directory>${buildDirectory}</directory>
-  </build>
 </project>

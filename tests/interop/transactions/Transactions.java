@@ -6,7 +6,6 @@ import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.*;
 import org.apache.kafka.common.errors.*;
 import org.apache.kafka.common.serialization.*;
-import org.apache.kafka.common.utils.ProducerIdAndEpoch;
 
 /**
  * Transactions with any Java client from 2.8 on, run from source.
@@ -42,7 +41,7 @@ public class Transactions {
             producer.beginTransaction();
             producer.send(new ProducerRecord<>(topic, 0, null, "committed"));
             producer.commitTransaction();
-            System.out.println("protocol " + (identity(producer).epoch > 0 ? 2 : 1));
+            System.out.println("protocol " + (epoch(producer) > 0 ? 2 : 1));
             producer.beginTransaction();
             producer.commitTransaction();
         }
@@ -82,7 +81,7 @@ public class Transactions {
 
     /** Flink keeps producer id and epoch in a checkpoint, commits with them after a restart, and probes for later transactions. */
     static void commitAsFlinkDoes() throws Exception {
-        var checkpoint = new TreeMap<String, ProducerIdAndEpoch>();
+        var checkpoint = new TreeMap<String, Object>();
         for (int n = 1; n <= 4; n++) {
             var producer = begin("sink-" + n, "checkpoint " + n);
             if (n <= 2) checkpoint.put("sink-" + n, identity(producer));
@@ -109,7 +108,7 @@ public class Transactions {
         for (int n = 3; n <= 5; n++) {
             try (var probe = producer("sink-" + n, LONG_TIMEOUT)) {
                 probe.initTransactions();
-                expect(n == 5, identity(probe).epoch == 0);
+                expect(n == 5, epoch(probe) == 0);
             }
         }
         try (var producer = begin("sink-3", "last")) {
@@ -180,8 +179,14 @@ public class Transactions {
         return values;
     }
 
-    static ProducerIdAndEpoch identity(Object producer) throws Exception {
-        return (ProducerIdAndEpoch) field(manager(producer), "producerIdAndEpoch").get(manager(producer));
+    /** A ProducerIdAndEpoch, whose package depends on the client's version. */
+    static Object identity(Object producer) throws Exception {
+        return field(manager(producer), "producerIdAndEpoch").get(manager(producer));
+    }
+
+    static short epoch(Object producer) throws Exception {
+        Object identity = identity(producer);
+        return field(identity, "epoch").getShort(identity);
     }
 
     /** A 4.x client that learns of protocol 2 before its commit bumps the epoch afterwards, which fences a repetition. */
