@@ -19,7 +19,10 @@ fn has_gauge(server: &Server, name: &str) -> bool {
 fn slow_lookups_library(directory: &Path) -> PathBuf {
     let library = directory.join("slow_lookups.so");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/support/slow_lookups.c");
-    let built = Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(&library).status();
+    let built = Command::new("cc")
+        .args(["-std=c23", "-shared", "-fPIC", source, "-ldl", "-o"])
+        .arg(&library)
+        .status();
     assert!(built.expect("a C compiler, as the build needs").success(), "{source} doesn't compile");
     library
 }

@@ -89,7 +89,10 @@ fn program() -> &'static Path {
         // Another test process may be running the last one.
         let fresh = program.with_extension(std::process::id().to_string());
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/support/faulty_disk.c");
-        let built = Command::new("cc").args(["-O2", "-Wall", "-Wextra", source, "-o"]).arg(&fresh).status();
+        let built = Command::new("cc")
+            .args(["-std=c23", "-O2", "-Wall", "-Wextra", source, "-o"])
+            .arg(&fresh)
+            .status();
         assert!(built.expect("a C compiler, as the build needs").success(), "{source} doesn't compile");
         std::fs::rename(&fresh, &program).expect("it is put in place");
         program

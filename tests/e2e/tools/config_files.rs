@@ -97,7 +97,8 @@ fn the_check_names_a_hung_mount_and_ends() {
     let dir = Scratch::new();
     let library = dir.path("mount.so").display().to_string();
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/support/hung_mount.c");
-    let built = Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o", &library]).status();
+    let built =
+        Command::new("cc").args(["-std=c23", "-shared", "-fPIC", source, "-ldl", "-o", &library]).status();
     assert!(built.expect("a C compiler, as the build needs").success(), "{source} doesn't compile");
 
     let checks = [

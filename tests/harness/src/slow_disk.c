@@ -2,7 +2,7 @@
  * Those are syncs, waits for write-back, synchronous or direct writes, and reads that are direct or miss the page cache.
  * SLOW_WRITE_BACK_US instead delays only the waits for write-back, and traps no other call.
  *
- *   cc -O2 -shared -fPIC -o slow_disk.so slow_disk.c
+ *   cc -std=c23 -O2 -shared -fPIC -o slow_disk.so slow_disk.c
  *   SLOW_DISK_US=1000 LD_PRELOAD=./slow_disk.so loggos serve
  *
  * The calls are trapped with seccomp, because rustix makes them without the C library. A trap costs CPU time, so judge

@@ -45,7 +45,9 @@ fn compile() -> io::Result<PathBuf> {
     // Running servers have the old file mapped, so it is replaced and not overwritten.
     let partial = library.with_extension(std::process::id().to_string());
     let mut cc = Command::new("cc");
-    cc.args(["-O2", "-shared", "-fPIC", "-x", "c", "-", "-o"]).arg(&partial).stdin(Stdio::piped());
+    cc.args(["-std=c23", "-O2", "-shared", "-fPIC", "-x", "c", "-", "-o"])
+        .arg(&partial)
+        .stdin(Stdio::piped());
     let mut cc = cc.spawn()?;
     let written = cc.stdin.take().expect("a pipe").write_all(include_bytes!("slow_disk.c"));
     if !cc.wait()?.success() {
