@@ -1,5 +1,5 @@
 # Loggos in a container: built from this checkout, runs as an ordinary user, keeps everything under /data.
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # The caches keep the dependencies, downloaded and compiled, for the next build. Cargo goes by modification times, so

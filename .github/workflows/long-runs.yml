@@ -49,7 +49,7 @@ jobs:
         with:
           micromamba-version: 2.9.0-0
           init-shell: none
-      - run: make toolchain
+      - run: make toolchain other-toolchains
       - run: sudo --preserve-env=HOME,PATH,RUNS,CARGO_INCREMENTAL make long-runs
         env:
           RUNS: ${{ matrix.target }}

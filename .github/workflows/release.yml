@@ -34,7 +34,7 @@ jobs:
         with:
           micromamba-version: 2.9.0-0
           init-shell: none
-      - run: make toolchain
+      - run: make toolchain other-toolchains
       - run: make release
       # Ubuntu restricts the user namespaces of ordinary users.
       - run: sudo make test-archives

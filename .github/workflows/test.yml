@@ -30,7 +30,7 @@ jobs:
         with:
           micromamba-version: 2.9.0-0
           init-shell: none
-      - run: make toolchain
+      - run: make toolchain other-toolchains
       - run: sudo --preserve-env=HOME,PATH,PART make verify
         env:
           PART: ${{ matrix.part }}
@@ -52,5 +52,9 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - run: make toolchain
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          micromamba-version: 2.9.0-0
+          init-shell: none
+      - run: make toolchain other-toolchains
       - run: make portable
