@@ -164,6 +164,11 @@ toolchain:
 	rustup toolchain install $(RUST_VERSION) --profile minimal --component clippy --component rustfmt --no-self-update
 	rustup override set $(RUST_VERSION)
 
+# GCC, Python, Java, Maven and Node in the required versions, for the workflows on Linux (micromamba).
+.PHONY: other-toolchains
+other-toolchains:
+	.github/toolchains
+
 # Installs, upgrades and removes the package, the image and the Helm chart (podman, as root).
 packages: build
 	tests/setup --packages
@@ -196,8 +201,8 @@ soak-with-release: soak-runner
 # The server simulation searches for each of its planted bugs. It shares the soak's build.
 PLANTED := $(CARGO) test --profile soak -p loggos -p loggos-server-sim --lib
 planted:
-	$(CARGO) build --profile soak -p loggos
 	$(PLANTED) -- --ignored planted:: --list | grep -q ': test$$' || { echo "make $@ has no test on this platform" >&2; exit 1; }
+	LOGGOS_BINARY=$${LOGGOS_BINARY:-$$(tests/executable loggos build --profile soak -p loggos)} && export LOGGOS_BINARY && \
 	$(PLANTED) -- --ignored planted:: --show-output
 
 # These are gates: a test that lacks a client or a privilege fails instead of being skipped.
@@ -358,11 +363,6 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench tier_uploads -- replace
 	$(CARGO) bench -p loggos-benches --bench costs
 	for fs in ext4 xfs; do $(CARGO) bench -p loggos-benches --bench volume -- --fs $$fs $(BENCH_VOLUME) || exit; done
-
-# The client's public API against the released one, by a pinned cargo-semver-checks.
-.PHONY: semver
-semver:
-	tests/outside/semver
 
 # Each decoder for a minute, under a memory bound (nightly and cargo-fuzz).
 fuzz: export CARGO_PROFILE_RELEASE_STRIP = false

@@ -1,7 +1,6 @@
 //! The Rust client's consumer of broker-run groups (KIP-848), and the client's examples.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use loggos_client::{
     Partitioner, Producer, ProducerConfig, Received, Subscription,
 };
 use loggos_harness::zookeeper::ZooKeeper;
-use loggos_harness::{DEADLINE, STEADY, Server, loggos, loggos_ok, skip};
+use loggos_harness::{DEADLINE, STEADY, Server, loggos, loggos_ok};
 use loggos_protocol::ids::{Offset, PartitionId, TopicPartition};
 use tokio::time::{Instant, timeout};
 
@@ -181,19 +180,12 @@ fn a_group_on_the_command_line_goes_on_where_it_was() {
     assert_eq!(output.status.code(), Some(2), "{output:?}");
 }
 
-/// An example that Cargo has built beside this test.
-fn example(name: &str, arguments: &[&str]) -> Option<String> {
-    let mut path: PathBuf = std::env::current_exe().expect("a path");
-    path.pop();
-    path.pop();
-    let path = path.join("examples").join(name);
-    if !path.exists() {
-        skip!("{name} isn't built (cargo build -p loggos-client --examples)");
-        return None;
-    }
+/// Runs an example of the client, and returns its stdout.
+fn example(name: &str, arguments: &[&str]) -> String {
+    let path = loggos_harness::Program::ClientExample(name).build();
     let output = Command::new(path).args(arguments).output().expect("the example starts");
     assert!(output.status.success(), "{name}: {output:?}");
-    Some(String::from_utf8(output.stdout).expect("text"))
+    String::from_utf8(output.stdout).expect("text")
 }
 
 /// `make test` does not build the examples.
@@ -206,15 +198,13 @@ mod example_system_tests {
         let (bootstrap, coordinator) =
             (server.bootstrap(), server.addresses().coordinator.expect("its own").to_string());
         for _ in 0..2 {
-            if example("paper_producer", &[&bootstrap]).is_none() {
-                return;
-            }
+            example("paper_producer", &[&bootstrap]);
         }
-        let read = example("paper_consumer", &[&bootstrap, &coordinator, "2"]).expect("built");
+        let read = example("paper_consumer", &[&bootstrap, &coordinator, "2"]);
         assert_eq!(read, "test message str\ntest message str\n");
-        let replayed = example("rewind", &[&bootstrap, &coordinator, "2"]).expect("built");
+        let replayed = example("rewind", &[&bootstrap, &coordinator, "2"]);
         assert_eq!(replayed.lines().filter(|line| line.starts_with("again: ")).count(), 2, "{replayed}");
-        let everyday = example("everyday", &[&bootstrap]).expect("built");
+        let everyday = example("everyday", &[&bootstrap]);
         assert!(everyday.contains("two pairs of sandals"), "{everyday}");
     }
 }

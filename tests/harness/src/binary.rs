@@ -2,19 +2,34 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::OnceLock;
 
-use crate::skip;
+use crate::{Program, skip};
 
 /// A loopback address whose port the kernel picks.
 pub const ANY_PORT: &str = "127.0.0.1:0";
 
-/// The binary under test: `LOGGOS_BINARY`, or the one of the profile that the test or benchmark was built in.
+/// The binary under test: `LOGGOS_BINARY`, or else Cargo's. Panics with the path if there is no such file.
 pub fn binary() -> PathBuf {
-    std::env::var_os("LOGGOS_BINARY").map(PathBuf::from).unwrap_or_else(|| {
-        // Cargo runs tests and benchmarks from `target/<profile>/deps/`.
-        let own = std::env::current_exe().expect("our own path");
-        own.ancestors().nth(2).expect("a profile's directory").join("loggos")
-    })
+    static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    BINARY.get_or_init(find_binary).clone()
+}
+
+fn find_binary() -> PathBuf {
+    // Cargo sets the second variable only for the integration tests of the binary's own package.
+    for variable in ["LOGGOS_BINARY", "CARGO_BIN_EXE_loggos"] {
+        if let Some(path) = program_named_by(variable) {
+            return path;
+        }
+    }
+    Program::Loggos.build()
+}
+
+/// The program whose path is in this environment variable, if that is set.
+fn program_named_by(variable: &str) -> Option<PathBuf> {
+    let path = PathBuf::from(std::env::var_os(variable)?);
+    assert!(path.is_file(), "{variable} names {}, which is no file", path.display());
+    Some(path)
 }
 
 /// A released version whose binary a test runs; `tests/released/build` builds it.
@@ -44,7 +59,7 @@ pub fn released_binary(release: Release) -> Option<PathBuf> {
         Release::V0_2 => "LOGGOS_RELEASED_BINARY_42BA16D",
         Release::E2f3fbe => "LOGGOS_RELEASED_BINARY_E2F3FBE",
     };
-    let released = std::env::var_os(variable).map(PathBuf::from);
+    let released = program_named_by(variable);
     if released.is_none() {
         skip!("{variable} names no released binary");
     }

@@ -6,6 +6,7 @@
 //! | `process`, `daemon` | child processes that end with their owner |
 //! | `log` | a panic in a process's log fails the test |
 //! | `binary` | the `loggos` binary and its command lines |
+//! | `cargo` | where Cargo has put a program |
 //! | `server`, `secured` | one `loggos serve` |
 //! | `cluster`, `combined` | several of them |
 //! | `coordinator`, `ensemble` | one `loggos coordinator`, and several |
@@ -20,11 +21,10 @@
 //! | `register` | the linearizability check |
 //! | `ports`, `paths`, `skip`, `wait` | free ports, fetched files, skipped tests, deadlines |
 
-#![expect(clippy::print_stderr, reason = "skips and servers' logs belong in a test's output")]
-
 mod azurite;
 mod binary;
 pub mod brokers;
+mod cargo;
 pub mod cgroup;
 pub mod cluster;
 pub mod combined;
@@ -59,6 +59,7 @@ pub use azurite::Azurite;
 pub use binary::{
     ANY_PORT, Release, binary, coordinator_command, loggos, loggos_ok, released_binary, wrapped,
 };
+pub use cargo::Program;
 pub use coordinator::Coordinator;
 pub use daemon::Daemon;
 pub use ensemble::{Ensemble, Node};

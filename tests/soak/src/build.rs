@@ -16,6 +16,8 @@ pub struct Executable {
     pub path: PathBuf,
     /// The package's directory, in which Cargo runs tests too.
     pub directory: PathBuf,
+    /// The `loggos` of the same build, unless `LOGGOS_BINARY` names another or the tests need none.
+    pub server: Option<PathBuf>,
 }
 
 /// The executable of each entry.
@@ -34,8 +36,12 @@ pub fn all(entries: &[&Entry], profile: &str) -> io::Result<Vec<Executable>> {
     let messages: Vec<Value> = printed.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let find = |entry: &&Entry| {
         let executable = messages.iter().find_map(|message| announced(message, entry.binary));
-        let executable =
+        let mut executable =
             executable.ok_or_else(|| io::Error::other(format!("Cargo has not built {:?}", entry.binary)))?;
+        if !has_server {
+            executable.server = messages.iter().find_map(announced_server);
+        }
+
         check_test_exists(entry, &executable)?;
         Ok(executable)
     };
@@ -78,7 +84,16 @@ fn announced(message: &Value, binary: Binary) -> Option<Executable> {
     Some(Executable {
         path: message["executable"].as_str()?.into(),
         directory: Path::new(message["manifest_path"].as_str()?).parent()?.to_owned(),
+        server: None,
     })
+}
+
+/// The path of `loggos`, if this message of Cargo announces that binary and not its unit tests.
+fn announced_server(message: &Value) -> Option<PathBuf> {
+    if message["target"]["name"] != "loggos" || message["profile"]["test"] != false {
+        return None;
+    }
+    message["executable"].as_str().map(PathBuf::from)
 }
 
 /// An id is `URL#NAME@VERSION`, or `URL#VERSION` if the package has its directory's name.

@@ -9,8 +9,6 @@
 //! | `turn` | one process of one test |
 //! | `tally` | whose turn is next, and the report |
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command for developers")]
-
 mod build;
 mod catalog;
 mod options;

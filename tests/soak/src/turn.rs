@@ -45,6 +45,9 @@ enum Ending {
 fn command(entry: &Entry, executable: &Executable, seed: u64) -> Command {
     let mut command = Command::new(&executable.path);
     command.current_dir(&executable.directory).stdin(Stdio::null());
+    if let Some(server) = &executable.server {
+        command.env("LOGGOS_BINARY", server);
+    }
     command.args([entry.test, "--test-threads=1"]);
 
     match entry.kind {

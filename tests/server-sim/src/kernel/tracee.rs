@@ -83,6 +83,11 @@ pub fn stay_on_this_core() -> impl Drop {
 
 /// Starts a program, and returns it stopped before its first instruction.
 pub fn spawn(mut command: Command) -> (Tracee, Memory) {
+    // A child whose exec fails is already traced, and stops while it reports that. `Command::spawn` would wait forever.
+    let program = command.get_program();
+    let is_executable = rustix::fs::access(program, rustix::fs::Access::EXEC_OK);
+    is_executable.unwrap_or_else(|error| panic!("can't run {}: {error}", program.display()));
+
     let filter = seccomp_filter();
     command.stdin(File::open("/dev/zero").unwrap()).stdout(Stdio::null()).stderr(Stdio::null());
     // SAFETY: `submit` only makes system calls; it neither allocates nor locks.
