@@ -106,8 +106,8 @@ fn placed(brokers: i32, topics: i32, partitions: i32) -> Cluster {
         let lists = place(&cluster.brokers, &mut loads, &[], partitions, 3).expect("enough brokers");
         let partitions = lists.into_iter().map(|(id, replicas)| Partition {
             id,
-            replicas: Replicas::from_slice(&replicas),
-            isr: Replicas::from_slice(&replicas),
+            replicas: Replicas::from(replicas.as_slice()),
+            isr: Replicas::from(replicas.as_slice()),
             leader: Some(replicas[0]),
             bytes: Some(random.random_range(least_bytes..2 * least_bytes)),
             ..Partition::default()

@@ -35,6 +35,8 @@ use std::process::ExitCode;
 use loggos_runtime::exit::{self, Failure};
 use loggos_runtime::{log_queue, signals, terminal};
 use loggos_tools::job::watchdog;
+// Named only for their features, as Cargo.toml explains.
+use {ahash as _, hashbrown as _, rand_09 as _};
 
 fn main() -> ExitCode {
     let code = run();

@@ -61,10 +61,10 @@ impl WatchKind {
 }
 
 /// The connections with one kind of watch on one path, ascending. Most paths have one or two watchers.
-type Watchers = SmallVec<[ConnectionId; 2]>;
+type Watchers = SmallVec<ConnectionId, 2>;
 
 /// The connections to notify of a change, ascending and without duplicates.
-pub type Recipients = SmallVec<[ConnectionId; 4]>;
+pub type Recipients = SmallVec<ConnectionId, 4>;
 
 type Table = BTreeMap<Arc<str>, Watchers>;
 

@@ -27,7 +27,7 @@ pub fn all() -> Vec<Test> {
 
 /// The path of a file's module, ending with `::`.
 fn module_of(file: &Path) -> String {
-    let path = file.strip_prefix(END_TO_END).unwrap_or(file).with_extension("");
+    let path = file.trim_prefix(END_TO_END).with_extension("");
     let parts = path.iter().map(|part| part.to_string_lossy());
     let modules = parts.filter(|part| !["lib", "main", "mod"].contains(&part.as_ref()));
     modules.map(|module| format!("{module}::")).collect()
@@ -42,7 +42,7 @@ fn tests_in(file: &'static Path, text: &str) -> Vec<Test> {
     let mut is_ignored = false;
 
     for line in text.lines() {
-        if let Some(name) = line.strip_prefix("mod ").and_then(|rest| rest.strip_suffix(" {")) {
+        if let Some(name) = line.strip_circumfix("mod ", " {") {
             inline_module = format!("{name}::");
         } else if line == "}" {
             inline_module.clear();

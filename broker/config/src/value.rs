@@ -236,7 +236,7 @@ pub(crate) fn host_counts(list: &str) -> Option<Vec<(String, usize)>> {
 
 /// Parses a double as Java does, which allows a type suffix.
 fn parse_double(text: &str) -> Option<f64> {
-    let digits = text.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(text);
+    let digits = text.trim_suffix(['d', 'D', 'f', 'F']);
     let is_plain = digits.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
     digits.parse().ok().filter(|number: &f64| is_plain && number.is_finite())
 }

@@ -31,7 +31,7 @@ struct Reservation(usize);
 impl Reservation {
     fn new(bytes: usize) -> Option<Self> {
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= MEMORY_BYTES_MAX);
-        MEMORY_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        MEMORY_BYTES.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(Self(bytes))
     }
 }

@@ -43,7 +43,7 @@ pub(crate) fn has_records(name: &str) -> bool {
 /// Whether this file says what its directory is.
 pub(crate) fn is_description(name: &str) -> bool {
     // A crash can leave the temporary file of a replacement.
-    let name = name.strip_suffix(".new").unwrap_or(name);
+    let name = name.trim_suffix(".new");
     [REPLICA_FILE, STRAY_FILE, DELETED_FILE].contains(&name)
 }
 

@@ -119,7 +119,7 @@ impl Unflushed {
     /// Decides whether the next `bytes` are appended to the page cache, or wait for a direct write.
     pub(super) fn plan_append(&mut self, log: &Log, bytes: usize, config: &TopicConfig) {
         let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
-        let is_read = log.cache_credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
+        let is_read = log.cache_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
         self.is_direct = !is_read
             && log.commit.throughput.is_fast()
             && config.flushes_each_append()

@@ -44,7 +44,8 @@ impl IndexEntry {
         bytes
     }
 
-    fn decode(mut bytes: &[u8]) -> Self {
+    fn decode(entry: &[u8; ENTRY]) -> Self {
+        let mut bytes = entry.as_slice();
         Self { relative: bytes.get_u32(), position: bytes.get_u32(), max_before: bytes.get_i64() }
     }
 }
@@ -183,7 +184,7 @@ impl Index {
         let entries = &mut [[0; ENTRY]; ENTRIES_PER_READ][..high - low];
         read(entries.as_flattened_mut(), (low * ENTRY) as u64)?;
         let count = entries.partition_point(|entry| before(&IndexEntry::decode(entry)));
-        Ok(entries[..count].last().map(|entry| IndexEntry::decode(entry)))
+        Ok(entries[..count].last().map(IndexEntry::decode))
     }
 
     /// Writes what isn't in the file yet; whether it survives a crash doesn't matter.
@@ -240,7 +241,7 @@ impl Index {
         };
         let bytes = self.open(disk).and_then(read).unwrap_or_default();
 
-        self.tail.splice(..0, bytes.chunks_exact(ENTRY).map(IndexEntry::decode));
+        self.tail.splice(..0, bytes.as_chunks().0.iter().map(IndexEntry::decode));
         self.stored = 0;
         self.sealed = true;
         self.checked = true;
@@ -287,7 +288,7 @@ fn sealed_entries(file: &dyn DiskFile, len: u64) -> io::Result<usize> {
 
 fn is_ascending(entries: &[u8], len: u64) -> bool {
     let mut last: Option<IndexEntry> = None;
-    for entry in entries.chunks_exact(ENTRY).map(IndexEntry::decode) {
+    for entry in entries.as_chunks().0.iter().map(IndexEntry::decode) {
         let follows = last.is_none_or(|last| {
             entry.relative > last.relative
                 && entry.position > last.position

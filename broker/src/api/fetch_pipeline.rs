@@ -38,7 +38,7 @@ impl FarFollowers {
         let bit = 1_u64 << follower.raw().rem_euclid(64);
         // Several connections of one follower may do this at once.
         let next = |all: u64| ((all & bit != 0) != is_far).then_some(all ^ bit);
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     /// The bytes that far followers add to a connection's requests in flight. Flushed records take no memory.

@@ -39,7 +39,7 @@ pub fn without_replica(name: &str) -> String {
 
 /// The incarnation that an awaited name stands for.
 pub fn plain(awaited: &str) -> &str {
-    awaited.strip_suffix(WITHOUT_REPLICA).unwrap_or(awaited)
+    awaited.trim_suffix(WITHOUT_REPLICA)
 }
 
 fn unnamed() -> Vec<String> {

@@ -36,12 +36,14 @@ impl Body {
 
 /// Reads what follows a body's batches.
 pub fn decode_aborted(bytes: &[u8]) -> Option<Vec<AbortedTransaction>> {
-    let one = |mut bytes: &[u8]| AbortedTransaction {
+    let (entries, []) = bytes.as_chunks::<ABORTED_BYTES>() else { return None };
+
+    let decode = |mut bytes: &[u8]| AbortedTransaction {
         producer_id: ProducerId::new(bytes.get_i64()),
         first_offset: Offset::new(bytes.get_i64()),
         last_offset: Offset::new(bytes.get_i64()),
     };
-    bytes.len().is_multiple_of(ABORTED_BYTES).then(|| bytes.chunks_exact(ABORTED_BYTES).map(one).collect())
+    Some(entries.iter().map(|entry| decode(entry)).collect())
 }
 
 /// Builds a partition's next parts. Each continues the one before, so they can be uploaded in parallel and

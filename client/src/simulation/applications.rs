@@ -128,7 +128,7 @@ pub async fn read(world: World) {
 
 /// Runs one member, or several one after the other.
 pub async fn consume(world: World, slot: u64, reset: OffsetReset, has_newcomers: bool) {
-    for life in 0u32.. {
+    for life in 0..u32::MAX {
         let client = format!("member-{slot}-{life}");
         let is_manual = below(&world, 2) == 0;
         let mut config = group_config(&client, reset);

@@ -67,7 +67,7 @@ pub struct Faults {
 }
 
 fn fires(fault: &AtomicUsize) -> bool {
-    fault.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
+    fault.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
 }
 
 #[derive(Default)]

@@ -5,6 +5,7 @@
 //! read while that is full, while the client has too much outstanding, or while the request budget is full.
 
 use std::io;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -146,7 +147,8 @@ pub(super) async fn serve(
         return;
     }
 
-    let _end = EndOnDrop(&outbox);
+    // Ends the sending task when the connection's task is aborted.
+    let _end = DropGuard::new(&outbox, |outbox| outbox.abort());
     let sender = tokio::spawn(send(Arc::clone(&stream), Arc::clone(&outbox)));
     let reader =
         RequestReader { decoder, connection: id, outbox: &outbox, driver, pings: &lanes.urgent, is_broker };
@@ -208,15 +210,6 @@ impl Socket for Stream {
 
     fn acknowledge(&self) {
         loggos_platform::socket::acknowledge_now(self.tcp().as_fd());
-    }
-}
-
-/// Ends the sending task when the connection's task is aborted.
-struct EndOnDrop<'a>(&'a Outbox);
-
-impl Drop for EndOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 

@@ -67,7 +67,7 @@ impl Reference {
     /// The limited node at or above `path`.
     fn limited(&self, path: &str) -> Option<String> {
         let over = |limits: &String| {
-            let limited = limits.strip_prefix(QUOTAS)?.strip_suffix("/zookeeper_limits")?;
+            let limited = limits.strip_circumfix(QUOTAS, "/zookeeper_limits")?;
             is_within(path, limited).then(|| limited.to_owned())
         };
         self.nodes.keys().find_map(over)

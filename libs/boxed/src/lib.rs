@@ -22,7 +22,7 @@ use syn::{FnArg, ItemFn, Lifetime, Pat, ReturnType, Signature, parse_macro_input
 #[proc_macro_attribute]
 pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
     let original = parse_macro_input!(item as ItemFn);
-    let ItemFn { attrs, vis, sig, block } = &original;
+    let ItemFn { attrs, vis, sig, block, .. } = &original;
     if sig.asyncness.is_none() || sig.generics.type_params().next().is_some() {
         let message = "only an `async fn` without type parameters can be compiled once";
         return syn::Error::new_spanned(sig, message).into_compile_error().into();
@@ -32,9 +32,7 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
     // A function that needs `Self` can't be nested, and one outside an `impl` can't be called through `Self`.
     let is_method = sig.receiver().is_some() || names_self(quote!(#sig #block).into());
     let (inner, output) = boxed_signature(outer.clone(), is_method);
-    if let Some(FnArg::Receiver(receiver)) = outer.inputs.first_mut()
-        && receiver.reference.is_none()
-    {
+    if let Some(FnArg::Receiver(receiver)) = outer.inputs.first_mut() {
         receiver.mutability = None;
     }
     let name = &inner.ident;
@@ -157,10 +155,10 @@ impl VisitMut for NameLifetimes {
     }
 
     fn visit_receiver_mut(&mut self, receiver: &mut syn::Receiver) {
-        match &mut receiver.reference {
-            Some((_, lifetime)) => self.visit_lifetime_mut(lifetime.get_or_insert(parse_quote!('_))),
-            None => self.visit_type_mut(&mut receiver.ty),
+        if let syn::ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
+            lifetime.get_or_insert(parse_quote!('_));
         }
+        visit_mut::visit_receiver_mut(self, receiver);
     }
 
     fn visit_type_reference_mut(&mut self, reference: &mut syn::TypeReference) {
@@ -172,5 +170,5 @@ impl VisitMut for NameLifetimes {
     fn visit_parenthesized_generic_arguments_mut(&mut self, _: &mut syn::ParenthesizedGenericArguments) {}
 
     /// So are those in `fn(&T)`.
-    fn visit_type_bare_fn_mut(&mut self, _: &mut syn::TypeBareFn) {}
+    fn visit_type_fn_ptr_mut(&mut self, _: &mut syn::TypeFnPtr) {}
 }

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use crate::plan::Reason;
 
 /// A list of brokers. The usual ones need no allocation.
-pub type Replicas = SmallVec<[BrokerId; 4]>;
+pub type Replicas = SmallVec<BrokerId, 4>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {

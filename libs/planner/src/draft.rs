@@ -20,7 +20,7 @@ use crate::traffic::Traffic;
 const PARTITION_BYTES_MAX: u64 = 1 << 48;
 
 /// Indexes into [`Draft::nodes`].
-pub type Members = SmallVec<[usize; 4]>;
+pub type Members = SmallVec<usize, 4>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {

@@ -16,7 +16,7 @@ pub struct Decimal {
 impl Decimal {
     pub fn parse(text: &str) -> Option<Self> {
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-        let unsigned = mantissa.strip_prefix('-').unwrap_or(mantissa);
+        let unsigned = mantissa.trim_prefix('-');
         let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
         let digits: String =
             whole.chars().chain(fraction.chars()).skip_while(|digit| *digit == '0').collect();

@@ -179,7 +179,7 @@ impl KeySource {
 
     fn read(&self, url: &str) -> Result<Vec<u8>, Problem> {
         if let Some(path) = url.strip_prefix("file:") {
-            return Ok(read_file(path.strip_prefix("//").unwrap_or(path).as_ref())?.to_vec());
+            return Ok(read_file(path.trim_prefix("//").as_ref())?.to_vec());
         }
 
         let mut response = https::agent(&(self.roots)()?, REQUEST_TIMEOUT).get(url).call()?;

@@ -344,7 +344,7 @@ mod tests {
         let key = EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).unwrap();
         let (x, y) = key.public_key().as_ref()[1..].split_at(66);
         let x = BASE64.encode([&[0], x].concat()) + "==";
-        let y = BASE64.encode(y.strip_prefix(&[0]).unwrap_or(y));
+        let y = BASE64.encode(y.trim_prefix(&[0]));
         let jwk = json!({"kty": "EC", "crv": "P-521", "alg": "ES512", "x": x, "y": y});
         let [ann, bob] = ["ann", "bob"].map(|user| unsigned(json!({"alg": "ES512"}), "sub", json!(user)));
         let signature = BASE64.encode(key.sign(&SystemRandom::new(), ann.as_bytes()).unwrap());

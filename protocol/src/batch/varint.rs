@@ -10,7 +10,7 @@ pub(super) fn put(out: &mut Vec<u8>, value: i64) {
 /// Bytes that [`put`] appends.
 pub(super) const fn len(value: i64) -> usize {
     let zigzag = ((value << 1) ^ (value >> 63)) as u64;
-    let bits = 64 - (zigzag | 1).leading_zeros() as usize;
+    let bits = (zigzag | 1).bit_width() as usize;
     bits.div_ceil(7)
 }
 

@@ -164,7 +164,7 @@ impl GuardedBytes {
         let announced = self.rest.try_get_message_varint()?;
         // Compact lengths count from 1, so that 0 can say null.
         let served = if announced == 0 { 0 } else { self.cap(announced as usize - 1) as u32 + 1 };
-        let bits = 32 - (served | 1).leading_zeros();
+        let bits = (served | 1).bit_width();
         self.varint = Varint { value: served, left: bits.div_ceil(7) as u8 };
         Ok(())
     }

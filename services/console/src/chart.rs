@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use loggos_inspect::model::humanize::{self, elapsed_ms};
 use loggos_protocol::facts::Points;
 use loggos_protocol::ids::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::request::Request;
 use crate::widgets::{seconds, time_as};
@@ -94,12 +94,12 @@ impl Scale {
 }
 
 /// A chart with its newest value and its axes; `show` formats a value.
-pub fn chart(title: &str, points: &Points, show: fn(f64) -> String) -> Markup {
+pub fn chart(title: &str, points: &Points, show: fn(f64) -> String) -> Html {
     figure(title, points, show, decimal_top)
 }
 
 /// A chart of durations in seconds.
-pub fn duration_chart(title: &str, points: &Points) -> Markup {
+pub fn duration_chart(title: &str, points: &Points) -> Html {
     figure(title, points, show_seconds, duration_top)
 }
 
@@ -107,7 +107,7 @@ fn show_seconds(value: f64) -> String {
     seconds(Some(value as i64))
 }
 
-fn figure(title: &str, points: &Points, show: fn(f64) -> String, round_up: fn(f64) -> Option<f64>) -> Markup {
+fn figure(title: &str, points: &Points, show: fn(f64) -> String, round_up: fn(f64) -> Option<f64>) -> Html {
     let Some(scale) = Scale::new(points, round_up) else {
         return html! { figure.card { figcaption { (title) } p.muted { "No history for this range yet." } } };
     };
@@ -143,14 +143,14 @@ fn figure(title: &str, points: &Points, show: fn(f64) -> String, round_up: fn(f6
 }
 
 /// The two charts of produced and fetched bytes.
-pub fn traffic(bytes_in: &Points, bytes_out: &Points) -> Markup {
+pub fn traffic(bytes_in: &Points, bytes_out: &Points) -> Html {
     html! {
         (chart("Produced", bytes_in, humanize::byte_rate)) (chart("Consumed", bytes_out, humanize::byte_rate))
     }
 }
 
 /// Charts under a heading that chooses their range.
-pub fn section(request: &Request, title: &str, charts: Markup) -> Markup {
+pub fn section(request: &Request, title: &str, charts: Html) -> Html {
     let current = request.hours().ok();
     html! {
         .heading {
@@ -168,7 +168,7 @@ pub fn section(request: &Request, title: &str, charts: Markup) -> Markup {
 }
 
 /// A small line without axes, for a table's cell.
-pub fn sparkline(points: &Points) -> Markup {
+pub fn sparkline(points: &Points) -> Html {
     html! {
         @if let Some(scale) = Scale::new(points, decimal_top) {
             svg.spark viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" aria-hidden="true" {

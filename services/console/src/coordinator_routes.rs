@@ -235,7 +235,7 @@ fn voting_view(status: &EnsembleStatus) -> Value {
 /// The pairs of `mntr`, without their prefix.
 async fn statistics(operator: &Operator, status: &EnsembleStatus) -> Value {
     let text = operator.monitor().await.unwrap_or_default();
-    let mut body = pairs(&text, "\t", |key| key.strip_prefix("zk_").unwrap_or(key).to_owned());
+    let mut body = pairs(&text, "\t", |key| key.trim_prefix("zk_").to_owned());
     body["mode"] = json!(status.mode);
     body["zxid"] = json!(status.zxid);
     body

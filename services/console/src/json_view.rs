@@ -3,7 +3,7 @@
 
 use loggos_inspect::model::humanize::{count, number};
 use loggos_search::{escapes, json_text};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// What lies deeper is shown as it is, on one line. That bounds the recursion and the indentation.
 const DEPTH_MAX: usize = 12;
@@ -26,7 +26,7 @@ impl Limit {
 }
 
 pub struct View {
-    pub markup: Markup,
+    pub markup: Html,
     pub is_truncated: bool,
 }
 
@@ -52,7 +52,7 @@ struct Renderer {
 }
 
 impl Renderer {
-    fn value(&mut self, child: Child<'_>, depth: usize) -> Markup {
+    fn value(&mut self, child: Child<'_>, depth: usize) -> Html {
         self.left.values = self.left.values.saturating_sub(1);
         let key = html! { @if let Some(key) = child.key { span.key { (self.token(key)) } ": " } };
         let comma = if child.has_next { "," } else { "" };
@@ -91,7 +91,7 @@ impl Renderer {
     }
 
     /// The lines of the children that the limit allows, and the number of all children.
-    fn children(&mut self, json: &str, depth: usize) -> (Markup, usize) {
+    fn children(&mut self, json: &str, depth: usize) -> (Html, usize) {
         let mut children = json_text::children(json).peekable();
         let mut lines = Vec::new();
         while self.left.values > 0
@@ -112,7 +112,7 @@ impl Renderer {
     }
 
     /// As much of `text` as the limit allows.
-    fn token(&mut self, text: &str) -> Markup {
+    fn token(&mut self, text: &str) -> Html {
         let shown = &text[..text.floor_char_boundary(self.left.bytes)];
         self.left.bytes = self.left.bytes.saturating_sub(text.len());
 
@@ -131,7 +131,8 @@ mod tests {
 
     /// The text that a browser shows when nothing is folded, without line ends.
     fn text_of(view: &View) -> String {
-        let without_tags = regex::Regex::new("<[^>]*>").unwrap().replace_all(&view.markup.0, "");
+        let markup = view.markup.clone().into_string();
+        let without_tags = regex::Regex::new("<[^>]*>").unwrap().replace_all(&markup, "");
         without_tags.replace("&quot;", "\"").replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&")
     }
 
@@ -158,7 +159,7 @@ mod tests {
         #[test]
         fn a_view_marks_its_truncation(value in json(), bytes in 0..40_usize, values in 1..9_usize) {
             let view = render(&value.to_string(), Limit { bytes, values });
-            prop_assert_eq!(view.is_truncated, view.markup.0.contains('…'));
+            prop_assert_eq!(view.is_truncated, view.markup.clone().into_string().contains('…'));
         }
     }
 
@@ -178,8 +179,10 @@ mod tests {
         for json in [deep, wide, long] {
             let view = render(&json, Limit::ROW);
             assert!(view.is_truncated);
-            assert!(view.markup.0.len() < 16 << 10, "{}", view.markup.0.len());
-            assert!(view.markup.0.matches("<details").count() <= Limit::ROW.values);
+
+            let markup = view.markup.into_string();
+            assert!(markup.len() < 16 << 10, "{}", markup.len());
+            assert!(markup.matches("<details").count() <= Limit::ROW.values);
         }
     }
 }

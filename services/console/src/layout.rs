@@ -2,8 +2,8 @@
 
 use axum::Json;
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Response};
-use maud::{DOCTYPE, Markup, html};
+use axum::response::{self, IntoResponse, Response};
+use maud::{DOCTYPE, Html, html};
 use serde_json::{Value, json};
 
 use crate::request::{Error, Request};
@@ -32,17 +32,17 @@ pub fn api(request: &Request, mut model: Value, missing: &[String]) -> Response 
 }
 
 /// A page that the script refreshes.
-pub fn live(request: &Request, title: &str, missing: &[String], body: Markup) -> Response {
+pub fn live(request: &Request, title: &str, missing: &[String], body: Html) -> Response {
     page(request, title, html! { #live { (incomplete(missing)) (body) } })
 }
 
 /// A page that stays as it is.
-pub fn page(request: &Request, title: &str, body: Markup) -> Response {
-    Html(opening(request, title) + &body.0 + CLOSING).into_response()
+pub fn page(request: &Request, title: &str, body: Html) -> Response {
+    response::Html(opening(request, title) + &body.into_string() + CLOSING).into_response()
 }
 
 /// A notice of what a page lacks.
-pub fn incomplete(missing: &[String]) -> Markup {
+pub fn incomplete(missing: &[String]) -> Html {
     html! {
         @if !missing.is_empty() { p.notice role="status" { b { "Incomplete: " } (missing.join("; ")) "." } }
     }
@@ -85,10 +85,15 @@ pub fn opening(request: &Request, title: &str) -> String {
             script src="console.js" {}
         }
     };
-    format!("{}<html lang=\"en\">{}<body>{}<main>", DOCTYPE.0, head.0, navigation(request).0)
+    format!(
+        "{}<html lang=\"en\">{}<body>{}<main>",
+        DOCTYPE.into_string(),
+        head.into_string(),
+        navigation(request).into_string()
+    )
 }
 
-fn navigation(request: &Request) -> Markup {
+fn navigation(request: &Request) -> Html {
     let current = request.link.path.split('/').next().map(|first| if first == "now" { "" } else { first });
     let sections = SECTIONS.iter().filter(|(path, ..)| *path != "users" || request.user.may_describe_cluster);
     html! {

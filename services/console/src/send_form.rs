@@ -10,7 +10,7 @@ use loggos_schema::{Format, Schema, SchemaId};
 use loggos_schema_registry::{Part, Version};
 use loggos_search::decoding::{Decoded, Decoding};
 use loggos_search::{encoding, escapes, json_text};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::layout;
 use crate::link::{Link, Params};
@@ -55,7 +55,7 @@ fn checksum(key: Option<&[u8]>) -> u32 {
 }
 
 /// The form for a new record, in which the topic's subjects are chosen.
-pub async fn blank(request: &Request, topic: &TopicName) -> Markup {
+pub async fn blank(request: &Request, topic: &TopicName) -> Html {
     if !request.may_write() {
         return html! {};
     }
@@ -78,7 +78,7 @@ pub async fn copy(
     target: &str,
     record: &Record,
     decoded: &Decoded,
-) -> Markup {
+) -> Html {
     if !request.may_write() {
         return html! {};
     }
@@ -178,7 +178,7 @@ impl<'a> Form<'a> {
         Some(Editable { json: json_text::indent(&escapes::legible(json)), subject, message })
     }
 
-    async fn fields(&self) -> Markup {
+    async fn fields(&self) -> Html {
         let key_schema = self.schema_fields("Key", "key").await;
         let value_schema = self.schema_fields("Value", "value").await;
         let original = self.get("original");
@@ -205,7 +205,7 @@ impl<'a> Form<'a> {
     }
 
     /// The choice of a subject for the key or the value, and of one of the chosen subject's messages.
-    async fn schema_fields(&self, label: &str, part: &str) -> Markup {
+    async fn schema_fields(&self, label: &str, part: &str) -> Html {
         let subject_name = format!("{part}_subject");
         let subject = self.get(&subject_name);
         let subjects = match &self.subjects {
@@ -241,7 +241,7 @@ impl<'a> Form<'a> {
 }
 
 /// A list to choose from. It is a text field if the list is too long or lacks `value`.
-fn choice(label: &str, name: &str, value: &str, options: &[&str]) -> Markup {
+fn choice(label: &str, name: &str, value: &str, options: &[&str]) -> Html {
     if options.len() > CHOICES_MAX || !options.contains(&value) {
         field(label, name, value, "none")
     } else {

@@ -9,7 +9,7 @@ use loggos_inspect::{Finding, Kind, Severity};
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_search::encoding::{self, Encoded};
 use loggos_search::escapes;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::link::Link;
 use crate::request::{Request, Result};
@@ -45,17 +45,17 @@ pub fn ago(at: Option<Timestamp>, now: Timestamp) -> String {
 }
 
 /// A time in UTC, which the script turns into local time.
-pub fn time(at: Timestamp) -> Markup {
+pub fn time(at: Timestamp) -> Html {
     time_as(at, "%Y-%m-%d %H:%M:%S%.3f UTC")
 }
 
 /// Shows a time in a `strftime` format whose fields `console.js` knows.
-pub fn time_as(at: Timestamp, format: &str) -> Markup {
+pub fn time_as(at: Timestamp, format: &str) -> Html {
     html! { time data-at=(at) data-format=(format) { (humanize::time(at, format)) } }
 }
 
 /// The beginning of a key or a value, as text, an integer or hex.
-pub fn preview(bytes: Option<&[u8]>) -> Markup {
+pub fn preview(bytes: Option<&[u8]>) -> Html {
     let Some(bytes) = bytes else { return html! { i { "null" } } };
     if let Some(integer) = encoding::integer(bytes) {
         return html! { code title={ "int" (8 * bytes.len()) ", hex " (encoding::hex(bytes)) } { (integer) } i { " int" } };
@@ -76,7 +76,7 @@ pub fn preview(bytes: Option<&[u8]>) -> Markup {
 }
 
 /// One of our own sentences, in which backticks enclose commands and configs.
-pub fn prose(text: &str) -> Markup {
+pub fn prose(text: &str) -> Html {
     html! {
         @for (index, piece) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (piece) } } @else { (piece) }
@@ -85,17 +85,17 @@ pub fn prose(text: &str) -> Markup {
 }
 
 /// A figure with its name.
-pub fn stat(name: &str, value: impl Display) -> Markup {
+pub fn stat(name: &str, value: impl Display) -> Html {
     html! { div { dt { (name) } dd { (value.to_string()) } } }
 }
 
 /// A short label; underscores become spaces.
-pub fn badge(severity: Severity, text: &str) -> Markup {
+pub fn badge(severity: Severity, text: &str) -> Html {
     html! { span.badge.(class(severity)) { (text.replace('_', " ")) } " " }
 }
 
 /// A finding's reason as a label. Only a critical `disk_full` means that the disk is full already.
-pub fn reason_badge(finding: &Finding) -> Markup {
+pub fn reason_badge(finding: &Finding) -> Html {
     let is_filling = finding.kind == Kind::DiskFull && finding.severity != Severity::Critical;
     badge(finding.severity, if is_filling { "disk filling" } else { finding.kind.name() })
 }
@@ -117,7 +117,7 @@ pub enum Column {
 }
 
 /// A table that scrolls sideways on a narrow screen, so the columns that matter most come first.
-pub fn table(request: &Request, columns: &[Column], rows: Markup) -> Markup {
+pub fn table(request: &Request, columns: &[Column], rows: Html) -> Html {
     let heading = |column: &Column| match *column {
         Column::Text(name) => html! { th { (name) } },
         Column::Number(name) => html! { th.n { (name) } },
@@ -146,7 +146,7 @@ pub struct Paging {
     /// The rows to show.
     pub rows: Range<usize>,
     /// Links to the neighbouring pages.
-    pub links: Markup,
+    pub links: Html,
 }
 
 impl Paging {
@@ -172,12 +172,12 @@ impl Paging {
 }
 
 /// A list's title, with a field that filters it by name.
-pub fn list_heading(request: &Request, title: &str, total: Option<usize>) -> Markup {
+pub fn list_heading(request: &Request, title: &str, total: Option<usize>) -> Html {
     html! { .heading { h1 { (title) " " small { (number(total.map(|total| total as i64))) } } (filter(request)) } }
 }
 
 /// A list's table. One that is empty because its items are unknown must not say that there are none.
-pub fn list(is_known: bool, table: Markup) -> Markup {
+pub fn list(is_known: bool, table: Html) -> Html {
     if is_known {
         table
     } else {
@@ -186,7 +186,7 @@ pub fn list(is_known: bool, table: Markup) -> Markup {
 }
 
 /// The field for the parameter `q`.
-pub fn filter(request: &Request) -> Markup {
+pub fn filter(request: &Request) -> Html {
     html! {
         form role="search" action=(Link::to(&request.link.path)) {
             (hidden(&request.link.without("q").without("page")))
@@ -196,7 +196,7 @@ pub fn filter(request: &Request) -> Markup {
 }
 
 /// Links to the views of one thing.
-pub fn tabs(request: &Request, tabs: &[(&str, Link)]) -> Markup {
+pub fn tabs(request: &Request, tabs: &[(&str, Link)]) -> Html {
     html! {
         nav.tabs {
             @for (name, link) in tabs {
@@ -207,12 +207,12 @@ pub fn tabs(request: &Request, tabs: &[(&str, Link)]) -> Markup {
 }
 
 /// A link's parameters as hidden fields.
-pub fn hidden(link: &Link) -> Markup {
+pub fn hidden(link: &Link) -> Html {
     html! { @for (name, value) in &link.params { input type="hidden" name=(name) value=(value); } }
 }
 
 /// A form for an action; nothing in a read-only console.
-pub fn form(request: &Request, action: &Link, content: Markup) -> Markup {
+pub fn form(request: &Request, action: &Link, content: Html) -> Html {
     html! {
         @if request.may_write() {
             form.row method="post" action=(Link::to(&action.path)) { (hidden(action)) (content) }
@@ -221,12 +221,12 @@ pub fn form(request: &Request, action: &Link, content: Markup) -> Markup {
 }
 
 /// A button that leads to an action's confirmation.
-pub fn button(request: &Request, action: &Link, label: &str) -> Markup {
+pub fn button(request: &Request, action: &Link, label: &str) -> Html {
     form(request, action, html! { button { (label) "…" } })
 }
 
 /// A form that is folded until its title is clicked.
-pub fn folded_form(request: &Request, action: &Link, title: &str, fields: Markup) -> Markup {
+pub fn folded_form(request: &Request, action: &Link, title: &str, fields: Html) -> Html {
     html! {
         @if request.may_write() {
             details {
@@ -236,7 +236,7 @@ pub fn folded_form(request: &Request, action: &Link, title: &str, fields: Markup
     }
 }
 
-pub fn field(label: &str, name: &str, value: &str, hint: &str) -> Markup {
+pub fn field(label: &str, name: &str, value: &str, hint: &str) -> Html {
     html! {
         label {
             (label) input name=(name) value=(value) placeholder=(hint) spellcheck="false" autocapitalize="off";
@@ -245,7 +245,7 @@ pub fn field(label: &str, name: &str, value: &str, hint: &str) -> Markup {
 }
 
 /// A labelled input of several lines.
-pub fn text_area(label: &str, name: &str, value: &str, hint: &str) -> Markup {
+pub fn text_area(label: &str, name: &str, value: &str, hint: &str) -> Html {
     let rows = value.lines().count().clamp(3, 16);
     // Browsers drop the first line end of the content.
     html! {
@@ -256,7 +256,7 @@ pub fn text_area(label: &str, name: &str, value: &str, hint: &str) -> Markup {
 }
 
 /// A choice among `options`, of which the empty one reads "none".
-pub fn select(label: &str, name: &str, value: &str, options: &[&str]) -> Markup {
+pub fn select(label: &str, name: &str, value: &str, options: &[&str]) -> Html {
     html! {
         label {
             (label)
@@ -275,7 +275,7 @@ pub fn form_encoded(bytes: Option<&[u8]>) -> Encoded {
 }
 
 /// The fields for some bytes and their encoding.
-pub fn payload_fields(label: &str, text: &str, encoding: &str) -> Markup {
+pub fn payload_fields(label: &str, text: &str, encoding: &str) -> Html {
     let name = label.to_lowercase();
     html! {
         (text_area(label, &name, text, ""))
@@ -284,7 +284,7 @@ pub fn payload_fields(label: &str, text: &str, encoding: &str) -> Markup {
 }
 
 /// A finding with its buttons. `evidence` goes between them.
-pub fn finding(request: &Request, finding: &Finding, evidence: Markup) -> Markup {
+pub fn finding(request: &Request, finding: &Finding, evidence: Html) -> Html {
     let is_elsewhere = !request.link.path.starts_with("groups/");
     let linked_group = if is_elsewhere { finding.group.as_ref() } else { None };
     html! {
@@ -303,7 +303,7 @@ pub fn finding(request: &Request, finding: &Finding, evidence: Markup) -> Markup
     }
 }
 
-fn fix(request: &Request, group: Option<&GroupId>, fix: &Fix) -> Markup {
+fn fix(request: &Request, group: Option<&GroupId>, fix: &Fix) -> Html {
     let group = group.map(Link::group).unwrap_or_default();
     let (action, label) = match fix {
         Fix::SkipRecord { partition, offset } => {

@@ -49,7 +49,7 @@ pub enum Format {
 
 impl Format {
     pub fn of(media_type: &str) -> Option<Self> {
-        let name = media_type.strip_prefix("application/vnd.kafka")?.strip_suffix("+json")?;
+        let name = media_type.strip_circumfix("application/vnd.kafka", "+json")?;
         Some(match name.strip_suffix(".v2").or_else(|| name.strip_suffix(".v1")).unwrap_or(name) {
             "" => Self::Unnamed,
             ".json" => Self::Json,
@@ -141,8 +141,7 @@ struct Header {
 pub type Registered = (i32, Arc<Schema>);
 
 pub fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T> {
-    serde_json::from_slice(body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body))
-        .map_err(|error| Error::Body(error.to_string()))
+    serde_json::from_slice(body.trim_prefix(BYTE_ORDER_MARK)).map_err(|error| Error::Body(error.to_string()))
 }
 
 /// A v2 request.
@@ -246,11 +245,11 @@ impl V2 {
 
 /// A record for each line that is not blank, with all else from `template`.
 pub fn lines(body: &Bytes, (partition, template): &Addressed) -> Result<Vec<Addressed>> {
-    let text = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
+    let text = body.trim_prefix(BYTE_ORDER_MARK);
     let mut records = Vec::new();
     let mut bytes = 0;
     for line in text.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()) {
-        let value = Some(body.slice_ref(line.strip_suffix(b"\r").unwrap_or(line)));
+        let value = Some(body.slice_ref(line.trim_suffix(b"\r")));
         let message = Message { value, ..template.clone() };
 
         bytes += size(&message);

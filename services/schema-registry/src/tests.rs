@@ -232,7 +232,7 @@ fn damaged_records_are_skipped_or_applied_and_never_panic() {
         let part = &mut parts[rng.random_range(0..2)];
         let at = rng.random_range(0..part.len());
         part[at] = b"-09:.\"{}\\\xff"[rng.random_range(0..10)];
-        log.state.apply(Some(&parts[0]), Some(&parts[1][..]).filter(|_| rng.random_ratio(9, 10)));
+        log.state.apply(Some(&parts[0]), rng.random_ratio(9, 10).then_some(&parts[1][..]));
         let _ = log.state.resolve(Lookup::new(SchemaId::Id(1), "a"), &Unrestricted);
     }
     assert!(log.state.skipped > 0 && log.state.all().count() > 0);

@@ -120,7 +120,7 @@ pub fn child<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 
 /// The content of a JSON string; `None` for any other value.
 pub fn string(text: &str) -> Option<Cow<'_, str>> {
-    Some(escapes::decode(text.strip_prefix('"')?.strip_suffix('"')?))
+    Some(escapes::decode(text.strip_circumfix('"', '"')?))
 }
 
 #[cfg(test)]

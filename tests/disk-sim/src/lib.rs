@@ -402,7 +402,7 @@ impl Disk for SimDisk {
             .iter()
             .filter_map(|(path, number)| {
                 let rest = path.strip_prefix(from).ok()?;
-                let new = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
+                let new = if rest.is_empty() { to.to_owned() } else { to.join(rest) };
                 Some((new, *number))
             })
             .collect();

@@ -1,7 +1,5 @@
 //! The seeds of simulations and of generated test data: which ones run, and how a failure is replayed.
 
-#![expect(clippy::print_stderr, reason = "a failed test shows how to replay it")]
-
 pub mod kept;
 pub mod soak;
 

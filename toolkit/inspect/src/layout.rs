@@ -37,7 +37,7 @@ impl Layout {
         for topic in &mut topics {
             if let Some(terms) = status.as_ref().and_then(|status| status.topics.get(&topic.name)) {
                 topic.grows_to = terms.grows_to;
-                topic.unfit = Replicas::from_slice(&terms.unfit);
+                topic.unfit = Replicas::from(terms.unfit.as_slice());
             }
         }
 
@@ -86,16 +86,16 @@ fn planner_topics(
 fn planner_partition(id: PartitionId, known: &PartitionMetadata, moving: Option<&Reassignment>) -> Partition {
     let mut partition = Partition {
         id,
-        replicas: Replicas::from_slice(&known.replicas),
-        isr: Replicas::from_slice(&known.isr),
+        replicas: Replicas::from(known.replicas.as_slice()),
+        isr: Replicas::from(known.isr.as_slice()),
         leader: known.leader,
         ..Partition::default()
     };
 
     if let Some(moving) = moving {
-        partition.replicas = Replicas::from_slice(&moving.replicas);
-        partition.adding = Replicas::from_slice(&moving.adding);
-        partition.removing = Replicas::from_slice(&moving.removing);
+        partition.replicas = Replicas::from(moving.replicas.as_slice());
+        partition.adding = Replicas::from(moving.adding.as_slice());
+        partition.removing = Replicas::from(moving.removing.as_slice());
         partition.isr.retain(|broker| moving.replicas.contains(broker));
     }
     partition

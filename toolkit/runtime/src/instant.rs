@@ -150,7 +150,7 @@ fn ago(text: &str, now: Timestamp) -> Option<i64> {
         return None;
     }
 
-    let span = duration(text.strip_suffix(" ago").unwrap_or(text)).ok()?;
+    let span = duration(text.trim_suffix(" ago")).ok()?;
     Some(now.raw().saturating_sub(i64::try_from(span.as_millis()).unwrap_or(i64::MAX)).max(0))
 }
 
@@ -188,7 +188,7 @@ pub fn duration(text: &str) -> Result<Duration, ParseError> {
             let (days, clock) = iso.split_once('t').unwrap_or((&iso, ""));
             if days.contains('m') { None } else { sum_of_terms(&[days, clock].concat()) }
         }
-        None => sum_of_terms(text.strip_prefix('+').unwrap_or(text)),
+        None => sum_of_terms(text.trim_prefix('+')),
     };
 
     let whole =

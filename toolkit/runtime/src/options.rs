@@ -49,7 +49,7 @@ pub struct Bootstrap {
 /// `HOST:PORT`, also as Kafka's listeners have it.
 fn address(text: &str) -> Result<String, String> {
     let text = text.trim();
-    let text = text.strip_prefix("PLAINTEXT://").unwrap_or(text);
+    let text = text.trim_prefix("PLAINTEXT://");
     if text.contains('/') || text.contains(char::is_whitespace) {
         return Err("it must be HOST:PORT, without a protocol or a path".to_owned());
     }

@@ -55,7 +55,7 @@ pub fn split_unit(text: &str) -> Result<(&str, u64), SizeError> {
 /// `1048576`, `50MB` or `1.5GiB`, in bytes. A fraction of a byte is dropped.
 pub fn bytes(text: &str) -> Result<u64, SizeError> {
     let (number, unit) = split_unit(text)?;
-    let number = number.strip_prefix('+').unwrap_or(number);
+    let number = number.trim_prefix('+');
     let is_fraction = number.contains('.');
     let bytes = scaled(number, unit.into()).ok_or(SizeError::Malformed)?;
 

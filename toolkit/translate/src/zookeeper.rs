@@ -136,7 +136,7 @@ struct Keys<'a, 'b> {
 
 impl Keys<'_, '_> {
     fn add(&mut self, key: &str, setting: Setting) {
-        let key = key.strip_prefix("zookeeper.").unwrap_or(key);
+        let key = key.trim_prefix("zookeeper.");
         if let Some(id) = server_id(key) {
             let why = format!("replaced by {}", setting.origin.location());
             if let Some(earlier) = self.servers.insert(id, setting) {
@@ -218,7 +218,7 @@ impl Keys<'_, '_> {
                 }
             } else {
                 let key = RENAMED.iter().find(|(own, _)| *own == rest).map_or(rest, |(_, key)| *key);
-                self.add(key.strip_prefix("CFG_").unwrap_or(key), Setting::of_variable(name, value));
+                self.add(key.trim_prefix("CFG_"), Setting::of_variable(name, value));
             }
         }
     }

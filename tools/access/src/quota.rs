@@ -114,7 +114,7 @@ fn shown(key: &str, value: f64) -> String {
 
 impl EntityArgs {
     fn entity(&self) -> Result<ClientEntity, Failure> {
-        let user = self.quota_user.as_deref().map(|user| user.strip_prefix("User:").unwrap_or(user));
+        let user = self.quota_user.as_deref().map(|user| user.trim_prefix("User:"));
         let given = [(USER, user), (CLIENT_ID, self.client_id.as_deref()), (IP, self.ip.as_deref())];
         let components = given.into_iter().filter(|(_, name)| name.is_some());
         let components: Vec<_> = components

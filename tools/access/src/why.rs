@@ -55,7 +55,7 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
         }
         _ => return Err(Failure::Usage("name one resource".to_owned())),
     };
-    let user = options.user.strip_prefix("User:").unwrap_or(&options.user);
+    let user = options.user.trim_prefix("User:");
     let action = Action {
         user,
         host: options.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),

@@ -127,7 +127,7 @@ fn skip_counters(mut text: &str) -> &str {
     loop {
         let (first, rest) = word(text);
         if !first.ends_with(':') || !first.bytes().all(|byte| byte.is_ascii_digit() || byte == b':') {
-            return text.strip_prefix(':').unwrap_or(text);
+            return text.trim_prefix(':');
         }
         text = rest;
     }
@@ -141,7 +141,7 @@ fn timestamp(text: &str, cisco: bool) -> Option<(&str, &str)> {
     let mut end = TIMESTAMP.find(text)?.end();
     while let Some(rest) = text[end..].strip_prefix(' ') {
         let next = word(rest).0;
-        let name = next.strip_suffix(':').unwrap_or(next);
+        let name = next.trim_suffix(':');
         let is_year = name.parse().is_ok_and(|year: u16| (1970..2100).contains(&year));
         let is_zone = cisco && next.ends_with(':') && name.starts_with(char::is_alphabetic);
         if !is_year && !is_zone && !ZONES.contains(&name) {
@@ -159,7 +159,7 @@ fn host_before_time(text: &str) -> Option<(&str, &str, &str)> {
     let rest = if is_node(rest) { rest.split_once(':')?.1 } else { skip_counters(rest) };
     let (time, rest) = timestamp(rest, true)?;
     let rest = rest.trim_start().strip_prefix(':').filter(|rest| rest.contains('%'))?;
-    Some((host.strip_suffix(':').unwrap_or(host), time, rest))
+    Some((host.trim_suffix(':'), time, rest))
 }
 
 /// The host at the front, which is empty if the first word can't be one, and the rest.

@@ -64,7 +64,7 @@ pub struct Create {
 }
 
 fn subtree(text: &str) -> Result<String, &'static str> {
-    let path = text.strip_suffix('/').unwrap_or(text);
+    let path = text.trim_suffix('/');
     let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains('*');
     match path.strip_prefix('/') {
         _ if text == "/" => Ok(text.to_owned()),

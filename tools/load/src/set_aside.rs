@@ -28,7 +28,7 @@ pub fn hidden_name(visible: &str) -> String {
 /// The name that a file had before it was set aside; `None` for all other files.
 pub fn visible_name(hidden: &str) -> Option<String> {
     let (directory, file) = split_directory(hidden);
-    let file = file.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
+    let file = file.strip_circumfix(PREFIX, SUFFIX)?;
     Some(format!("{directory}{file}"))
 }
 

@@ -242,9 +242,9 @@ fn partition(inputs: Inputs<'_>, topic: &TopicView, id: PartitionId, known: &Par
 
     Partition {
         id,
-        replicas: Replicas::from_slice(&known.replicas),
-        adding: Replicas::from_slice(&known.adding),
-        removing: Replicas::from_slice(&known.removing),
+        replicas: Replicas::from(known.replicas.as_slice()),
+        adding: Replicas::from(known.adding.as_slice()),
+        removing: Replicas::from(known.removing.as_slice()),
         isr,
         leader: Some(known.leader).filter(is_online),
         bytes,

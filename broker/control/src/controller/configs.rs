@@ -52,7 +52,7 @@ impl Entity {
 
 /// Logs each config that differs, so that an operator can find when and from what it was changed.
 fn log_changes(path: &str, before: &Configs, after: &Configs) {
-    let resource = path.strip_prefix("/config/").unwrap_or(path);
+    let resource = path.trim_prefix("/config/");
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
 
     for config in names.into_iter().filter(|name| *name != layers::EXPLICIT) {

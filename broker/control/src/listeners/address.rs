@@ -73,7 +73,7 @@ fn host_and_port(text: &str) -> Result<(String, u16), Problem> {
         _ => return Err(Problem::Port),
     };
 
-    let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let in_brackets = host.strip_circumfix('[', ']');
     let host = in_brackets.unwrap_or(host);
     match host.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() => Err(Problem::Unspecified),
@@ -86,7 +86,7 @@ fn host_and_port(text: &str) -> Result<(String, u16), Problem> {
 }
 
 fn check_host_name(host: &str) -> Result<(), Problem> {
-    let labels = host.strip_suffix('.').unwrap_or(host);
+    let labels = host.trim_suffix('.');
     if labels.is_empty() {
         return Err(Problem::NoHost);
     }

@@ -126,7 +126,7 @@ pub(super) fn producers(mut bytes: &[u8], end: Offset, now: Timestamp) -> Result
         return Err(Malformed::Corrupt);
     }
 
-    let states = bytes.chunks_exact(PRODUCER_LEN).map(|entry| producer(entry, end, now));
+    let states = bytes.as_chunks::<PRODUCER_LEN>().0.iter().map(|entry| producer(entry, end, now));
     states.collect::<Option<_>>().ok_or(Malformed::Corrupt)
 }
 

@@ -95,7 +95,7 @@ pub fn import(
     }
     let imported = staged?;
 
-    let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let parent = target.parent().filter(|parent| !parent.is_empty()).unwrap_or(Path::new("."));
     if let Err(error) = disk.sync_dir(parent) {
         let _ = disk.rename(target, &staging).and_then(|()| remove_unfinished_import(disk, &staging));
         return Err(failed(error));

@@ -156,7 +156,7 @@ fn downgrade_files(disk: &SimDisk) {
         let (file, mut bytes) = read(&log_path.join(&entry.name));
         let is_sealed = bytes.len() >= 16 && bytes[bytes.len() - 16..][..4] == 0x4c47_4958u32.to_be_bytes();
         let entries = if is_sealed { bytes.len() - 16 } else { bytes.len() };
-        for (at, entry) in bytes[..entries].chunks_exact_mut(16).enumerate() {
+        for (at, entry) in bytes[..entries].as_chunks_mut::<16>().0.iter_mut().enumerate() {
             entry[8..].copy_from_slice(&if at == 0 { i64::MIN } else { -1 }.to_be_bytes());
         }
         if is_sealed {

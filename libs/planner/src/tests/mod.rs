@@ -53,8 +53,8 @@ impl Cluster {
     fn add_topic(&mut self, lists: impl IntoIterator<Item = Vec<BrokerId>>, bytes: u64) {
         let partition = |(number, list): (i32, Vec<BrokerId>)| Partition {
             id: PartitionId::new(number),
-            replicas: Replicas::from_slice(&list),
-            isr: Replicas::from_slice(&list),
+            replicas: Replicas::from(list.as_slice()),
+            isr: Replicas::from(list.as_slice()),
             leader: Some(list[0]),
             bytes: Some(bytes),
             ..Partition::default()

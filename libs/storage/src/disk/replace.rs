@@ -36,7 +36,7 @@ pub(super) fn replace(
     file.sync_data()?;
     disk.rename(&temporary, path)?;
 
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let directory = path.parent().filter(|parent| !parent.is_empty());
     disk.sync_dir(directory.unwrap_or(Path::new(".")))
 }
 

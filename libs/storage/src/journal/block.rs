@@ -92,7 +92,7 @@ pub(super) fn encode<'a>(
     crc.update(&header.position.to_be_bytes());
 
     let out = &mut out[..total];
-    for sector in out.chunks_exact_mut(SECTOR) {
+    for sector in out.as_chunks_mut::<SECTOR>().0 {
         sector[..4].copy_from_slice(&header.journal_id.to_be_bytes());
         sector[4..SECTOR_HEAD].copy_from_slice(&header.number.to_be_bytes());
     }
@@ -172,8 +172,7 @@ pub(super) fn decode(bytes: &[u8], journal_id: u32, last: Lsn, position: u64) ->
         // A file that was never written in full ends inside a group that was being written.
         return Found::Torn { number };
     }
-    let sectors = bytes[..total].chunks_exact(SECTOR);
-    if sectors.into_iter().any(|sector| sector_number(sector, journal_id) != Some(number)) {
+    if sectors(&bytes[..total]).any(|sector| sector_number(sector, journal_id) != Some(number)) {
         return Found::Torn { number };
     }
 
@@ -237,9 +236,9 @@ pub(super) fn rules_out_torn_write(bytes: &[u8], journal_id: u32, last: Lsn) -> 
     let is_newer = |sector: &[u8]| number_of(sector).is_some_and(|number| number > last.group);
 
     // Between its own sectors, a torn write leaves only zeros and those of this journal's other groups.
-    let pages = bytes.chunks_exact(DIRECT_ALIGNMENT);
-    let written_pages = pages.take_while(|page| page.chunks_exact(SECTOR).any(is_newer));
-    let mut written_sectors = written_pages.flat_map(|page| page.chunks_exact(SECTOR));
+    let pages = bytes.as_chunks::<DIRECT_ALIGNMENT>().0.iter().map(|page| page.as_slice());
+    let written_pages = pages.take_while(|page| sectors(page).any(is_newer));
+    let mut written_sectors = written_pages.flat_map(sectors);
     if written_sectors.any(|sector| number_of(sector).is_none() && !is_zeroed(sector)) {
         return true;
     }
@@ -252,8 +251,7 @@ pub(super) fn rules_out_torn_write(bytes: &[u8], journal_id: u32, last: Lsn) -> 
 
     // A torn write that got all of its text to the disk would have a matching checksum. Either the stored
     // length or the entries' lengths may be the corrupt ones, so both are tried.
-    let own_sectors =
-        bytes.chunks_exact(SECTOR).take_while(|sector| number_of(sector) == number_of(bytes)).count();
+    let own_sectors = sectors(bytes).take_while(|sector| number_of(sector) == number_of(bytes)).count();
     let own = &bytes[..own_sectors * SECTOR];
     let stored_len = text_word(own, 4);
     stored_len <= own_sectors * SECTOR_TEXT || text_len_by_entries(own).is_some()
@@ -286,6 +284,11 @@ fn is_zeroed(sector: &[u8]) -> bool {
 /// group's.
 pub(super) fn is_older(sector: &[u8], journal_id: u32, number: u64) -> bool {
     is_zeroed(sector) || sector_number(sector, journal_id).is_some_and(|older| older < number)
+}
+
+/// The whole sectors in `bytes`.
+pub(super) fn sectors(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.as_chunks::<SECTOR>().0.iter().map(|sector| sector.as_slice())
 }
 
 /// The group that the sector at the beginning of `bytes` belongs to, if it is one of this journal's.
@@ -454,8 +457,8 @@ mod tests {
             let mut bytes = vec![0; 64 * SECTOR];
             let entries_len = entries.iter().map(entry_len).sum();
             encode(GroupHeader { number: 6, ..HEADER }, entries.iter(), entries_len, &mut bytes);
-            for (index, sector) in bytes.chunks_exact_mut(SECTOR).enumerate() {
-                match (choices[index], earlier.chunks_exact(SECTOR).nth(index)) {
+            for (index, sector) in bytes.as_chunks_mut::<SECTOR>().0.iter_mut().enumerate() {
+                match (choices[index], sectors(&earlier).nth(index)) {
                     (0, _) => sector.fill(0),
                     (1, Some(stale)) => sector.copy_from_slice(stale),
                     _ => {}

@@ -86,7 +86,7 @@ pub(super) fn replay(
         let last_released_page =
             || content.bytes.get(within.saturating_sub(DIRECT_ALIGNMENT)..within).unwrap_or_default();
         let is_released = |sector| block::sector_number(sector, files.id()) == Some(last.group);
-        if anchor == Some(number) && !last_released_page().chunks_exact(SECTOR).any(is_released) {
+        if anchor == Some(number) && !block::sectors(last_released_page()).any(is_released) {
             (scan.visit)(Replayed::Corruption { path: files.path(number), position: within as u64 });
         }
 
@@ -244,7 +244,7 @@ impl<'a> Scan<'a> {
 
             // The last group before a crash can be complete but for its padding.
             let is_own = |sector| block::sector_number(sector, self.journal_id) == Some(number);
-            let sectors = || rest[..disk_len].chunks_exact(SECTOR);
+            let sectors = || block::sectors(&rest[..disk_len]);
             let is_torn = !sectors().all(is_own)
                 && sectors().all(|sector| is_own(sector) || block::is_older(sector, self.journal_id, number));
             (is_torn || !self.is_strict).then_some((previous, found))
@@ -264,7 +264,7 @@ impl<'a> Scan<'a> {
     /// Notes the numbers in a page that begins no intact group. New groups must get higher ones, or the
     /// sectors that a torn write has left could pass for theirs.
     fn note_highest(&mut self, rest: &[u8]) {
-        for sector in rest.chunks_exact(SECTOR).take(DIRECT_ALIGNMENT / SECTOR) {
+        for sector in block::sectors(rest).take(DIRECT_ALIGNMENT / SECTOR) {
             if let Some(number) = block::sector_number(sector, self.journal_id) {
                 self.highest = self.highest.max(number);
             }

@@ -1,12 +1,13 @@
 //! Locks and condition variables. A simulation may switch threads before each acquisition.
 
+use std::mem::DropGuard;
 use std::panic::Location;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 
-use super::scheduled::{self, Address, OnDrop};
+use super::scheduled::{self, Address};
 use super::time::Instant;
 
 #[derive(Debug, Default)]
@@ -49,7 +50,7 @@ pub fn unlocked<T, R>(guard: &mut MutexGuard<'_, T>, work: impl FnOnce() -> R) -
     let caller = Location::caller();
 
     MutexGuard::unlocked(guard, || {
-        let _relock = OnDrop(|| scheduled::wait_until(&mut || !mutex.is_locked(), caller));
+        let _relock = DropGuard::new((), |()| scheduled::wait_until(&mut || !mutex.is_locked(), caller));
         work()
     })
 }

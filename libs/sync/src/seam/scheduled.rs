@@ -1,6 +1,7 @@
 //! What a simulation implements to schedule threads.
 
 use std::cell::RefCell;
+use std::mem::DropGuard;
 use std::panic::Location;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -68,18 +69,10 @@ pub fn run_as<T>(thread: Option<Arc<dyn ScheduledThread>>, work: impl FnOnce() -
     thread.begin();
     CURRENT.set(Some(Arc::clone(&thread)));
 
-    let _end = OnDrop(|| {
+    // Calls the scheduler also in a panic, before unwinding reaches a real wait.
+    let _end = DropGuard::new((), |()| {
         CURRENT.set(None);
         thread.end();
     });
     work()
-}
-
-/// Calls the scheduler also in a panic, before unwinding reaches a real wait.
-pub(super) struct OnDrop<F: FnMut()>(pub F);
-
-impl<F: FnMut()> Drop for OnDrop<F> {
-    fn drop(&mut self) {
-        (self.0)();
-    }
 }

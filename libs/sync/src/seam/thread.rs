@@ -1,13 +1,14 @@
 //! Starting and joining threads. The children of a scheduled thread are scheduled too.
 
 use std::io;
+use std::mem::DropGuard;
 use std::panic::Location;
 use std::sync::Arc;
 use std::thread;
 pub use std::thread::Scope;
 use std::time::Duration;
 
-use super::scheduled::{self, Address, OnDrop, ScheduledThread};
+use super::scheduled::{self, Address, ScheduledThread};
 
 pub struct Builder {
     real: thread::Builder,
@@ -71,7 +72,9 @@ pub fn scope<'env, T>(work: impl for<'scope> FnOnce(&'scope Scope<'scope, 'env>)
     let caller = Location::caller();
 
     thread::scope(|scope| {
-        let _join = OnDrop(|| parent.wait_until(&mut || parent.has_scope_ended(Address::of(scope)), caller));
+        let _join = DropGuard::new((), |()| {
+            parent.wait_until(&mut || parent.has_scope_ended(Address::of(scope)), caller)
+        });
         work(scope)
     })
 }

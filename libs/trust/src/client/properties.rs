@@ -156,7 +156,7 @@ pub fn escape(value: &str) -> String {
 /// `KAFKA_SASL_MECHANISM` is `sasl.mechanism`.
 fn normalize(key: &str) -> String {
     let key = unquote(key).to_lowercase().replace(['_', '-'], ".");
-    key.strip_prefix("kafka.").unwrap_or(&key).to_owned()
+    key.trim_prefix("kafka.").to_owned()
 }
 
 fn split(line: &str) -> (&str, &str) {
@@ -216,7 +216,7 @@ fn unescape(value: &str) -> Option<String> {
 }
 
 pub(super) fn unquote(text: &str) -> &str {
-    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
+    let inside = |quote| text.strip_circumfix(quote, quote);
     inside('"').or_else(|| inside('\'')).unwrap_or(text)
 }
 

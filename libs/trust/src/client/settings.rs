@@ -126,7 +126,7 @@ impl LoginOptions<'_> {
     fn token_source(&self) -> Result<TokenSource, SettingsError> {
         let url = self.properties.get("sasl.oauthbearer.token.endpoint.url").unwrap_or_default();
         if let Some(path) = url.strip_prefix("file:") {
-            return Ok(TokenSource::File(path.strip_prefix("//").unwrap_or(path).into()));
+            return Ok(TokenSource::File(path.trim_prefix("//").into()));
         }
         if !url.starts_with("https://") && !url.starts_with("http://") {
             return Err(SettingsError::Missing {

@@ -28,7 +28,7 @@ pub fn message(token: &str, extensions: &[(String, String)]) -> Vec<u8> {
 /// When it lacks a separator, or does not hold exactly one bearer token.
 pub fn parse(message: &[u8]) -> Result<Login<'_>, SaslError> {
     let (user, pairs) = split_header(text(message)?)?;
-    let pairs = pairs.strip_prefix('\x01').and_then(|pairs| pairs.strip_suffix("\x01\x01"));
+    let pairs = pairs.strip_circumfix('\x01', "\x01\x01");
     let pairs = pairs.ok_or(SaslError::Malformed("separator"))?.split('\x01');
     let mut values = pairs.filter_map(|pair| pair.strip_prefix("auth="));
     match (values.next().and_then(|value| value.split_once(' ')), values.next()) {

@@ -11,7 +11,7 @@ use axum::response::Response;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use loggos_schema_registry::Rights;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use crate::link::{Link, Params};
@@ -196,7 +196,7 @@ impl Plan {
         outcome
     }
 
-    fn description(&self) -> Markup {
+    fn description(&self) -> Html {
         html! {
             p { b { (self.title) } }
             ul {
@@ -206,7 +206,7 @@ impl Plan {
         }
     }
 
-    fn preview(&self, request: &Request, notice: Option<String>) -> Markup {
+    fn preview(&self, request: &Request, notice: Option<String>) -> Html {
         let fields = html! {
             @if let Some(name) = &self.confirm {
                 (widgets::field(&format!("Type {name} to confirm"), "confirm", "", ""))

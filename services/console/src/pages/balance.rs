@@ -5,7 +5,7 @@ use loggos_inspect::model::humanize::{self, count, joined};
 use loggos_inspect::model::moves::Moves;
 use loggos_planner::messages::{Progress, Status};
 use loggos_protocol::ids::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::link::Link;
 use crate::request::Request;
@@ -16,7 +16,7 @@ use crate::widgets::{self, known, rate, size, stat};
 const MOVES_MAX: usize = 50;
 
 /// A cluster without a balancer has no `status`, and shows only the sums of its `moves`.
-pub fn section(request: &Request, status: Option<&Status>, moves: Option<&Moves>, now: Timestamp) -> Markup {
+pub fn section(request: &Request, status: Option<&Status>, moves: Option<&Moves>, now: Timestamp) -> Html {
     html! {
         @if let Some(status) = status {
             h2 { "Balancer " small { "mode: " (mode_name(status.mode)) } }
@@ -28,7 +28,7 @@ pub fn section(request: &Request, status: Option<&Status>, moves: Option<&Moves>
     }
 }
 
-fn sums(moves: &Moves, now: Timestamp) -> Markup {
+fn sums(moves: &Moves, now: Timestamp) -> Html {
     let copied = moves.bytes.zip(moves.missing_bytes).map(|(all, missing)| all - missing);
     html! {
         dl.stats {
@@ -43,7 +43,7 @@ fn sums(moves: &Moves, now: Timestamp) -> Markup {
     }
 }
 
-fn table(request: &Request, status: &Status) -> Markup {
+fn table(request: &Request, status: &Status) -> Html {
     let columns = [Text("Partition"), Text("Copied"), Number("Time left"), Text("Reason"), Text("Brokers")];
     let rows = html! { @for progress in status.moving.iter().take(MOVES_MAX) { (row(progress)) } };
     html! {
@@ -52,7 +52,7 @@ fn table(request: &Request, status: &Status) -> Markup {
     }
 }
 
-fn row(copying: &Progress) -> Markup {
+fn row(copying: &Progress) -> Html {
     let moving = &copying.reassignment;
     html! {
         tr {

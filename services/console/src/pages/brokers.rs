@@ -9,7 +9,7 @@ use loggos_inspect::{Finding, Severity};
 use loggos_planner::BrokerState;
 use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_protocol::kafka::disk_health::DiskState;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::balance;
@@ -66,7 +66,7 @@ fn findings(broker: &BrokerSummary, now: Timestamp) -> Vec<Finding> {
     findings
 }
 
-fn row(broker: &BrokerSummary, now: Timestamp) -> Markup {
+fn row(broker: &BrokerSummary, now: Timestamp) -> Html {
     html! {
         tr {
             td.name {
@@ -94,7 +94,7 @@ fn row(broker: &BrokerSummary, now: Timestamp) -> Markup {
 }
 
 /// How full a disk is, and when it will be full.
-pub fn disk(disk: Option<Disk>, now: Timestamp) -> Markup {
+pub fn disk(disk: Option<Disk>, now: Timestamp) -> Html {
     let Some(disk) = disk else { return html! { "–" } };
     html! {
         (disk.percent()) " % "
@@ -106,7 +106,7 @@ pub fn disk(disk: Option<Disk>, now: Timestamp) -> Markup {
 }
 
 /// A broker's name and the links to its views.
-pub fn heading(request: &Request, id: BrokerId) -> Markup {
+pub fn heading(request: &Request, id: BrokerId) -> Html {
     let tabs = [("Overview", Link::broker(id)), ("Configs", Link::broker(id).join("configs"))];
     html! { h1 { small { "Broker " } (id) } (widgets::tabs(request, &tabs)) }
 }
@@ -168,7 +168,7 @@ pub async fn show(request: &Request, id: BrokerId) -> Result<Response> {
     Ok(layout::live(request, &format!("Broker {id}"), &inspector.missing(), body))
 }
 
-fn log_dirs(request: &Request, dirs: &[LogDir], now: Timestamp) -> Markup {
+fn log_dirs(request: &Request, dirs: &[LogDir], now: Timestamp) -> Html {
     let state = |dir: &LogDir| match dir.health.state {
         DiskState::Healthy => html! { "healthy" },
         DiskState::Slow => badge(Severity::Warning, "slow"),
@@ -191,7 +191,7 @@ fn log_dirs(request: &Request, dirs: &[LogDir], now: Timestamp) -> Markup {
     widgets::table(request, &columns, rows)
 }
 
-fn log_dir_moves(request: &Request, dirs: &[LogDir]) -> Markup {
+fn log_dir_moves(request: &Request, dirs: &[LogDir]) -> Html {
     let rows = html! {
         @for dir in dirs {
             @for moving in &dir.moves {
@@ -207,7 +207,7 @@ fn log_dir_moves(request: &Request, dirs: &[LogDir]) -> Markup {
     widgets::table(request, &[Text("Partition"), Text("To"), Number("Copied"), Number("Offsets left")], rows)
 }
 
-fn filling_topics(request: &Request, topics: &[Growth]) -> Markup {
+fn filling_topics(request: &Request, topics: &[Growth]) -> Html {
     let rows = html! {
         @for growth in topics {
             tr {
@@ -219,7 +219,7 @@ fn filling_topics(request: &Request, topics: &[Growth]) -> Markup {
     widgets::table(request, &[Text("Topic"), Number("Growth until then")], rows)
 }
 
-fn replicas(request: &Request, replicas: &[Replica]) -> Markup {
+fn replicas(request: &Request, replicas: &[Replica]) -> Html {
     let rows = html! {
         @for replica in replicas {
             tr {

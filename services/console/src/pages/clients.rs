@@ -7,7 +7,7 @@ use loggos_inspect::model::humanize::{count, elapsed, number};
 use loggos_protocol::facts::ClientFacts;
 use loggos_protocol::ids::Timestamp;
 use loggos_trust::principal;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use crate::layout;
@@ -71,7 +71,7 @@ fn is_the_clusters(client: &ClientFacts) -> bool {
         || (client.software == "loggos" && (id.starts_with("broker-") || id == "loggos-console"))
 }
 
-fn row(client: &ClientFacts, now: Timestamp) -> Markup {
+fn row(client: &ClientFacts, now: Timestamp) -> Html {
     html! {
         tr {
             td.name {

@@ -2,7 +2,7 @@
 
 use loggos_inspect::Severity;
 use loggos_inspect::model::config::{Config, Relevance, Source};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::link::Link;
 use crate::request::Request;
@@ -10,7 +10,7 @@ use crate::widgets;
 use crate::widgets::Column::Text;
 
 /// Configs that are sorted by relevance, with a title above each kind.
-pub fn table(request: &Request, configs: &[Config], own_source: Source) -> Markup {
+pub fn table(request: &Request, configs: &[Config], own_source: Source) -> Html {
     let sections = configs.chunk_by(|one, next| one.relevance(own_source) == next.relevance(own_source));
     let rows = html! {
         @for section in sections {
@@ -30,7 +30,7 @@ pub fn table(request: &Request, configs: &[Config], own_source: Source) -> Marku
     html! { .configs { (widgets::table(request, &[Text("Config"), Text("Value"), Text("Set for")], rows)) } }
 }
 
-fn row(request: &Request, config: &Config, own_source: Source) -> Markup {
+fn row(request: &Request, config: &Config, own_source: Source) -> Html {
     let value = config.value.as_deref().unwrap_or_default();
     // The console only shows a group's configs.
     let is_editable = own_source != Source::Group && !config.read_only && request.may_write();

@@ -10,7 +10,7 @@ use loggos_inspect::Severity;
 use loggos_inspect::model::humanize::joined;
 use loggos_registry::{Znode, send_four_letter_word};
 use loggos_search::encoding::Encoded;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 use serde_json::json;
 
@@ -78,7 +78,7 @@ fn servers(status: Option<&EnsembleStatus>, connect_string: &str) -> Vec<Server>
         .collect()
 }
 
-fn heading(request: &Request) -> Markup {
+fn heading(request: &Request) -> Html {
     html! {
         h1 { "Coordinator" } (widgets::tabs(request, &[("Servers", Link::to("cell")), ("Registry", Link::to("cell/tree"))]))
     }
@@ -139,7 +139,7 @@ pub async fn show(request: &Request) -> Result<Response> {
     Ok(layout::live(request, "Coordinator", &missing, body))
 }
 
-fn figures(request: &Request, status: &EnsembleStatus) -> Markup {
+fn figures(request: &Request, status: &EnsembleStatus) -> Html {
     let voters = status.members.iter().filter(|member| member.votes());
     let voters = joined(&Vec::from_iter(voters.map(|member| member.server)));
     let field = widgets::field("Servers that vote", "servers", &voters, "");
@@ -158,7 +158,7 @@ fn figures(request: &Request, status: &EnsembleStatus) -> Markup {
     }
 }
 
-fn row(request: &Request, server: &Server, leader: Option<u16>) -> Markup {
+fn row(request: &Request, server: &Server, leader: Option<u16>) -> Html {
     html! {
         tr {
             td { (known(server.server)) }
@@ -228,7 +228,7 @@ pub async fn tree(request: &Request) -> Result<Response> {
     Ok(layout::page(request, &path, body))
 }
 
-fn content(request: &Request, path: &str, node: &Znode) -> Markup {
+fn content(request: &Request, path: &str, node: &Znode) -> Html {
     let edit = Link::to("cell/tree").with("path", path).with("version", node.version);
     let data = widgets::form_encoded(Some(&node.data));
     let fields = widgets::payload_fields("Data", &data.text.unwrap_or_default(), data.encoding);

@@ -12,7 +12,7 @@ use loggos_inspect::{Finding, Scope};
 use loggos_protocol::facts::{ClientName, Departure, Series};
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_search::decoding::Decoded;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::queue;
@@ -60,7 +60,7 @@ pub async fn list(request: &Request) -> Result<Response> {
 }
 
 /// Groups with their lag.
-pub fn table(request: &Request, groups: &[GroupSummary]) -> Markup {
+pub fn table(request: &Request, groups: &[GroupSummary]) -> Html {
     let sortable = |name, key| if request.link.path == "groups" { Sortable(name, key) } else { Number(name) };
     let columns = [
         Text("Group"),
@@ -144,7 +144,7 @@ pub async fn show(request: &Request, id: GroupId) -> Result<Response> {
 }
 
 /// The record that a finding suspects, if there is just one and the user may read it.
-async fn suspect(request: &Request, finding: &Finding) -> Option<Markup> {
+async fn suspect(request: &Request, finding: &Finding) -> Option<Html> {
     let mut candidates = finding.fixes.iter().filter_map(|fix| match fix {
         Fix::SkipRecord { partition, offset } => Some((partition, *offset)),
         _ => None,
@@ -170,7 +170,7 @@ async fn suspect(request: &Request, finding: &Finding) -> Option<Markup> {
     })
 }
 
-fn figures(Group { summary, assignor, rebalances, .. }: &Group) -> Markup {
+fn figures(Group { summary, assignor, rebalances, .. }: &Group) -> Html {
     html! {
         dl.stats {
             (stat("Lag", number(summary.lag)))
@@ -183,7 +183,7 @@ fn figures(Group { summary, assignor, rebalances, .. }: &Group) -> Markup {
     }
 }
 
-fn actions(request: &Request, id: &GroupId) -> Markup {
+fn actions(request: &Request, id: &GroupId) -> Html {
     let anyway = html! {
         label.check { input type="checkbox" name="allow_data_loss"; "Pause even if records may be skipped" }
     };
@@ -205,7 +205,7 @@ fn actions(request: &Request, id: &GroupId) -> Markup {
     }
 }
 
-fn partitions(request: &Request, partitions: &[PartitionLag], now: Timestamp) -> Markup {
+fn partitions(request: &Request, partitions: &[PartitionLag], now: Timestamp) -> Html {
     let columns = [
         Text("Partition"),
         Number("Lag"),
@@ -231,7 +231,7 @@ fn partitions(request: &Request, partitions: &[PartitionLag], now: Timestamp) ->
 }
 
 /// The cells that begin a partition's row in every kind of group.
-fn lag_cells(row: &PartitionLag) -> Markup {
+fn lag_cells(row: &PartitionLag) -> Html {
     html! {
         td.name {
             a href=(Link::topic(&row.id.topic)) { (row.id) } " "
@@ -243,7 +243,7 @@ fn lag_cells(row: &PartitionLag) -> Markup {
     }
 }
 
-fn share_partitions(request: &Request, group: &Group, partitions: &[PartitionLag], now: Timestamp) -> Markup {
+fn share_partitions(request: &Request, group: &Group, partitions: &[PartitionLag], now: Timestamp) -> Html {
     let numbers = [
         "Lag",
         "Behind",
@@ -279,7 +279,7 @@ fn share_partitions(request: &Request, group: &Group, partitions: &[PartitionLag
     widgets::table(request, &columns, rows)
 }
 
-fn members(request: &Request, group: &Group, members: &[Member]) -> Markup {
+fn members(request: &Request, group: &Group, members: &[Member]) -> Html {
     let remove = Link::group(&group.summary.group).join("remove-member");
     let rows = html! {
         @for member in members {
@@ -298,7 +298,7 @@ fn members(request: &Request, group: &Group, members: &[Member]) -> Markup {
     widgets::table(request, &[Text("Client"), Text("Id"), Number("Partitions"), Text("")], rows)
 }
 
-fn departures(request: &Request, departures: &[Departure], now: Timestamp) -> Markup {
+fn departures(request: &Request, departures: &[Departure], now: Timestamp) -> Html {
     let rows = html! {
         @for one in departures.iter().rev() {
             tr {

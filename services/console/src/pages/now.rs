@@ -6,7 +6,7 @@ use loggos_inspect::model::health::Overview;
 use loggos_inspect::model::humanize::{count, number};
 use loggos_protocol::facts::Series;
 use loggos_protocol::ids::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::{brokers, groups};
@@ -65,7 +65,7 @@ pub async fn show(request: &Request) -> Result<Response> {
     Ok(layout::live(request, "Now", &missing, body))
 }
 
-fn figures(overview: &Overview, now: Timestamp) -> Markup {
+fn figures(overview: &Overview, now: Timestamp) -> Html {
     let up = overview.brokers.iter().filter(|broker| broker.responds).count();
     let fullest = overview.brokers.iter().filter_map(|broker| broker.disk).max_by_key(|disk| disk.percent());
     html! {

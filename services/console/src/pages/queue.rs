@@ -6,7 +6,7 @@
 use loggos_inspect::model::config::{Config, Source};
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::humanize::count;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::config_table;
 use crate::link::Link;
@@ -21,7 +21,7 @@ const FIGURES: [(&str, &str); 3] = [
 ];
 
 /// What becomes of a failing record. `settings` are empty if the user may not describe them.
-pub fn figures(group: &Group, settings: &[Config]) -> Markup {
+pub fn figures(group: &Group, settings: &[Config]) -> Html {
     html! {
         dl.stats {
             div {
@@ -56,7 +56,7 @@ fn figure(config: &Config) -> String {
     config.in_units().unwrap_or_else(|| widgets::known(config.value.as_ref()) + unit)
 }
 
-pub fn settings(request: &Request, settings: &[Config]) -> Markup {
+pub fn settings(request: &Request, settings: &[Config]) -> Html {
     html! {
         h2 { "Settings" }
         @if settings.is_empty() {

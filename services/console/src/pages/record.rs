@@ -9,7 +9,7 @@ use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, TopicPartition};
 use loggos_search::decoding::{Decoded, Decoding};
 use loggos_search::{encoding, json_text};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::record_fetch::{read, read_marked};
@@ -106,7 +106,7 @@ pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Resu
     Ok(layout::page(request, &format!("{id} at {offset}"), body))
 }
 
-fn headers(request: &Request, record: &Record) -> Markup {
+fn headers(request: &Request, record: &Record) -> Html {
     let rows = html! {
         @for header in &record.headers {
             tr {
@@ -130,7 +130,7 @@ async fn actions(
     record: &Record,
     decoded: &Decoded,
     is_uncommitted: bool,
-) -> Markup {
+) -> Html {
     let origin = record.headers.iter().find(|header| ORIGIN_HEADERS.contains(&&*header.key_text()));
     let target =
         origin.and_then(|header| encoding::readable(header.value.as_deref()?)).unwrap_or(id.topic.as_str());
@@ -152,17 +152,17 @@ async fn actions(
 }
 
 /// The field that asks for aborted and open records.
-pub fn uncommitted_choice() -> Markup {
+pub fn uncommitted_choice() -> Html {
     html! { label.check { input type="checkbox" name="committed" value="false"; "Include aborted and open records" } }
 }
 
 /// Bytes as JSON, an integer, text or hex, whichever fits first; the other views are folded.
-pub fn payload(title: &str, bytes: Option<&[u8]>) -> Markup {
+pub fn payload(title: &str, bytes: Option<&[u8]>) -> Html {
     decoded_payload(title, bytes, &Decoding::Plain)
 }
 
 /// Shows a payload's bytes, after the JSON that a schema has made of them.
-pub fn decoded_payload(title: &str, bytes: Option<&[u8]>, decoding: &Decoding) -> Markup {
+pub fn decoded_payload(title: &str, bytes: Option<&[u8]>, decoding: &Decoding) -> Html {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty() || !matches!(decoding, Decoding::Plain)) else {
         return html! { h2 { (title) } p.card { (widgets::preview(bytes)) } };
     };

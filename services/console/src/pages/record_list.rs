@@ -8,7 +8,7 @@ use loggos_search::condition::Path;
 use loggos_search::decoding::{Decoded, Decoding};
 use loggos_search::search::{Found, Progress};
 use loggos_search::{encoding, escapes, json_text};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::json_view::{self, Limit, View};
 use crate::link::Link;
@@ -72,7 +72,7 @@ impl List {
         format!("<div class=\"table\"><table>{}<tbody id=\"records\">", head.0)
     }
 
-    pub fn row(&self, found: &Found, decoded: &Decoded) -> Markup {
+    pub fn row(&self, found: &Found, decoded: &Decoded) -> Html {
         let record = &found.record;
         let id = TopicPartition::new(self.topic.clone(), found.partition);
         html! {
@@ -104,11 +104,11 @@ impl List {
     }
 
     /// A row of text across all columns.
-    pub fn note(&self, text: &str) -> Markup {
+    pub fn note(&self, text: &str) -> Html {
         html! { tr { td colspan=(self.width()) { i { (text) } } } }
     }
 
-    pub fn progress(&self, progress: &Progress, is_running: bool) -> Markup {
+    pub fn progress(&self, progress: &Progress, is_running: bool) -> Html {
         let rate = progress.searched.saturating_mul(1000) / progress.elapsed_ms.max(1);
         let offsets_left = progress.total - progress.searched;
         let left_ms = if is_running { offsets_left.saturating_mul(1000).checked_div(rate) } else { None };
@@ -130,7 +130,7 @@ impl List {
 }
 
 /// The mark of an aborted or open record.
-pub fn badge(uncommitted: Option<Uncommitted>) -> Markup {
+pub fn badge(uncommitted: Option<Uncommitted>) -> Html {
     match uncommitted {
         Some(Uncommitted::Aborted) => widgets::badge(Severity::Critical, "aborted"),
         Some(Uncommitted::Open) => widgets::badge(Severity::Warning, "open transaction"),
@@ -139,7 +139,7 @@ pub fn badge(uncommitted: Option<Uncommitted>) -> Markup {
 }
 
 /// Explains the mark of an aborted or open record.
-pub fn notice(uncommitted: Option<Uncommitted>) -> Markup {
+pub fn notice(uncommitted: Option<Uncommitted>) -> Html {
     html! {
         @if let Some(mark) = uncommitted {
             p.notice {
@@ -153,7 +153,7 @@ pub fn notice(uncommitted: Option<Uncommitted>) -> Markup {
 }
 
 /// A link to the schema of a key or a value, or why it is shown as bytes.
-pub fn origin(decoding: &Decoding) -> Markup {
+pub fn origin(decoding: &Decoding) -> Html {
     html! {
         @match decoding {
             Decoding::Plain => {},
@@ -186,7 +186,7 @@ fn value_view(bytes: &[u8]) -> View {
     View { markup: html! { pre { "\n" (shown) } }, is_truncated: shown.len() < text.len() }
 }
 
-fn unfolded(Found { record, uncommitted, .. }: &Found, decoded: &Decoded) -> Markup {
+fn unfolded(Found { record, uncommitted, .. }: &Found, decoded: &Decoded) -> Html {
     let value = decoded.value.json().or(record.value.as_deref());
     let view = value.filter(|bytes| !bytes.is_empty()).map(value_view);
     html! {

@@ -127,7 +127,7 @@ impl Output {
         let is_shown = !self.format.is_export() || list.names().next().is_some();
         let decoded = &if is_shown { self.decoder.decode(&list.topic, record).await } else { Decoded::PLAIN };
         let text = match self.format {
-            Format::Page => list.row(found, decoded).0,
+            Format::Page => list.row(found, decoded).into_string(),
             Format::Json => {
                 format!("{}{}", if self.records > 0 { "," } else { "" }, model(list, found, decoded))
             }
@@ -144,7 +144,7 @@ impl Output {
                     list.fields(found, decoded).map(Option::unwrap_or_default).chain(mark).collect();
                 csv::line(*partition, record, &more)
             }
-            Format::RowEvents => format!("data: {}\n\n", json!(list.row(found, decoded).0)),
+            Format::RowEvents => format!("data: {}\n\n", json!(list.row(found, decoded).into_string())),
             Format::JsonEvents => format!("data: {}\n\n", model(list, found, decoded)),
         };
 
@@ -244,7 +244,7 @@ pub async fn search(mut search: Search, mut page: Page, mut output: Output) -> O
 
         if output.buffer.len() >= CHUNK_BYTES || reported.elapsed() >= REPORT_INTERVAL {
             if output.format == Format::Page {
-                output.push(&output.list.progress(&search.progress(), true).0);
+                output.push(&output.list.progress(&search.progress(), true).into_string());
             }
             output.flush().await?;
             reported = Instant::now();
@@ -268,7 +268,7 @@ fn ending(output: &Output, search: &Search, page: &Page) -> String {
             };
             format!(
                 "{}{}{}{}",
-                output.list.progress(&progress, false).0,
+                output.list.progress(&progress, false).into_string(),
                 record_list::CLOSING,
                 below.0,
                 layout::CLOSING

@@ -4,7 +4,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use loggos_protocol::ids::TopicName;
 use loggos_search::search::Search;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::record_list::List;
 use super::record_stream::{self, Format, Output};
@@ -82,7 +82,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
     Ok(([("content-type", media_type), ("x-accel-buffering", "no")], file, body).into_response())
 }
 
-fn controls(request: &Request, topic: &TopicName, send_form: Markup) -> Markup {
+fn controls(request: &Request, topic: &TopicName, send_form: Html) -> Html {
     let input = |label, name, hint| field(label, name, request.text(name), hint);
     let mut all = request.link.without("after").without("limit");
     // Naming the list's default order would override that of an export, which begins with the oldest match.

@@ -6,7 +6,7 @@ use loggos_inspect::model::difference::{Line, difference};
 use loggos_schema::{Format, SchemaId};
 use loggos_schema_registry::{Stored, Version, subject};
 use loggos_search::json_text;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 use crate::json_view::{self, Limit};
@@ -159,11 +159,11 @@ pub async fn show(request: &Request) -> Result<Response> {
     Ok(layout::page(request, &shown.subject, body))
 }
 
-fn deleted(version: &Version) -> Markup {
+fn deleted(version: &Version) -> Html {
     html! { @if version.is_deleted { (widgets::badge(Severity::Warning, "deleted")) } }
 }
 
-fn lines(lines: &[Line<'_>]) -> Markup {
+fn lines(lines: &[Line<'_>]) -> Html {
     html! {
         pre.card.source {
             @for line in lines.iter().take(LINES_MAX) {
@@ -179,7 +179,7 @@ fn lines(lines: &[Line<'_>]) -> Markup {
     }
 }
 
-fn references(request: &Request, schema: &Stored) -> Markup {
+fn references(request: &Request, schema: &Stored) -> Html {
     let rows = html! {
         @for one in &schema.references {
             @let target = Link::subject(&subject::qualify(&schema.context, &one.subject));

@@ -8,7 +8,7 @@ use loggos_inspect::model::topic::{Partition, Topic, TopicSummary};
 use loggos_inspect::{Kind, Severity};
 use loggos_protocol::facts::Series;
 use loggos_protocol::ids::{Offset, TopicName};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::groups;
@@ -60,7 +60,7 @@ pub async fn list(request: &Request) -> Result<Response> {
     Ok(layout::live(request, "Topics", &inspector.missing(), body))
 }
 
-fn table(request: &Request, topics: &[TopicSummary]) -> Markup {
+fn table(request: &Request, topics: &[TopicSummary]) -> Html {
     let columns = [
         Text("Topic"),
         Sortable("Size", "bytes"),
@@ -99,7 +99,7 @@ fn table(request: &Request, topics: &[TopicSummary]) -> Markup {
 }
 
 /// A record count, which is taken from offsets.
-fn estimate(records: Option<i64>) -> Markup {
+fn estimate(records: Option<i64>) -> Html {
     html! {
         span title="An estimate from the offsets: transaction markers, and aborted and compacted records count too" {
             @if records > Some(0) { "≈ " } (widgets::number(records))
@@ -107,7 +107,7 @@ fn estimate(records: Option<i64>) -> Markup {
     }
 }
 
-fn marks(marks: &[&str]) -> Markup {
+fn marks(marks: &[&str]) -> Html {
     html! {
         @for mark in marks {
             (badge(if *mark == Kind::NoLeader.name() { Severity::Critical } else { Severity::Warning }, mark))
@@ -116,7 +116,7 @@ fn marks(marks: &[&str]) -> Markup {
 }
 
 /// A topic's name and the links to its views.
-pub fn heading(request: &Request, name: &TopicName) -> Markup {
+pub fn heading(request: &Request, name: &TopicName) -> Html {
     let link = Link::topic(name);
     let mut tabs = vec![("Overview", link.clone()), ("Configs", link.join("configs"))];
     if request.shows_records() {
@@ -178,7 +178,7 @@ pub async fn show(request: &Request, name: TopicName) -> Result<Response> {
     Ok(layout::live(request, name.as_str(), &inspector.missing(), body))
 }
 
-fn partitions(request: &Request, topic: &Topic, partitions: &[Partition]) -> Markup {
+fn partitions(request: &Request, topic: &Topic, partitions: &[Partition]) -> Html {
     let columns = [
         Text("Partition"),
         Number("Size"),
@@ -233,7 +233,7 @@ fn tier_size(bytes: u64) -> String {
 }
 
 /// What the object store and the leader's disk have of each partition.
-fn tiers(request: &Request, partitions: &[Partition]) -> Markup {
+fn tiers(request: &Request, partitions: &[Partition]) -> Html {
     let columns = [
         Text("Partition"),
         Number("Tiered offsets"),
@@ -266,7 +266,7 @@ fn tiers(request: &Request, partitions: &[Partition]) -> Markup {
     widgets::table(request, &columns, rows)
 }
 
-fn actions(request: &Request, topic: &Topic) -> Markup {
+fn actions(request: &Request, topic: &Topic) -> Html {
     let link = Link::topic(&topic.topic);
     let count = field("Partitions in all", "count", &(topic.partitions.len() + 1).to_string(), "");
     let reassign = html! {

@@ -7,7 +7,7 @@ use axum::response::Response;
 use loggos_client::ClientError;
 use loggos_inspect::Severity;
 use loggos_protocol::acl::{Acl, AclFilter, Permission, WILDCARD};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 use serde_json::json;
 
@@ -109,7 +109,7 @@ pub async fn list(request: &Request) -> Result<Response> {
     Ok(layout::live(request, "Users", &missing, body))
 }
 
-fn user_table(request: &Request, users: &[User]) -> Markup {
+fn user_table(request: &Request, users: &[User]) -> Html {
     let filtered = request.link.without("page").without("acls_page");
     let rows = html! {
         @for user in users {
@@ -126,7 +126,7 @@ fn user_table(request: &Request, users: &[User]) -> Markup {
     widgets::table(request, &[Text("Principal"), Number("ACLs"), Text("Password")], rows)
 }
 
-fn acl_table(request: &Request, acls: &[Acl]) -> Markup {
+fn acl_table(request: &Request, acls: &[Acl]) -> Html {
     let rows = html! {
         @for Acl { pattern, entry } in acls {
             tr {

@@ -72,8 +72,8 @@ fn id_in(labelled: &[u8]) -> RecordId {
 /// How many of these bytes are the padding of values, at least. Only a padding is a long run of one letter.
 pub fn padding_in(bytes: &[u8]) -> usize {
     const RUN: usize = 32;
-    let is_padding = |run: &&[u8]| run[0].is_ascii_lowercase() && **run == [run[0]; RUN];
-    bytes.chunks_exact(RUN).filter(is_padding).count() * RUN
+    let is_padding = |run: &&[u8; RUN]| run[0].is_ascii_lowercase() && **run == [run[0]; RUN];
+    bytes.as_chunks().0.iter().filter(is_padding).count() * RUN
 }
 
 pub fn ids_in(bytes: &[u8]) -> impl Iterator<Item = RecordId> {

@@ -38,7 +38,7 @@ pub struct Retention {
 
 /// The topic config for which a config is the default or another name, and its unit.
 pub fn retention_key(name: &str) -> Option<(&'static str, i64)> {
-    Some(match name.strip_prefix("log.").unwrap_or(name) {
+    Some(match name.trim_prefix("log.") {
         "cleanup.policy" => ("cleanup.policy", 1),
         "retention.bytes" => ("retention.bytes", 1),
         "retention.ms" => ("retention.ms", 1),

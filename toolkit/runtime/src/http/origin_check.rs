@@ -75,7 +75,7 @@ fn name(host: &str) -> &str {
         return address;
     }
     let name = address::host(host);
-    name.strip_suffix('.').unwrap_or(name)
+    name.trim_suffix('.')
 }
 
 fn is_among(names: &[String], name: &str) -> bool {

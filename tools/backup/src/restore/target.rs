@@ -230,6 +230,6 @@ impl Target {
 /// The form in which two URLs of one store are equal.
 fn normalized(url: &str) -> String {
     let url = store::redacted(url);
-    let location = url.strip_prefix("file://").unwrap_or(&url).trim_end_matches('/');
+    let location = url.trim_prefix("file://").trim_end_matches('/');
     Path::new(location).canonicalize().map_or_else(|_| location.to_owned(), |path| path.display().to_string())
 }

@@ -72,7 +72,7 @@ impl fmt::Display for Subject {
 
 /// An ACL of `user`, whose name may begin with `User:`, for clients on any host.
 pub fn acl(user: &str, permission: Permission, operation: Operation, pattern: &ResourcePattern) -> Acl {
-    let principal = format!("User:{}", user.strip_prefix("User:").unwrap_or(user));
+    let principal = format!("User:{}", user.trim_prefix("User:"));
     let mut acl = Acl::allow(&principal, operation, pattern.clone());
     acl.entry.permission = permission;
     acl

@@ -185,7 +185,7 @@ impl DeclaredFile {
         check_no_stray_table(table, "users", &name)?;
 
         // With a directory in front, `-` is a file and not stdin.
-        let directory = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let directory = self.path.parent().filter(|parent| !parent.is_empty());
         let password = values::password(table, directory.unwrap_or(Path::new(".")), variable)?;
         self.declaration.users.insert(name, password);
         Ok(())

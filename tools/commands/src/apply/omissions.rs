@@ -71,7 +71,7 @@ async fn users_with_access(admin: &Admin) -> Result<BTreeSet<String>, ClientErro
 }
 
 fn user_of(acl: &Acl) -> &str {
-    acl.entry.principal.strip_prefix("User:").unwrap_or(&acl.entry.principal)
+    acl.entry.principal.trim_prefix("User:")
 }
 
 /// Those of `users` to which the file gives no access. The user who applies it is evidently meant to exist.

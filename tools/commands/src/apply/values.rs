@@ -190,7 +190,7 @@ fn word<T: FromStr<Err: std::fmt::Display>>(node: &Node, typed: &str) -> Result<
 
 fn user_or_wildcard(node: &Node) -> Result<String, Error> {
     let typed = text(node)?;
-    match typed.strip_prefix("User:").unwrap_or(&typed) {
+    match typed.trim_prefix("User:") {
         name @ (WILDCARD | "ANONYMOUS") => Ok(name.to_owned()),
         name => user_name(name).map_err(|rule| node.error(rule)),
     }

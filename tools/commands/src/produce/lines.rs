@@ -76,7 +76,7 @@ impl Splitter {
         self.split(&mut lines);
 
         // If no LF has come by the end of the input or within the limit, CR may be what ends the lines.
-        let is_over = |pending: &[u8], limit| pending.strip_suffix(b"\r").unwrap_or(pending).len() > limit;
+        let is_over = |pending: &[u8], limit| pending.trim_suffix(b"\r").len() > limit;
         if self.delimiter.is_none() && (ended || is_over(&self.pending, self.limit)) {
             let is_cr_text = self.pending.contains(&b'\r') && !self.pending.contains(&0);
             self.delimiter = Some(if is_cr_text { b'\r' } else { b'\n' });

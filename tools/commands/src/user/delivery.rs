@@ -123,7 +123,7 @@ impl Delivery {
         let here = std::env::current_dir().unwrap_or_default();
         writeln!(out, "{summary}")?;
         for File { path, purpose, .. } in &files {
-            writeln!(out, "wrote {}: {purpose}", path.strip_prefix(&here).unwrap_or(path).display())?;
+            writeln!(out, "wrote {}: {purpose}", path.trim_prefix(&here).display())?;
         }
         Ok(())
     }

@@ -67,8 +67,7 @@ pub struct Grants {
 pub fn topic_pattern(text: &str) -> Result<String, String> {
     let text = text.trim();
     if text != WILDCARD {
-        topic_name(text.strip_suffix(WILDCARD).unwrap_or(text))
-            .map_err(|rule| format!("{rule}; * may only come last"))?;
+        topic_name(text.trim_suffix(WILDCARD)).map_err(|rule| format!("{rule}; * may only come last"))?;
     }
     Ok(text.to_owned())
 }

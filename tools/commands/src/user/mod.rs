@@ -86,7 +86,7 @@ pub struct Create {
 }
 
 pub fn user_name(text: &str) -> Result<String, &'static str> {
-    match text.strip_prefix("User:").unwrap_or(text) {
+    match text.trim_prefix("User:") {
         "ANONYMOUS" | "<default>" => Err("this name is reserved"),
         name if name.is_empty()
             || name != name.trim()

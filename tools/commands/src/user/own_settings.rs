@@ -49,7 +49,7 @@ fn key_of(setting: &str) -> String {
         return setting.to_owned();
     }
 
-    let setting = setting.strip_prefix("export ").unwrap_or(setting);
+    let setting = setting.trim_prefix("export ");
     let key = setting.split(['=', ':', ' ', '\t']).next().unwrap_or_default();
     key.to_lowercase().replace('_', ".")
 }
