@@ -2,10 +2,10 @@
 
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, GroupId};
-use loggos_protocol::kafka::api::STREAMS_GROUP_DESCRIBE;
+use loggos_protocol::kafka::ApiKey;
 use loggos_protocol::kafka::group_names::GroupKind;
 use loggos_protocol::kafka::messages::StreamsGroupDescribeRequest;
-use loggos_protocol::kafka::messages::streams_group::{DescribedGroup, Member};
+use loggos_protocol::kafka::messages::streams_group_describe_response::{DescribedGroup, Member};
 
 use crate::admin::{BrokerAdmin, Results};
 use crate::error::ClientError;
@@ -19,7 +19,7 @@ impl BrokerAdmin<'_> {
         self,
         ids: &[GroupId],
     ) -> Result<Results<GroupId, GroupDescription>, ClientError> {
-        if self.connection().await?.version_of(STREAMS_GROUP_DESCRIBE).is_none() {
+        if self.connection().await?.version_of(ApiKey::StreamsGroupDescribe).is_none() {
             return Ok(Results::new());
         }
 

@@ -9,6 +9,7 @@ pub const VARLONG_BYTES: usize = 10;
 
 /// After a failed read the position is unspecified.
 pub trait BufExt: Buf + Sized {
+    /// Reads the next `N` bytes.
     fn try_get_array<const N: usize>(&mut self) -> Result<[u8; N], TryGetError> {
         let mut array = [0; N];
         self.try_copy_to_slice(&mut array)?;

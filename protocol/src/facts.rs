@@ -103,7 +103,6 @@ impl Facts {
 #[non_exhaustive]
 pub struct ExtraFacts {
     /// The broker that responds; `None` from versions before 0.8.0.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub responder: Option<BrokerId>,
     /// Whether the broker can't reach a quorum of the coordination servers.
@@ -138,12 +137,10 @@ pub struct ExtraFacts {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pauses: BTreeMap<GroupId, GroupPause>,
     /// The requested groups for which a connected client that is no member has committed.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub standalone_groups: BTreeSet<GroupId>,
     /// For each probe, the offset at which its client began to fetch the partition. Empty if the broker shows
     /// no clients.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub first_fetches: Vec<Option<Offset>>,
     /// The offsets of this broker's groups, and its share of `loggos.group.offsets.max`.
@@ -203,7 +200,6 @@ pub struct ServerFacts {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub network_problems: Vec<NetworkProblem>,
     /// The bytes that the registry takes in its memory, and the bytes of that memory.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<(u64, u64)>,
 }
@@ -273,11 +269,9 @@ pub struct ShareFacts {
     /// The records that wait for another attempt. With order by key, also those that wait only for a member.
     pub waiting: u64,
     /// The records that wait for another record of their key. `None` in a group without order.
-    #[doc(hidden)]
     pub blocked: Option<u64>,
     /// The records that further members could get, with those whose keys may still be read. `None` in a group
     /// without order.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free: Option<u64>,
     /// The records whose dead letter is not written yet.
@@ -311,10 +305,8 @@ pub struct QueueFacts {
     /// Whether it gets only committed transactions.
     pub read_committed: bool,
     /// Whether it keeps each key's order.
-    #[doc(hidden)]
     pub is_ordered: bool,
     /// The locks that have lately expired although it keeps each key's order.
-    #[doc(hidden)]
     pub expired_locks: Vec<(TopicPartition, u64)>,
 }
 

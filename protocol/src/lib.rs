@@ -22,25 +22,20 @@
 #![warn(missing_docs)]
 
 pub mod acl;
-#[doc(hidden)]
 pub mod address;
-#[doc(hidden)]
 pub mod address_facts;
 pub mod batch;
-#[doc(hidden)]
 pub mod coding;
 pub mod error;
 pub mod facts;
 pub mod frame;
 pub mod ids;
-#[doc(hidden)]
 pub mod internal;
 pub mod kafka;
 pub mod network;
 pub mod printable;
 pub mod quota;
 pub mod registry;
-#[doc(hidden)]
 pub mod sentences;
 pub mod tiering;
 pub mod zookeeper;

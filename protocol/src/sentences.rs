@@ -26,7 +26,6 @@ pub const OBJECTS_ARE_MISSING: &str = "objects are missing";
 pub const VANISHED_TOPIC_IS_KEPT: &str = "a vanished topic is kept";
 
 /// Begins the error of a write to a directory store that has no space left.
-#[doc(hidden)]
 pub const STORE_IS_FULL: &str = "the object store is full";
 
 /// How a coordination server begins the reason for which it waits, in its log and in `/readyz`. `loggos

@@ -24,7 +24,6 @@ pub const FORK_AT: &str = "loggos.fork.at";
 /// The value of [`FORK_AT`] that takes the last snapshot of the last deleted topic of that name.
 pub const AT_DELETION: &str = "deletion";
 /// A config of a new fork, which is not stored: the snapshot must be of the very time in [`FORK_AT`].
-#[doc(hidden)]
 pub const FORK_EXACT: &str = "loggos.fork.exact";
 /// The most that a value may expand to.
 const JSON_BYTES_MAX: usize = 64 << 20;
@@ -101,7 +100,6 @@ pub struct StoreFacts {
     /// Why the broker uploads and evicts nothing.
     pub refusal: Option<String>,
     /// Why the broker has not reached the store since its start. It then uploads and evicts nothing either.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage: Option<String>,
     /// The bytes that are due for upload, in the partitions that it leads.
@@ -132,7 +130,6 @@ pub struct SnapshotFacts {
 }
 
 /// How a deletion of a tiered topic's records can be undone.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Undo {
@@ -151,13 +148,11 @@ impl Undo {
 }
 
 /// The command that forks `topic` as it was in this very `snapshot`.
-#[doc(hidden)]
 pub fn undo_command(topic: &TopicName, snapshot: SnapshotFacts) -> String {
     format!("{} --at @{} --exact", fork_command(topic), snapshot.time)
 }
 
 /// The start of a command that forks `topic` under another name.
-#[doc(hidden)]
 pub fn fork_command(topic: &TopicName) -> String {
     // The longest name has 249 characters.
     format!("loggos topic fork {topic} {:.240}-restored", topic.as_str())

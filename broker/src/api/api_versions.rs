@@ -36,7 +36,7 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
     let offered = super::served().filter(|api| !hidden.contains(&api.key));
     let keys = offered.map(|api| {
         ApiVersion::default()
-            .with_api_key(loggos_protocol::kafka::api::number(api.key))
+            .with_api_key(api.key as i16)
             .with_min_version(api.advertised_min)
             .with_max_version(api.versions.max)
     });

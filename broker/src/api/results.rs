@@ -99,7 +99,7 @@ with_error! {
         incremental_alter_configs_response::AlterConfigsResourceResponse,
         share_acknowledge_response::PartitionData,
         share_group_describe_response::DescribedGroup,
-        streams_group::DescribedGroup;
+        streams_group_describe_response::DescribedGroup;
 }
 
 /// A response's topic, with a result for each partition.

@@ -1,6 +1,6 @@
 //! StreamsGroupDescribe: a streams group's topology and members, with their current and target tasks.
 
-use loggos_protocol::kafka::messages::streams_group::DescribedGroup;
+use loggos_protocol::kafka::messages::streams_group_describe_response::DescribedGroup;
 use loggos_protocol::kafka::messages::{self, StreamsGroupDescribeRequest, StreamsGroupDescribeResponse};
 
 use super::group_describe::{self, Description, describe_all};

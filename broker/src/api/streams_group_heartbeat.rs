@@ -4,7 +4,7 @@ use futures::StreamExt;
 use loggos_protocol::acl::Operation::Create;
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::streams_group::TopicInfo;
+use loggos_protocol::kafka::messages::streams_group_heartbeat_request::TopicInfo;
 use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
 use loggos_registry::clock;
 

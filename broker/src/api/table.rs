@@ -52,12 +52,12 @@ macro_rules! api_keys {
 
         /// Whether the broker serves `key`, in all the versions that the protocol crate has for it.
         pub const fn is_served(key: ApiKey) -> bool {
-            matches!(loggos_protocol::kafka::api::number(key), $(messages::$login::KEY)|+ $(| messages::$request::KEY)+)
+            matches!(key as i16, $(messages::$login::KEY)|+ $(| messages::$request::KEY)+)
         }
 
         fn dispatch(call: &Call<'_>) -> Result<Progress, EarlyExit> {
             let key = call.context.header.key();
-            match loggos_protocol::kafka::api::number(key) {
+            match key as i16 {
                 $(messages::$request::KEY => <messages::$request as Handled>::begin(call),)+
                 _ => Err(EarlyExit::Complete(Outcome::Close(format!("{key:?} is not served")))),
             }
@@ -148,11 +148,7 @@ mod tests {
             let min = api.advertised_min;
             let max = api.versions.max;
             let versions = if min == max { min.to_string() } else { format!("{min} to {max}") };
-            expected += &format!(
-                "| {} | {} | {versions} |\n",
-                loggos_protocol::kafka::api::number(api.key),
-                api.name
-            );
+            expected += &format!("| {} | {} | {versions} |\n", api.key as i16, api.name);
         }
         if std::env::var("LOGGOS_API_VERSIONS_PAGE").is_ok_and(|mode| mode == "write") {
             std::fs::write(&path, expected).expect("the page is writable");

@@ -49,7 +49,11 @@ pub(super) async fn handle(
         producer: Producer::new(request.producer_id.0, request.producer_epoch),
         mode: if version >= ADDS_GROUP { Enlist::Add } else { Enlist::Verify },
         group: GroupId::new(request.group_id.as_str()),
-        caller: names::caller(&request.member_id, &request.group_instance_id, request.generation_id),
+        caller: names::caller(
+            &request.member_id,
+            &request.group_instance_id,
+            request.generation_id_or_member_epoch,
+        ),
         offsets: offsets.iter().flatten().cloned().collect(),
         client: context.committing_client(),
     };

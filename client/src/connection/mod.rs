@@ -193,7 +193,7 @@ impl Connection {
     /// The highest version of `key` that both sides support.
     pub fn version_of(&self, key: ApiKey) -> Option<i16> {
         let ours = api::of(key)?.versions;
-        let theirs = self.versions.get(&api::number(key))?;
+        let theirs = self.versions.get(&(key as i16))?;
         let limit =
             if matches!(key, ApiKey::Produce | ApiKey::Fetch) { LAST_VERSION_WITH_NAMES } else { i16::MAX };
         let version = ours.max.min(theirs.max).min(limit);
@@ -202,9 +202,7 @@ impl Connection {
 
     /// Whether the broker serves this version of `key`.
     pub(crate) fn supports(&self, key: ApiKey, version: i16) -> bool {
-        self.versions
-            .get(&api::number(key))
-            .is_some_and(|theirs| (theirs.min..=theirs.max).contains(&version))
+        self.versions.get(&(key as i16)).is_some_and(|theirs| (theirs.min..=theirs.max).contains(&version))
     }
 
     /// Sends a request and waits for its response. `timeout` limits silence, not the length of a transfer.
@@ -332,13 +330,12 @@ impl Connection {
     }
 
     pub(crate) fn agreed<T: KafkaRequest>(&self) -> Result<i16, ClientError> {
-        self.agreed_version(T::KEY, T::VERSIONS.max)
+        self.agreed_version(T::KEY)
     }
 
-    fn agreed_version(&self, key: i16, max_version: i16) -> Result<i16, ClientError> {
+    fn agreed_version(&self, key: i16) -> Result<i16, ClientError> {
         let api = api::find(key);
-        // A struct taken directly from `kafka-protocol` may lack the newest version.
-        let version = api.and_then(|api| self.version_of(api.key)).map(|version| version.min(max_version));
+        let version = api.and_then(|api| self.version_of(api.key));
         version.ok_or_else(|| ClientError::Unsupported {
             address: self.shared.address.clone(),
             api: api.map_or("this request", |api| api.name),

@@ -157,7 +157,7 @@ impl Coordinators {
             .with_producer_epoch(self.producer.epoch.raw())
             .with_group_id(group)
             .with_member_id(wire_text(&consumed.member))
-            .with_generation_id(consumed.epoch)
+            .with_generation_id_or_member_epoch(consumed.epoch)
             .with_group_instance_id(consumed.instance.as_deref().map(wire_text))
             .with_topics(consumed.request_topics());
 

@@ -5,21 +5,6 @@
 
 pub use kafka_protocol::messages::ApiKey;
 
-/// Stands for StreamsGroupHeartbeat. [`ApiKey`] lacks that key and can't grow without breaking its users, so
-/// we borrow one of KRaft's, which Loggos never serves. Convert keys with [`number`], not with `as`.
-pub const STREAMS_GROUP_HEARTBEAT: ApiKey = ApiKey::Vote;
-/// Stands for StreamsGroupDescribe, like [`STREAMS_GROUP_HEARTBEAT`].
-pub const STREAMS_GROUP_DESCRIBE: ApiKey = ApiKey::BeginQuorumEpoch;
-
-/// A key's number on the wire.
-pub const fn number(key: ApiKey) -> i16 {
-    match key {
-        STREAMS_GROUP_HEARTBEAT => 88,
-        STREAMS_GROUP_DESCRIBE => 89,
-        key => key as i16,
-    }
-}
-
 /// The first and the last version of something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {
@@ -58,12 +43,6 @@ impl Api {
         version >= self.flexible_from
     }
 
-    /// The version in which the message structs read and write `version`. `kafka-protocol` lacks
-    /// ListOffsets 11, which has the fields of 10.
-    pub(super) const fn layout(&self, version: i16) -> i16 {
-        if matches!((self.key, version), (ApiKey::ListOffsets, 11)) { 10 } else { version }
-    }
-
     /// The version of the header in front of a request of `version`.
     pub const fn request_header_version(&self, version: i16) -> i16 {
         if self.is_flexible(version) { 2 } else { 1 }
@@ -92,7 +71,7 @@ const fn api(key: ApiKey, name: &'static str, min: i16, max: i16, flexible_from:
     Api { key, name, versions: VersionRange { min, max }, advertised_min, flexible_from }
 }
 
-/// Every key that Loggos knows, by number.
+/// Every key that Loggos knows, by number. The message structs have later versions of some, which need code of ours.
 pub const APIS: &[Api] = &[
     api(ApiKey::Produce, "Produce", 3, 13, 9),
     api(ApiKey::Fetch, "Fetch", 4, 18, 12),
@@ -155,8 +134,8 @@ pub const APIS: &[Api] = &[
     api(ApiKey::ShareGroupDescribe, "ShareGroupDescribe", 1, 1, 0),
     api(ApiKey::ShareFetch, "ShareFetch", 1, 2, 0),
     api(ApiKey::ShareAcknowledge, "ShareAcknowledge", 1, 2, 0),
-    api(STREAMS_GROUP_HEARTBEAT, "StreamsGroupHeartbeat", 0, 0, 0),
-    api(STREAMS_GROUP_DESCRIBE, "StreamsGroupDescribe", 0, 0, 0),
+    api(ApiKey::StreamsGroupHeartbeat, "StreamsGroupHeartbeat", 0, 0, 0),
+    api(ApiKey::StreamsGroupDescribe, "StreamsGroupDescribe", 0, 0, 0),
     api(ApiKey::DescribeShareGroupOffsets, "DescribeShareGroupOffsets", 0, 1, 0),
     api(ApiKey::AlterShareGroupOffsets, "AlterShareGroupOffsets", 0, 0, 0),
     api(ApiKey::DeleteShareGroupOffsets, "DeleteShareGroupOffsets", 0, 0, 0),
@@ -164,50 +143,35 @@ pub const APIS: &[Api] = &[
 
 /// Looks a key up by its number.
 pub fn find(key: i16) -> Option<&'static Api> {
-    let index = APIS.binary_search_by_key(&key, |api| number(api.key)).ok()?;
+    let index = APIS.binary_search_by_key(&key, |api| api.key as i16).ok()?;
     Some(&APIS[index])
 }
 
 /// Looks a key up; `None` for the keys that Loggos doesn't know.
 pub fn of(key: ApiKey) -> Option<&'static Api> {
-    find(number(key))
+    find(key as i16)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kafka::Message;
-    use crate::kafka::messages::WriteTxnMarkersRequest;
 
     #[test]
     fn the_table_is_sorted_and_found_by_number() {
-        assert!(APIS.is_sorted_by(|a, b| number(a.key) < number(b.key)));
+        assert!(APIS.is_sorted_by(|a, b| (a.key as i16) < (b.key as i16)));
         for api in APIS {
-            assert_eq!(find(number(api.key)), Some(api));
+            assert_eq!(find(api.key as i16), Some(api));
             assert!(api.versions.min <= api.versions.max);
         }
         assert_eq!(find(4), None);
-        assert_eq!(find(STREAMS_GROUP_HEARTBEAT as i16), None);
         assert_eq!(find(-1), None);
     }
 
     #[test]
     fn ranges_and_headers_are_those_of_the_message_structs() {
-        for api in APIS.iter().filter(|api| number(api.key) == api.key as i16) {
-            let known = match api.key {
-                ApiKey::DescribeShareGroupOffsets => {
-                    crate::kafka::messages::DescribeShareGroupOffsetsRequest::VERSIONS
-                }
-                ApiKey::ShareAcknowledge => crate::kafka::messages::ShareAcknowledgeRequest::VERSIONS,
-                ApiKey::ShareFetch => crate::kafka::messages::ShareFetchRequest::VERSIONS,
-                ApiKey::WriteTxnMarkers => WriteTxnMarkersRequest::VERSIONS,
-                key => key.valid_versions(),
-            };
-            assert!(
-                known.min <= api.versions.min && api.layout(api.versions.max) <= known.max,
-                "{}",
-                api.name
-            );
+        for api in APIS {
+            let known = api.key.valid_versions();
+            assert!(known.min <= api.versions.min && api.versions.max <= known.max, "{}", api.name);
             for version in api.versions.min..=api.versions.max {
                 let headers = (api.request_header_version(version), api.response_header_version(version));
                 let expected =

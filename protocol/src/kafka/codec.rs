@@ -62,12 +62,11 @@ impl Request {
     }
 
     /// As [`Request::decode`], but gives up after more fields than so many partitions or other entries need.
-    #[doc(hidden)]
     pub fn decode_within<T: KafkaRequest>(&self, entries: usize) -> Result<T, WireError> {
-        assert_eq!(T::KEY, api::number(self.header.key()), "the handler is for another API key");
+        assert_eq!(T::KEY, self.header.key() as i16, "the handler is for another API key");
         let RequestHeader { api, version, .. } = self.header;
         let fields = entries.saturating_mul(FIELDS_PER_ENTRY).min(REQUEST_FIELDS);
-        decode_guarded(api.name, &self.body, api.layout(version), api.is_flexible(version), fields)
+        decode_guarded(api.name, &self.body, version, api.is_flexible(version), fields)
     }
 }
 
@@ -119,7 +118,7 @@ where
     T: Encodable + HeaderVersion,
 {
     let mut out = begin_response(header);
-    encode_into(&mut out, header.api.name, header.api.layout(header.version), body)?;
+    encode_into(&mut out, header.api.name, header.version, body)?;
     Ok(end_frame(out))
 }
 
@@ -155,7 +154,7 @@ pub fn encode_request<T: KafkaRequest>(
 ) -> Result<Bytes, WireError> {
     let api = known(T::KEY, version, correlation_id)?;
     let mut out = begin_request(api, version, correlation_id, client_id)?;
-    encode_into(&mut out, api.name, api.layout(version), body)?;
+    encode_into(&mut out, api.name, version, body)?;
     Ok(end_frame(out))
 }
 
@@ -167,7 +166,7 @@ fn begin_request(
     client_id: Option<&str>,
 ) -> Result<BytesMut, WireError> {
     let mut header = messages::RequestHeader::default()
-        .with_request_api_key(api::number(api.key))
+        .with_request_api_key(api.key as i16)
         .with_request_api_version(version)
         .with_correlation_id(correlation_id);
     header.client_id = client_id.map(|id| StrBytes::from_string(id.to_owned()));
@@ -189,7 +188,6 @@ pub fn correlation_id(frame: &[u8]) -> Option<i32> {
 /// `Malformed`, `TooManyElements`, and `UnsupportedVersion` as [`encode_request`].
 pub fn decode_response<T: KafkaRequest>(frame: Bytes, version: i16) -> Result<(i32, T::Response), WireError> {
     let (ResponseHeader { api, version, correlation_id }, body) = split_response(T::KEY, frame, version)?;
-    let version = api.layout(version);
     Ok((correlation_id, decode_guarded(api.name, &body, version, api.is_flexible(version), RESPONSE_FIELDS)?))
 }
 

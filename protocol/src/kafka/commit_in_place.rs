@@ -17,29 +17,44 @@ const NO_RETENTION_TIME: i16 = 5;
 const LEADER_EPOCHS: i16 = 6;
 const INSTANCE_ID: i16 = 7;
 
+/// An OffsetCommit request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Commit {
+    /// The group whose offsets these are.
     pub group: GroupId,
+    /// The group's generation, or the member's epoch.
     pub generation: Generation,
+    /// Empty if the client is no member.
     pub member: MemberId,
+    /// A static member's `group.instance.id`.
     pub instance: Option<String>,
+    /// The offsets, by topic.
     pub topics: Vec<CommitTopic>,
+    /// Marks the commit of a tool that resets offsets.
     pub reset: Option<Reset>,
 }
 
+/// One topic's offsets.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CommitTopic {
+    /// The topic.
     pub name: TopicName,
     /// See [`commit_topic_id`](super::commit_topic_id).
     pub id: Option<Bytes>,
+    /// Each offset, with the error code that its response gets.
     pub partitions: Vec<(CommitOffset, ErrorCode)>,
 }
 
+/// One partition's offset.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CommitOffset {
+    /// The partition.
     pub partition: PartitionId,
+    /// The next offset to read.
     pub offset: Offset,
+    /// The leader epoch of the last record that was read.
     pub leader_epoch: LeaderEpoch,
+    /// The client's own text.
     pub metadata: String,
 }
 

@@ -206,7 +206,6 @@ impl ErrorCode {
     }
 
     /// Whether ACLs have denied the request.
-    #[doc(hidden)]
     pub const fn is_authorization_failure(self) -> bool {
         matches!(
             self,

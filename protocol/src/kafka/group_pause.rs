@@ -17,7 +17,6 @@ pub const CONFIG: &str = "loggos.group.paused.until";
 
 /// How long a resumed consumer may take to fetch the new offset of a partition. After that time its commits
 /// are stored although it has not, and the command that has set the offset warns.
-#[doc(hidden)]
 pub const UPTAKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Empty in a DescribeGroups request. Each group of the response then carries its [`GroupPause`] in it. In an
@@ -43,15 +42,12 @@ pub struct GroupPause {
     /// Why the group can't be paused, as a clause.
     pub obstacle: Option<String>,
     /// Whether a connected client that is no member has lately committed for the group.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_standalone_consumer: bool,
     /// The topics that the members subscribe to.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topics: Vec<TopicName>,
     /// Their partitions that were reset under a pause, and whose new offset no owner has fetched.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unfetched: Vec<TopicPartition>,
 }
@@ -61,7 +57,6 @@ impl GroupPause {
     pub const FOREVER: Timestamp = Timestamp::new(i64::MAX);
 
     /// Leaves out the transactions and the topics that a client may not describe.
-    #[doc(hidden)]
     pub fn restrict(&mut self, may_describe: impl Fn(Resource<'_>) -> bool) {
         self.transactions.retain(|id| may_describe(Resource::transactional_id(id.as_str())));
         self.topics.retain(|topic| may_describe(Resource::topic(topic.as_str())));
@@ -99,7 +94,6 @@ pub struct Reset {
 impl Reset {
     /// Marks offsets that are stored only where the group has none, or a lower one. A running group accepts
     /// them too. No pause has this end, so a coordinator of 0.6.0 refuses them.
-    #[doc(hidden)]
     pub const AT_LEAST: Self = Self { pause: Some(Timestamp::new(-1)) };
 
     /// The value of the tagged field: an int64, or nothing without a pause.

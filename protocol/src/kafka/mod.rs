@@ -21,7 +21,7 @@
 //! | `unsupported_version` | the response to ApiVersions in an unsupported version |
 //! | `guard` | rejects false lengths before memory is reserved for them |
 //! | [`fetch_response`] | a fetch response around file slices |
-//! | [`messages`], `schema` | the message structs; those that we declare ourselves |
+//! | [`messages`] | the message structs |
 //! | `error_code` | every code, its name, whether a retry can help |
 //!
 //! A request's path: `frame` → [`decode_request`] → [`Request::body`] for the type that the key names →
@@ -29,7 +29,6 @@
 
 pub mod api;
 mod codec;
-#[doc(hidden)]
 pub mod commit_in_place;
 pub mod commit_topic_id;
 pub mod compaction;
@@ -40,23 +39,17 @@ pub mod disk_health;
 pub mod error_code;
 pub mod fetch_response;
 pub mod given_offsets;
-#[doc(hidden)]
 pub mod group_names;
 pub mod group_pause;
 mod guard;
 pub mod log_end;
-pub mod messages;
-#[doc(hidden)]
 pub mod older;
 mod private_tag;
 pub mod produce;
-#[doc(hidden)]
 pub mod produce_in_place;
 pub mod redrive;
-mod schema;
 pub mod strays;
 mod unsupported_version;
-pub mod write_txn_markers;
 
 pub use api::{Api, ApiKey, VersionRange};
 pub use codec::{
@@ -64,9 +57,9 @@ pub use codec::{
     encode_body, encode_request, encode_response,
 };
 pub use error_code::ErrorCode;
-#[doc(hidden)]
 pub use private_tag::PrivateTag;
 
+pub use kafka_protocol::messages;
 pub use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, StrBytes};
 pub use unsupported_version::refuse;
 

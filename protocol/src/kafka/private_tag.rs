@@ -58,6 +58,5 @@ pub enum PrivateTag {
     /// DescribeGroups: the status of a pause. OffsetCommit: the mark of a reset.
     GroupPause = 10_120,
     /// DescribeCluster: empty in a request. The response then has the facts about the broker's addresses.
-    #[doc(hidden)]
     Addresses = 10_124,
 }

@@ -21,7 +21,9 @@ const TOPIC_IDS: i16 = 13;
 /// A request's topic: by name, or in later versions by id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Topic<N> {
+    /// Up to version 12.
     Name(N),
+    /// From version 13 on.
     Id(TopicId),
 }
 
@@ -37,8 +39,11 @@ impl Topic<TopicName> {
 
 /// A Produce request whose topics are yet to be read.
 pub struct ProduceReader<'a> {
+    /// `None` outside transactions.
     pub transactional_id: Option<&'a str>,
+    /// The producer's `acks`, where -1 stands for `all`.
     pub acks: i16,
+    /// How long the response may wait for replicas.
     pub timeout_ms: i32,
     request: &'a Request,
     cursor: Cursor<'a>,
@@ -95,26 +100,37 @@ impl<'a> ProduceReader<'a> {
 /// A topic partition as the request names it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Target {
+    /// The topic's name or id.
     pub topic: Topic<TopicName>,
+    /// The partition.
     pub partition: PartitionId,
 }
 
+/// Where a partition's batch was appended.
 #[derive(Clone, Copy, Debug)]
 pub struct Acknowledged {
+    /// The offset of the batch's first record.
     pub base_offset: Offset,
+    /// The timestamp that the broker gave the records, under `LogAppendTime`.
     pub append_time: Timestamp,
+    /// The partition's log start offset.
     pub log_start: Offset,
 }
 
 /// A version that lacks a field leaves it out.
 #[derive(Clone, Debug)]
 pub struct Failed {
+    /// Why the batch was refused.
     pub code: ErrorCode,
+    /// The cause in words.
     pub message: Option<String>,
+    /// The records that are at fault.
     pub records: Vec<BatchIndexAndErrorMessage>,
+    /// The current leader, if that is another broker.
     pub leader: Option<(BrokerId, LeaderEpoch)>,
 }
 
+/// One partition's entry in the response.
 pub type PartitionResult = (Target, Result<Acknowledged, Box<Failed>>);
 
 /// The whole frame, with the `endpoints` of the leaders that the results hint at.

@@ -8,7 +8,6 @@ use loggos_harness::{DEADLINE, Server};
 use loggos_protocol::acl::{Operation, Permission};
 use loggos_protocol::ids::TopicId;
 use loggos_protocol::kafka::KafkaRequest;
-use loggos_protocol::kafka::api::{STREAMS_GROUP_DESCRIBE, STREAMS_GROUP_HEARTBEAT};
 use loggos_protocol::kafka::messages::*;
 
 use super::fixture::{Fixture, acls, call, connect};
@@ -35,8 +34,8 @@ fn needs(key: ApiKey, version: i16) -> &'static str {
         JoinGroup | Heartbeat | LeaveGroup | SyncGroup => "read group",
         ConsumerGroupHeartbeat => "read group, describe topic",
         OffsetCommit | ShareFetch | ShareAcknowledge => "read group, read topic",
-        STREAMS_GROUP_HEARTBEAT => "read group, describe topic",
-        STREAMS_GROUP_DESCRIBE => "describe group",
+        StreamsGroupHeartbeat => "read group, describe topic",
+        StreamsGroupDescribe => "describe group",
         OffsetFetch => "describe group, describe topic",
         OffsetDelete => "delete group, read topic",
         ShareGroupHeartbeat => "read group, describe topic",
@@ -159,8 +158,10 @@ fn send_request<'a>(
                 .with_group_id(group)
                 .with_subscribed_topic_names(Some(vec![topic])),
         ),
-        STREAMS_GROUP_DESCRIBE => to.send(StreamsGroupDescribeRequest::default().with_group_ids(vec![group])),
-        STREAMS_GROUP_HEARTBEAT => {
+        ApiKey::StreamsGroupDescribe => {
+            to.send(StreamsGroupDescribeRequest::default().with_group_ids(vec![group]))
+        }
+        ApiKey::StreamsGroupHeartbeat => {
             let topology = vec![loggos_harness::streams::subtopology("0", target, None)];
             // Without a member id it passes the guard, but changes no group.
             to.send(loggos_harness::streams::Member::new(target, "", topology).request)

@@ -190,7 +190,7 @@ fn members_and_partitions_are_checked() {
             .offset_request(group, 1)
             .with_member_id(text(member))
             .with_group_instance_id(instance.map(text))
-            .with_generation_id(generation);
+            .with_generation_id_or_member_epoch(generation);
         assert_eq!(raw.send_offsets(5, &request), code, "{request:?}");
     }
     let mut request = raw.offset_request("g", 1);

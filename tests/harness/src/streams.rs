@@ -4,9 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::streams_group::{Subtopology, TaskIds, TopicInfo, Topology};
+use loggos_protocol::kafka::messages::streams_group_heartbeat_request::{
+    Subtopology, TaskIds, TopicInfo, Topology,
+};
 use loggos_protocol::kafka::messages::{
-    GroupId, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse,
+    GroupId, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, streams_group_heartbeat_response,
 };
 
 use crate::wire::{Client, name, text};
@@ -18,6 +20,16 @@ pub fn subtopology(id: &str, source: &str, changelog: Option<&str>) -> Subtopolo
         .with_subtopology_id(text(id))
         .with_source_topics(vec![name(source)])
         .with_state_changelog_topics(Vec::from_iter(changelog))
+}
+
+/// Assigned tasks, in the struct that a request has for them.
+fn as_reported(assigned: &[streams_group_heartbeat_response::TaskIds]) -> Vec<TaskIds> {
+    let reported = assigned.iter().map(|ids| {
+        TaskIds::default()
+            .with_subtopology_id(ids.subtopology_id.clone())
+            .with_partitions(ids.partitions.clone())
+    });
+    reported.collect()
 }
 
 /// A stream thread in a process of its own.
@@ -55,12 +67,12 @@ impl Member {
                 .with_member_id(self.request.member_id.clone())
                 .with_member_epoch(response.member_epoch)
                 .with_endpoint_information_epoch(response.endpoint_information_epoch)
-                .with_active_tasks(response.active_tasks.clone())
-                .with_standby_tasks(response.standby_tasks.clone())
-                .with_warmup_tasks(response.warmup_tasks.clone());
+                .with_active_tasks(response.active_tasks.as_deref().map(as_reported))
+                .with_standby_tasks(response.standby_tasks.as_deref().map(as_reported))
+                .with_warmup_tasks(response.warmup_tasks.as_deref().map(as_reported));
             self.wait = Duration::from_millis(response.heartbeat_interval_ms as u64);
             if let Some(active) = &response.active_tasks {
-                (self.active, self.wait) = (active.clone(), Duration::ZERO);
+                (self.active, self.wait) = (as_reported(active), Duration::ZERO);
             }
         }
         Ok(response)

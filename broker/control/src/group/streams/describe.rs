@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::MemberId;
-use loggos_protocol::kafka::messages::streams_group::{
-    Assignment, DescribedGroup, DescribedSubtopology, DescribedTopology, Endpoint, EndpointToPartitions,
-    KeyValue, Member, TaskIds, TopicInfo, TopicPartition,
+use loggos_protocol::kafka::messages::streams_group_describe_response::{
+    Assignment, DescribedGroup, Endpoint, KeyValue, Member, Subtopology, TaskIds, TopicInfo, Topology,
 };
+use loggos_protocol::kafka::messages::streams_group_heartbeat_response::{
+    EndpointToPartitions, TopicPartition,
+};
+use loggos_protocol::kafka::messages::{streams_group_heartbeat_request, streams_group_heartbeat_response};
 use loggos_protocol::kafka::{StrBytes, encode_body};
 
 use super::assignor::{Role, Tasks};
@@ -17,20 +20,15 @@ use super::topology::inputs;
 impl StreamsState {
     /// The group's entry in StreamsGroupDescribe, without its id.
     pub fn describe(&self) -> DescribedGroup {
-        let sized = |topics: &[TopicInfo]| -> Vec<TopicInfo> {
-            let count = |topic: &TopicInfo| self.partitions(topic.name.as_str()).unwrap_or(topic.partitions);
-            topics.iter().map(|topic| topic.clone().with_partitions(count(topic))).collect()
-        };
-
         let subtopologies = self.topology.subtopologies.iter().map(|one| {
-            DescribedSubtopology::default()
+            Subtopology::default()
                 .with_subtopology_id(one.subtopology_id.clone())
                 .with_source_topics(one.source_topics.clone())
                 .with_repartition_sink_topics(one.repartition_sink_topics.clone())
-                .with_state_changelog_topics(sized(&one.state_changelog_topics))
-                .with_repartition_source_topics(sized(&one.repartition_source_topics))
+                .with_state_changelog_topics(self.describe_topics(&one.state_changelog_topics))
+                .with_repartition_source_topics(self.describe_topics(&one.repartition_source_topics))
         });
-        let topology = DescribedTopology::default()
+        let topology = Topology::default()
             .with_epoch(self.topology.epoch)
             .with_subtopologies(Some(subtopologies.collect()));
 
@@ -42,12 +40,32 @@ impl StreamsState {
             .with_members(self.members.iter().map(|(id, member)| self.describe_member(id, member)).collect())
     }
 
+    /// Internal topics, with their partition counts once those are known.
+    fn describe_topics(&self, topics: &[streams_group_heartbeat_request::TopicInfo]) -> Vec<TopicInfo> {
+        let described = topics.iter().map(|topic| {
+            let configs = topic.topic_configs.iter().map(|config| {
+                KeyValue::default().with_key(config.key.clone()).with_value(config.value.clone())
+            });
+
+            TopicInfo::default()
+                .with_name(topic.name.clone())
+                .with_partitions(self.partitions(topic.name.as_str()).unwrap_or(topic.partitions))
+                .with_replication_factor(topic.replication_factor)
+                .with_topic_configs(configs.collect())
+        });
+        described.collect()
+    }
+
     fn describe_member(&self, id: &MemberId, member: &StreamsMember) -> Member {
         let StreamsMember { info, stored, target, .. } = member;
         let tags = stored
             .tags
             .iter()
             .map(|(key, value)| KeyValue::default().with_key(text(key)).with_value(text(value)));
+        let endpoint = stored
+            .endpoint
+            .as_ref()
+            .map(|(host, port)| Endpoint::default().with_host(text(host)).with_port(*port));
 
         Member::default()
             .with_member_id(text(id.as_str()))
@@ -58,7 +76,7 @@ impl StreamsState {
             .with_client_host(text(&info.client_host))
             .with_topology_epoch(stored.topology_epoch)
             .with_process_id(text(&stored.process))
-            .with_user_endpoint(stored.endpoint.as_ref().map(|(host, port)| endpoint(host, *port)))
+            .with_user_endpoint(endpoint)
             .with_client_tags(tags.collect())
             .with_assignment(self.assignment(&member.assigned()))
             .with_target_assignment(self.assignment(target))
@@ -101,9 +119,12 @@ impl StreamsState {
 
             let mut checksum = crc32fast::Hasher::new();
             let mut all = Vec::new();
-            for (address, tasks) in by_endpoint {
+            for ((host, port), tasks) in by_endpoint {
+                let endpoint = streams_group_heartbeat_response::Endpoint::default()
+                    .with_host(text(host))
+                    .with_port(*port);
                 let entry = EndpointToPartitions::default()
-                    .with_user_endpoint(endpoint(&address.0, address.1))
+                    .with_user_endpoint(endpoint)
                     .with_active_partitions(self.input_partitions(&tasks, Role::Active))
                     .with_standby_partitions(self.input_partitions(&tasks, Role::Standby));
                 checksum.update(&encode_body("an endpoint", 0, &entry).expect("version 0 has all fields"));
@@ -135,8 +156,14 @@ impl StreamsState {
     }
 }
 
-fn endpoint(host: &str, port: u16) -> Endpoint {
-    Endpoint::default().with_host(text(host)).with_port(port)
+/// Tasks of a description, in the struct that a heartbeat's response has for them.
+pub(super) fn for_heartbeat(tasks: Vec<TaskIds>) -> Vec<streams_group_heartbeat_response::TaskIds> {
+    let converted = tasks.into_iter().map(|ids| {
+        streams_group_heartbeat_response::TaskIds::default()
+            .with_subtopology_id(ids.subtopology_id)
+            .with_partitions(ids.partitions)
+    });
+    converted.collect()
 }
 
 fn text(text: &str) -> StrBytes {

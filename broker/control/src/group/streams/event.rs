@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use loggos_protocol::ids::{MemberId, Timestamp};
-use loggos_protocol::kafka::messages::streams_group::TopicInfo;
+use loggos_protocol::kafka::messages::streams_group_heartbeat_request::TopicInfo;
 use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
 
 use super::topology::Topology;

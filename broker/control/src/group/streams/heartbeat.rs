@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{MemberId, Timestamp};
-use loggos_protocol::kafka::messages::streams_group::Status;
+use loggos_protocol::kafka::messages::streams_group_heartbeat_response::Status;
 use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use super::STREAMS;
 use super::assignor::{Role, TaskId, Tasks};
+use super::describe::for_heartbeat;
 use super::event::{StreamsHeartbeat, StreamsReply};
 use super::layout::NotReady;
 use super::member::StreamsMember;
@@ -140,8 +141,8 @@ impl StreamsState {
             || owned.is_some_and(|owned| owned != assigned)
         {
             let assignment = self.assignment(&assigned);
-            response.active_tasks = Some(assignment.active_tasks);
-            response.standby_tasks = Some(assignment.standby_tasks);
+            response.active_tasks = Some(for_heartbeat(assignment.active_tasks));
+            response.standby_tasks = Some(for_heartbeat(assignment.standby_tasks));
             response.warmup_tasks = Some(Vec::new());
         }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::TopicName;
-use loggos_protocol::kafka::messages::streams_group::{Subtopology, TopicInfo};
+use loggos_protocol::kafka::messages::streams_group_heartbeat_request::{Subtopology, TopicInfo};
 
 use super::assignor::TaskId;
 use super::topology::{Counts, Topology, count_partitions, internal_topics, largest_input};

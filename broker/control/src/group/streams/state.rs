@@ -9,7 +9,7 @@ use bytes::Bytes;
 use loggos_protocol::ids::{Generation, MemberId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::group_names::GroupState;
-use loggos_protocol::kafka::messages::streams_group::EndpointToPartitions;
+use loggos_protocol::kafka::messages::streams_group_heartbeat_response::EndpointToPartitions;
 
 use super::STREAMS;
 use super::assignor::{Candidate, Role, TaskId, Tasks, assign};

@@ -5,7 +5,9 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use loggos_protocol::ids::TopicName;
-use loggos_protocol::kafka::messages::streams_group::{self as wire, Subtopology, TopicInfo};
+use loggos_protocol::kafka::messages::streams_group_heartbeat_request::{
+    self as wire, Subtopology, TopicInfo,
+};
 use loggos_protocol::kafka::{ErrorCode, decode_body, encode_body};
 
 use crate::group::rejection::Rejection;

@@ -14,7 +14,9 @@ use loggos_control::group::share_membership::state::ShareHeartbeat;
 use loggos_control::group::streams::StreamsHeartbeat;
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
-use loggos_protocol::kafka::messages::streams_group::{CopartitionGroup, Endpoint, Subtopology};
+use loggos_protocol::kafka::messages::streams_group_heartbeat_request::{
+    CopartitionGroup, Endpoint, Subtopology,
+};
 
 use super::Dice;
 use crate::streams_groups::group::{self as streams, SESSION, Tasks, text};

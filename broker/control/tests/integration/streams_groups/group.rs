@@ -12,7 +12,10 @@ use loggos_control::group::machine::Machine;
 use loggos_control::group::record::{HeadRecord, MemberRecord};
 use loggos_control::group::streams::{self, StreamsHeartbeat, StreamsReply, StreamsState};
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, Timestamp, TopicId, TopicName};
-use loggos_protocol::kafka::messages::streams_group::{Subtopology, TaskIds, TopicInfo, Topology};
+use loggos_protocol::kafka::messages::streams_group_heartbeat_request::{
+    Subtopology, TaskIds, TopicInfo, Topology,
+};
+use loggos_protocol::kafka::messages::streams_group_heartbeat_response;
 use loggos_protocol::kafka::messages::{self, StreamsGroupHeartbeatRequest};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use loggos_protocol::registry::record::Record;
@@ -183,7 +186,7 @@ pub fn join(member: &str, subtopologies: &[Subtopology]) -> StreamsGroupHeartbea
         .with_topology(Some(Topology::default().with_subtopologies(subtopologies.to_vec())))
 }
 
-pub fn tasks(lists: &[TaskIds]) -> Tasks {
+pub fn tasks(lists: &[streams_group_heartbeat_response::TaskIds]) -> Tasks {
     let each = lists.iter().flat_map(|list| {
         list.partitions.iter().map(|partition| (list.subtopology_id.to_string(), *partition))
     });

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use loggos_control::group::streams::StreamsReply;
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::streams_group::{CopartitionGroup, Endpoint, KeyValue, Subtopology};
+use loggos_protocol::kafka::messages::streams_group_heartbeat_request::{
+    CopartitionGroup, Endpoint, KeyValue, Subtopology,
+};
 
 use super::group::{Group, SESSION, Tasks, beat, internal, join, report, subtopology, tasks, text};
 
