@@ -152,6 +152,11 @@ impl Cluster {
         *self.inner.warnings.lock() = None;
     }
 
+    /// Whether the caller reports failures itself.
+    pub(crate) fn is_muted(&self) -> bool {
+        self.inner.warnings.lock().is_none()
+    }
+
     /// Logs a failure that no caller sees: once as a warning if its cause persists, and else at debug level.
     pub(crate) fn warn(&self, operation: &'static str, error: &ClientError) {
         self.warn_for_topic(operation, None, error);

@@ -121,7 +121,7 @@ impl Shared {
     /// Fails the records that are left.
     pub(super) fn close(&self) {
         let records = self.with(|accumulator| accumulator.close(self.now()));
-        if records > 0 {
+        if records > 0 && !self.cluster.is_muted() {
             tracing::warn!(
                 records,
                 "a producer ended with unacknowledged records; call `flush` or `close` first"
