@@ -151,6 +151,16 @@ impl Metadata {
         known.leader.ok_or_else(|| ClientError::NoLeader { partition: partition.clone() })
     }
 
+    /// Whether a partition of the topic with the id `topic_id` no longer exists: another topic has that name
+    /// now, and lacks the partition. Under the same id, a lagging broker may only have missed its addition.
+    pub(crate) fn is_deleted(&self, partition: &TopicPartition, topic_id: TopicId) -> bool {
+        let Ok(topic) = self.require_topic(&partition.topic) else { return false };
+        let is_other_topic = topic.id != topic_id && ![topic.id, topic_id].contains(&TopicId::NONE);
+
+        // A topic that is being created may have no partitions yet.
+        is_other_topic && !topic.partitions.is_empty() && !topic.partitions.contains_key(&partition.partition)
+    }
+
     /// A partition's leader according to the cached metadata.
     pub fn leader(&self, topic: &TopicName, partition: PartitionId) -> Option<BrokerId> {
         self.topics.get(topic)?.partitions.get(&partition)?.leader
@@ -206,6 +216,29 @@ fn partition_of(partition: &MetadataResponsePartition) -> PartitionMetadata {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_partition_is_deleted_only_if_a_topic_with_another_id_lacks_it() {
+        let [old, new] = [1, 2].map(|number| TopicId::new(uuid::Uuid::from_u128(number)));
+        let leaderless = partition_of(&MetadataResponsePartition::default().with_leader_id((-1).into()));
+        let third = TopicPartition::new("t", PartitionId::new(2));
+
+        for (queued_for, id, count, error, is_deleted) in [
+            (old, new, 2, ErrorCode::NONE, true),
+            (old, new, 3, ErrorCode::NONE, false),
+            (old, old, 2, ErrorCode::NONE, false),
+            (old, new, 0, ErrorCode::NONE, false),
+            (old, new, 2, ErrorCode::LEADER_NOT_AVAILABLE, false),
+            (old, TopicId::NONE, 2, ErrorCode::NONE, false),
+            (TopicId::NONE, new, 2, ErrorCode::NONE, false),
+        ] {
+            let partitions =
+                (0..count).map(|number| (PartitionId::new(number), leaderless.clone())).collect();
+            let topic = TopicMetadata { id, internal: false, partitions, error };
+            let metadata = Metadata { topics: [(third.topic.clone(), topic)].into(), ..Metadata::default() };
+            assert_eq!(metadata.is_deleted(&third, queued_for), is_deleted, "{metadata:?}");
+        }
+    }
 
     #[test]
     fn a_hint_applies_if_it_is_newer_and_names_a_known_broker() {

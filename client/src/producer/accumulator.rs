@@ -29,12 +29,13 @@ use std::time::Duration;
 use loggos_limits::Backoff;
 use loggos_protocol::batch::{BatchBuilder, BatchError, BatchOptions, Compression, RecordView};
 use loggos_protocol::ids::{
-    BrokerId, Offset, PartitionId, ProducerEpoch, ProducerId, TopicName, TopicPartition,
+    BrokerId, Offset, PartitionId, ProducerEpoch, ProducerId, TopicId, TopicName, TopicPartition,
 };
 
 use super::batch_queue::{BatchQueue, Effects, Entry, GivenOffset, Ledger};
 use super::delivery::Delivery;
 use super::metrics::ProducerMetrics;
+use super::routing::Route;
 use super::schedule::{Age, QueueId, Schedule, Wait};
 use crate::error::ClientError;
 
@@ -166,7 +167,7 @@ impl Accumulator {
         &mut self,
         clock: impl Fn() -> Duration,
         topic: &TopicName,
-        partition: PartitionId,
+        route: Route,
         at: Option<GivenOffset>,
         record: &RecordView<'_>,
     ) -> Result<Option<Delivery>, ClientError> {
@@ -192,8 +193,9 @@ impl Accumulator {
             return Ok(None);
         }
 
-        let id = self.queue_of(topic, partition);
+        let id = self.queue_of(topic, route.partition);
         let queue = &mut self.queues[id];
+        queue.topic_id = route.topic_id;
         queue.close_unless_fits(record, at);
 
         let mut changed_at = None;
@@ -306,6 +308,24 @@ impl Accumulator {
     pub fn leaderless(&self) -> impl Iterator<Item = &TopicPartition> {
         let queues = self.schedule.ready(None).map(|id| &self.queues[id]);
         queues.filter(|queue| queue.oldest_unresolved().is_some()).map(|queue| &queue.partition)
+    }
+
+    /// Fails the records that wait for the leader of a deleted partition. `is_deleted` gets each partition
+    /// without a leader, and the id of the topic that its records were queued for.
+    pub fn fail_deleted(&mut self, now: Duration, is_deleted: impl Fn(&TopicPartition, TopicId) -> bool) {
+        for id in Vec::from_iter(self.schedule.ready(None)) {
+            let queue = &mut self.queues[id];
+            if queue.oldest_unresolved().is_none() || !is_deleted(&queue.partition, queue.topic_id) {
+                continue;
+            }
+
+            let error = ClientError::UnknownPartition { partition: queue.partition.clone() };
+            queue.fail_waiting(&error, &mut self.ledger);
+            self.reschedule(now, id);
+            if self.settings.transactional {
+                self.fail_transaction(now, error);
+            }
+        }
     }
 
     /// The queue whose turn it is at `broker`.

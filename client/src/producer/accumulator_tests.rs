@@ -6,7 +6,7 @@ use std::time::Duration;
 use loggos_limits::Backoff;
 use loggos_protocol::batch::{Compression, RecordView, records};
 use loggos_protocol::ids::{
-    BrokerId, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicPartition,
+    BrokerId, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
 };
 use loggos_protocol::kafka::ErrorCode;
 use proptest::prelude::*;
@@ -14,6 +14,7 @@ use proptest::prelude::*;
 use super::accumulator::{Accumulator, Failure, OutgoingBatch, Settings};
 use super::batch_queue::GivenOffset;
 use super::delivery::Delivery;
+use super::routing::Route;
 use crate::error::ClientError;
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -158,8 +159,8 @@ impl World {
         let at = at(partition);
         let record =
             RecordView { timestamp: Timestamp::new(1), value: Some(&bytes), ..RecordView::default() };
-        let Some(delivery) = self.accumulator.push(|| self.now, &at.topic, at.partition, offset, &record)?
-        else {
+        let route = Route { topic_id: TopicId::NONE, partition: at.partition };
+        let Some(delivery) = self.accumulator.push(|| self.now, &at.topic, route, offset, &record)? else {
             return Ok(false);
         };
         self.deliveries.insert(value, delivery);
@@ -514,6 +515,20 @@ fn a_batch_says_at_which_offset_it_goes_and_skips_only_declared_gaps() {
     }
     world.collect();
     assert_eq!(world.acknowledged.values().map(|offset| offset.raw()).collect::<Vec<_>>(), [7, 10, 13]);
+}
+
+#[test]
+fn a_deleted_partition_fails_its_own_records_or_the_whole_transaction() {
+    for (transactional, failed) in [(false, &[2][..]), (true, &[0, 1, 2])] {
+        let mut world = World::with(Settings { transactional, linger: Duration::ZERO, ..settings(true) });
+        (0..3).for_each(|value| world.step(Step::Push(value as i32), value));
+        world.accumulator.route(world.now, |partition| (*partition == at(0)).then_some(BROKER));
+
+        world.accumulator.fail_deleted(world.now, |partition, _| *partition == at(2));
+        world.collect();
+        assert_eq!(Vec::from_iter(world.failed.keys().copied()), failed);
+        assert_eq!(world.failed[&2], ClientError::UnknownPartition { partition: at(2) });
+    }
 }
 
 #[test]

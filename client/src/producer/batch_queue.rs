@@ -12,7 +12,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, Record, RecordView, records};
-use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, TopicName, TopicPartition};
+use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, TopicId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 
 use super::delivery::{Delivery, Outcome, Promise, RecordMeta};
@@ -244,6 +244,8 @@ impl Entry {
 #[derive(Debug)]
 pub(super) struct BatchQueue {
     pub(super) partition: TopicPartition,
+    /// The id of the topic that had this partition when the newest record was queued.
+    pub(super) topic_id: TopicId,
     pub(super) open: Option<Box<Entry>>,
     closed: VecDeque<Box<Entry>>,
     pub(super) in_flight: usize,
@@ -268,6 +270,7 @@ impl BatchQueue {
     pub(super) const fn new(partition: TopicPartition, batch_bytes: usize) -> Self {
         Self {
             partition,
+            topic_id: TopicId::NONE,
             open: None,
             closed: VecDeque::new(),
             in_flight: 0,

@@ -38,7 +38,7 @@ use tokio::time::{timeout, timeout_at};
 
 use self::accumulator::{Accumulator, Settings};
 use self::batch_queue::GivenOffset;
-use self::routing::Routing;
+use self::routing::{Route, Routing};
 use self::shared::Shared;
 use self::supervisor::Supervisor;
 use crate::Security;
@@ -250,8 +250,8 @@ impl Producer {
             return Err(ClientError::Closed);
         }
 
-        if let Some(partition) = self.route(&mut target, message)
-            && let Some(delivery) = self.push(&target, partition, message)?
+        if let Some(route) = self.route(&mut target, message)
+            && let Some(delivery) = self.push(&target, route, message)?
         {
             return Ok(delivery);
         }
@@ -263,18 +263,18 @@ impl Producer {
     async fn wait_and_push(&self, target: Target<'_>, message: &Message) -> Result<Delivery, ClientError> {
         let after = self.shared.config.max_block;
         let deadline = deadline_after(after);
-        let partition = self.refresh_and_route(target, message).await?;
+        let route = self.refresh_and_route(target, message).await?;
 
         loop {
             let mut freed = std::pin::pin!(self.shared.freed.notified());
             // Registered before the attempt, so that space freed in between isn't missed.
             freed.as_mut().enable();
-            if let Some(delivery) = self.push(&target, partition, message)? {
+            if let Some(delivery) = self.push(&target, route, message)? {
                 return Ok(delivery);
             }
 
             if timeout_at(deadline, freed).await.is_err() {
-                let partition = TopicPartition::new(target.topic.clone(), partition);
+                let partition = TopicPartition::new(target.topic.clone(), route.partition);
                 return Err(ClientError::Undelivered {
                     partition,
                     after,
@@ -301,16 +301,16 @@ impl Producer {
     fn push(
         &self,
         target: &Target<'_>,
-        partition: PartitionId,
+        route: Route,
         message: &Message,
     ) -> Result<Option<Delivery>, ClientError> {
         let view = message.view();
         let clock = || self.shared.now();
-        self.shared.with(|accumulator| accumulator.push(clock, target.topic, partition, target.offset, &view))
+        self.shared.with(|accumulator| accumulator.push(clock, target.topic, route, target.offset, &view))
     }
 
     /// Chooses the target's partition, and returns it if the cached metadata has it.
-    fn route(&self, target: &mut Target<'_>, message: &Message) -> Option<PartitionId> {
+    fn route(&self, target: &mut Target<'_>, message: &Message) -> Option<Route> {
         if !target.is_partitioned
             && let Some(partitioner) = &self.partitioner
         {
@@ -322,8 +322,8 @@ impl Producer {
         let mut routing = self.handle.routing.lock();
         let batch_bytes = self.shared.config.batch_bytes;
         let chosen = routing.with(target.topic, |all| all.choose(target.partition, message, batch_bytes))?;
-        target.partition = Some(chosen);
-        target.partition
+        target.partition = Some(chosen.partition);
+        Some(chosen)
     }
 
     fn known_count(&self, topic: &TopicName) -> Option<i32> {
@@ -356,11 +356,11 @@ impl Producer {
         &self,
         mut target: Target<'_>,
         message: &Message,
-    ) -> Result<PartitionId, ClientError> {
+    ) -> Result<Route, ClientError> {
         let deadline = deadline_after(self.shared.config.max_block);
         self.partition_count(target.topic).await?;
-        if let Some(partition) = self.route(&mut target, message) {
-            return Ok(partition);
+        if let Some(route) = self.route(&mut target, message) {
+            return Ok(route);
         }
 
         // The topic may have gained partitions since the last refresh.
@@ -420,10 +420,11 @@ impl Producer {
         message: &Message,
     ) -> Result<PartitionId, ClientError> {
         let mut target = Target::new(topic, fixed, None);
-        match self.route(&mut target, message) {
-            Some(partition) => Ok(partition),
-            None => self.refresh_and_route(target, message).await,
-        }
+        let route = match self.route(&mut target, message) {
+            Some(route) => route,
+            None => self.refresh_and_route(target, message).await?,
+        };
+        Ok(route.partition)
     }
 
     /// Begins an epoch. All records must be resolved.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::ids::{PartitionId, TopicName};
+use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use tokio::sync::watch;
 
 use super::partitioner::{Sticky, of_key};
@@ -19,9 +19,17 @@ pub(super) struct Routing {
     topics: BTreeMap<TopicName, Partitions>,
 }
 
+/// A partition that the metadata had, with the id that its topic had then.
+#[derive(Clone, Copy, Debug)]
+pub struct Route {
+    pub topic_id: TopicId,
+    pub partition: PartitionId,
+}
+
 #[derive(Debug)]
 pub(super) struct Partitions {
     generation: u64,
+    topic_id: TopicId,
     pub count: i32,
     /// Partitions with a leader; all of them when none has one.
     available: Vec<PartitionId>,
@@ -54,7 +62,8 @@ impl Routing {
     fn derive(&mut self, topic: &TopicName) -> Option<&mut Partitions> {
         let metadata = self.cluster.known();
         let before = self.topics.remove(topic);
-        let count = i32::try_from(metadata.require_topic(topic).ok()?.partitions.len()).ok()?;
+        let known = metadata.require_topic(topic).ok()?;
+        let count = i32::try_from(known.partitions.len()).ok()?;
 
         let all = (0..count).map(PartitionId::new);
         let mut available: Vec<_> = all.clone().filter(|id| metadata.leader(topic, *id).is_some()).collect();
@@ -64,7 +73,8 @@ impl Routing {
 
         let first = available[(random() as usize).checked_rem(available.len())?];
         let sticky = before.map_or(Sticky::new(first), |before| before.sticky);
-        let partitions = Partitions { generation: self.generation, count, available, sticky };
+        let partitions =
+            Partitions { generation: self.generation, topic_id: known.id, count, available, sticky };
         Some(self.topics.entry(topic.clone()).or_insert(partitions))
     }
 }
@@ -76,14 +86,15 @@ impl Partitions {
         fixed: Option<PartitionId>,
         message: &Message,
         batch_bytes: usize,
-    ) -> Option<PartitionId> {
-        match (fixed, &message.key) {
-            (Some(fixed), _) => (0..self.count).contains(&fixed.raw()).then_some(fixed),
-            (None, Some(key)) => Some(of_key(key, self.count)),
+    ) -> Option<Route> {
+        let partition = match (fixed, &message.key) {
+            (Some(fixed), _) => (0..self.count).contains(&fixed.raw()).then_some(fixed)?,
+            (None, Some(key)) => of_key(key, self.count),
             (None, None) => {
                 let bytes = message.value.as_ref().map_or(0, bytes::Bytes::len);
-                Some(self.sticky.choose(&self.available, bytes.max(1), batch_bytes))
+                self.sticky.choose(&self.available, bytes.max(1), batch_bytes)
             }
-        }
+        };
+        Some(Route { topic_id: self.topic_id, partition })
     }
 }

@@ -169,6 +169,12 @@ async fn refresh_metadata(shared: &Shared) -> Result<Duration, ClientError> {
         }
     };
 
+    shared.with(|accumulator| {
+        // Records may have been queued by newer metadata than `known`. None is queued under this lock.
+        let newest = shared.cluster.known();
+        accumulator.fail_deleted(shared.now(), |partition, topic_id| newest.is_deleted(partition, topic_id));
+    });
+
     for error in leaderless.values().filter_map(|at| known.require_leader(at).err()) {
         shared.cluster.warn(PRODUCING, &error);
     }

@@ -105,3 +105,21 @@ fn the_spool_of_a_release_is_delivered_topic_by_topic_although_no_input_names_th
     assert_eq!(values(&records(&bootstrap, "debug", 2)), ["debug 1", "debug 2"]);
     assert_eq!(values(&records(&bootstrap, "audit", 2)), ["audit 1", "audit 2"]);
 }
+
+#[test]
+fn a_topic_that_returns_with_fewer_partitions_gets_the_records_of_the_former_ones() {
+    let (server, dir) = start();
+    let bootstrap = server.bootstrap();
+    dir.ok(&format!("topic create debug --partitions 16 --bootstrap {bootstrap}"));
+    let write = |round: &str| (0..8).for_each(|number| dir.write(&format!("{round}{number}.log"), "line\n"));
+    let more = format!("[[files]]\npaths = ['{}']\ntopic = 'debug'\n", dir.path("*.log").display());
+    write("first");
+    let agent = Agent::start(&dir.path(""), &bootstrap, &more);
+    eventually("the first lines are acknowledged", || agent.status()["records_acknowledged"] == 8);
+
+    dir.ok(&format!("topic delete debug --bootstrap {bootstrap}"));
+    write("second");
+    eventually("the next lines are read", || agent.status()["records_read"] == 16);
+    dir.ok(&format!("topic create debug --partitions 1 --bootstrap {bootstrap}"));
+    assert_eq!(records(&bootstrap, "debug", 8).len(), 8);
+}
