@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use loggos_runtime::client_config::ClientConfigError;
 use loggos_runtime::config_file::ReadError;
+use loggos_runtime::exit::Failure;
 use loggos_runtime::http::HttpError;
 use loggos_runtime::telemetry::LogFilterError;
 
@@ -57,7 +58,7 @@ pub enum AgentError {
     #[error("stopped before the end; the next run ships the rest")]
     Interrupted,
     /// `--once` ended with faults: the reason of each, by subject.
-    #[error("the run ended with faults:{}", list(.0))]
+    #[error("the run ended with faults")]
     Faults(BTreeMap<String, String>),
     #[error("{bootstrap} takes no records")]
     Undeliverable { bootstrap: String },
@@ -72,8 +73,12 @@ impl AgentError {
     }
 }
 
-fn list(faults: &BTreeMap<String, String>) -> String {
-    faults.iter().flat_map(|(subject, reason)| ["\n  ", subject, ": ", reason]).collect()
+impl From<AgentError> for Failure {
+    fn from(error: AgentError) -> Self {
+        let AgentError::Faults(faults) = &error else { return Self::failed(error) };
+        let lines = faults.iter().map(|(subject, reason)| format!("{subject}: {reason}"));
+        Self::Listed(format!("{error}:"), lines.collect())
+    }
 }
 
 fn more_paths(count: u64) -> String {

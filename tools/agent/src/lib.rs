@@ -236,7 +236,7 @@ fn start(options: &Options) -> Result<ExitCode, AgentError> {
     let _lock = lock(&config.state_dir)?;
 
     // One thread does all the sending, to keep the agent's footprint small.
-    let work = async { ship(options, (config, security)).await.map_err(exit::Failure::failed) };
+    let work = async { ship(options, (config, security)).await.map_err(exit::Failure::from) };
     Ok(exit::run(&mut tokio::runtime::Builder::new_current_thread(), work))
 }
 
