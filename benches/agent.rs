@@ -53,7 +53,7 @@ struct Options {
 /// A shipper that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Who {
-    /// `loggos agent` on its defaults: LZ4, and each record has its host, path, offset and time.
+    /// `loggos agent` on its defaults: gzip, and each record has its host, path, offset and time.
     Loggos,
     /// imfile and omkafka on their defaults: no compression, and a record is only the line.
     Rsyslog,

@@ -19,6 +19,8 @@ use crate::text::{self, Encoding, LongLines};
 
 /// The delivery timeout: in effect, the agent never gives up on a record.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
+/// The fastest level of gzip. Its default one would take several times the agent's other work.
+const GZIP_LEVEL: i32 = 1;
 /// How long handing a record to the producer may block the send loop.
 const MAX_BLOCK: Duration = Duration::from_secs(1);
 /// The space in a request beside the record's text: headers, key and batch header.
@@ -77,7 +79,7 @@ pub struct Config {
     pub host: String,
     /// Fixed headers of all inputs' records.
     pub headers: headers::Table,
-    /// none, gzip, snappy, lz4 or zstd.
+    /// none, gzip, snappy, lz4 or zstd. Only gzip is read by every client without a further package.
     pub compression: String,
     /// With `--once`, how long failed deliveries are retried, in milliseconds.
     pub once_retry_ms: u64,
@@ -123,7 +125,7 @@ impl Default for Config {
             http_listen: SocketAddr::from(([127, 0, 0, 1], 9645)),
             host: String::new(),
             headers: headers::Table::new(),
-            compression: "lz4".to_owned(),
+            compression: "gzip".to_owned(),
             once_retry_ms: 15_000,
             linger_ms: 100,
             batch_bytes: 64 * 1024,
@@ -567,9 +569,11 @@ impl Config {
             auto_create_topics: true,
             ..ClusterConfig::new(&self.bootstrap)
         };
+        let compression = self.compression()?;
         Ok(ProducerConfig {
             cluster,
-            compression: self.compression()?,
+            compression,
+            level: (compression == Compression::Gzip).then_some(GZIP_LEVEL),
             linger: Duration::from_millis(self.linger_ms),
             batch_bytes: self.batch_bytes,
             max_request_bytes: (self.max_record_bytes + RECORD_OVERHEAD).max(1024 * 1024),
