@@ -538,7 +538,7 @@ mod tests {
         for has_ended in [true, false] {
             assert_eq!(read_outputs([&[1, 2], &[3]], has_ended).await, (vec![2, 1], 0));
             assert_eq!(read_outputs([&[1, 3], &[2]], has_ended).await, (vec![3], 0));
-            assert_eq!(read_outputs([&[1, 4], &[2]], has_ended).await, (vec![3], 1));
+            assert_eq!(read_outputs([&[1, 5], &[2]], has_ended).await, (vec![3], 2));
         }
     }
 

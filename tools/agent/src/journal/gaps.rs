@@ -2,12 +2,16 @@
 //!
 //! journald numbers the entries of all its files in one sequence, and deletes whole files. It may keep a
 //! user's file and delete the system's, so entries can be missing behind one that is still there. In the
-//! machine's whole journal, each hole in the numbers of one boot is therefore a loss.
+//! machine's whole journal, a hole in the numbers of one boot is therefore a loss.
+//!
+//! A single missing number far from other holes is none. journald numbers an entry before it knows that the
+//! file has room, and after a rotation writes that entry again under the next number.
 //!
 //! A part of a journal has holes by nature. There, each run of `journalctl` begins at the last entry that was
 //! read, and only the absence of that entry shows a loss.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::cursor;
@@ -16,6 +20,8 @@ use super::cursor;
 const JUMPS_TRUSTED_FOR: Duration = Duration::from_secs(60);
 /// Entries of one moment in different files can come out of order. A longer step back is a new numbering.
 const REORDER_LIMIT: u64 = 64;
+/// Holes that are fewer numbers apart are too close to come from two rotations.
+const ROTATION_DISTANCE: u64 = 64;
 /// A follower that reads entries within this time has not been overtaken by a deletion.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
 
@@ -37,6 +43,14 @@ pub struct Missing {
     pub has_unknown: bool,
 }
 
+/// Numbers in a row that no entry has.
+#[derive(Clone, Copy, Debug)]
+struct Hole {
+    /// The number after the hole.
+    end: u64,
+    is_counted: bool,
+}
+
 #[derive(Debug, Default)]
 pub struct Gaps {
     /// Set for the machine's whole journal, to the time of day of the section's first start. Older holes are
@@ -48,6 +62,9 @@ pub struct Gaps {
     highest_sent: u64,
     /// The skipped numbers whose entries may yet come out of order.
     awaited: BTreeSet<u64>,
+    last_hole: Option<Hole>,
+    /// The last hole among the entries that were sent.
+    last_hole_sent: Option<Hole>,
     /// The last entry was the one at which this run was asked to begin, so its number is current.
     is_at_start: bool,
     /// When a jump was last checked, unless entries were missing.
@@ -65,6 +82,7 @@ impl Gaps {
         // This run repeats what the last one has read and not sent.
         self.missing = Missing::default();
         self.awaited.clear();
+        self.last_hole = self.last_hole_sent;
 
         let number = cursor::sequence_number(first).unwrap_or(0);
         let came_late = last_read == Some(first) && is_just_below(number, self.highest_sent);
@@ -80,7 +98,7 @@ impl Gaps {
             || (self.counts_holes_since.is_some() && cursor::is_same_boot(last_read, first));
         let between = if is_comparable { cursor::numbers_between(last_read, first) } else { None };
         match between {
-            Some(entries) => self.count(entries),
+            Some(entries) => self.count(number.saturating_sub(entries)..number),
             None => self.missing.has_unknown = true,
         }
         self.jump_checked_at = None;
@@ -95,8 +113,7 @@ impl Gaps {
             self.highest = highest;
         }
 
-        let overdue = self.awaited.extract_if(.., |number| !is_just_below(*number, self.highest)).count();
-        self.count(overdue as u64);
+        self.count_awaited_below(self.highest.saturating_sub(REORDER_LIMIT - 1));
         step
     }
 
@@ -135,14 +152,35 @@ impl Gaps {
             }
         }
 
-        let recent = hole.min(REORDER_LIMIT);
-        self.awaited.extend(number - recent..number);
-        self.count(hole - recent);
+        let first_awaited = number - hole.min(REORDER_LIMIT);
+        self.count_awaited_below(number.saturating_sub(REORDER_LIMIT));
+        self.count(highest + 1..first_awaited);
+        self.awaited.extend(first_awaited..number);
         Step::Take
     }
 
-    const fn count(&mut self, entries: u64) {
-        self.missing.entries = self.missing.entries.saturating_add(entries);
+    fn count_awaited_below(&mut self, end: u64) {
+        while let Some(number) = self.awaited.first().copied().filter(|number| *number < end) {
+            self.awaited.remove(&number);
+            self.count(number..number + 1);
+        }
+    }
+
+    /// Counts the entries of a hole, unless a rotation explains it. Call it in the order of the numbers.
+    fn count(&mut self, hole: Range<u64>) {
+        if hole.is_empty() {
+            return;
+        }
+
+        let entries = hole.end - hole.start;
+        let near = self.last_hole.filter(|last| last.end.abs_diff(hole.start) < ROTATION_DISTANCE);
+        let is_counted = entries > 1 || near.is_some();
+        self.last_hole = Some(Hole { end: hole.end, is_counted });
+
+        if is_counted {
+            let earlier = u64::from(near.is_some_and(|last| !last.is_counted));
+            self.missing.entries = self.missing.entries.saturating_add(entries).saturating_add(earlier);
+        }
     }
 
     fn check_jump(&mut self, previous: &str, next: &str, now: Duration) -> Step {
@@ -163,8 +201,8 @@ impl Gaps {
     /// What was found to be missing since the last call, with the awaited entries. Call it when the entries
     /// so far are sent.
     pub fn take_missing(&mut self) -> Missing {
-        let awaited = std::mem::take(&mut self.awaited);
-        self.count(awaited.len() as u64);
+        self.count_awaited_below(u64::MAX);
+        self.last_hole_sent = self.last_hole;
         self.highest_sent = self.highest;
         std::mem::take(&mut self.missing)
     }
@@ -250,10 +288,40 @@ mod tests {
 
     #[test]
     fn a_late_entry_fills_only_its_own_hole() {
-        for (numbers, lost) in [(&[5, 8, 7, 9][..], 1), (&[5, 1_006, 1_005], 999), (&[5, 7, 4, 200], 193)] {
+        for (numbers, lost) in [(&[5, 9, 7, 10][..], 2), (&[5, 1_006, 1_005], 999), (&[5, 7, 4, 200], 193)] {
             let journal = Vec::from_iter(numbers.iter().map(|number| entry("system", *number, 200)));
             assert_eq!(count(WHOLE, None, &journal, false), lost, "{numbers:?}");
         }
+    }
+
+    #[test]
+    fn a_single_missing_number_counts_only_near_another_hole() {
+        let holes: [(&[u64], u64); 6] = [
+            (&[100], 0),
+            (&[100, 451, 802], 0),
+            (&[100, 101], 2),
+            (&[100, 164], 2),
+            (&[100, 101, 130, 400], 3),
+            (&[100, 110, 120], 3),
+        ];
+        for (missing, lost) in holes {
+            let numbers = (1..1_000).filter(|number| !missing.contains(number));
+            let journal = Vec::from_iter(numbers.map(|number| entry("system", number, 200)));
+            assert_eq!(count(WHOLE, None, &journal, false), lost, "{missing:?}");
+        }
+    }
+
+    #[test]
+    fn a_single_missing_number_that_two_runs_find_is_not_near_itself() {
+        let journal = Vec::from_iter((5..6).chain(7..100).map(|number| entry("system", number, 200)));
+        let mut gaps = Gaps::new(WHOLE);
+        for _ in 0..2 {
+            gaps.first(Some(&journal[0]), &journal[0]);
+            for pair in journal.windows(2) {
+                gaps.next(&pair[0], &pair[1], NOW, true);
+            }
+        }
+        assert_eq!(gaps.take_missing(), Missing::default());
     }
 
     #[test]
