@@ -2,6 +2,7 @@
 //! [`Disk`] trait, through which `tail` sees a real or a simulated file system. Pure.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::Read;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -20,6 +21,11 @@ pub const NANOS_PER_SECOND: u64 = 1_000_000_000;
 const COMPRESSED: [&str; 4] = [".gz", ".zst", ".xz", ".bz2"];
 /// Extensions of compressed files that it can't read.
 const UNSUPPORTED: [&str; 4] = [".Z", ".zip", ".lz4", ".7z"];
+pub const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
+/// Where the first header of a tar file has its magic.
+const TAR_MAGIC_OFFSET: usize = 257;
+/// The magics of POSIX and of GNU tar. Each has a zero byte, so no text is taken for one.
+const TAR_MAGICS: [&[u8; 8]; 2] = [b"ustar\x0000", b"ustar  \0"];
 
 /// A file as the kernel identifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -177,6 +183,9 @@ pub struct Fingerprint {
     /// The generation in which the position lies. It goes wherever the position goes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<GenerationId>,
+    /// The file is a tar file. Its members may be any files, with any secrets, so none of it is ever sent.
+    #[serde(default, rename = "tar", skip_serializing_if = "std::ops::Not::not")]
+    pub is_tar: bool,
 }
 
 impl Fingerprint {
@@ -197,6 +206,8 @@ impl Fingerprint {
 
     /// Records the first bytes. Zeros at their end are left out: a writer may have preallocated them.
     pub fn set_head(&mut self, start: u64, bytes: &[u8]) {
+        self.is_tar = begins_tar(bytes);
+
         let bytes = trim_zeros(bytes);
         let line = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |at| at + 1);
         self.first = Span::new(start, &bytes[..line]);
@@ -232,6 +243,21 @@ impl Fingerprint {
     pub fn matches(&self, file: &FileStat, disk: &mut dyn Disk) -> bool {
         self.is_in(file, disk).unwrap_or(false)
     }
+}
+
+/// Whether a file that begins with `head` is a tar file, also behind gzip under a name such as `.tgz`.
+fn begins_tar(head: &[u8]) -> bool {
+    let has_magic = |header: &[u8]| {
+        header
+            .get(TAR_MAGIC_OFFSET..)
+            .is_some_and(|rest| TAR_MAGICS.iter().any(|magic| rest.starts_with(*magic)))
+    };
+    if !head.starts_with(&GZIP_MAGIC) {
+        return has_magic(head);
+    }
+
+    let mut header = [0; TAR_MAGIC_OFFSET + TAR_MAGICS[0].len()];
+    flate2::bufread::GzDecoder::new(head).read_exact(&mut header).is_ok() && has_magic(&header)
 }
 
 /// Reads up to `count` bytes.

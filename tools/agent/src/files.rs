@@ -441,6 +441,10 @@ impl Follower {
                 (Reason::Lost, format!("{} had {} bytes, and could never be read", file.path, file.len))
             }
             Cause::Skipped(file) => (Reason::Skipped, format!("{} has {} bytes", file.path, file.len)),
+            Cause::Excluded(file) => {
+                (Reason::SkippedAsExcluded, format!("{} has {} bytes", file.path, file.len))
+            }
+            Cause::Gap => (Reason::Lost, "files may have come and gone between two looks".to_owned()),
         };
         self.status.unread.report_loss(path, reason, &detail);
     }

@@ -69,7 +69,7 @@ impl Selector {
         self.patterns.iter().any(|pattern| pattern.matches(path))
     }
 
-    fn excludes(&self, path: &str) -> bool {
+    pub fn excludes(&self, path: &str) -> bool {
         self.exclude.iter().any(|pattern| pattern.matches(path))
     }
 }

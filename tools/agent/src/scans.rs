@@ -1,5 +1,5 @@
-//! When each pattern's directories were last seen in full. An archive that no log knows is read only if it is
-//! from after that time. Pure.
+//! When each pattern's directories were last seen in full. A rotated file that no log knows is read only if
+//! it is from after that time. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,7 +10,7 @@
 //! | `sightings` | the id of each generation |
 //! | `owners` | which log has a file or its lines |
 //! | `census` | which files are read, passed over or lost |
-//! | `compressed` | archives whose plain files were never seen |
+//! | `orphans` | rotated files whose paths have had no log |
 //! | `unreadable` | rotated files that can't be read yet |
 //! | `denied` | generations whose files may not be opened any more |
 //! | `succession` | which files are finished, and so are no loss when they go |
@@ -24,13 +24,13 @@
 //! [`Disk`] and the time is passed in, so the tests run all of this on a simulation.
 
 mod census;
-mod compressed;
 mod denied;
 mod ending;
 mod inherited;
 mod locating;
 mod log;
 mod names;
+mod orphans;
 mod owners;
 mod ownership;
 mod reading;
@@ -128,7 +128,7 @@ pub struct Tail<D> {
     pub idle_after: Duration,
     /// When the caller last came late to look for changes. It has seen no file be idle before that.
     pub stalled_until: Option<Duration>,
-    /// For each pattern, the time before which no unknown archive is read.
+    /// For each pattern, the time before which no orphan is read.
     cutoffs: Cutoffs,
     inputs: Vec<Arc<Input>>,
     rotated_wait: Duration,
@@ -149,10 +149,14 @@ pub struct Tail<D> {
     held: BTreeMap<Arc<str>, Duration>,
     /// When the newest file of each family was begun.
     families: BTreeMap<Family, u64>,
+    /// The directories of the logs whose inputs have a `rotated-to`.
+    rotating_directories: BTreeSet<Arc<str>>,
+    /// For some families, a log and its last file, which has gone in a stall and has no successor so far.
+    gone_in_stall: BTreeMap<Family, (Arc<str>, FileStat)>,
     /// The siblings that logs need and can't read.
     unreadable: BTreeMap<Arc<str>, Unreadable>,
-    /// The archives from after their cutoff that have had their census.
-    classified_archives: BTreeMap<Arc<str>, FileStat>,
+    /// The orphans from after their cutoff that have had their census.
+    classified_orphans: BTreeMap<Arc<str>, FileStat>,
     changes: BTreeMap<Arc<str>, Change>,
     output: Vec<Output>,
     buffer: Vec<u8>,
@@ -188,7 +192,9 @@ impl<D: Disk> Tail<D> {
             held: BTreeMap::new(),
             families: BTreeMap::new(),
             unreadable: BTreeMap::new(),
-            classified_archives: BTreeMap::new(),
+            rotating_directories: BTreeSet::new(),
+            gone_in_stall: BTreeMap::new(),
+            classified_orphans: BTreeMap::new(),
             changes: BTreeMap::new(),
             output: Vec::new(),
             buffer: vec![0; CHUNK],
@@ -236,16 +242,17 @@ impl<D: Disk> Tail<D> {
         }
 
         let seen = self.disk.stat(path);
-        if let Ok(at) = &seen {
-            self.notice_archive(at);
-            if self.unreadable.contains_key(path) {
-                return;
-            }
-        } else {
-            self.classified_archives.remove(path);
+        let selection = select(&self.inputs, path);
+        match &seen {
+            Ok(_) if matches!(selection, Selection::By(_)) && !has_compressed_name(path) => {}
+            Ok(at) => self.notice_orphan(at),
+            Err(_) => _ = self.classified_orphans.remove(path),
+        }
+        if seen.is_ok() && self.unreadable.contains_key(path) {
+            return;
         }
 
-        match (select(&self.inputs, path), seen) {
+        match (selection, seen) {
             (Selection::By(_), Ok(_)) if has_compressed_name(path) => {
                 self.report(path, Reason::Compressed, String::new())
             }
@@ -378,6 +385,11 @@ impl<D: Disk> Tail<D> {
     fn note(&mut self, path: &Arc<str>, change: Change) {
         let noted = self.changes.entry(Arc::clone(path)).or_insert(change);
         *noted = change.max(*noted);
+    }
+
+    /// Whether the caller has just come late to look for changes.
+    fn was_stalled(&self) -> bool {
+        self.stalled_until.is_some_and(|end| self.now < end + self.idle_after)
     }
 
     fn owners(&mut self) -> Owners<'_> {

@@ -36,9 +36,12 @@ pub enum Reason {
     /// It is a pipe, socket or device.
     NotAFile,
     Excluded,
+    /// It is excluded, and may be the rotated form of a selected file that the agent has not seen.
+    #[serde(rename = "excluded")]
+    ExcludedOrphan,
     /// `ignore-older-ms` applies.
     TooOld,
-    /// It is compressed, and no rotated file with unread lines.
+    /// It is a tar file, or is compressed and no rotated file with unread lines.
     Compressed,
     /// It is read under another path.
     Duplicate,
@@ -47,6 +50,9 @@ pub enum Reason {
     /// It was rotated unseen, to a directory or a name that the agent doesn't read.
     #[serde(rename = "lost")]
     Skipped,
+    /// It was rotated unseen, to a name that is excluded.
+    #[serde(rename = "lost")]
+    SkippedAsExcluded,
 }
 
 impl Reason {
@@ -59,8 +65,11 @@ impl Reason {
             Self::Unreadable => "the path is unreadable; the agent will try again",
             Self::NotAFile => "the path is not read because it is not a regular file",
             Self::Excluded => "the file is not read because it is excluded",
+            Self::ExcludedOrphan => {
+                "the file is not read because it is excluded; if it is a rotated log, its lines are missing"
+            }
             Self::TooOld => "the file is too old; only new lines will be read",
-            Self::Compressed => "the file is not followed because it is compressed",
+            Self::Compressed => "the file is not followed because it is compressed or a tar file",
             Self::Duplicate => "the file is not read a second time",
             Self::Lost => {
                 "a file of this log has gone; any lines after the last position are lost; keep more rotated \
@@ -70,12 +79,16 @@ impl Reason {
                 "a rotated file of this log was skipped, and its lines are missing; name its directory in \
                  rotated-to, or if it is beside the log, match its name in paths"
             }
+            Self::SkippedAsExcluded => {
+                "a rotated file of this log was skipped because it is excluded, and its lines are missing; to \
+                 have such files read, remove their pattern from exclude"
+            }
         }
     }
 
     /// Whether it tells of an event in the past, and not of a path's present state.
     const fn is_loss(self) -> bool {
-        matches!(self, Self::Lost | Self::Skipped)
+        matches!(self, Self::Lost | Self::Skipped | Self::SkippedAsExcluded)
     }
 
     /// Whether it is about a pattern, and not about a path.
@@ -122,7 +135,7 @@ impl Unread {
 
         let path = &**path;
         let detail = Some(detail).filter(|detail| !detail.is_empty());
-        if reason.is_failure() || reason.is_of_pattern() {
+        if reason.is_failure() || reason.is_of_pattern() || reason == Reason::ExcludedOrphan {
             tracing::warn!(path, detail, "{}{more}", reason.message());
         } else {
             tracing::info!(path, detail, "{}{more}", reason.message());

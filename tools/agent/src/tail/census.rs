@@ -6,7 +6,7 @@
 //! that it is old or has never been at the log's path.
 //!
 //! No verdict depends on another file's entry. So a census lists only the files that a change concerns: those
-//! of one log that its cursor and archive don't have yet, or a new archive. The rest keep their verdicts, and
+//! of one log that its cursor and archive don't have yet, or a new orphan. The rest keep their verdicts, and
 //! a rotation costs the same however many logs share the directory.
 
 use super::log::{Generation, Log};
@@ -31,9 +31,18 @@ pub enum Name {
     /// In a subdirectory that `rotated-to` doesn't name, or of the family to which the log's last file went.
     /// Such a file may as well be another program's.
     Distant,
-    /// The compressed form of a path that an input selects. The input wants what was written from `cutoff` to
-    /// `latest`.
-    Archive { cutoff: u64, latest: u64 },
+    /// The compressed or rotated form of a path that an input selects.
+    Orphan {
+        /// The input wants what was written from `cutoff` to `latest`.
+        cutoff: u64,
+        latest: u64,
+        /// The file is plain, or the agent can decompress it.
+        is_supported: bool,
+        /// The input excludes the file's own name, and no log is at the selected path.
+        is_excluded: bool,
+        /// A log's name differs from the selected path only in numbers and dates.
+        has_known_family: bool,
+    },
 }
 
 /// What the saved fingerprints show about a file.
@@ -44,6 +53,8 @@ pub enum Contents {
     /// The file is empty, or the log has its lines in another file.
     Known,
     OfOtherLog,
+    /// The file is a tar file, and so is no log's.
+    Tar,
     /// Nothing: the file has other lines, is an incomplete archive, or was not examined.
     Unknown,
     /// The file can't be opened.
@@ -61,6 +72,8 @@ pub struct State {
     pub live_birth: Option<u64>,
     /// Distant files that were last written until this time are older than the log, or have been counted.
     pub seen_until: u64,
+    /// The last known file at the log's path has gone, and has left no copy.
+    pub is_last_gone: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,13 +83,30 @@ pub enum Verdict {
     Finished,
     BeforeStart,
     OtherLogs,
+    /// The user's exclusion wins, and nothing shows that the file is a log's.
+    Excluded,
     /// The file has lines that no log will read.
     Lost,
 }
 
-/// The verdict of each file, in the listing's order.
-pub fn take<'a>(listing: impl IntoIterator<Item = &'a Entry>, state: &State) -> Vec<Verdict> {
-    listing.into_iter().map(|entry| entry.verdict(state)).collect()
+#[derive(Debug)]
+pub struct Census {
+    /// The verdict of each file, in the listing's order.
+    pub verdicts: Vec<Verdict>,
+    /// Files may have come and gone unseen. A rotator deletes the oldest file first, so only a known file
+    /// that is still there shows that all later ones are listed.
+    pub has_gap: bool,
+}
+
+pub fn take<'a>(listing: impl IntoIterator<Item = &'a Entry>, state: &State) -> Census {
+    let mut census = Census { verdicts: Vec::new(), has_gap: false };
+    for entry in listing {
+        let verdict = entry.verdict(state);
+        let is_unseen = verdict == Verdict::Reading && entry.contents != Contents::Own;
+        census.has_gap |= is_unseen && state.is_last_gone;
+        census.verdicts.push(verdict);
+    }
+    census
 }
 
 impl Entry {
@@ -86,6 +116,8 @@ impl Entry {
             Contents::Own => return Verdict::Reading,
             Contents::Known => return Verdict::Finished,
             Contents::OfOtherLog => return Verdict::OtherLogs,
+            Contents::Tar if self.name.is_excluded() => return Verdict::Excluded,
+            Contents::Tar => return Verdict::OtherLogs,
             Contents::Unknown | Contents::Denied => {}
         }
 
@@ -95,18 +127,22 @@ impl Entry {
         match self.name {
             Name::Sibling { .. } if self.was_at_path(state) => Verdict::Reading,
             Name::Sibling { .. } => Verdict::OtherLogs,
-            Name::Archive { .. } if self.at.is_compressed() => Verdict::Reading,
-            // The agent can't decompress this format.
-            Name::Archive { .. } => Verdict::Lost,
-            Name::Distant => Verdict::Lost,
+            Name::Orphan { is_excluded: false, is_supported: true, .. } => Verdict::Reading,
+            Name::Orphan { is_excluded: true, has_known_family: false, .. } => Verdict::Excluded,
+            Name::Orphan { .. } | Name::Distant => Verdict::Lost,
         }
+    }
+
+    /// The loss of a file with the verdict [`Verdict::Lost`].
+    pub fn loss(&self) -> Loss {
+        Loss::of_unread(&self.at, if self.name.is_excluded() { Cause::Excluded } else { Cause::Skipped })
     }
 
     fn is_old(&self, state: &State) -> bool {
         match self.name {
             Name::Sibling { .. } => state.cutoff.is_some_and(|cutoff| self.at.mtime < cutoff),
             Name::Distant => self.at.mtime <= state.seen_until,
-            Name::Archive { cutoff, latest } => !is_since(&self.at, cutoff) || self.at.mtime > latest,
+            Name::Orphan { cutoff, latest, .. } => !is_since(&self.at, cutoff) || self.at.mtime > latest,
         }
     }
 
@@ -122,6 +158,10 @@ impl Entry {
 }
 
 impl Name {
+    const fn is_excluded(self) -> bool {
+        matches!(self, Self::Orphan { is_excluded: true, .. })
+    }
+
     /// Whether this name of `file` is evidence enough of a rotation. `known` is how the log's last rotated
     /// file was named.
     pub fn is_rotated(self, file: &FileStat, known: Option<Scheme>) -> bool {
@@ -143,15 +183,16 @@ impl State {
             cutoff: log.cursor.cutoff,
             live_birth: live.map(|file| file.at.id.birth),
             seen_until,
+            is_last_gone: false,
         }
     }
 }
 
-/// Whether an archive was created and written at `cutoff` or later.
-pub const fn is_since(archive: &FileStat, cutoff: u64) -> bool {
+/// Whether a file was created and written at `cutoff` or later.
+pub const fn is_since(file: &FileStat, cutoff: u64) -> bool {
     // Some compressors round the time down to the second.
-    let rounding = if archive.mtime.is_multiple_of(NANOS_PER_SECOND) { NANOS_PER_SECOND - 1 } else { 0 };
-    archive.mtime.saturating_add(rounding) >= cutoff && (archive.id.birth == 0 || archive.id.birth >= cutoff)
+    let rounding = if file.mtime.is_multiple_of(NANOS_PER_SECOND) { NANOS_PER_SECOND - 1 } else { 0 };
+    file.mtime.saturating_add(rounding) >= cutoff && (file.id.birth == 0 || file.id.birth >= cutoff)
 }
 
 /// A file whose lines may be missing.
@@ -171,17 +212,21 @@ pub enum Cause {
     NeverReadable(FileStat),
     /// The file was rotated unseen, and neither its name nor a fingerprint allows reading it.
     Skipped(FileStat),
+    /// The file was rotated unseen, to a name that is excluded.
+    Excluded(FileStat),
+    /// Files may have come and gone unseen, after the last known one.
+    Gap,
 }
 
 impl Loss {
-    /// The loss of a listed file with the verdict [`Verdict::Lost`].
-    pub fn of_listed(file: &FileStat) -> Self {
-        Self::of_unread(file, Cause::Skipped)
+    /// The loss of the unseen files that may have followed `last`. They count as one.
+    pub fn of_gap_after(last: &FileStat) -> Self {
+        Self { id: Some(GenerationId::new(None, &last.path, last, Default::default())), cause: Cause::Gap }
     }
 
     /// The loss of a generation that its log gives up. There is none if the agent has seen its end.
     pub fn of_generation(file: &Generation) -> Option<Self> {
-        let is_whole = file.is_read() || file.is_superseded;
+        let is_whole = file.is_read() || file.is_superseded || file.print.is_tar;
         (!is_whole).then(|| Self { id: file.print.generation, cause: Cause::Gone(file.print.position()) })
     }
 

@@ -17,7 +17,7 @@ use super::ownership::Claim;
 use super::rotation::{Findings, Search};
 use super::survey::Survey;
 use super::{Change, Output, Save, Tail, denied, inherited, shortened, sightings};
-use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
+use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, GZIP_MAGIC, uncompressed_name};
 use crate::input::Input;
 use crate::pattern::split;
 use crate::unread::Reason;
@@ -29,7 +29,6 @@ const UNMOUNTED_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// A log keeps this many of its unread rotated files open, so that they can still be read after a deletion.
 /// An open file keeps its disk space, so without a limit a long outage would undo rotation and fill the disk.
 const OPEN_ROTATED_LIMIT: usize = 8;
-const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 
 /// The result of a search during which no file has moved. Both kinds have the sightings to be saved.
 enum Searched {
@@ -168,6 +167,9 @@ impl<D: Disk> Tail<D> {
         self.set_unreadable(path, &findings.unreadable);
         self.save_sightings(path, &sightings);
         self.report_losses(path, findings.losses);
+        if let Some(gone) = findings.gone_last.filter(|_| self.was_stalled()) {
+            self.gone_in_stall.insert(log.family, (Arc::clone(path), gone));
+        }
 
         // A newer cursor ends the saved sightings, so that their loss is not reported again.
         if !std::mem::take(&mut log.sightings).is_empty() {
@@ -238,7 +240,7 @@ impl<D: Disk> Tail<D> {
         let unchecked = log.cursor.files.iter().filter(|file| log.is_restored || file.denial.is_some());
         let unchecked = Vec::from_iter(unchecked.cloned());
         let follows_crash = self.follows_crash && log.is_restored;
-        let was_stalled = self.stalled_until.is_some_and(|end| self.now < end + self.idle_after);
+        let was_stalled = self.was_stalled();
         let before = self.logs.get(&log.path)?;
         let search = Search {
             log,
@@ -316,6 +318,9 @@ impl<D: Disk> Tail<D> {
 
     /// Removes the logs whose files have been gone for long enough.
     pub fn expire_deleted(&mut self) {
+        // The caller has noticed all paths by now, so these files have no successor from their stall.
+        self.gone_in_stall.clear();
+
         let log_count = self.logs.len();
         let idle = self.logs.values().filter(|log| log.cursor.files.is_empty() || log.input.is_none());
         let paths: Vec<_> = idle.map(|log| Arc::clone(&log.path)).collect();

@@ -108,6 +108,10 @@ pub struct Generation {
     /// Set only while the generation is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub denial: Option<Denial>,
+    /// Its file was emptied for it without a copy, as in a ring of names. This was the file's time when the
+    /// agent saw that.
+    #[serde(default, rename = "reused-at", skip_serializing_if = "Option::is_none")]
+    pub reused_at: Option<u64>,
     /// When its `state` last changed.
     #[serde(skip)]
     pub moved: Duration,
@@ -247,6 +251,7 @@ impl Cursor {
                 precedes_gap: false,
                 is_finished: false,
                 denial: None,
+                reused_at: None,
                 moved: now,
                 grown: now,
                 at_end: false,

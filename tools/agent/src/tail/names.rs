@@ -154,6 +154,16 @@ pub fn origins(name: &str) -> impl Iterator<Item = String> {
     suffixed.chain(stem.match_indices(SEPARATORS).map(move |(at, _)| [&stem[..at], extension].concat()))
 }
 
+/// `name`, and then the names from which rotation may have made it by adding a suffix, longest first.
+pub fn without_stamps(name: &str) -> impl Iterator<Item = &str> {
+    let is_stamped = move |shorter: &&str| {
+        RotatedName::parse(shorter, name)
+            .is_some_and(|rotated| !matches!(rotated.scheme.stamp, Stamp::Instance | Stamp::Other))
+    };
+    let shorter = name.rmatch_indices(SEPARATORS).map(|(at, _)| &name[..at]);
+    std::iter::once(name).chain(shorter.filter(is_stamped))
+}
+
 /// A name's stem, and its extension with the dot.
 pub fn split_extension(name: &str) -> (&str, &str) {
     let is_extension = |text: &str| text.len() <= EXTENSION_LIMIT && text.chars().all(char::is_alphabetic);

@@ -31,26 +31,31 @@ impl Owners<'_> {
         }
 
         // A file that can't be read may have lines all the same.
-        let is_known = self.is_blank_or_copy(file, log, vanished, queued).unwrap_or(false);
+        let contents = self.compare(file, log, vanished, queued).unwrap_or(Contents::Unknown);
         self.disk.close(file.id);
-        if is_known { Contents::Known } else { Contents::Unknown }
+        contents
     }
 
-    fn is_blank_or_copy(
+    fn compare(
         &mut self,
         file: &FileStat,
         log: &Log,
         vanished: &[Archived],
         queued: &[FileStat],
-    ) -> io::Result<bool> {
+    ) -> io::Result<Contents> {
         let disk = &mut *self.disk;
+        if Fingerprint::take(file, 0, disk)?.is_tar {
+            return Ok(Contents::Tar);
+        }
+
         let whole = Fingerprint::take(file, disk.length(file)?, disk)?;
         let found = log.cursor.files.iter().filter(|own| own.state != FileState::Missing);
         let gone = vanished.iter().filter(|old| old.role == Role::Read).map(|old| &old.print);
         let mut read = log.owned().map(|(_, print)| print).chain(gone);
-        Ok(whole.is_blank()
+        let is_known = whole.is_blank()
             || found.map(|own| &own.at).chain(queued).any(|own| whole.matches(own, disk))
-            || read.any(|print| print.position() == whole.position() && print.matches(file, disk)))
+            || read.any(|print| print.position() == whole.position() && print.matches(file, disk));
+        Ok(if is_known { Contents::Known } else { Contents::Unknown })
     }
 
     /// Whether a log other than `except` has this very file, or has had it before its compression.

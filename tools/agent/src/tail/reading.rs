@@ -156,6 +156,12 @@ impl Turn<'_> {
             return Ok(false);
         }
 
+        // Every byte that is sent passes here, so no way of finding a file can ship a tar file.
+        if file.print.is_tar {
+            file.at_end = true;
+            return Ok(true);
+        }
+
         file.at_end = count < buffer.len();
         let mut bytes = &buffer[overlap..count];
         // The position stays before a final run of zeros, which a writer that preallocates will overwrite.

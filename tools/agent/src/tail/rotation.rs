@@ -64,6 +64,8 @@ pub struct Findings {
     pub unreadable: Vec<(FileStat, io::Error)>,
     /// The awaited files that have gone.
     pub vanished: Vec<FileStat>,
+    /// The file that was at the path has gone without a name or a copy, and the census has found no gap.
+    pub gone_last: Option<FileStat>,
     pub losses: Vec<Loss>,
 }
 
@@ -130,7 +132,7 @@ impl Search<'_> {
         }
 
         let state = self.list_distant(survey, &vanished, &mut listing);
-        self.take_census(listing, &state)?;
+        self.take_census(listing, state, survey)?;
         self.order_queued(&survey.siblings, older);
         self.extend_live_head();
 
@@ -403,7 +405,10 @@ impl Search<'_> {
                 file.at_end = false;
             }
             _ => {
-                self.log.cursor.add(live.clone(), print, FileState::Live, self.now);
+                let newest = self.log.cursor.files.last();
+                let is_reused = self.findings.truncated && newest.is_some_and(Generation::is_truncated);
+                let file = self.log.cursor.add(live.clone(), print, FileState::Live, self.now);
+                file.reused_at = is_reused.then_some(live.mtime);
             }
         }
     }

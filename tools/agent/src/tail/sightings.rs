@@ -91,7 +91,8 @@ fn may_be_copy(archive: &FileStat, before: &Log, after: &Log, disk: &mut dyn Dis
 }
 
 fn unidentified(files: &mut [Generation]) -> impl Iterator<Item = &mut Generation> {
-    files.iter_mut().filter(|file| file.print.generation.is_none() && !file.print.is_blank())
+    let with_lines = files.iter_mut().filter(|file| !file.print.is_blank() && !file.print.is_tar);
+    with_lines.filter(|file| file.print.generation.is_none())
 }
 
 /// The index of the sighting whose first bytes a generation has. Of several, it is the one of the same file,

@@ -2,11 +2,14 @@
 //! a newer file of its family. A finished file is still followed, but is no loss when it goes. Pure.
 
 use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use super::log::{FileState, Log};
+use super::census::Loss;
+use super::log::{FileState, Generation, Log};
 use super::{Change, Tail};
 use crate::file_identity::{Disk, FileStat};
+use crate::pattern::split;
 
 /// A program may flush its old file for this long after it has begun the next one.
 const FLUSH_NANOS: u64 = 500_000_000;
@@ -16,10 +19,10 @@ fn begun(file: &FileStat) -> u64 {
     if file.id.birth == 0 { file.mtime } else { file.id.birth.min(file.mtime) }
 }
 
-/// The file at a log's path, unless the path has had others. A program that rotates comes back to its path,
-/// so that has no successor.
-fn only_file(log: &Log) -> Option<&FileStat> {
-    if log.cursor.serial == 1 { Some(&log.cursor.live()?.at) } else { None }
+/// The generation at a log's path, unless others have been rotated from there. A program that rotates stays
+/// at its path, so that has no successor.
+fn only_file(log: &Log) -> Option<&Generation> {
+    log.cursor.live().filter(|file| log.cursor.serial == 1 || file.reused_at.is_some())
 }
 
 impl<D: Disk> Tail<D> {
@@ -27,10 +30,25 @@ impl<D: Disk> Tail<D> {
     /// so rotated files count too. An archive does not: it is begun after the file that follows its original.
     pub(super) fn join_family(&mut self, path: &str) {
         let Some(log) = self.logs.get(path) else { return };
+        if log.input.as_ref().is_some_and(|input| !input.rotated_to.is_empty()) {
+            self.rotating_directories.insert(split(path).0.into());
+        }
+
         let plain = log.owned().filter(|(file, _)| !file.is_compressed());
-        if let Some(last) = plain.map(|(file, _)| begun(file)).max() {
-            let newest = self.families.entry(log.family).or_default();
-            *newest = last.max(*newest);
+        let reuse = log.cursor.live().and_then(|file| file.reused_at);
+        let last = plain.map(|(file, _)| begun(file)).chain(reuse).max().unwrap_or(0);
+        let newest = self.families.entry(log.family).or_default();
+        if last <= *newest {
+            return;
+        }
+        *newest = last;
+
+        // Any number of files may have come and gone between one that went in a stall and its successor.
+        if let Entry::Occupied(gone) = self.gone_in_stall.entry(log.family)
+            && gone.get().1.mtime <= last.saturating_add(FLUSH_NANOS)
+        {
+            let (path, file) = gone.remove();
+            self.report_losses(&path, [Loss::of_gap_after(&file)]);
         }
     }
 
@@ -38,6 +56,9 @@ impl<D: Disk> Tail<D> {
     pub(super) fn prune_families(&mut self) {
         let present = BTreeSet::from_iter(self.logs.values().map(|log| log.family));
         self.families.retain(|family, _| present.contains(family));
+
+        let directories = BTreeSet::from_iter(self.logs.keys().map(|path| split(path).0));
+        self.rotating_directories.retain(|directory| directories.contains(&**directory));
     }
 
     /// Whether a log's file has been quiet since a newer one of its family began. A begin in the future shows
@@ -46,8 +67,8 @@ impl<D: Disk> Tail<D> {
         let (Some(file), Some(&newest)) = (only_file(log), self.families.get(&log.family)) else {
             return false;
         };
-        begun(file) < newest
-            && file.mtime <= newest.saturating_add(FLUSH_NANOS)
+        file.reused_at.unwrap_or_else(|| begun(&file.at)) < newest
+            && file.at.mtime <= newest.saturating_add(FLUSH_NANOS)
             && u128::from(newest) <= self.time_of_day.as_nanos()
     }
 

@@ -19,8 +19,11 @@ pub struct Survey {
     pub locations: Locations,
     pub siblings: Vec<Sibling>,
     /// The files in subdirectories that `rotated-to` doesn't name, and those of the family to which the log's
-    /// last file went, oldest first. They may as well be another program's. Only `extend` lists them.
+    /// last file went or its link led, oldest first. They may as well be another program's. Only `extend`
+    /// lists them.
     pub distant: Vec<FileStat>,
+    /// Where the log's path led before, if it is a link that leads elsewhere now.
+    pub former_target: Option<Arc<str>>,
     /// How the log's last rotated file was named before the search.
     scheme: Option<Scheme>,
     /// Set by `extend`, to where the log's last file went, if that is known.
@@ -52,10 +55,12 @@ impl Survey {
         let locations = locations(log, new_target);
         let scheme = log.cursor.scheme;
         let siblings = siblings(&log.path, scheme, &locations, inputs, disk);
-        Self { locations, siblings, distant: Vec::new(), scheme, extended_to: None }
+        let former_target =
+            log.cursor.target.clone().filter(|old| new_target.is_some_and(|new| *new != **old));
+        Self { locations, siblings, distant: Vec::new(), former_target, scheme, extended_to: None }
     }
 
-    /// Lists the distant files of the log at `path`, whose last known file is at `moved_to` now.
+    /// Lists the distant files of the log at `path`, whose last known file has had the path `moved_to`.
     pub fn extend(
         &mut self,
         path: &str,

@@ -5,6 +5,7 @@ mod agent;
 mod denied;
 mod edges;
 mod histories;
+mod missed;
 mod pauses;
 mod rotations;
 mod simulation;

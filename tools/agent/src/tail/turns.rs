@@ -159,8 +159,10 @@ impl<D: Disk> Tail<D> {
                 self.report(path, Reason::TooOld, String::new())
             }
             Ok(outcome) => {
-                if log.cursor.live().is_some() {
-                    self.output.push(Output::Resolved(Arc::clone(path)));
+                match log.cursor.live() {
+                    Some(file) if file.print.is_tar => self.report(path, Reason::Compressed, String::new()),
+                    Some(_) => self.output.push(Output::Resolved(Arc::clone(path))),
+                    None => {}
                 }
                 if outcome == Outcome::More || !finished.is_empty() {
                     self.enqueue(path);

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::compressed::SETTLE_WAIT;
+use super::orphans::SETTLE_WAIT;
 use super::{Output, Tail};
 use crate::file_identity::{Disk, FileStat};
 

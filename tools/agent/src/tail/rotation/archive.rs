@@ -127,6 +127,9 @@ impl Search<'_> {
                 listing.push(Listed::of_sibling(&sibling, Found::Unexamined(print)));
             } else {
                 match self.examine_one(sibling.clone(), vanished) {
+                    Ok(Some(Candidate { whole, .. })) if whole.is_tar => {
+                        listing.push(Listed::of_sibling(&sibling, Found::Unexamined(whole)))
+                    }
                     Ok(candidate) => candidates.extend(candidate),
                     Err(error) if self.explains_unreadable(&sibling, &error, vanished) => {}
                     Err(error) => listing.push(Listed::of_sibling(&sibling, Found::Unreadable(error))),

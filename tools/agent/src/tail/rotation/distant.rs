@@ -12,7 +12,7 @@ use crate::tail::census::{Contents, Entry, Name, State, Verdict, vanished_blank}
 use crate::tail::log::{Archived, FileState, Log};
 use crate::tail::owners::Owners;
 use crate::tail::shortened::{is_same_after_boot, may_be_shortened};
-use crate::tail::survey::{Locations, Survey, is_surveyed};
+use crate::tail::survey::{Survey, is_surveyed};
 
 impl Search<'_> {
     /// Adds the distant files to the listing, if they matter. Returns the state for the census.
@@ -22,14 +22,15 @@ impl Search<'_> {
         vanished: &[Archived],
         listing: &mut Vec<Listed>,
     ) -> State {
-        let seen_until = seen_until(self.before, self.log, &survey.locations);
+        let seen_until = seen_until(self.before, self.log, survey);
         let state = State::new(self.log, seen_until.unwrap_or(u64::MAX));
         if seen_until.is_none() && !self.log.misses_file() && vanished_blank(self.before, self.log).is_none()
         {
             return state;
         }
 
-        survey.extend(&self.log.path, last_file_now(self.before, self.log), self.inputs, self.disk);
+        let relative = survey.former_target.clone().or_else(|| last_file_now(self.before, self.log));
+        survey.extend(&self.log.path, relative, self.inputs, self.disk);
         self.resume_in_copies(survey);
 
         // A sibling such as `app.log.web.1` is distant too, if the log's last file has got such a name.
@@ -145,9 +146,12 @@ fn last_file_now(before: &Log, after: &Log) -> Option<Arc<str>> {
 
 /// The time up to which the log's files were known `before`, if newer ones may have been rotated out of
 /// sight.
-fn seen_until(before: &Log, after: &Log, locations: &Locations) -> Option<u64> {
+fn seen_until(before: &Log, after: &Log, survey: &Survey) -> Option<u64> {
     // Where the last file has gone, the others have gone too. If that is among the siblings, they are found.
-    if last_file_now(before, after).is_some_and(|path| is_surveyed(&path, locations)) {
+    // The files that a link has passed over had other names from the start, and so are no siblings.
+    let is_among_siblings =
+        last_file_now(before, after).is_some_and(|path| is_surveyed(&path, &survey.locations));
+    if is_among_siblings && survey.former_target.is_none() {
         return None;
     }
 

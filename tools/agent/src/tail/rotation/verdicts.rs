@@ -7,7 +7,7 @@ use super::{Candidate, Search};
 use crate::file_identity::{FileStat, Fingerprint, Span};
 use crate::tail::census::{self, Contents, Entry, Loss, State, Verdict};
 use crate::tail::log::{Archived, FileState, Role};
-use crate::tail::survey::Sibling;
+use crate::tail::survey::{Sibling, Survey};
 
 /// A file for the census.
 pub struct Listed {
@@ -18,7 +18,7 @@ pub struct Listed {
 /// How far the search has got with a listed file.
 pub enum Found {
     Examined(Candidate),
-    /// A sibling that is old or another log's, with a fingerprint that is enough to recognise it again.
+    /// A sibling that is old, another log's or a tar file, with a fingerprint that is enough to recognise it again.
     Unexamined(Fingerprint),
     Unreadable(io::Error),
     Distant,
@@ -28,6 +28,7 @@ impl Listed {
     pub fn of_sibling(sibling: &Sibling, found: Found) -> Self {
         let contents = match &found {
             _ if sibling.is_foreign => Contents::OfOtherLog,
+            Found::Unexamined(print) if print.is_tar => Contents::Tar,
             _ if sibling.is_awaited => Contents::Own,
             Found::Unreadable(error) if error.kind() != io::ErrorKind::InvalidData => Contents::Denied,
             _ => Contents::Unknown,
@@ -39,11 +40,22 @@ impl Listed {
 impl Search<'_> {
     /// Queues the files that are to be read, in the listing's order. The other siblings go to the archive,
     /// so that later searches know them.
-    pub(super) fn take_census(&mut self, listing: Vec<Listed>, state: &State) -> io::Result<()> {
-        let verdicts = census::take(listing.iter().map(|listed| &listed.entry), state);
-        let known_count = self.log.cursor.files.len();
+    pub(super) fn take_census(
+        &mut self,
+        listing: Vec<Listed>,
+        state: State,
+        survey: &Survey,
+    ) -> io::Result<()> {
+        let gone_last = self.gone_last(survey);
+        let state = State { is_last_gone: gone_last.is_some(), ..state };
+        let census = census::take(listing.iter().map(|listed| &listed.entry), &state);
+        match gone_last {
+            Some(last) if census.has_gap => self.findings.losses.push(Loss::of_gap_after(&last)),
+            _ => self.findings.gone_last = gone_last,
+        }
 
-        for (Listed { entry: Entry { at, .. }, found }, verdict) in listing.into_iter().zip(verdicts) {
+        let known_count = self.log.cursor.files.len();
+        for (Listed { entry, found }, verdict) in listing.into_iter().zip(census.verdicts) {
             // Of two copies of an unseen file, only one is read.
             if let Found::Examined(candidate) = &found
                 && self.log.cursor.files.len() > known_count
@@ -53,15 +65,34 @@ impl Search<'_> {
             }
 
             if verdict == Verdict::Lost {
-                self.findings.losses.push(Loss::of_listed(&at));
+                self.findings.losses.push(entry.loss());
             }
             if verdict == Verdict::Reading {
-                self.queue(at, found)?;
+                self.queue(entry.at, found)?;
             } else {
-                self.pass_over(at, found);
+                self.pass_over(entry.at, found);
             }
         }
         Ok(())
+    }
+
+    /// The file that was at the log's path before this search, if it has neither a name nor a copy now. A
+    /// file with lines that can't be read any more is left out, since it is a loss by itself.
+    fn gone_last(&mut self, survey: &Survey) -> Option<FileStat> {
+        let serial = self.before.cursor.live().filter(|file| !file.is_finished)?.serial;
+        let last = self.log.cursor.files.iter().find(|file| file.serial == serial)?;
+        let is_nameless = match last.state {
+            FileState::Live => false,
+            // A file that only its descriptor reaches keeps its last path.
+            FileState::Rotated => last.at.path == self.log.path,
+            FileState::Missing => last.is_read(),
+        };
+        if !is_nameless || last.print.is_blank() || last.copies(&self.log.archive).next().is_some() {
+            return None;
+        }
+
+        let has_copy = survey.files().any(|file| last.print.matches(file, self.disk));
+        (!has_copy).then(|| last.at.clone())
     }
 
     fn queue(&mut self, at: FileStat, found: Found) -> io::Result<()> {

@@ -7,7 +7,7 @@ use super::simulation::{LOG, Mode, Setup, Simulation, Step, copy};
 use crate::config::Config;
 use crate::scans::Scan;
 
-const SETUP: Setup = Setup {
+pub const SETUP: Setup = Setup {
     mode: Mode::Rename,
     pattern: "/log/*.log",
     has_birth: true,
@@ -17,7 +17,7 @@ const SETUP: Setup = Setup {
 };
 const SECOND_NANOS: u64 = 1_000_000_000;
 
-fn settle(agent: &mut Agent) {
+pub fn settle(agent: &mut Agent) {
     (0..5).for_each(|_| agent.poll(1_500, 100));
 }
 
@@ -45,14 +45,14 @@ fn restart(mut agent: Agent, meanwhile: impl FnOnce(&mut Simulation)) -> Agent {
 }
 
 /// Appends six lines to a file, a second after the last step.
-fn write(disk: &mut Simulation, path: &str) {
+pub fn write(disk: &mut Simulation, path: &str) {
     disk.clock += SECOND_NANOS;
     disk.perform(Step::Create(path.into()));
     disk.writer = (disk.names[path], 0);
     disk.perform(Step::Write(6));
 }
 
-fn compress(disk: &mut Simulation, path: &str, to: &str) {
+pub fn compress(disk: &mut Simulation, path: &str, to: &str) {
     disk.perform(Step::Create(to.into()));
     disk.perform(Step::Copy(path.into(), to.into(), 2));
     disk.perform(Step::Remove(path.into()));
@@ -64,7 +64,7 @@ fn rotate(disk: &mut Simulation, suffix: &str) {
 }
 
 /// The delivered lines, the lost files and the failing paths.
-fn counts(agent: &Agent) -> (usize, usize, usize) {
+pub fn counts(agent: &Agent) -> (usize, usize, usize) {
     (agent.delivered.len(), agent.tail.disk.lost_files, agent.failing.len())
 }
 

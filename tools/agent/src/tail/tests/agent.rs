@@ -16,6 +16,8 @@ pub struct Agent {
     pub delivered: Vec<String>,
     /// The paths that are reported as unreadable.
     pub failing: BTreeSet<Arc<str>>,
+    /// The path of each warning about an excluded file.
+    pub warnings: Vec<Arc<str>>,
     /// The paths of the last poll, so that the next one notices their removal.
     listed: BTreeSet<Arc<str>>,
     /// The disk's clock at the last poll, and when that had last moved.
@@ -45,6 +47,7 @@ impl Agent {
             state,
             delivered,
             failing: BTreeSet::new(),
+            warnings: Vec::new(),
             listed: BTreeSet::new(),
             last_step: Default::default(),
         }
@@ -128,12 +131,13 @@ impl Agent {
                     self.tail.disk.sightings.push((path, sighting));
                 }
                 // As in the agent's status, a skipped file that several searches find counts once.
-                Output::Lost(_, Loss { id: Some(id), cause: Cause::Skipped(_) }) => {
+                Output::Lost(_, Loss { id: Some(id), cause: Cause::Skipped(_) | Cause::Excluded(_) }) => {
                     let is_new = self.tail.disk.skipped.insert(id.to_string());
                     self.tail.disk.lost_files += usize::from(is_new);
                 }
                 Output::Lost(..) => self.tail.disk.lost_files += 1,
                 Output::Archive(path, archive, _) => self.state.entry(path).or_default().archive = archive,
+                Output::Unread(path, Reason::ExcludedOrphan, _) => self.warnings.push(path),
                 Output::Unread(path, Reason::Unreadable, _) => _ = self.failing.insert(path),
                 Output::Unread(path, ..) | Output::Resolved(path) => _ = self.failing.remove(&path),
                 _ => {}

@@ -38,6 +38,8 @@ pub enum Step {
     /// A power cut leaves so many bytes of the log.
     Shorten(usize),
     Remove(String),
+    /// Makes the log's path a link to this file.
+    Link(String),
 }
 
 struct Node {
@@ -62,6 +64,8 @@ pub struct Simulation {
     random: StdRng,
     pub names: BTreeMap<String, u64>,
     nodes: BTreeMap<u64, Node>,
+    /// Where the log's path leads, if it is a link.
+    pub link: Option<String>,
     pub open: BTreeSet<u64>,
     /// The inodes that the agent may not open.
     pub denied: BTreeSet<u64>,
@@ -93,6 +97,7 @@ impl Simulation {
             random: StdRng::seed_from_u64(!seed),
             names,
             nodes,
+            link: None,
             open,
             denied: BTreeSet::new(),
             incomplete: BTreeSet::new(),
@@ -166,6 +171,10 @@ impl Simulation {
             Step::Truncate => self.node(self.names[LOG]).bytes.clear(),
             Step::Shorten(length) => self.node(self.names[LOG]).bytes.truncate(length),
             Step::Remove(name) => _ = self.names.remove(&name),
+            Step::Link(target) => {
+                self.names.insert(LOG.into(), self.names[&target]);
+                self.link = Some(target);
+            }
         }
     }
 
@@ -243,8 +252,8 @@ impl Disk for Simulation {
         Ok(self.file_stat(path, *self.names.get(&**path).ok_or(io::ErrorKind::NotFound)?))
     }
 
-    fn link_target(&mut self, _: &str) -> Option<String> {
-        None
+    fn link_target(&mut self, path: &str) -> Option<String> {
+        self.link.clone().filter(|_| path == LOG)
     }
 
     fn device(&mut self, _: &str) -> Option<u64> {

@@ -1,0 +1,224 @@
+//! Files that come while the agent is stopped or stalls: which are read, which are counted, and which are
+//! none of its business.
+
+use std::collections::BTreeMap;
+
+use super::accounting::{SETUP, compress, counts, settle, write};
+use super::agent::Agent;
+use super::simulation::{LOG, Simulation, Step};
+use crate::config::Files;
+use crate::scans::Scan;
+
+/// How the agent misses what happens.
+#[derive(Clone, Copy, Debug)]
+enum Absence {
+    Stop,
+    Stall,
+}
+
+const ABSENCES: [Absence; 2] = [Absence::Stop, Absence::Stall];
+
+fn input(pattern: &str, exclude: &[&str]) -> Files {
+    let exclude = exclude.iter().map(ToString::to_string).collect();
+    Files { exclude, rotated_to: vec!["/old".into()], ..Files::with_paths(vec![pattern.into()]) }
+}
+
+/// An agent that has read what `before` has written, and has then missed `meanwhile`.
+fn after(
+    absence: Absence,
+    files: &Files,
+    before: impl FnOnce(&mut Agent),
+    meanwhile: impl FnOnce(&mut Simulation),
+) -> Agent {
+    let mut agent = Agent::start_with(files.clone(), Simulation::new(SETUP, 0), BTreeMap::new(), Vec::new());
+    before(&mut agent);
+    settle(&mut agent);
+
+    let last_scan = agent.tail.disk.clock + 1;
+    meanwhile(&mut agent.tail.disk);
+    match absence {
+        Absence::Stop => {
+            agent = Agent::start_with(files.clone(), agent.tail.disk, agent.state, agent.delivered)
+        }
+        Absence::Stall => agent.tail.stalled_until = Some(agent.tail.now),
+    }
+
+    agent.tail.set_cutoffs([(files.paths[0].clone(), Scan::first_at(last_scan))].into());
+    (0..2).for_each(|_| settle(&mut agent));
+    agent
+}
+
+fn writing(path: &str) -> impl FnOnce(&mut Agent) {
+    move |agent| write(&mut agent.tail.disk, path)
+}
+
+/// Fills a file with a tar header, and six lines as its member.
+fn write_tar(disk: &mut Simulation, path: &str) {
+    disk.perform(Step::Create(path.into()));
+    disk.writer = (disk.names[path], 0);
+    disk.perform(Step::WriteText("keys.log"));
+    ("keys.log".len()..257).for_each(|_| disk.perform(Step::WriteText("\0")));
+    disk.perform(Step::WriteText("ustar  \0"));
+    write(disk, path);
+}
+
+#[test]
+fn an_excluded_archive_is_read_only_if_its_lines_or_its_rotated_name_are_a_logs() {
+    let files = input("/log/*", &["*.gz"]);
+    let archives = [
+        // The lines, the name, the family and nothing.
+        ("/log/day-1.log", "/log/saved.gz", (12, 0, 0), 0),
+        ("/log/new", "/log/day-1.log.1.gz", (12, 0, 0), 0),
+        ("/log/new", "/log/day-2.log.gz", (6, 1, 0), 0),
+        ("/log/new", "/log/dump.sql.gz", (6, 0, 0), 1),
+    ];
+    for (plain, archive, expected, warnings) in archives {
+        let agent = after(Absence::Stop, &files, writing("/log/day-1.log"), |disk| {
+            if archive.starts_with("/log/day-1") {
+                disk.perform(Step::Rename("/log/day-1.log".into(), "/log/day-1.log.2".into()));
+            }
+            write(disk, plain);
+            compress(disk, plain, archive);
+        });
+        assert_eq!((counts(&agent), agent.warnings.len()), (expected, warnings), "{archive}");
+    }
+}
+
+#[test]
+fn a_tar_file_is_neither_read_nor_counted_under_any_name() {
+    let names = [
+        "/log/ticket.tar",
+        "/log/ticket.tar.gz",
+        "/log/app-2.log.gz",
+        "/log/app.log.1.tar.gz",
+        "/log/old/app.log.1",
+    ];
+    for absence in ABSENCES {
+        for (pattern, exclude) in [("/log/*", &[][..]), ("/log/*", &["*.gz"]), (LOG, &[])] {
+            for name in names {
+                let mut agent = after(absence, &input(pattern, exclude), writing(LOG), |disk| {
+                    disk.perform(Step::Rename(LOG.into(), "/log/old/app.log.2".into()));
+                    write_tar(disk, name);
+                    disk.perform(Step::Reopen);
+                });
+                agent.tail.disk.perform(Step::Remove(name.into()));
+                settle(&mut agent);
+                assert_eq!(counts(&agent), (6, 0, 0), "{absence:?} {pattern} {exclude:?} {name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_tar_file_that_was_followed_while_it_was_empty_is_neither_read_nor_counted() {
+    let before = |agent: &mut Agent| {
+        agent.tail.disk.perform(Step::Create("/log/ticket".into()));
+        settle(agent);
+        write_tar(&mut agent.tail.disk, "/log/ticket");
+    };
+    let remove = |disk: &mut Simulation| disk.perform(Step::Remove("/log/ticket".into()));
+    assert_eq!(counts(&after(Absence::Stop, &input("/log/*", &[]), before, remove)), (0, 0, 0));
+}
+
+#[test]
+fn a_dated_file_that_is_begun_and_rotated_unseen_is_read() {
+    let names = ["/log/day-2.log.1", "/log/day-2.log.1.gz", "/old/day-2.log", "/old/day-2.log-20270105.gz"];
+    for absence in ABSENCES {
+        for rotated in names {
+            let agent = after(absence, &input("/log/*.log", &[]), writing("/log/day-1.log"), |disk| {
+                write(disk, "/log/day-2.log");
+                disk.perform(Step::Rename("/log/day-2.log".into(), rotated.into()));
+            });
+            assert_eq!(counts(&agent), (12, 0, 0), "{absence:?} {rotated}");
+            assert_eq!(agent.delivered[11], "/log/day-2.log 000011");
+        }
+    }
+}
+
+#[test]
+fn a_rotated_file_of_another_program_or_of_an_excluded_path_is_neither_read_nor_counted() {
+    for name in
+        ["/old/vault.log.1", "/old/audit.log", "/log/audit.log.1", "/log/day-2.txt.1", "/log/a.log.bak"]
+    {
+        let files = input("/log/*.log", &["audit.log", "*.bak"]);
+        let agent = after(Absence::Stop, &files, writing("/log/day-1.log"), |disk| write(disk, name));
+        assert_eq!(counts(&agent), (6, 0, 0), "{name}");
+    }
+}
+
+#[test]
+fn the_files_that_a_link_has_passed_over_are_counted() {
+    let name = |number: usize| format!("/log/day.log.{number}");
+    let begin = |disk: &mut Simulation, number: usize| {
+        write(disk, &name(number));
+        disk.perform(Step::Link(name(number)));
+    };
+
+    for absence in ABSENCES {
+        for last in 2..=4 {
+            let before = |agent: &mut Agent| begin(&mut agent.tail.disk, 1);
+            let agent = after(absence, &input(LOG, &[]), before, |disk| {
+                for number in 2..=last {
+                    begin(disk, number);
+                    compress(disk, &name(number - 1), &format!("{}.gz", name(number - 1)));
+                }
+            });
+            assert_eq!(counts(&agent), (12, last - 2, 0), "{absence:?}");
+        }
+    }
+}
+
+#[test]
+fn more_rotations_than_files_are_kept_count_as_one_loss() {
+    for absence in ABSENCES {
+        for (kept, rotations, expected) in [(2, 2, (18, 0, 0)), (2, 4, (24, 1, 0)), (0, 3, (12, 1, 0))] {
+            let agent = after(absence, &input(LOG, &[]), writing(LOG), |disk| {
+                let name = |number: usize| format!("{LOG}.2027010{number}");
+                for number in 0..rotations {
+                    disk.perform(Step::Rename(LOG.into(), name(number)));
+                    write(disk, LOG);
+                    if number >= kept {
+                        disk.perform(Step::Remove(name(number - kept)));
+                    }
+                }
+            });
+            assert_eq!(counts(&agent), expected, "{absence:?} {kept} {rotations}");
+        }
+    }
+}
+
+#[test]
+fn a_file_that_goes_in_a_stall_is_a_loss_only_if_a_successor_has_begun() {
+    for (next, lost) in [("/log/day-5.log", 1), ("/log/other.log", 0)] {
+        let agent = after(Absence::Stall, &input("/log/*.log", &[]), writing("/log/day-1.log"), |disk| {
+            disk.perform(Step::Remove("/log/day-1.log".into()));
+            write(disk, next);
+        });
+        assert_eq!(counts(&agent), (12, lost, 0), "{next}");
+    }
+}
+
+#[test]
+fn a_ring_of_names_is_no_loss_unless_the_file_in_use_is_overwritten() {
+    let begin = |disk: &mut Simulation, turn: usize| {
+        let path = format!("/log/ring.{}", turn % 4);
+        if disk.names.contains_key(&path) {
+            disk.perform(Step::Copy(path.clone(), path.clone(), 0));
+        }
+        write(disk, &path);
+    };
+
+    for absence in ABSENCES {
+        for (turns, lost) in [(3, 0), (4, 1)] {
+            let before = |agent: &mut Agent| {
+                for turn in 0..9 {
+                    begin(&mut agent.tail.disk, turn);
+                    settle(agent);
+                }
+            };
+            let meanwhile = |disk: &mut Simulation| (9..9 + turns).for_each(|turn| begin(disk, turn));
+            let agent = after(absence, &input("/log/ring.*", &[]), before, meanwhile);
+            assert_eq!(counts(&agent), (6 * (9 + turns), lost, 0), "{absence:?} {turns}");
+        }
+    }
+}
