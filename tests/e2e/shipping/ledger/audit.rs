@@ -19,6 +19,8 @@ use crate::support::load::visible;
 const DROPPED_RECORDS: &str = "its oldest records are dropped";
 /// Its words for a lost file that had a wrong mode, or was incomplete.
 const NEVER_READ: &str = "could never be read";
+/// Its words for files that it may never have seen.
+const GAP: &str = "may have come and gone";
 
 pub struct Row {
     pub partition: i32,
@@ -82,27 +84,46 @@ fn without_duplicates(rows: &[Row]) -> Vec<&Row> {
     kept
 }
 
-/// The rotation of the log that a row is from.
-fn rotation_of(row: &Row) -> Rotation {
+/// The rotation of the log that a row is from, if a log has its path.
+fn rotation_of(row: &Row) -> Option<Rotation> {
     let path = &row.headers["path"];
     let is_of = |rotation: &Rotation| match rotation {
         Rotation::Numbered => path.starts_with(rotation.path()),
         _ => path == rotation.path(),
     };
-    Rotation::ALL.into_iter().find(is_of).unwrap_or_else(|| panic!("no log has the path {path}"))
+    Rotation::ALL.into_iter().find(is_of)
+}
+
+/// Whether a row is a masked line of the selected log at its path, or the front of one.
+fn is_of_its_log(hosts: &[Host], row: &Row) -> bool {
+    let host = hosts.iter().find(|host| host.name == row.headers["host"]);
+    let log = host.and_then(|host| host.logs.iter().find(|log| Some(log.rotation) == rotation_of(row)));
+    log.is_some_and(|log| {
+        line_index(log, row).is_some() || log.lines.iter().any(|line| line.starts_with(&row.value))
+    })
 }
 
 /// Returns the violations. `end` is the last tick.
 pub fn check(hosts: &[Host], rows: &[Row], end: Tick) -> Vec<String> {
+    // Duplicates are checked too, since a topic keeps what the rule would leave out.
+    let leaked = Vec::from_iter(rows.iter().filter(|row| !is_of_its_log(hosts, row)));
+    if let [Row { headers, value, .. }, ..] = leaked[..] {
+        return vec![format!(
+            "{} records are no masked lines of their logs: {headers:?} {value:.80}",
+            leaked.len()
+        )];
+    }
+
     let mut by_log: BTreeMap<(&str, &str), Vec<&Row>> = BTreeMap::new();
     let distinct = without_duplicates(rows);
     for row in &distinct {
-        by_log.entry((row.headers["host"].as_str(), rotation_of(row).path())).or_default().push(row);
+        let path = rotation_of(row).expect("checked above").path();
+        by_log.entry((row.headers["host"].as_str(), path)).or_default().push(row);
     }
     assert_eq!(by_log.len(), hosts.len() * Rotation::ALL.len(), "the hosts and paths: {:?}", by_log.keys());
 
     let mut violations = Vec::new();
-    let of_fixed_paths = rows.iter().filter(|row| rotation_of(row) != Rotation::Numbered);
+    let of_fixed_paths = rows.iter().filter(|row| rotation_of(row) != Some(Rotation::Numbered));
     let partitions = BTreeSet::from_iter(of_fixed_paths.map(|row| row.partition));
     if partitions.len() < Rotation::ALL.len() {
         violations.push(format!("all hosts write to the partitions {partitions:?}"));
@@ -127,6 +148,11 @@ pub fn check(hosts: &[Host], rows: &[Row], end: Tick) -> Vec<String> {
                 if is_reported && !lacks_lines && !may_seem_lost(host, log, file, end) {
                     violations.push(format!("{} {:?} has lost nothing of {file:?}", host.name, log.rotation));
                 }
+            }
+
+            // A running agent has had its time for each file that is deleted.
+            if reports(&agent_log, GAP, log).next().is_some() {
+                violations.push(format!("{} {:?} reports a gap without a stall", host.name, log.rotation));
             }
 
             // After a kill the agent may report a file again, and under another name.
@@ -242,10 +268,7 @@ fn losses<'a>(
     for fragment in fragments {
         let is_missing_front = |index: usize| copies[index] == 0 && log.lines[index].starts_with(fragment);
         if !(0..log.lines.len()).any(is_missing_front) {
-            let is_front = log.lines.iter().any(|line| line.starts_with(fragment));
-            let fault =
-                if is_front { "the front of a line beside the whole" } else { "a line that nobody wrote" };
-            violations.push(format!("{name} has {fault}: {fragment:.80}"));
+            violations.push(format!("{name} has the front of a line beside the whole: {fragment:.80}"));
         }
     }
 

@@ -35,6 +35,8 @@ pub enum Fault {
     RateLimited(usize),
     /// Reloads change the codec and the order of the inputs, and change them back.
     Reconfigured(usize),
+    /// Somebody packs logs and an excluded file, and leaves the archives among the logs.
+    ForeignArchives(usize),
 }
 
 pub struct Faults {
@@ -74,6 +76,11 @@ impl Faults {
                     draw(Fault::MachineReplaced(host), 1..5);
                 }
             }
+        }
+
+        for host in 0..host_count {
+            let start = random.random_range(CALM..rounds * ROUND - CALM);
+            spans.push((Fault::ForeignArchives(host), start..start + 1));
         }
 
         let warnings = Vec::from_iter(spans.iter().filter_map(|(fault, ticks)| match fault {

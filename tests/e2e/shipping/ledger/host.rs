@@ -11,8 +11,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::Tick;
+use super::archives::{EXCLUDE, write_foreign};
 use super::faults::Fault;
-use super::logs::{Log, Rotation};
+use super::logs::{Log, Rotation, secret_name};
 use crate::support::agent::Addresses;
 
 /// A running agent has this long to read a rotated file: ten times its `spool.after-ms`.
@@ -64,6 +65,12 @@ pub struct Host {
     had_caught_up: bool,
     /// The length of its log at its last start.
     earlier_log_bytes: usize,
+}
+
+/// The config's section for a pattern.
+pub fn input(pattern: &str) -> String {
+    let name = secret_name(pattern);
+    format!("[[files]]\npaths = ['{pattern}']\n{EXCLUDE}\nmask = ['{name}=(?<secret>\\S+)']\n")
 }
 
 impl Host {
@@ -193,6 +200,9 @@ impl Host {
     /// for a slow machine. While the agent is down, that is the time to know which files it will miss. An
     /// early reload can use that time up, which the audit allows for.
     pub fn write(&mut self, faults: &[Fault], tick: Tick) {
+        if faults.contains(&Fault::ForeignArchives(self.index)) {
+            write_foreign(&self.dir, tick);
+        }
         if self.is_replaced || faults.contains(&Fault::PowerCut(self.index)) {
             return;
         }
@@ -267,7 +277,7 @@ impl Host {
     fn configure(&mut self, faults: &[Fault]) -> bool {
         // One pattern is for a program that runs on other machines.
         let mut inputs = ["log/*.log", "containers/elsewhere-*.log", "containers/*.log"];
-        let mut compression = "lz4";
+        let mut compression = "gzip";
         if faults.contains(&Fault::Reconfigured(self.index)) {
             inputs.reverse();
             compression = "zstd";
@@ -285,7 +295,7 @@ impl Host {
             config += &format!("max-bytes = 1048576\nwhen-full = '{when_full}'\n");
         }
         for pattern in inputs {
-            config += &format!("[[files]]\npaths = ['{pattern}']\n");
+            config += &input(pattern);
         }
 
         if config == self.config {

@@ -27,6 +27,13 @@ const GROWTH_TICKS: Tick = 3;
 const WRONG_MODE_TICKS: Tick = 4;
 /// A power cut leaves at least this much of a file, by which the agent recognises it.
 const SYNCED_BYTES: u64 = 4_096;
+/// Each line has this secret, and must arrive with as many asterisks instead.
+const SECRET: &str = "hunter2";
+
+/// The word before the secret in the logs at this path or pattern. No input's mask fits another's logs.
+pub fn secret_name(path: &str) -> &'static str {
+    if path.starts_with("containers/") { "token" } else { "password" }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Rotation {
@@ -100,7 +107,7 @@ struct Growing {
     rest: Vec<u8>,
 }
 
-fn gzip(path: &Path) -> Vec<u8> {
+pub fn gzip(path: &Path) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::none());
     encoder.write_all(&fs::read(path).expect("readable")).expect("written");
     encoder.finish().expect("written")
@@ -112,7 +119,7 @@ fn set_mode(path: &Path, mode: u32) {
 
 pub struct Log {
     pub rotation: Rotation,
-    /// Each line that was written. It begins with the host, the path and its index.
+    /// Each line that was written, with its secret masked. It begins with the host, the path and its index.
     pub lines: Vec<String>,
     /// The oldest is first.
     pub generations: Vec<Generation>,
@@ -191,10 +198,11 @@ impl Log {
             let mut filler = vec![0_u8; random_bytes];
             self.random.fill(&mut filler[..]);
             let line = format!(
-                "{} {} {} {}",
+                "{} {} {} {}={SECRET} {}",
                 self.host,
                 self.rotation.path(),
                 self.lines.len(),
+                secret_name(self.rotation.path()),
                 BASE64.encode(filler)
             );
 
@@ -205,7 +213,7 @@ impl Log {
             } else {
                 text += &format!("{line}\n");
             }
-            self.lines.push(line);
+            self.lines.push(line.replacen(SECRET, &"*".repeat(SECRET.len()), 1));
         }
 
         file.write_all(text.as_bytes()).expect("written");

@@ -4,20 +4,24 @@
 //! to a second cluster, and `load` writes Parquet there. Meanwhile the logs rotate, and `PROPTEST_RNG_SEED`
 //! draws outages, quotas, reloads, kills, power cuts and machines that go. After the guide's rule for
 //! duplicates, each line must be in the files once, or its loss must have been counted and reported. No
-//! loss may be reported that didn't happen, and no file may stay failing. At last a part is replayed by time.
+//! loss may be reported that didn't happen, and no file may stay failing. Every shipped byte must belong to a
+//! generation of a selected log, and have passed that log's masks. At last a part is replayed by time.
 //!
 //! | file | job |
 //! |---|---|
 //! | `faults` | what goes wrong when (pure) |
 //! | `logs` | writes and rotates a log, and keeps its ledger |
+//! | `archives` | foreign archives among the logs |
 //! | `host` | a machine with its logs and its agent |
 //! | `sites` | the two clusters, the group, the mirror and the load |
 //! | `runs` | single runs: from cron, overtaken by retention, or interrupted |
+//! | `stall` | an agent that is frozen while its logs rotate |
 //! | `audit` | compares the files with the ledger |
 //! | `replay` | reads a time range, and rewinds the group |
 //!
 //! Time passes in ticks. A tick waits for responses of agents, so it grows on a busy machine.
 
+mod archives;
 mod audit;
 mod faults;
 mod host;
@@ -25,6 +29,7 @@ mod logs;
 mod replay;
 mod runs;
 mod sites;
+mod stall;
 
 use std::time::Duration;
 
@@ -82,6 +87,7 @@ fn run(host_count: usize, rounds: Tick) {
     let mut violations = runs::check_gaps(&sites);
     violations.extend(runs::check_interrupted_agent(&sites));
     violations.extend(runs::check_cron(&sites));
+    violations.extend(stall::check(&sites));
     sites.await_throttled_requests();
 
     let rows = audit::read(&sites.finish_load());

@@ -4,6 +4,7 @@ use loggos_harness::{eventually, loggos_ok};
 use rand::RngExt;
 use rustix::process::Signal;
 
+use super::host::input;
 use super::logs::{Log, Rotation};
 use super::sites::Sites;
 use crate::support::random::seeded;
@@ -20,7 +21,8 @@ pub fn check_cron(sites: &Sites) -> Vec<String> {
     let dir = Scratch::new();
     let bootstrap = sites.target_bootstrap();
     dir.ok(&format!("topic create cron --partitions 1 --bootstrap {bootstrap}"));
-    dir.write("agent.toml", "topic = 'cron'\nstate-dir = 'state'\nhttp-listen = '127.0.0.1:0'");
+    let settings = "topic = 'cron'\nstate-dir = 'state'\nhttp-listen = '127.0.0.1:0'\n";
+    dir.write("agent.toml", [settings, &input("log/*.log")].concat());
     let rotations = [Rotation::Create, Rotation::CopyTruncate, Rotation::Numbered, Rotation::Logback];
     let mut logs = rotations.map(|rotation| Log::create(&dir.path(""), "cron", rotation));
 
@@ -40,8 +42,7 @@ pub fn check_cron(sites: &Sites) -> Vec<String> {
         }
         last_run = now;
 
-        let mut agent =
-            dir.start(&format!("agent --once --config agent.toml --bootstrap {bootstrap} log/*.log"));
+        let mut agent = dir.start(&format!("agent --once --config agent.toml --bootstrap {bootstrap}"));
         let code = agent.wait();
         if code != Some(0) || agent.log().contains("WARN") {
             violations.push(format!("run {run} from cron ends with {code:?}: {}", agent.log()));
