@@ -181,8 +181,8 @@ pub struct CommonOptions {
     #[serde(default)]
     pub names: Vec<String>,
 
-    /// The log level on stderr: error, warn, info, debug, or a filter like warn,loggos_broker=debug; add json
-    /// for one JSON object per line
+    /// The log level on stderr: error, warn, info, debug, or a filter like warn,loggos=debug; add json for
+    /// one JSON object per line
     #[arg(long, env = "LOGGOS_LOG", value_name = "FILTER", default_value = telemetry::DEFAULT_FILTER)]
     pub log: String,
 

@@ -29,7 +29,7 @@ use crate::tasks::spawn_blocking;
 loggos_metrics::declare! {
     CORRUPT_PARTITIONS: Gauge(Count) = "loggos_broker_corrupt_partitions",
         "Partitions whose replica on this broker has corrupt or missing offsets";
-    REPAIRS: Counter(Count) = "loggos_broker_mended", "Repairs of corrupt logs";
+    REPAIRS: Counter(Count) = "loggos_broker_mended_total", "Repairs of corrupt logs";
 }
 
 /// Bytes fetched at once.

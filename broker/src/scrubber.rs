@@ -13,7 +13,7 @@ use crate::partition::Table;
 use crate::tasks::{spawn_blocking, spawn_in_background};
 
 loggos_metrics::declare! {
-    SCRUBBED_BYTES: Counter(Bytes) = "loggos_broker_scrubbed_bytes",
+    SCRUBBED_BYTES: Counter(Bytes) = "loggos_broker_scrubbed_bytes_total",
         "Bytes of logs that were read again to find corruption";
 }
 

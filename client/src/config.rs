@@ -50,12 +50,6 @@ impl ClusterConfig {
         let bootstrap = addresses.split(',').map(|address| address.trim().to_owned());
         Self { bootstrap: bootstrap.filter(|address| !address.is_empty()).collect(), ..Self::default() }
     }
-
-    /// The former name of [`new`](Self::new).
-    #[deprecated(note = "use `ClusterConfig::new`, or `ProducerConfig::new` for a producer")]
-    pub fn with_bootstrap(addresses: &str) -> Self {
-        Self::new(addresses)
-    }
 }
 
 /// The replicas that must have a record before it is acknowledged.

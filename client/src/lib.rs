@@ -123,14 +123,6 @@ pub enum AnyError {
     Config(#[from] ConfigError),
 }
 
-/// The former path of the crate `loggos-registry`.
-#[cfg(feature = "registry")]
-#[deprecated(note = "depend on the crate `loggos-registry`")]
-pub mod registry {
-    #[doc(no_inline)]
-    pub use loggos_registry::*;
-}
-
 #[cfg(test)]
 extern crate loggos_virtual_time as tokio;
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::log::{AbortedTransaction, Log, LogError, LogSlice};
 use crate::planted::Bug;
 
 loggos_metrics::declare! {
-    NEAR_FETCHES: Counter(Count) = "loggos_broker_near_fetches",
+    NEAR_FETCHES: Counter(Count) = "loggos_broker_near_fetches_total",
         "Consumers that were sent to a replica in their own rack";
 }
 

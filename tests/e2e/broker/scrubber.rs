@@ -21,7 +21,7 @@ fn scrubbed(server: &Server) -> usize {
     let metrics = http_get(server.addresses().http, "/metrics").1;
     metrics
         .lines()
-        .find_map(|line| line.strip_prefix("loggos_broker_scrubbed_bytes ")?.parse().ok())
+        .find_map(|line| line.strip_prefix("loggos_broker_scrubbed_bytes_total ")?.parse().ok())
         .unwrap_or(0)
 }
 

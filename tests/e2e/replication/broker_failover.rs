@@ -121,7 +121,7 @@ fn a_corrupt_batch_is_found_and_repaired_from_a_peer() {
     cluster.brokers[0].restart();
     eventually("the corruption is repaired", || {
         let metrics = http_get(cluster.brokers[0].addresses().http, "/metrics").1;
-        metrics.lines().any(|line| line.starts_with("loggos_broker_mended ") && !line.ends_with(" 0"))
+        metrics.lines().any(|line| line.starts_with("loggos_broker_mended_total ") && !line.ends_with(" 0"))
     });
     eventually("it is in sync again", || cluster.in_sync("rotten") == Some(3));
     let [repaired, whole] = [0, 1].map(|at| segments(&cluster.brokers[at], "rotten").swap_remove(0).1);

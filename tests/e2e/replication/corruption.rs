@@ -62,7 +62,7 @@ fn read_past_corruption(topic: &str, segment: impl Fn(usize) -> usize, byte: usi
     assert!(read == acknowledged[&partition], "what was written, and nothing else");
     eventually("the corruption is repaired", || {
         let metrics = http_get(cluster.brokers[0].addresses().http, "/metrics").1;
-        metrics.lines().any(|line| line.starts_with("loggos_broker_mended ") && !line.ends_with(" 0"))
+        metrics.lines().any(|line| line.starts_with("loggos_broker_mended_total ") && !line.ends_with(" 0"))
     });
     eventually("it is in sync again", || cluster.in_sync(topic) == Some(3));
     eventually("it has byte by byte what its peer has", || {

@@ -251,8 +251,10 @@ fn a_consumer_reads_from_the_replica_in_its_rack() {
     };
     let given = |at| {
         let text = metrics(at);
-        let line =
-            text.lines().find(|line| line.starts_with("loggos_broker_near_fetches ")).map(str::to_owned);
+        let line = text
+            .lines()
+            .find(|line| line.starts_with("loggos_broker_near_fetches_total "))
+            .map(str::to_owned);
         line.and_then(|line| line.split(' ').nth(1).and_then(|value| value.parse::<f64>().ok()))
             .unwrap_or(0.0)
     };

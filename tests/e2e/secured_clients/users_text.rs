@@ -31,7 +31,7 @@ fn control_characters_reach_neither_the_tools_output_nor_the_log() {
     let dir = Scratch::new();
     let flags = [
         &STEADY[..],
-        &["--set", "group.initial.rebalance.delay.ms=0", "--log", "info,loggos_broker::group=debug"],
+        &["--set", "group.initial.rebalance.delay.ms=0", "--log", "info,loggos_control::group=debug"],
     ]
     .concat();
     let server = Server::start(&flags);

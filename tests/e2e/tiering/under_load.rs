@@ -19,7 +19,7 @@ fn counter(server: &Server, name: &str) -> i64 {
 
 fn background_work(tiered: &Tiered, brokers: &Brokers) {
     let server = &tiered.servers[0];
-    let scrubbed = counter(server, "loggos_broker_scrubbed_bytes ");
+    let scrubbed = counter(server, "loggos_broker_scrubbed_bytes_total ");
 
     tiered.alter("keyed", "cleanup.policy=compact");
     tiered.cli("topic reassign backlog --brokers 1,2 --replication-factor 2");
@@ -35,7 +35,7 @@ fn background_work(tiered: &Tiered, brokers: &Brokers) {
     tiered.wait_until_uploaded("backlog");
     eventually("the log is compacted", || brokers.read("keyed", 0).len() <= 2);
     eventually("the scrubber has read as much as the backlog has", || {
-        counter(server, "loggos_broker_scrubbed_bytes ") >= scrubbed + RECORDS * 1000
+        counter(server, "loggos_broker_scrubbed_bytes_total ") >= scrubbed + RECORDS * 1000
     });
     eventually("the work has had to pause", || counter(server, "loggos_background_pauses_total ") > 0);
 }

@@ -69,17 +69,9 @@ mod with_peers {
         let used = used
             .split(|sign: char| !sign.is_ascii_lowercase() && sign != '_')
             .filter(|word| word.starts_with("loggos_"));
-        let exported = metrics
-            .lines()
-            .filter(|line| !line.ends_with("untyped"))
-            .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+        let exported = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
         for name in used.map(|name| name.trim_end_matches("_bucket")).chain(exported) {
-            assert!(
-                listed
-                    .split_whitespace()
-                    .any(|word| word == name || Some(word) == name.strip_suffix("_total")),
-                "`loggos metrics` lacks {name}"
-            );
+            assert!(listed.split_whitespace().any(|word| word == name), "`loggos metrics` lacks {name}");
         }
     }
 }

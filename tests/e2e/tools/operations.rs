@@ -49,11 +49,11 @@ fn health_readiness_and_metrics_are_served() {
         assert!(text.contains(&format!("# HELP {name} ")), "{name} has no HELP line");
         let (_, help) = declared
             .iter()
-            .find(|(listed, _)| *listed == name || Some(*listed) == name.strip_suffix("_total"))
+            .find(|(listed, _)| *listed == name)
             .unwrap_or_else(|| panic!("{name} is not declared"));
         assert!(text.contains(&format!("# HELP {name} {}\n", help.trim())), "{name} has another HELP text");
         assert_ne!(kind, "summary", "{name}");
-        assert!(!name.ends_with("_total") || kind == "counter", "{name} is a {kind}");
+        assert_eq!(name.ends_with("_total"), kind == "counter", "{name} is a {kind}");
     }
 }
 

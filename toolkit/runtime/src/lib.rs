@@ -30,4 +30,3 @@ pub mod terminal;
 pub mod typed_time;
 
 mod json_log;
-mod log_targets;

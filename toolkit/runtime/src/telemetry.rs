@@ -13,7 +13,6 @@ use tracing_subscriber::{EnvFilter, reload};
 
 use crate::json_log::JsonLines;
 use crate::log_queue::{self, Stderr};
-use crate::log_targets;
 
 pub const DEFAULT_FILTER: &str = "info";
 /// A tool's default log filter, which keeps its output free of log lines. A group consumer warns when there
@@ -37,10 +36,10 @@ static DIRECTIVES: Mutex<String> = Mutex::new(String::new());
 pub enum LogFilterError {
     #[error(
         "--log: '{0}' is no level (error, warn, info, debug, trace) and no filter, as in \
-         warn,loggos_broker=debug; 'json' has a JSON object per line"
+         warn,loggos=debug; 'json' has a JSON object per line"
     )]
     UnknownWord(String),
-    #[error("--log: '{0}' is not a log filter ({1}); try info, or warn,loggos_broker=debug")]
+    #[error("--log: '{0}' is not a log filter ({1}); try info, or warn,loggos=debug")]
     Syntax(String, #[source] ParseError),
 }
 
@@ -84,7 +83,7 @@ impl<'a> LogOptions<'a> {
 
 /// The filter that a user's directives stand for.
 fn effective_filter(directives: &[&str]) -> String {
-    let mut filter = log_targets::filter(directives);
+    let mut filter = directives.join(",");
 
     // Former offsets are no warning, but they are the only way to undo a reset or a deletion.
     if level_of(FORMER_OFFSETS_TARGET, &filter) == LevelFilter::WARN {
@@ -245,9 +244,18 @@ mod tests {
     fn former_offsets_pass_the_level_warn_and_no_stricter_one() {
         let level = |directives: &[&str]| level_of(FORMER_OFFSETS_TARGET, &effective_filter(directives));
         assert_eq!(level(&["warn"]), LevelFilter::INFO);
-        assert_eq!(level(&["debug", "loggos_broker=WARN"]), LevelFilter::INFO);
+        assert_eq!(level(&["debug", "loggos_control=WARN"]), LevelFilter::INFO);
         assert_eq!(level(&["error"]), LevelFilter::ERROR);
         assert_eq!(level_of("loggos_control::group", &effective_filter(&["warn"])), LevelFilter::WARN);
+    }
+
+    #[test]
+    fn the_filter_in_the_help_selects_every_crate_of_ours() {
+        let filter = effective_filter(&["warn", "loggos=debug"]);
+        for target in ["loggos::roles", "loggos_broker::api", "loggos_control::group", "loggos_log"] {
+            assert_eq!(level_of(target, &filter), LevelFilter::DEBUG, "{target}");
+        }
+        assert_eq!(level_of("zookeeper_client", &filter), LevelFilter::WARN);
     }
 
     #[test]
@@ -260,7 +268,7 @@ mod tests {
         assert_eq!(read("info"), Ok(("info".to_owned(), false)));
         assert_eq!(read("json"), Ok(("info".to_owned(), true)));
         assert_eq!(read("JSON, debug"), Ok(("debug".to_owned(), true)));
-        assert_eq!(read("warn,loggos_broker=debug"), Ok(("warn,loggos_broker=debug".to_owned(), false)));
+        assert_eq!(read("warn,loggos=debug"), Ok(("warn,loggos=debug".to_owned(), false)));
         assert_eq!(read(""), Ok(("info".to_owned(), false)));
         for word in ["yaml", "warning", "verbose", "info;json", "info debug"] {
             assert!(read(word).expect_err(word).contains(word));

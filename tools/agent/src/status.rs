@@ -17,6 +17,16 @@ loggos_metrics::declare! {
     FAULTS: Gauge(Count) = "loggos_agent_faults", "Current problems, which /status lists";
 }
 
+/// The end of a metric's name, which the key in `/status` lacks.
+macro_rules! suffix {
+    (Counter) => {
+        "_total"
+    };
+    (Gauge) => {
+        ""
+    };
+}
+
 macro_rules! numbers {
     ($($name:ident: $kind:ident($unit:ident) = $help:literal;)*) => {
         /// Counters since the start, and gauges.
@@ -52,7 +62,8 @@ macro_rules! numbers {
                 FAULTS.set(self.faults.current().len() as f64);
                 $({
                     loggos_metrics::declare! {
-                        METRIC: $kind($unit) = concat!("loggos_agent_", stringify!($name)), $help;
+                        METRIC: $kind($unit) =
+                            concat!("loggos_agent_", stringify!($name), suffix!($kind)), $help;
                     }
                     METRIC.set(self.$name.load(Ordering::Relaxed) as _);
                 })*

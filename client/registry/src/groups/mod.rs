@@ -21,7 +21,6 @@ mod change;
 mod member_run;
 mod pieces;
 mod round;
-mod shortcuts;
 mod store;
 mod topology;
 

@@ -50,6 +50,7 @@ pub fn install() -> Result<PrometheusHandle, BuildError> {
 
     let recorder = builder.install_recorder()?;
     for metric in declared {
+        debug_assert!(metric.kind != Kind::Counter || metric.name.ends_with("_total"), "{metric:?}");
         // The recorder keeps one text for a name, whatever its kind.
         metrics::describe_gauge!(metric.name, metric.help);
     }
@@ -77,22 +78,7 @@ pub fn render(recorder: &PrometheusHandle, data_dir: Option<&Path>) -> String {
     // A gauge can't be removed, so NaN stands for a value that is unknown.
     let known: String =
         recorder.render().split_inclusive('\n').filter(|line| !line.ends_with(" NaN\n")).collect();
-    suffix_counters(&known) + &processor_time()
-}
-
-/// Gives counters the suffix `_total`. A released name without it stays too, as an untyped metric.
-fn suffix_counters(exposition: &str) -> String {
-    let family = |text: &str| {
-        let counter = text.lines().find_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
-        match counter.filter(|name| !name.ends_with("_total")) {
-            Some(name) => {
-                text.replace(&format!("{name} counter"), &format!("{name} untyped"))
-                    + &text.replace(name, &format!("{name}_total"))
-            }
-            None => text.to_owned(),
-        }
-    };
-    exposition.split_inclusive("\n\n").map(family).collect()
+    known + &processor_time()
 }
 
 /// Memory and descriptors, as the kernel counts them.
@@ -126,19 +112,4 @@ fn processor_time() -> String {
     let Descriptor { name, help, .. } = CPU_SECONDS_TOTAL.descriptor;
     let Ok(used) = process::cpu_time() else { return String::new() };
     format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {:.2}\n\n", used.as_secs_f64())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_counter_without_the_suffix_gets_both_names() {
-        let suffixed = "# TYPE ab_total counter\nab_total 2\n\n";
-        assert_eq!(
-            suffix_counters("# TYPE ab counter\nab 2\n\n"),
-            format!("# TYPE ab untyped\nab 2\n\n{suffixed}")
-        );
-        assert_eq!(suffix_counters(suffixed), suffixed);
-    }
 }

@@ -163,7 +163,7 @@ impl Target {
             return Err(RestoreError::NotEmpty(format!("topics ({})", some_of(topics))));
         }
 
-        let groups = self.registry.group_ids().await?;
+        let groups = self.registry.groups().group_ids().await?;
         let nodes = self.registry.nodes(groups.iter().map(path::group).collect()).await?;
         let used = groups.iter().zip(nodes).filter_map(|(group, (_, node))| {
             node.filter(|node| !has_begun || node.data != plan::held_group()).map(|_| group)

@@ -180,7 +180,7 @@ impl Changes {
         session.sync().await?;
 
         self.stale.extend(self.written.0.keys().cloned());
-        for group in self.registry.group_ids().await? {
+        for group in self.registry.groups().group_ids().await? {
             for topic in session.children(&path::offsets(&group)).await? {
                 let parent = path::topic_offsets(&group, &TopicName::new(topic));
                 let partitions = session.children(&parent).await?;
@@ -229,7 +229,7 @@ async fn read_group(registry: &Registry, view: &View, group: &GroupId) -> Result
     let Some(node) = session.get(&path::group(group)).await? else { return Ok(Found::Absent) };
     let (head, mut members) = match HeadRecord::from_bytes(&node.data) {
         _ if GroupMark::from_bytes(&node.data).is_ok_and(|mark| mark.run_by == RunBy::Members) => {
-            member_run::records(&registry.see_group(group).await?)
+            member_run::records(&registry.groups().see_group(group).await?)
         }
         // A share group has no committed offsets, and a lag monitor would take it for a stalled one.
         Ok(head) if head.kind == Kind::Share => return Ok(Found::Hidden),
