@@ -70,7 +70,8 @@ fn named_by(options: &ServeOptions) -> Vec<String> {
     let mut text = options.set.join(" ") + " ";
     // A pipe can be read only once. The start reports a file that can't be read.
     if Path::new(&options.apply).is_file() {
-        text.push_str(&String::from_utf8_lossy(&std::fs::read(&options.apply).unwrap_or_default()));
+        let bytes = std::fs::read(&options.apply).unwrap_or_default();
+        text.push_str(&loggos_trust::text::decode(&bytes).unwrap_or_default());
     }
 
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');

@@ -373,7 +373,8 @@ async fn log_in(http: &Authenticator, peer: &Peer, login: &HeaderValue) -> Optio
         "bearer" => ("Bearer", http.check_token(value.trim()).await),
         "basic" => {
             // Python's requests, among others, sends Latin-1.
-            let text = loggos_trust::text::decode(&BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
+            let bytes = BASE64_STANDARD.decode(value.trim()).ok()?;
+            let text = loggos_trust::text::decode_utf8_or_latin1(&bytes).ok()?;
             let (user, password) = text.split_once(':')?;
             ("Basic", http.check_password(user, password.into()).await)
         }

@@ -26,6 +26,8 @@ fn schemas_are_registered_checked_printed_deleted_and_imported() {
         "syntax = \"proto3\";\nimport \"item.proto\";\nmessage Cart { Item item = 1; }\n",
     );
     run(&old, "register orders-value order.avsc", 0, &["schema 1 is version 1 of orders-value"]);
+    scratch.write("latin1.proto", b"syntax = \"proto3\";\n// Gr\xf6\xdfe\nmessage Item {}\n");
+    run(&old, "register item latin1.proto", 2, &["latin1.proto", "line 2 is not valid UTF-8"]);
     run(&old, "check orders-value second.avsc", 0, &["is compatible"]);
     run(&old, "check orders-value other.json", 2, &["--type"]);
     run(&old, "check orders-value other.json --type avro", 1, &["incompatible", "TYPE_MISMATCH"]);

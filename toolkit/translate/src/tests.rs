@@ -429,3 +429,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_file_of_jvm_options_that_is_no_text_stops_the_start() {
+    let config = ("/conf/zoo.cfg", "dataDir=/d\nclientPort=2181");
+    for (file, own) in [("/conf/java.env", ""), ("/options", "JVMFLAGS=@/options")] {
+        let translation = translated(&[config, (file, "\n-\0D\0")], own);
+
+        let problems = translation.problems().concat();
+        assert!(translation.has_errors() && problems.contains("line 2 has a NUL"), "{problems}");
+    }
+}

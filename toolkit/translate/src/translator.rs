@@ -244,16 +244,24 @@ impl<'a> Translator<'a> {
                     options.extend(text.lines().filter_map(|line| line.split('#').next()).map(str::to_owned));
                 }
                 Some(Err(error)) => {
-                    self.warn(&Origin::Variable(variable.to_owned()), format!("can't read {word}: {error}"));
+                    let origin = Origin::Variable(variable.to_owned());
+                    let problem = format!("can't read {word}: {error}");
+                    if error.kind() == io::ErrorKind::InvalidData {
+                        // The JVM would apply the file's options, which may be about security.
+                        self.reject(&origin, problem);
+                    } else {
+                        self.warn(&origin, problem);
+                    }
                 }
             }
         }
         options.join(" ")
     }
 
-    /// The text of a file that a setting names.
+    /// The text of a file that a setting names. Bytes that are no text give the kind `InvalidData`.
     pub fn read(&self, path: &Path) -> io::Result<String> {
-        loggos_trust::text::decode(&self.input.machine.read(path)?).map_err(io::Error::other)
+        let bytes = self.input.machine.read(path)?;
+        loggos_trust::text::decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 }
 

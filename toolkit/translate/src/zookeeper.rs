@@ -164,7 +164,16 @@ impl Keys<'_, '_> {
     fn add_file(&mut self, file: &File) {
         for name in JVM_FILES {
             let path = file.path.with_file_name(name);
-            let text = self.translator.read(&path).unwrap_or_default();
+            let text = match self.translator.read(&path) {
+                Ok(text) => text,
+                // ZooKeeper would apply the file's options, which may be about security.
+                Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                    self.translator.reject(&Origin::Variable(path.display().to_string()), error);
+                    continue;
+                }
+                Err(_) => continue,
+            };
+
             for (line, options) in
                 (1..).zip(text.lines()).filter(|(_, text)| !text.trim_start().starts_with('#'))
             {

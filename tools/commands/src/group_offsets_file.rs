@@ -8,13 +8,14 @@ use loggos_inspect::reset::Offsets;
 use loggos_protocol::ids::{GroupId, Offset, TopicPartition};
 use loggos_protocol::sentences::FORMER_OFFSETS;
 use loggos_runtime::options::{partition, topic_name};
+use loggos_trust::text::{self, TextError};
 
 const HEADER: [&str; 3] = ["topic", "partition", "offset"];
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FileError {
-    #[error("it is not text in UTF-8, or in UTF-16 with a byte-order mark")]
-    Encoding,
+    #[error(transparent)]
+    Text(#[from] TextError),
     #[error("it has no offsets")]
     Empty,
     #[error("it has only the offsets of other groups")]
@@ -33,18 +34,12 @@ pub enum FileError {
 
 /// The offsets in a file that is meant for `group`.
 pub fn parse(bytes: &[u8], group: &GroupId) -> Result<Offsets, FileError> {
-    // A byte-order mark overrides the encoding.
-    let (text, _, is_lossy) = encoding_rs::UTF_8.decode(bytes);
-    if is_lossy || text.contains('\0') {
-        return Err(FileError::Encoding);
-    }
-    // Files that were concatenated have further marks.
-    let text = text.replace('\u{feff}', "").replace("\r\n", "\n");
+    let text = text::decode(bytes)?;
 
     let mut offsets = Offsets::new();
     let mut event = None;
     let mut has_other_groups = false;
-    for (number, line) in (1..).zip(text.split(['\n', '\r']).map(str::trim)) {
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.starts_with('#') {
             continue;
         }
@@ -197,7 +192,7 @@ mod tests {
         assert_eq!(parsed("\n# none\n"), Err(FileError::Empty));
         assert_eq!(parsed("audit,orders,0,5"), Err(FileError::OnlyOtherGroups));
         assert!(matches!(parsed("billing,orders,0,x"), Err(FileError::Field { what: "offset", .. })));
-        assert_eq!(parsed(b"orders,0,\xff"), Err(FileError::Encoding));
+        assert!(matches!(parsed(b"orders,0,\xff"), Err(FileError::Text(_))));
         assert_eq!(parsed("orders,0,5\norders,1,7,000"), Err(FileError::Form(2)));
         assert!(matches!(parsed("orders,0,-1"), Err(FileError::Field { what: "offset", .. })));
         assert!(matches!(parsed("orders,0,1.2E+9"), Err(FileError::Field { what: "offset", .. })));

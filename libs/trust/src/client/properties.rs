@@ -44,7 +44,7 @@ impl Properties {
     /// # Errors
     /// It is not such a file.
     pub fn parse(bytes: &[u8]) -> Result<Self, PropertiesError> {
-        let text = Zeroizing::new(text::decode(bytes)?);
+        let text = Zeroizing::new(text::decode_properties(bytes)?);
         if text.trim_start().starts_with(['{', '<']) || text.trim_start().starts_with("-----BEGIN") {
             return Err(PropertiesError::OtherFormat);
         }
@@ -116,7 +116,7 @@ pub struct Entry {
 /// # Errors
 /// It is not such a file.
 pub fn java_entries(bytes: &[u8]) -> Result<Vec<Entry>, PropertiesError> {
-    let text = Zeroizing::new(text::decode(bytes)?);
+    let text = Zeroizing::new(text::decode_properties(bytes)?);
     let mut lines = (1..).zip(text.lines().map(str::trim_start));
     let mut entries = Vec::new();
     while let Some((line, mut last)) = lines.next() {
@@ -236,7 +236,8 @@ mod tests {
             "# a comment \\\nSasl.Mechanism PLAIN\rclient.id=z\\ \n   o\\u00eb",
             "export KAFKA_SASL_MECHANISM='PLAIN'\nCLIENT_ID=\"zoë\"",
         ] {
-            let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let marked = format!("\u{feff}{text}");
+            let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
             assert_eq!(parse(text), expected, "{text}");
             assert_eq!(Properties::parse(&utf16).as_ref(), Ok(&expected), "{text}");
         }

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::text::TextError;
+
 /// Why a secret can't be read, stored or used. No message contains a part of the secret.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -49,6 +51,9 @@ impl TrustError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SecretError {
+    /// The file is no text.
+    #[error(transparent)]
+    Text(#[from] TextError),
     /// The line with this number fails its checksum.
     #[error("line {0} is corrupt; copy the secret again")]
     Corrupt(usize),

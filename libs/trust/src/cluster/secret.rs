@@ -84,9 +84,9 @@ impl ClusterSecret {
         Self::parse(&bytes).map_err(|error| TrustError::Secret { path: path.to_owned(), error })
     }
 
-    /// Reads the text format, in UTF-8 or UTF-16. Empty lines and `#` comments are skipped.
+    /// Reads the text format. Empty lines and `#` comments are skipped.
     pub fn parse(bytes: &[u8]) -> Result<Self, SecretError> {
-        let text = Zeroizing::new(encoding_rs::UTF_8.decode(bytes).0.into_owned());
+        let text = Zeroizing::new(crate::text::decode(bytes)?);
         let mut active = Vec::new();
         let mut rest = Self::of(Key::default());
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {

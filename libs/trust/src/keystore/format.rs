@@ -28,8 +28,11 @@ fn decode_known(bytes: &[u8], unlock: Unlock<'_>) -> Option<Result<Contents, Pro
     Some(match bytes {
         _ if bytes.starts_with(&jks::MAGIC) => jks::decode(bytes, unlock),
         _ if bytes.starts_with(&JCEKS_MAGIC) => Err(Problem::Jceks),
-        _ => match text::decode(bytes).map(Zeroizing::new) {
-            Ok(text) if text.contains(pem::BEGIN) => pem::decode(&text, unlock),
+        // DER's long form of a length. A field inside may quote PEM, which must not be taken for the content.
+        [asn1::SEQUENCE, 0x80..=0x84, ..] => decode_der(bytes, unlock),
+        // Bytes outside the blocks, such as a subject in a legacy encoding, have no meaning.
+        _ => match Zeroizing::new(text::decode_lossy(bytes)) {
+            text if text.contains(pem::BEGIN) => pem::decode(&text, unlock),
             _ if bytes.starts_with(&[asn1::SEQUENCE]) => decode_der(bytes, unlock),
             _ => return None,
         },
@@ -46,5 +49,21 @@ fn decode_der(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, Problem> {
         }
         // A store begins like a key, and `try_from` looks no further.
         _ => pkcs12::decode(bytes, unlock),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keystore::certificate_to_pem;
+
+    #[test]
+    fn bytes_outside_pem_blocks_do_not_matter() {
+        let block = certificate_to_pem(b"certificate");
+        let file = [b"subject=M\xfcller\0\n", block.as_bytes(), b"\xff\0\x1a"].concat();
+
+        let unlock = Unlock { store_password: None, key_password: None, with_keys: false };
+        let contents = decode(&file, unlock).expect("PEM");
+        assert!(matches!(&contents.certificates[..], [only] if only.as_ref() == b"certificate"));
     }
 }

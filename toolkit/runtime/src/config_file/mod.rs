@@ -111,14 +111,12 @@ mod tests {
     fn every_encoding_and_spelling_gives_the_same_options() {
         let plain = "poll-ms = 1000\nname = '7'\non = true\n[[files]]\npaths = ['ü']\nfrom = 'end'\n";
         let marked = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
-        let variants: [Vec<u8>; 8] = [
+        let variants: [Vec<u8>; 6] = [
             marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-            plain.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             format!("# a\n{marked}").into(),
             marked.into(),
             plain.replace('\n', "\r").into(),
-            [b"# Gr\xfc\xdfe\n", plain.as_bytes()].concat(),
             "poll_ms = '1_000'\nName = 7\non = 'Yes'\n[files]\npaths = 'ü'\nfrom = 'End'".into(),
         ];
         for bytes in variants {
@@ -128,7 +126,7 @@ mod tests {
 
     #[test]
     fn an_error_names_the_line_the_key_and_what_is_expected() {
-        let cases: [(&[u8], &str); 11] = [
+        let cases: [(&[u8], &str); 13] = [
             (b"\npoll-ms = '5s'", "line 2: poll-ms: expected a whole number, found \"5s\""),
             (b"poll-ms = -1", "line 1: poll-ms: expected a whole number from 0 to 4294967295, found -1"),
             (b"pol-ms = 1", "line 1: pol-ms: unknown key; did you mean 'poll-ms'?"),
@@ -137,7 +135,9 @@ mod tests {
             (b"[[files]]\npaths = []\nfrom = 'x'", "line 3: files.from: expected one of end, found \"x\""),
             (b"[[files]]\npaths = []\non = true", "above the first [table]"),
             (b"\nname = logs", "line 2: name: "),
-            (b"name = 'K\xf6ln'", "line 1: name: this value is not UTF-8"),
+            (b"name = 'K\xf6ln'", "line 1 is not valid UTF-8"),
+            (b"on = true\n# Gr\xfc\xdfe", "line 2 is not valid UTF-8"),
+            (b"o\0n\0", "line 1 has a NUL"),
             (b"name = \"^\\d\"", "single quotes"),
             ("name = “x”".as_bytes(), "straight quotes"),
         ];

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE};
+use loggos_trust::text;
 use toml::de::{DeTable, DeValue};
 
 use super::Error;
@@ -33,28 +33,12 @@ pub enum Value {
 }
 
 impl Node {
-    /// The root table of a file in UTF-8 or UTF-16, with any kind of line ends.
+    /// The root table of a file.
     pub fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let encoding = match bytes {
-            [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-                return Err(Error {
-                    message: "the file is UTF-32; save it as UTF-8".to_owned(),
-                    location: None,
-                });
-            }
-            [1..=0xff, 0, ..] => UTF_16LE,
-            [0, 1..=0xff, ..] => UTF_16BE,
-            _ => UTF_8,
-        };
+        let text =
+            text::decode(bytes).map_err(|error| Error { message: error.to_string(), location: None })?;
 
-        // A byte-order mark overrides the guess.
-        let (text, _, lossy) = encoding.decode(bytes);
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
-        // Files that were concatenated have further marks.
-        let text = text.replace("\n\u{feff}", "\n");
-
-        let source =
-            Source { text: &text, newlines: text.match_indices('\n').map(|(at, _)| at).collect(), lossy };
+        let source = Source { text: &text, newlines: text.match_indices('\n').map(|(at, _)| at).collect() };
         let root = DeTable::parse(&text).map_err(|error| source.syntax_error(&error))?;
         Ok(Self { key: String::new(), line: 1, value: source.table("", root.get_ref())? })
     }
@@ -94,8 +78,6 @@ pub(super) fn canonical(name: &str) -> String {
 struct Source<'a> {
     text: &'a str,
     newlines: Vec<usize>,
-    /// Whether invalid bytes were replaced. They are harmless in comments only.
-    lossy: bool,
 }
 
 impl Source<'_> {
@@ -118,10 +100,6 @@ impl Source<'_> {
         let line = self.line_at(value.span().start);
         let typed = || self.text.get(value.span()).unwrap_or_default().to_owned();
         let value = match value.get_ref() {
-            DeValue::String(text) if self.lossy && text.contains(char::REPLACEMENT_CHARACTER) => {
-                let message = "this value is not UTF-8; save the file as UTF-8".to_owned();
-                return Err(Error { message, location: Some((line, key.to_owned())) });
-            }
             DeValue::String(text) => Value::Text(text.to_string()),
             DeValue::Integer(number) => match i64::from_str_radix(number.as_str(), number.radix()) {
                 Ok(number) => Value::Integer(number, typed()),

@@ -142,7 +142,7 @@ fn directories(translator: &mut Translator<'_>) {
     };
 
     // A server leaves its lock file in the data directory, which so stays the same if the list is reordered.
-    let has = |dir: &str, file: &str| translator.read(&Path::new(dir).join(file)).is_ok();
+    let has = |dir: &str, file: &str| translator.input.machine.read(&Path::new(dir).join(file)).is_ok();
     let data_dir = setting.items().find(|dir| has(dir, "lock")).unwrap_or(first);
     // Kafka would not start again beside a directory that it doesn't know.
     let (kafkas, ours): (Vec<_>, Vec<_>) = setting

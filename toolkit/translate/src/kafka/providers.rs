@@ -62,8 +62,8 @@ pub(super) fn resolve(translator: &mut Translator<'_>) -> Unresolved {
     {
         // Earlier versions took the placeholder for the directory's name.
         let literal = setting.items().next().unwrap_or_default();
-        let holds_data =
-            key.starts_with("log.dir") && translator.read(&Path::new(literal).join("lock")).is_ok();
+        let holds_data = key.starts_with("log.dir")
+            && translator.input.machine.read(&Path::new(literal).join("lock")).is_ok();
 
         match substitute(translator, &classes, &setting.value) {
             _ if holds_data => translator.warn(

@@ -171,7 +171,8 @@ fn keep_own_settings(file: &mut File) -> Result<(), Failure> {
         Err(error) => return Err(unreadable(&error)),
     };
 
-    let old = Password::from(loggos_trust::text::decode(&old).map_err(|error| unreadable(&error))?);
+    let old =
+        Password::from(loggos_trust::text::decode_properties(&old).map_err(|error| unreadable(&error))?);
     file.text = own_settings::carry_over(old.expose(), file.text.expose()).into();
     Ok(())
 }

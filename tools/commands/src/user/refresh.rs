@@ -11,6 +11,7 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::telemetry::complain;
 use loggos_trust::client::ClientConfigFile;
 use loggos_trust::client::properties::{Properties, escape};
+use loggos_trust::text::{self, TextError};
 
 use super::delivery::Delivery;
 use super::issue;
@@ -59,7 +60,8 @@ async fn refreshed(path: &Path, authority: &str) -> Result<File, Failure> {
     let failed = |why: &dyn std::fmt::Display| {
         Failure::Failed(format!("{}: {why}; nothing was changed", path.display()))
     };
-    let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
+    let bytes = std::fs::read(path).map_err(|error| failed(&error))?;
+    let text = rewritable_text(&bytes).map_err(|error| failed(&error))?;
 
     let referenced_file = |extension| {
         let file = PathBuf::from(beside(path, extension));
@@ -88,6 +90,21 @@ async fn refreshed(path: &Path, authority: &str) -> Result<File, Failure> {
     let path =
         target.canonicalize().map_err(|error| failed(&format_args!("{}: {error}", target.display())))?;
     Ok(File { path, text: new_text.into(), purpose: "it has the current authority" })
+}
+
+/// The text of a properties file, which will be saved as UTF-8. Java would read other letters from that than
+/// from Latin-1, so those of a file in another encoding become escapes.
+fn rewritable_text(bytes: &[u8]) -> Result<String, TextError> {
+    let text = text::decode_utf8_or_latin1(bytes)?;
+    if str::from_utf8(bytes).is_ok() {
+        return Ok(text);
+    }
+
+    let as_ascii = |unit: u16| match u8::try_from(unit) {
+        Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    Ok(text.encode_utf16().map(as_ascii).collect())
 }
 
 /// A properties file with this value for each of its embedded authorities; `None` if it has none.
@@ -132,6 +149,17 @@ async fn mismatch(text: &str, authority: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_means_the_same_to_java_after_it_is_saved_as_utf8() {
+        let text = "password=zoë\r\n";
+        let utf16 = Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes));
+
+        assert_eq!(rewritable_text(text.as_bytes()).as_deref(), Ok(text));
+        for bytes in [&b"password=zo\xeb\r\n"[..], &utf16] {
+            assert_eq!(rewritable_text(bytes).as_deref(), Ok("password=zo\\u00eb\r\n"));
+        }
+    }
 
     #[test]
     fn only_the_authorities_change() {
