@@ -177,7 +177,7 @@ pub enum Exit {
     /// An invalid config file or option value.
     Options(config::OptionsError),
     /// The settings of Kafka or ZooKeeper with which no server starts.
-    Rejected(Vec<String>),
+    Rejected(Translation),
     /// `config check` has given up reading the settings.
     Timeout(deadline::CheckTimeout),
 }
@@ -333,7 +333,7 @@ fn resolve<O: Args + RoleOptions>(
     let (options, translation) = foreign_config::merge(role.options, matches, role.config.as_deref(), target)
         .map_err(Exit::Options)?;
     if translation.has_errors() {
-        return Err(Exit::Rejected(translation.problems()));
+        return Err(Exit::Rejected(translation));
     }
 
     let command = command(options, &translation);

@@ -13,7 +13,7 @@ use loggos_broker::security::authorizer::{Policy, SuperUsersError};
 use loggos_import::foreign_data;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::terminal;
-use loggos_translate::{Outcome, SHARED_ZOOKEEPER, Translation};
+use loggos_translate::{Outcome, Rejection, Translation};
 
 use crate::config::ServeOptions;
 use crate::declared::Declared;
@@ -87,12 +87,11 @@ pub fn for_import(file: &Path) -> Result<loggos_import::kafka::Settings, Failure
         _ => return Err(Failure::Usage(format!("--config: {} has no settings of Kafka", file.display()))),
     };
 
-    // `SHARED_ZOOKEEPER` keeps empty brokers from each founding a cluster of their own. It doesn't apply to
+    // `SharedZooKeeper` keeps empty brokers from each founding a cluster of their own. It doesn't apply to
     // an imported directory, which has its own check for that at its first start.
-    let refused = translation
-        .findings
-        .iter()
-        .filter(|finding| matches!(&finding.outcome, Outcome::Error(text) if text != SHARED_ZOOKEEPER));
+    let refused = translation.findings.iter().filter(
+        |finding| matches!(&finding.outcome, Outcome::Error(why) if *why != Rejection::SharedZooKeeper),
+    );
     let mut errors: Vec<_> = refused.map(ToString::to_string).collect();
     errors.extend(
         check_broker(&options).err().map(|error| options.common.origins.annotate(&error.to_string())),

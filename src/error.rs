@@ -141,9 +141,14 @@ mod tests {
                 assert_eq!(error.is_transient(), expected, "{error}");
             }
         }
-        for (cluster, expected) in [("zk1:2181/a", true), ("zk1:x", false)] {
-            let error = RegistryError::Unreachable { cluster: cluster.to_owned(), reason: String::new() };
-            assert_eq!(StartError::from(BrokerError::from(error)).is_transient(), expected, "{cluster}");
+        for (reason, expected) in [
+            (loggos_registry::ConnectError::NoSession(String::new()), true),
+            (loggos_registry::ConnectError::InvalidAddress(String::new()), false),
+            (loggos_registry::ConnectError::RequiresTls, false),
+        ] {
+            let error = RegistryError::Unreachable { cluster: "zk1:2181".to_owned(), reason };
+            let error = StartError::from(BrokerError::from(error));
+            assert_eq!(error.is_transient(), expected, "{error}");
         }
         for (address, expected) in [("kafka-0.kafka:9092", true), ("kafka:port", false)] {
             let problem = Problem::Address { name: String::new(), address: address.to_owned() };

@@ -11,7 +11,7 @@ use loggos_import::foreign_data;
 use loggos_runtime::config_file::ReadError;
 use loggos_runtime::data_dir::{self, ADDRESSES_FILE};
 use loggos_translate::{
-    Finding, Given, Input, Machine, OPTIONS, Origin, Outcome, Role, SHARED_ZOOKEEPER, Translation,
+    Finding, Given, Input, Machine, OPTIONS, Origin, Outcome, Rejection, Role, Translation,
 };
 use toml::{Table, Value};
 
@@ -93,9 +93,10 @@ pub fn merge<O: RoleOptions>(
         && is_empty
     {
         let origin = Origin::Variable(path.display().to_string());
-        translation
-            .findings
-            .push(Finding { origin, outcome: Outcome::Error("the file is empty".to_owned()) });
+        translation.findings.push(Finding {
+            origin,
+            outcome: Outcome::Error(Rejection::Other("the file is empty".to_owned())),
+        });
     }
 
     apply(&translation, &mut table, &mut origins);
@@ -196,12 +197,12 @@ fn fit_to_data(translation: &mut Translation, own_dir: &Path, role: Role) {
     }
 
     if foreign_data::is_ours(&dir) {
-        // `SHARED_ZOOKEEPER` keeps empty brokers, which ignore `zookeeper.connect`, from each founding a
+        // `SharedZooKeeper` keeps empty brokers, which ignore `zookeeper.connect`, from each founding a
         // cluster of their own. This one has its cluster already, or is imported and checked for that at its
         // first start.
         for Finding { outcome, .. } in &mut translation.findings {
-            if matches!(outcome, Outcome::Error(text) if text == SHARED_ZOOKEEPER) {
-                *outcome = Outcome::Warning(SHARED_ZOOKEEPER.to_owned());
+            if *outcome == Outcome::Error(Rejection::SharedZooKeeper) {
+                *outcome = Outcome::Warning(Rejection::SharedZooKeeper.to_string());
             }
         }
         return;
@@ -211,7 +212,7 @@ fn fit_to_data(translation: &mut Translation, own_dir: &Path, role: Role) {
         let outcome = match foreign_data::recognise(theirs.as_ref()) {
             // The settings are checked before the data is moved.
             Some(foreign) if is_theirs && role == Role::Either => Outcome::Warning(foreign.to_string()),
-            Some(foreign) if is_theirs => Outcome::Error(foreign.to_string()),
+            Some(foreign) if is_theirs => Outcome::Error(Rejection::Other(foreign.to_string())),
             Some(foreign) if Path::new(&theirs) != dir => {
                 Outcome::Warning(format!("this server starts empty: {foreign}"))
             }

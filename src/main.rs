@@ -60,12 +60,11 @@ fn run() -> ExitCode {
         Err(cli::Exit::Usage(error)) => error.exit(),
         Err(cli::Exit::Options(error)) => return Failure::usage(error).report(),
         Err(cli::Exit::Timeout(error)) => return Failure::failed(error).report(),
-        Err(cli::Exit::Rejected(problems)) => {
+        Err(cli::Exit::Rejected(translation)) => {
             let message =
                 "can't start with these settings; `loggos config check` shows what each key becomes";
-            loggos_runtime::telemetry::complain_with_list(message, &problems);
-            let is_transient = problems.iter().any(|problem| problem.contains(loggos_translate::UNRESOLVED));
-            return Failure::Reported(if is_transient { 1 } else { 2 }).report();
+            loggos_runtime::telemetry::complain_with_list(message, &translation.problems());
+            return Failure::Reported(if translation.has_transient_error() { 1 } else { 2 }).report();
         }
     };
 

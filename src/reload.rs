@@ -64,7 +64,7 @@ impl Options {
             Err(Exit::Usage(error)) => return Some(error.to_string()),
             Err(Exit::Options(error)) => return Some(error.to_string()),
             Err(Exit::Timeout(error)) => return Some(error.to_string()),
-            Err(Exit::Rejected(problems)) => return Some(problems.join("; ")),
+            Err(Exit::Rejected(translation)) => return Some(translation.problems().join("; ")),
         };
 
         if let Err(error) = telemetry::set_filter(&log) {

@@ -10,10 +10,12 @@ use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use thiserror::Error;
 
+pub use crate::connection_error::ConnectionError;
 pub use crate::error_text::explain;
 
 /// A failed client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
 pub enum ClientError {
     /// A connection could not be opened.
     #[error("can't connect to {address}: {reason}")]
@@ -21,7 +23,7 @@ pub enum ClientError {
         /// The broker's `host:port`.
         address: String,
         /// The cause.
-        reason: String,
+        reason: ConnectionError,
     },
     /// The connection broke, so the outcome of a request in flight is unknown.
     #[error("the connection to {address} ended: {reason}")]
@@ -29,7 +31,7 @@ pub enum ClientError {
         /// The broker's `host:port`.
         address: String,
         /// The cause.
-        reason: String,
+        reason: ConnectionError,
     },
     /// An operation timed out.
     #[error("{what} took longer than {} ms", after.as_millis())]
@@ -43,7 +45,7 @@ pub enum ClientError {
     #[error("no broker can be reached: {last}")]
     Unreachable {
         /// The error of the last address that was tried.
-        last: String,
+        last: ConnectionError,
     },
     /// A request or a response violates Kafka's protocol.
     #[error(transparent)]
@@ -201,6 +203,20 @@ impl ClientError {
         )
     }
 
+    /// The first cause, if a connection could not be opened or has ended.
+    pub fn connection_error(&self) -> Option<&ConnectionError> {
+        let cause = match self {
+            Self::Connect { reason, .. } | Self::Disconnected { reason, .. } => reason,
+            Self::Unreachable { last } => last,
+            _ => return None,
+        };
+
+        match cause {
+            ConnectionError::Attempt(error) => error.connection_error().or(Some(cause)),
+            _ => Some(cause),
+        }
+    }
+
     /// The broker's error code, if it returned one.
     pub const fn code(&self) -> Option<ErrorCode> {
         match self {
@@ -268,6 +284,16 @@ impl ClientError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_cause_of_the_last_attempt_is_that_of_an_unreachable_cluster() {
+        let attempt = ClientError::Connect { address: "a:1".to_owned(), reason: ConnectionError::HttpPort };
+        let unreachable = ClientError::Unreachable { last: attempt.into() };
+
+        assert_eq!(unreachable.connection_error(), Some(&ConnectionError::HttpPort));
+        assert!(unreachable.to_string().starts_with("no broker can be reached: can't connect to a:1: this"));
+        assert_eq!(ClientError::Closed.connection_error(), None);
+    }
 
     #[test]
     fn a_denial_names_the_right_on_its_type_of_resource() {

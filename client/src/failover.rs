@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 use crate::connection::{Connection, Pending, Sent, decode};
-use crate::error::ClientError;
+use crate::error::{ClientError, ConnectionError};
 use crate::metadata::Metadata;
 
 /// The interval of metadata refreshes while a broker is silent.
@@ -37,7 +37,10 @@ impl Cluster {
         };
 
         self.unless_replaced(std::future::pending::<()>(), usual, topics, may_lead).await;
-        ClientError::Disconnected { address: format!("broker {broker}"), reason: REPLACED.to_owned() }
+        ClientError::Disconnected {
+            address: format!("broker {broker}"),
+            reason: ConnectionError::ClosedByClient(REPLACED),
+        }
     }
 
     /// Waits for `work`, which normally takes `usual`. When it is late, `topics` are refreshed, and the

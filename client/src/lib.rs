@@ -16,12 +16,13 @@
 //! | [`lock`] | locks, semaphores, elections, sequencers and a consistent cache on the coordinator |
 //! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link`, `wire`, `plaintext` | partition leaders, and the connections to them |
 //! | [`retry`], `deadline`, `warnings`, `random` | the retry loop, with its deadlines, warnings and jitter |
-//! | [`config`], [`error`], `error_text` | settings with their defaults; errors, and what their codes mean |
+//! | [`config`], [`error`], `connection_error`, `error_text` | settings with their defaults; errors, and what their codes mean |
 
 pub mod admin;
 pub mod cluster;
 pub mod config;
 pub mod connection;
+mod connection_error;
 // Only the message streams use some of its shared parts, such as blocking reads.
 #[cfg_attr(not(feature = "registry"), allow(dead_code, unused_imports))]
 pub mod consumer;
@@ -63,7 +64,7 @@ pub use consumer::{
 };
 #[cfg(feature = "registry")]
 pub use consumer::{ConsumerConnector, MessageStream};
-pub use error::ClientError;
+pub use error::{ClientError, ConnectionError};
 pub use message::Message;
 #[cfg(not(feature = "security"))]
 pub use plaintext::Security;
@@ -90,9 +91,9 @@ pub use loggos_registry::{
     Done, Op, Registry, RegistryError, RegistrySecurity, Session, SessionOptions, Znode,
 };
 #[cfg(feature = "security")]
-pub use loggos_trust::client::{ConfigError, Sasl, Security};
+pub use loggos_trust::client::{ConfigError, Sasl, Security, TlsError};
 
-/// Any error of this crate, for a program that uses several clients. New kinds of errors are added here.
+/// Any error of this crate, for a program that uses several clients.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AnyError {

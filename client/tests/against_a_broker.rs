@@ -410,7 +410,7 @@ async fn an_unreachable_cluster_is_reported_with_its_address() {
     let consumer = SimpleConsumer::new(ConsumerConfig { cluster: config, ..ConsumerConfig::default() });
     let outcome = consumer.offsets(&topic(), OffsetSpec::Latest).await;
     assert!(
-        matches!(&outcome, Err(ClientError::Unreachable { last }) if last.contains("127.0.0.1:1")),
+        matches!(&outcome, Err(ClientError::Unreachable { last }) if last.to_string().contains("127.0.0.1:1")),
         "{outcome:?}"
     );
     assert_ne!(outcome.expect_err("no broker").code(), Some(ErrorCode::NONE));

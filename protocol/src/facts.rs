@@ -4,9 +4,7 @@
 //! A [`Query`] and its [`Facts`] travel as JSON in a tagged field of DescribeCluster (decision 0025). A
 //! broker that doesn't know the tag ignores it.
 //!
-//! **A new fact goes into [`ExtraFacts`]**, with a default, because versions mix in an upgrade. The client
-//! re-exports this module, so a struct without `#[non_exhaustive]`, such as [`Facts`], [`Query`] or
-//! [`Rates`], can't gain a field.
+//! **A new fact needs a default**, because versions mix in an upgrade.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,12 +6,11 @@ use crate::sources::{code_lines, is_test, production};
 
 /// The only production code whose error may be a `String`, by file and item.
 const STRING_ERRORS: &[(&str, &[&str])] = &[
-    // Released signatures.
-    ("client/registry/src/session/security.rs", &["from_file", "of_server"]),
+    // The user docs show it.
+    ("client/registry/src/session/security.rs", &["from_file"]),
+    // Their callers only pass the message on.
     ("protocol/src/acl.rs", &["Err", "Error", "from_code", "from_str", "from_wire", "try_from"]),
     ("protocol/src/quota.rs", &["from_components"]),
-    ("libs/trust/src/client/login.rs", &["begin", "http_authorization", "step"]),
-    ("libs/trust/src/client/settings.rs", &["wrap"]),
     // Value parsers, whose errors clap only prints.
     ("toolkit/runtime/src/options.rs", &["address", "compression", "pair", "topic_name"]),
     ("toolkit/runtime/src/share.rs", &["parse"]),

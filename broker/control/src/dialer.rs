@@ -11,7 +11,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use loggos_boxed::boxed;
 use loggos_client::connection::{Connection, Responder};
-use loggos_client::{ClientError, Security};
+use loggos_client::{ClientError, ConnectionError, Security};
 use loggos_dial::PeerCheck;
 use loggos_protocol::ids::BrokerId;
 use loggos_trust::client::{ConfigError, Sasl};
@@ -155,7 +155,7 @@ impl Dialer {
     /// Connects to a live broker's inter-broker listener.
     #[boxed]
     pub async fn connect(&self, broker: BrokerId, deadline: Instant) -> Result<Connection, ClientError> {
-        let absent = || ClientError::Unreachable { last: format!("broker {broker} is not registered") };
+        let absent = || ClientError::Unreachable { last: ConnectionError::UnknownBroker(broker) };
         let peer = self.metadata.view().brokers.get(&broker).cloned().ok_or_else(absent)?;
         let client_id = self.client_id();
         let responder = Responder::new(self.metadata.view().cluster_id.clone(), Some(broker));

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::{Ownership, Tier};
 use crate::partition::Partition;
+use crate::partition::remote_log::Obstacle;
 
 /// A query waits so long for the registry, and then gets what was read last.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -87,7 +88,10 @@ impl Reporter {
                     losses.iter().take(LOSSES_MAX).map(|loss| format!("{topic}-{}, {loss}", partition.id())),
                 );
                 lost.extend(
-                    partition.remote.lost_object().map(|why| format!("{topic}-{}: {why}", partition.id())),
+                    partition
+                        .remote
+                        .lost_object()
+                        .map(|error| format!("{topic}-{}: {}", partition.id(), Obstacle::LostObject(error))),
                 );
                 facts.topics.entry(topic.clone()).or_default().insert(partition.id(), measured);
             }

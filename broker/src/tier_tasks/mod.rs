@@ -40,8 +40,8 @@ use tokio::task::JoinHandle;
 
 use crate::log::LogError;
 use crate::partition::changes::PartitionSet;
-use crate::partition::remote_log::TieringError;
 use crate::partition::remote_log::cold::ColdReads;
+use crate::partition::remote_log::{Obstacle, TieringError};
 use crate::partition::{Partition, Table};
 use crate::tasks::{self, Tasks};
 
@@ -220,7 +220,9 @@ async fn join<T, E: Into<TieringError>>(
 fn report(partition: &Partition, what: &str, error: &TaskError) {
     let topic = partition.topic();
     let id = partition.id();
-    if !error.is_expected() && partition.remote.set_obstacle(Some(format!("can't {what}: {error}"))) {
+    if !error.is_expected()
+        && partition.remote.set_obstacle(Some(Obstacle::Task(format!("can't {what}: {error}"))))
+    {
         tracing::warn!(%topic, partition = %id, %error, "tiered storage can't {what}; retrying");
     }
 }

@@ -12,7 +12,17 @@ pub enum TierError {
 
 impl TierError {
     /// Whether an object is missing, archived or corrupt, which no retry mends.
-    pub const fn is_data_loss(&self) -> bool {
-        matches!(self, Self::Corrupt(_) | Self::Store(StoreError::NotFound(_) | StoreError::Archived(_)))
+    pub fn is_data_loss(&self) -> bool {
+        self.lost_object().is_some()
+    }
+
+    /// The name of the object, if this is a [data loss](Self::is_data_loss).
+    pub fn lost_object(&self) -> Option<&str> {
+        match self {
+            Self::Corrupt(name) | Self::Store(StoreError::NotFound(name) | StoreError::Archived(name)) => {
+                Some(name)
+            }
+            Self::Store(_) => None,
+        }
     }
 }

@@ -292,7 +292,12 @@ async fn get(session: &Session, paths: Vec<String>) -> Result<Tree, RegistryErro
         let nodes = if fits || batch.len() == 1 { Some(session.get_many(batch).await) } else { None };
         match nodes {
             // The request or its response is too large.
-            None | Some(Err(RegistryError::Other { .. })) if batch.len() > 1 => {
+            None
+            | Some(Err(
+                RegistryError::TooLarge { .. }
+                | RegistryError::InvalidRequest { .. }
+                | RegistryError::Other { .. },
+            )) if batch.len() > 1 => {
                 batches.extend(batch.chunks(batch.len().div_ceil(2)));
             }
             nodes => {

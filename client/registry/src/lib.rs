@@ -66,6 +66,7 @@ pub use transactions::{StoredTransaction, TransactionRead, TransactionWrite};
 /// A failed registry call. Any call can fail with a connection or session error; methods list only their
 /// other errors.
 #[derive(Debug, Error)]
+#[non_exhaustive]
 pub enum RegistryError {
     /// No server accepts a session.
     #[error("the coordinator at {cluster} can't be reached: {reason}")]
@@ -73,7 +74,7 @@ pub enum RegistryError {
         /// The connection string.
         cluster: String,
         /// The cause.
-        reason: String,
+        reason: ConnectError,
     },
     /// The connection broke, so the outcome of a write is unknown.
     #[error("the connection to the coordinator broke")]
@@ -99,6 +100,28 @@ pub enum RegistryError {
     /// The server doesn't implement the operation.
     #[error("the coordinator doesn't serve this operation")]
     Unsupported,
+    /// ZooKeeper's `NoAuth`: the node's ACL denies this session the operation.
+    #[error("the coordinator refused: not authorized")]
+    Unauthorized,
+    /// The write would exceed a hard quota of a path.
+    #[error("the coordinator refused: a path's quota is used up")]
+    QuotaExceeded,
+    /// The server or the client library finds a path, an ACL or another argument invalid.
+    #[error("the coordinator refused: {reason}")]
+    InvalidRequest {
+        /// The library's message.
+        reason: String,
+    },
+    /// A request or a value was not sent, because the server would refuse its size.
+    #[error("{what} of {bytes} bytes exceeds the limit of {limit}")]
+    TooLarge {
+        /// What is too large, with its article.
+        what: &'static str,
+        /// Its size.
+        bytes: usize,
+        /// The largest size that is allowed.
+        limit: usize,
+    },
     /// One operation of a `multi` failed, so none was applied.
     #[error("part {part} of a change failed: {source}")]
     Refused {
@@ -124,10 +147,48 @@ pub enum RegistryError {
     },
 }
 
+/// Why no session could be opened.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ConnectError {
+    /// The connection string is invalid, as the message says.
+    #[error("{0}")]
+    InvalidAddress(String),
+    /// The coordinator is secured, and this client has no TLS.
+    #[error(
+        "it requires TLS and a login: a broker needs --secret FILE, a tool --data-dir or --client-config"
+    )]
+    RequiresTls,
+    /// Every attempt has failed. The message has what is known about the cause.
+    #[error("{0}")]
+    NoSession(String),
+}
+
 impl RegistryError {
     /// Whether the call may succeed if it is repeated later.
     pub const fn retriable(&self) -> bool {
         matches!(self, Self::Unreachable { .. } | Self::Lost | Self::Timeout | Self::Expired)
+    }
+
+    /// Whether the same request fails until an operator acts, even after a reconnect and a new read.
+    pub fn is_permanent(&self) -> bool {
+        matches!(
+            self.root(),
+            Self::Unauthorized
+                | Self::QuotaExceeded
+                | Self::InvalidRequest { .. }
+                | Self::TooLarge { .. }
+                | Self::Malformed(_)
+                | Self::Unsupported
+        )
+    }
+
+    /// Whether the coordinator is `Unreachable` because of this client's settings.
+    pub const fn is_misconfiguration(&self) -> bool {
+        matches!(
+            self,
+            Self::Unreachable { reason: ConnectError::InvalidAddress(_) | ConnectError::RequiresTls, .. }
+        )
     }
 
     /// The error of a change's failing part, or the error itself.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::{Cluster, Lane};
 use crate::connection::Connection;
 use crate::deadline::deadline_after;
-use crate::error::ClientError;
+use crate::error::{ClientError, ConnectionError};
 use crate::metadata::Node;
 
 /// How long to wait for a broker before the request also goes to another. It doubles with each broker.
@@ -110,7 +110,7 @@ impl Cluster {
             return Ok(open);
         }
 
-        let mut last = ClientError::Unreachable { last: "no address is given".to_owned() };
+        let mut last = ClientError::Unreachable { last: ConnectionError::NoAddress };
         let mut attempts = FuturesUnordered::new();
         let mut next = addresses.iter();
         loop {
@@ -129,7 +129,7 @@ impl Cluster {
                     // A rejected login says more than a broker that is down, so it stays the error.
                     Err(_) if last.is_login_failure() => {}
                     Err(error) if error.is_login_failure() => last = error,
-                    Err(error) => last = ClientError::Unreachable { last: error.to_string() },
+                    Err(error) => last = ClientError::Unreachable { last: error.into() },
                 },
                 // The broker may be stalled, so the next one is tried in parallel.
                 () = sleep(CONNECT_HEDGE_DELAY), if has_more => {}

@@ -104,7 +104,7 @@ impl Cluster {
                     }
                     Err(error) => error,
                 },
-                Err(error) if error.outcome_unknown() => ClientError::Unreachable { last: error.to_string() },
+                Err(error) if error.outcome_unknown() => ClientError::Unreachable { last: error.into() },
                 Err(error) => error,
             };
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Cluster, Lane};
 use crate::Security;
 use crate::connection::{Connection, OpenTimeout, Responder};
-use crate::error::ClientError;
+use crate::error::{ClientError, ConnectionError};
 use crate::metadata::{Metadata, Node};
 
 /// One connection, and the state of the attempts to open it.
@@ -37,7 +37,7 @@ impl Cluster {
     /// `Connect`; `Unreachable` if the broker is not in the metadata, or leaves meanwhile.
     #[boxed]
     pub async fn connection(&self, broker: BrokerId, lane: Lane) -> Result<Arc<Connection>, ClientError> {
-        let left = || ClientError::Unreachable { last: format!("broker {broker} is not in the cluster") };
+        let left = || ClientError::Unreachable { last: ConnectionError::UnknownBroker(broker) };
         let address = self.known().brokers.get(&broker).map(Node::address).ok_or_else(left)?;
         if let Some(open) = self.open_connection(&address, lane) {
             return Ok(open);
@@ -116,8 +116,8 @@ impl Cluster {
     /// The first response must come over TLS, which proves that the cluster is the one of these credentials.
     #[cfg(feature = "security")]
     fn may_do_without_tls(&self, error: &ClientError) -> bool {
-        self.inner.last_responder.lock().is_some()
-            && self.security().allows_plaintext_after(&error.to_string())
+        let Some(ConnectionError::Tls(failure)) = error.connection_error() else { return false };
+        self.inner.last_responder.lock().is_some() && self.security().allows_plaintext_after(failure)
     }
 
     #[cfg(not(feature = "security"))]
@@ -146,7 +146,7 @@ impl Cluster {
     /// of password.
     fn retry_later_logins(&self, address: &str, error: ClientError) -> ClientError {
         match error.is_login_failure() && self.inner.last_responder.lock().is_some() {
-            true => ClientError::Connect { address: address.to_owned(), reason: error.to_string() },
+            true => ClientError::Connect { address: address.to_owned(), reason: error.into() },
             false => error,
         }
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Connection;
 use crate::deadline::deadline_after;
-use crate::error::ClientError;
+use crate::error::{ClientError, ConnectionError};
 
 /// The share of its lifetime after which a session is renewed; random, so that connections don't renew
 /// together.
@@ -77,7 +77,7 @@ impl Connection {
             let mut renewal = Renewal(Some(self));
             let renewed = self.authenticate(&sasl, deadline).await;
             *renew_at =
-                renewed.map_err(|error| self.disconnect(&format!("re-authentication failed: {error}")))?;
+                renewed.map_err(|error| self.fail(ConnectionError::Reauthentication(Box::new(error))))?;
             renewal.0.take();
         }
         Ok(Some(renew_at))
@@ -86,10 +86,14 @@ impl Connection {
     /// Runs one exchange. Returns when to run the next, if the session expires.
     #[boxed]
     async fn authenticate(&self, sasl: &Sasl, deadline: Instant) -> Result<Option<Instant>, ClientError> {
-        let begun = timeout_at(deadline, sasl.begin()).await;
-        let (mut exchange, mut message) = begun
-            .unwrap_or_else(|_| Err("no token from the issuer in time".to_owned()))
-            .map_err(|reason| ClientError::Connect { address: self.address().to_owned(), reason })?;
+        let no_token = |why: String| ClientError::Connect {
+            address: self.address().to_owned(),
+            reason: ConnectionError::NoToken(why),
+        };
+        let (mut exchange, mut message) = timeout_at(deadline, sasl.begin())
+            .await
+            .map_err(|_| no_token("no token from the issuer in time".to_owned()))?
+            .map_err(|error| no_token(error.to_string()))?;
         self.select_mechanism(sasl, deadline).await?;
 
         loop {
@@ -101,8 +105,9 @@ impl Connection {
             match exchange.step(&response.auth_bytes) {
                 Ok(Some(next)) => message = next,
                 Ok(None) => return Ok(renewal_time(response.session_lifetime_ms)),
-                Err(reason) => {
-                    return Err(self.rejection(sasl, ErrorCode::SASL_AUTHENTICATION_FAILED, Some(reason)));
+                Err(error) => {
+                    let reason = Some(error.to_string());
+                    return Err(self.rejection(sasl, ErrorCode::SASL_AUTHENTICATION_FAILED, reason));
                 }
             }
         }

@@ -35,7 +35,7 @@ pub(crate) use self::open::OpenTimeout;
 pub use self::responder::Responder;
 use self::socket::{read_responses, write_requests};
 use crate::deadline::deadline_after;
-use crate::error::ClientError;
+use crate::error::{ClientError, ConnectionError};
 
 /// The most requests in flight on one connection. Further ones wait.
 const IN_FLIGHT_LIMIT: usize = 64;
@@ -163,7 +163,12 @@ impl Connection {
     }
 
     /// Closes the connection, and returns the error with which the requests in flight fail.
-    pub(crate) fn disconnect(&self, reason: &str) -> ClientError {
+    pub(crate) fn disconnect(&self, reason: &'static str) -> ClientError {
+        self.fail(ConnectionError::ClosedByClient(reason))
+    }
+
+    /// As [`disconnect`](Self::disconnect), after a failure.
+    pub(crate) fn fail(&self, reason: ConnectionError) -> ClientError {
         self.shared.fail(self.shared.disconnected(reason));
         self.shared.broken()
     }
@@ -466,17 +471,21 @@ impl Shared {
             return Err(state.used + limit);
         }
 
-        let idle = self.disconnected(&format!("it was idle for {} s", limit.as_secs()));
+        let idle = self.disconnected(ConnectionError::Idle(limit));
         state.broken.get_or_insert(idle);
         Ok(())
     }
 
     fn broken(&self) -> ClientError {
-        self.state.lock().broken.clone().unwrap_or_else(|| self.disconnected("closed"))
+        self.state
+            .lock()
+            .broken
+            .clone()
+            .unwrap_or_else(|| self.disconnected(ConnectionError::ClosedByClient("closed")))
     }
 
-    fn disconnected(&self, reason: &str) -> ClientError {
-        ClientError::Disconnected { address: self.address.clone(), reason: reason.to_owned() }
+    fn disconnected(&self, reason: ConnectionError) -> ClientError {
+        ClientError::Disconnected { address: self.address.clone(), reason }
     }
 
     fn late(&self, after: Duration) -> ClientError {
@@ -492,18 +501,14 @@ impl Requests {
         after_progress.map_or(deadline, |later| later.max(deadline))
     }
 
-    fn close_reason(&self) -> &'static str {
+    fn close_reason(&self) -> ConnectionError {
         if !self.has_response {
-            return "it closed the connection without a response, as the coordinator's port (ZooKeeper's \
-                    protocol) and some TLS ports do, or a broker that accepts no more clients; use a broker's \
-                    Kafka port, 9092 by default, and for TLS a client config with security.protocol=SSL or SASL_SSL";
+            return ConnectionError::ClosedWithoutResponse;
         }
         // Request 0 is ApiVersions, the only one that brokers serve before a login.
         match self.waiting.contains_key(&1) {
-            true => {
-                "the broker closed it at the first request; if it wants a login, set security.protocol=SASL_SSL"
-            }
-            false => "the broker closed it",
+            true => ConnectionError::ClosedAtFirstRequest,
+            false => ConnectionError::ClosedByBroker,
         }
     }
 
@@ -524,10 +529,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_of_another_protocol_is_named() {
-        let cases: [(&[u8], &str); 3] = [
-            (b"HTTP/1.1 400 Bad Request", "an HTTP port"),
-            (&[0x15, 3, 3, 0, 2], "TLS"),
-            (b"", "coordinator"),
+        let cases: [(&[u8], ConnectionError); 3] = [
+            (b"HTTP/1.1 400 Bad Request", ConnectionError::HttpPort),
+            (&[0x15, 3, 3, 0, 2], ConnectionError::TlsPort),
+            (b"", ConnectionError::ClosedWithoutResponse),
         ];
         for (response, expected) in cases {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -538,8 +543,8 @@ mod tests {
                 socket.write_all(response).await.expect("a response");
             };
             let client = Connection::open(&address, "test", Instant::now() + Duration::from_secs(60));
-            let error = tokio::join!(server, client).1.expect_err("no broker").to_string();
-            assert!(error.contains(expected), "{error}");
+            let error = tokio::join!(server, client).1.expect_err("no broker");
+            assert_eq!(error.connection_error(), Some(&expected));
         }
     }
 

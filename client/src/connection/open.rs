@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{Connection, IDLE_LIMIT, Responder};
 use crate::Security;
 use crate::deadline::deadline_after;
-use crate::error::ClientError;
+use crate::error::{ClientError, ConnectionError};
 
 /// The idle time before TCP keepalive probes start. They stop firewalls from dropping a silent connection.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
@@ -99,15 +99,15 @@ impl Connection {
         expected: Option<&Responder>,
         timeout: OpenTimeout,
     ) -> Result<Self, ClientError> {
-        let failed = |reason| ClientError::Connect { address: address.to_owned(), reason };
+        let failed = |reason: ConnectionError| ClientError::Connect { address: address.to_owned(), reason };
         #[cfg(test)]
         if let Some(stream) = super::in_memory::dial(address, client_id) {
-            let halves = tokio::io::split(stream.map_err(|error| failed(error.to_string()))?);
+            let halves = tokio::io::split(stream.map_err(|error| failed(error.into()))?);
             let connection = Self::start(halves, address, client_id, IDLE_LIMIT);
             return connection.with_versions(timeout.after_lookup()).await;
         }
 
-        let not_dialled = |error: DialError| failed(error.step.to_string());
+        let not_dialled = |error: DialError| failed(ConnectionError::Dial(error.step.to_string()));
         let accepted = if expected.is_some() { Addresses::Remembered } else { Addresses::Current };
         let resolved =
             loggos_dial::resolve(address, accepted, timeout.for_lookup()).await.map_err(not_dialled)?;
@@ -121,7 +121,7 @@ impl Connection {
         let deadline = timeout.after_lookup();
         let Dialled { socket, unconfirmed } =
             resolved.connect(remaining(deadline)).await.map_err(not_dialled)?;
-        configure(&socket).map_err(|error| failed(error.to_string()))?;
+        configure(&socket).map_err(|error| failed(error.into()))?;
 
         let mut connection = Self::over(socket, address, client_id, security, deadline).await?;
         if let Some((unconfirmed, expected)) = unconfirmed.zip(expected) {
@@ -138,8 +138,10 @@ impl Connection {
             return Ok(());
         }
 
-        let reason = "its DNS lookup is slow or fails, and another broker may have its last address by now";
-        Err(ClientError::Connect { address: self.address().to_owned(), reason: reason.to_owned() })
+        Err(ClientError::Connect {
+            address: self.address().to_owned(),
+            reason: ConnectionError::UnconfirmedAddress,
+        })
     }
 
     /// Ends this connection as soon as a lookup shows that its name leads elsewhere.
@@ -147,7 +149,8 @@ impl Connection {
         let shared = Arc::clone(&self.shared);
         let confirming = tokio::spawn(async move {
             if !unconfirmed.is_still_valid().await {
-                shared.fail(shared.disconnected("its name has a new address"));
+                shared
+                    .fail(shared.disconnected(ConnectionError::ClosedByClient("its name has a new address")));
             }
         });
         self.confirming = Some(confirming.abort_handle());
@@ -173,10 +176,11 @@ impl Connection {
         deadline: Instant,
     ) -> Result<Self, ClientError> {
         let settings = security.settings();
+        let failed = |reason| ClientError::Connect { address: address.to_owned(), reason };
         let stream = tokio::time::timeout_at(deadline, settings.wrap(socket, address))
             .await
-            .unwrap_or_else(|_| Err("the TLS handshake got no response in time".to_owned()))
-            .map_err(|reason| ClientError::Connect { address: address.to_owned(), reason })?;
+            .map_err(|_| failed(ConnectionError::HandshakeTimeout))?
+            .map_err(|error| failed(ConnectionError::Tls(error)))?;
 
         let mut connection =
             Self::start(stream.into_split(), address, client_id, IDLE_LIMIT).with_versions(deadline).await?;
@@ -232,7 +236,7 @@ fn configure(socket: &TcpStream) -> io::Result<()> {
 /// None of the caller's requests has been sent yet, so no outcome is unknown.
 fn not_connected(address: &str, error: ClientError) -> ClientError {
     let reason = match error {
-        ClientError::Timeout { .. } => "it accepts the connection, but doesn't respond".to_owned(),
+        ClientError::Timeout { .. } => ConnectionError::NoResponse,
         ClientError::Disconnected { reason, .. } => reason,
         other => return other,
     };

@@ -1,18 +1,18 @@
 //! The two tasks of a connection: one reads responses, the other writes requests.
 
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use loggos_protocol::frame::{FrameDecoder, FrameError, make_room};
 use loggos_protocol::kafka;
-#[cfg(feature = "security")]
-use loggos_trust::client::explain;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Outgoing, Shared};
+use crate::error::ConnectionError;
 
 /// A broker that reads nothing for this long is considered dead.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,11 +22,6 @@ const READ_RESERVE_MIN: usize = 16 * 1024;
 const READ_RESERVE_MAX: usize = 1024 * 1024;
 /// The first bytes of a TLS alert, which Kafka's TLS ports send in response to a plaintext request.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
-
-#[cfg(not(feature = "security"))]
-fn explain(error: &std::io::Error) -> String {
-    error.to_string()
-}
 
 pub(super) async fn read_responses(
     shared: Arc<Shared>,
@@ -47,47 +42,34 @@ pub(super) async fn read_responses(
     let reason = tokio::select! {
         biased;
         read = read_until_broken(&shared, &mut socket) => match read {
-            Ok(()) => shared.state.lock().close_reason().to_owned(),
+            Ok(()) => shared.state.lock().close_reason(),
             // A server that closes before it has read the first request resets the connection.
-            Err(ReadError::Io(error))
-                if error.kind() == std::io::ErrorKind::ConnectionReset && !shared.state.lock().has_response =>
+            Err(ConnectionError::Io { kind: ErrorKind::ConnectionReset, .. })
+                if !shared.state.lock().has_response =>
             {
-                shared.state.lock().close_reason().to_owned()
+                ConnectionError::ClosedWithoutResponse
             }
-            Err(error) => error.to_string(),
+            Err(error) => error,
         },
-        () = idle => "it was idle".to_owned(),
+        () = idle => ConnectionError::Idle(idle_limit),
     };
 
-    shared.fail(shared.disconnected(&reason));
+    shared.fail(shared.disconnected(reason));
     shared.ended.notify_one();
 }
 
-/// Why responses can no longer be read.
-#[derive(Debug, thiserror::Error)]
-enum ReadError {
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    #[error("{}", explain(.0))]
-    Io(#[from] std::io::Error),
-    #[error("a response without a correlation id")]
-    NoCorrelationId,
-    #[error("a response to request {0}, which is not in flight")]
-    NotInFlight(i32),
-    #[error(
-        "this port speaks TLS: if it is a broker's, use a client config with security.protocol=SASL_SSL or SSL"
-    )]
-    Tls,
-    #[error("this is an HTTP port, such as the console's; use a broker's Kafka port, 9092 by default")]
-    Http,
-}
-
-async fn read_until_broken(shared: &Shared, socket: &mut (impl AsyncRead + Unpin)) -> Result<(), ReadError> {
+async fn read_until_broken(
+    shared: &Shared,
+    socket: &mut (impl AsyncRead + Unpin),
+) -> Result<(), ConnectionError> {
+    let unframed = |error: FrameError| ConnectionError::InvalidResponse(error.to_string());
     let decoder = FrameDecoder::default();
     let mut buffer = BytesMut::new();
     loop {
-        while let Some(frame) = decoder.decode(&mut buffer)? {
-            let correlation = kafka::correlation_id(&frame).ok_or(ReadError::NoCorrelationId)?;
+        while let Some(frame) = decoder.decode(&mut buffer).map_err(unframed)? {
+            let correlation = kafka::correlation_id(&frame).ok_or_else(|| {
+                ConnectionError::InvalidResponse("a response without a correlation id".to_owned())
+            })?;
             let waiting = {
                 let mut state = shared.state.lock();
                 state.used = Instant::now();
@@ -97,7 +79,10 @@ async fn read_until_broken(shared: &Shared, socket: &mut (impl AsyncRead + Unpin
             match waiting {
                 // The caller may have stopped waiting.
                 Some(waiting) => drop(waiting.response.send(Ok(frame))),
-                None => return Err(ReadError::NotInFlight(correlation)),
+                None => {
+                    let problem = format!("a response to request {correlation}, which is not in flight");
+                    return Err(ConnectionError::InvalidResponse(problem));
+                }
             }
         }
 
@@ -105,7 +90,7 @@ async fn read_until_broken(shared: &Shared, socket: &mut (impl AsyncRead + Unpin
             shared.note_progress();
         }
 
-        let missing = decoder.missing(&buffer)?;
+        let missing = decoder.missing(&buffer).map_err(unframed)?;
         make_room(&mut buffer, missing.min(READ_RESERVE_MAX), READ_RESERVE_MIN);
         if socket.read_buf(&mut buffer).await? == 0 {
             return Ok(());
@@ -113,10 +98,10 @@ async fn read_until_broken(shared: &Shared, socket: &mut (impl AsyncRead + Unpin
 
         // The buffer begins with a frame's length. As lengths, both prefixes exceed the decoder's limit.
         if buffer.starts_with(&TLS_ALERT) {
-            return Err(ReadError::Tls);
+            return Err(ConnectionError::TlsPort);
         }
         if buffer.starts_with(b"HTTP") {
-            return Err(ReadError::Http);
+            return Err(ConnectionError::HttpPort);
         }
     }
 }
@@ -136,7 +121,7 @@ pub(super) async fn write_requests(
         let Some(outgoing) = outgoing else { return };
 
         if let Err(error) = write_frame(&shared, &mut socket, &outgoing.frame).await {
-            shared.fail(shared.disconnected(&error.to_string()));
+            shared.fail(shared.disconnected(error));
             return;
         }
         if let Some(written) = outgoing.written {
@@ -146,32 +131,24 @@ pub(super) async fn write_requests(
     }
 }
 
-/// Why requests can no longer be written.
-#[derive(Debug, thiserror::Error)]
-enum WriteError {
-    #[error("{}", explain(.0))]
-    Io(#[from] std::io::Error),
-    #[error("it read no bytes for {} s", WRITE_TIMEOUT.as_secs())]
-    Silent,
-}
-
 /// Writes a frame, for as long as the broker keeps reading.
 async fn write_frame(
     shared: &Shared,
     socket: &mut (impl AsyncWrite + Unpin),
     mut frame: &[u8],
-) -> Result<(), WriteError> {
+) -> Result<(), ConnectionError> {
+    let silent = |_| ConnectionError::WriteTimeout(WRITE_TIMEOUT);
     loop {
-        let written = timeout(WRITE_TIMEOUT, socket.write(frame)).await.map_err(|_| WriteError::Silent)??;
+        let written = timeout(WRITE_TIMEOUT, socket.write(frame)).await.map_err(silent)??;
         if written == frame.len() {
             break;
         }
         if written == 0 {
-            return Err(WriteError::Io(std::io::ErrorKind::WriteZero.into()));
+            return Err(io::Error::from(ErrorKind::WriteZero).into());
         }
 
         frame = &frame[written..];
         shared.note_progress();
     }
-    Ok(timeout(WRITE_TIMEOUT, socket.flush()).await.map_err(|_| WriteError::Silent)??)
+    Ok(timeout(WRITE_TIMEOUT, socket.flush()).await.map_err(silent)??)
 }

@@ -58,6 +58,7 @@ struct Guide;
 
 /// A failed lock operation.
 #[derive(Debug, Error)]
+#[non_exhaustive]
 pub enum LockError {
     /// A request to the ensemble failed.
     #[error(transparent)]

@@ -39,6 +39,7 @@ pub struct Sequencer {
 
 /// Why a sequencer is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
 pub enum SequencerError {
     /// The text is not a sequencer.
     #[error("this is no sequencer")]

@@ -15,7 +15,7 @@ use super::accumulator::{Accumulator, Failure, OutgoingBatch, Settings};
 use super::batch_queue::GivenOffset;
 use super::delivery::Delivery;
 use super::routing::Route;
-use crate::error::ClientError;
+use crate::error::{ClientError, ConnectionError};
 
 const MILLI: Duration = Duration::from_millis(1);
 const BROKER: BrokerId = BrokerId::new(1);
@@ -258,7 +258,7 @@ impl World {
 }
 
 fn disconnected() -> ClientError {
-    ClientError::Disconnected { address: "b".to_owned(), reason: "reset".to_owned() }
+    ClientError::Disconnected { address: "b".to_owned(), reason: ConnectionError::ClosedByBroker }
 }
 
 fn not_leader() -> ClientError {

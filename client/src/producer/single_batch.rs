@@ -10,7 +10,7 @@ use loggos_protocol::kafka::produce;
 
 use crate::cluster::{Cluster, Lane};
 use crate::connection::Connection;
-use crate::error::ClientError;
+use crate::error::{ClientError, ConnectionError};
 
 impl Cluster {
     /// Sends `batch` once, with `acks=all`, to the leader in the cached metadata. The leader waits up to
@@ -61,14 +61,14 @@ impl Cluster {
 }
 
 pub(super) fn omitted() -> ClientError {
-    let reason = "its response omits the partition".to_owned();
+    let reason = ConnectionError::InvalidResponse("its response omits the partition".to_owned());
     ClientError::Disconnected { address: "the leader".to_owned(), reason }
 }
 
 /// Maps a response that can't be decoded to an error whose outcome is unknown.
 pub(super) fn unreadable(connection: &Connection, error: ClientError) -> ClientError {
     match error {
-        ClientError::Wire(error) => connection.disconnect(&error.to_string()),
+        ClientError::Wire(error) => connection.fail(ConnectionError::InvalidResponse(error.to_string())),
         other => other,
     }
 }
@@ -77,10 +77,9 @@ pub(super) fn unreadable(connection: &Connection, error: ClientError) -> ClientE
 pub(super) fn unsent(error: ClientError) -> ClientError {
     match error {
         ClientError::Disconnected { address, reason } => ClientError::Connect { address, reason },
-        ClientError::Timeout { what, .. } => ClientError::Connect {
-            address: "the leader".to_owned(),
-            reason: format!("{what} takes too long"),
-        },
+        ClientError::Timeout { .. } => {
+            ClientError::Connect { address: "the leader".to_owned(), reason: error.into() }
+        }
         other => other,
     }
 }

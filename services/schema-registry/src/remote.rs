@@ -102,10 +102,8 @@ impl Remote {
             let socket = client::connect(address).await?;
             security.settings().wrap(socket, address).await.map_err(client::Error::Handshake)
         };
-        let system = || {
-            Security::from_properties(&[("security.protocol", "SSL")])
-                .map_err(|error| client::Error::Handshake(error.to_string()))
-        };
+        let system =
+            || Security::from_properties(&[("security.protocol", "SSL")]).map_err(client::Error::Settings);
 
         let stream = match (is_tls, self.security.settings().tls.is_some()) {
             (false, _) => connect(Security::plaintext()).await?,

@@ -60,7 +60,7 @@ impl Fixture {
         };
         self.save(name, &own.authority().issue_unmarked_client(name).expect("a certificate"));
         let security =
-            RegistrySecurity::of_server(&Trust::fixed(Mode::Required, own.secret().clone()), false)
+            RegistrySecurity::for_server(&Trust::fixed(Mode::Required, own.secret().clone()), false)
                 .expect("a server's identity");
         let (address, path) = (
             self.server.addresses().coordinator.expect("a combined server"),

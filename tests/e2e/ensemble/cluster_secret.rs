@@ -269,7 +269,7 @@ fn a_server_with_the_secure_flag_says_that_its_cluster_is_open() {
 async fn connect_as(server: &Server) -> (Registry, Policy) {
     let secret = server.credentials().secret().clone();
     let trust = Trust::fixed(Mode::Required, secret.clone());
-    let security = RegistrySecurity::of_server(&trust, false).expect("a server's identity");
+    let security = RegistrySecurity::for_server(&trust, false).expect("a server's identity");
     let options = SessionOptions::new(Duration::from_secs(30), security);
     let address = server.addresses().coordinator.expect("a combined server").to_string();
     let registry = Registry::connect_with(&address, options).await.expect("a session");

@@ -140,7 +140,7 @@ impl Site {
             Credential::RegistryCertificate => create("--certificate"),
             Credential::Server => {
                 let trust = Trust::fixed(loggos_trust::Mode::Required, server.credentials().secret().clone());
-                RegistrySecurity::of_server(&trust, false).expect("a valid setup")
+                RegistrySecurity::for_server(&trust, false).expect("a valid setup")
             }
             _ => return None,
         };

@@ -3,11 +3,11 @@
 use futures::future::join_all;
 use loggos_boxed::boxed;
 use loggos_client::admin::BrokerAdmin;
+use loggos_client::{ClientError, ConnectionError, TlsError};
 use loggos_protocol::address;
 use loggos_protocol::address_facts::{self, AddressFacts};
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::tiering::Tagged;
-use loggos_trust::client::reports_uncovered_name;
 
 use crate::inspector::{Inspector, REQUEST_TIMEOUT};
 use crate::model::addresses::{Addresses, Advertised};
@@ -26,12 +26,20 @@ impl Inspector {
                 has_remote_coordinator: coordinator.is_some_and(has_remote_host),
                 address: node.address(),
                 other_responder: self.other_brokers.get(&node.id).copied(),
-                name_error: self.failures.get(&node.id).filter(|why| reports_uncovered_name(why)).cloned(),
+                name_error: self
+                    .failures
+                    .get(&node.id)
+                    .filter(|error| is_uncovered_name(error))
+                    .map(ToString::to_string),
             };
             (node.id, advertised)
         });
         Addresses { brokers: brokers.collect(), facts }
     }
+}
+
+fn is_uncovered_name(error: &ClientError) -> bool {
+    matches!(error.connection_error(), Some(ConnectionError::Tls(TlsError::UncoveredName(_))))
 }
 
 /// Whether a list like `host:port,…[/chroot]` has more than loopback.

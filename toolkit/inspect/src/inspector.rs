@@ -62,7 +62,7 @@ pub struct Inspector {
     /// What the user may do on the cluster.
     pub(super) cluster_operations: AuthorizedOperations,
     /// Why the connections to some brokers have failed.
-    pub(super) failures: BTreeMap<BrokerId, String>,
+    pub(super) failures: BTreeMap<BrokerId, ClientError>,
     /// Whether a broker has failed to list or describe its groups.
     pub(super) lacks_groups: AtomicBool,
     /// The addresses that clients are given. Those in `metadata` may be redirected.
@@ -107,7 +107,7 @@ impl Inspector {
                     deadline = deadline.min(Instant::now() + timeout);
                 }
                 Ok((id, Err(error))) => {
-                    inspector.failures.insert(id, error.to_string());
+                    inspector.failures.insert(id, error);
                 }
                 Err(_) => {}
             }

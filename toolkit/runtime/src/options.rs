@@ -21,6 +21,28 @@ use crate::size;
 /// How long `send` waits for metadata or buffer space; short, so that a tool reports problems soon.
 const MAX_BLOCK: Duration = Duration::from_secs(30);
 
+/// Why a tool has no connection to its cluster.
+#[derive(Debug)]
+pub enum BootstrapError {
+    /// The options, or the files that they name, can't be used.
+    Settings(Failure),
+    /// The cluster requires a login, and the tool has none.
+    LoginRequired(ClientError),
+    Cluster(ClientError),
+}
+
+impl From<BootstrapError> for Failure {
+    fn from(error: BootstrapError) -> Self {
+        match error {
+            BootstrapError::Settings(failure) => failure,
+            BootstrapError::LoginRequired(error) => Self::Failed(format!(
+                "{error}; pass it with --client-config FILE, or use --data-dir DIR on a server"
+            )),
+            BootstrapError::Cluster(error) => error.into(),
+        }
+    }
+}
+
 /// Where the cluster is, and how to log in.
 #[derive(Args, Clone, Debug)]
 pub struct Bootstrap {
@@ -114,8 +136,8 @@ impl Bootstrap {
 
     /// Like [`cluster`](Self::cluster), with the identity that was accepted.
     #[boxed]
-    pub async fn connect(&self) -> Result<(Cluster, Access), Failure> {
-        let mut access = self.access()?;
+    pub async fn connect(&self) -> Result<(Cluster, Access), BootstrapError> {
+        let mut access = self.access().map_err(BootstrapError::Settings)?;
         let mut cluster = self.reach(&access).await;
 
         // No option named this identity: it comes from a data directory that was found on this machine, and
@@ -127,11 +149,10 @@ impl Bootstrap {
 
         match cluster {
             Err(error) if error.is_login_failure() && access.file.security.settings().sasl.is_none() => {
-                Err(Failure::Failed(format!(
-                    "{error}; pass it with --client-config FILE, or use --data-dir DIR on a server"
-                )))
+                Err(BootstrapError::LoginRequired(error))
             }
-            cluster => Ok((cluster?, access)),
+            Err(error) => Err(BootstrapError::Cluster(error)),
+            Ok(cluster) => Ok((cluster, access)),
         }
     }
 

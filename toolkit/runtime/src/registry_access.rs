@@ -61,7 +61,7 @@ async fn open_as_tool<T, F: Future<Output = Result<T, Failure>>>(
             }
 
             let trust = Trust::fixed(Mode::Required, server.secret().clone());
-            open(RegistrySecurity::of_server(&trust, false).map_err(Failure::Usage)?).await
+            open(RegistrySecurity::for_server(&trust, false).map_err(Failure::usage)?).await
         }
     }
 }

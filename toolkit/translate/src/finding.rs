@@ -52,7 +52,30 @@ pub enum Outcome {
     /// Loggos starts, and may behave differently.
     Warning(String),
     /// Loggos must not start.
-    Error(String),
+    Error(Rejection),
+}
+
+/// Why a setting stops the start.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Rejection {
+    /// This host to listen on has no address. Only this error can end without a change of the settings.
+    Unresolved(String),
+    /// `zookeeper.connect` would be ignored. That concerns only a server without data.
+    SharedZooKeeper,
+    Other(String),
+}
+
+impl fmt::Display for Rejection {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unresolved(host) => write!(out, "can't listen on '{host}': the name has no address"),
+            Self::SharedZooKeeper => out.write_str(
+                "this ZooKeeper is not used, so each broker would become a cluster of its own; give all the same \
+                 --servers, or --coordinator with a path that Kafka doesn't use; for a single broker, remove it",
+            ),
+            Self::Other(text) => out.write_str(text),
+        }
+    }
 }
 
 /// One outcome of a setting. It is shown without secrets.
@@ -83,7 +106,8 @@ impl fmt::Display for Finding {
             Outcome::Option(flag, value) => write!(out, "--{flag} {value}"),
             Outcome::Config(key, _) if is_sensitive(key) => write!(out, "--set {key}=***"),
             Outcome::Config(key, value) => write!(out, "--set {key}={value}"),
-            Outcome::NoEffect(text) | Outcome::Warning(text) | Outcome::Error(text) => out.write_str(text),
+            Outcome::NoEffect(text) | Outcome::Warning(text) => out.write_str(text),
+            Outcome::Error(rejection) => write!(out, "{rejection}"),
         }
     }
 }
@@ -124,6 +148,13 @@ impl Translation {
 
     pub fn has_errors(&self) -> bool {
         self.findings.iter().any(|finding| matches!(finding.outcome, Outcome::Error(_)))
+    }
+
+    /// Whether an error may end without a change of the settings.
+    pub fn has_transient_error(&self) -> bool {
+        self.findings
+            .iter()
+            .any(|finding| matches!(finding.outcome, Outcome::Error(Rejection::Unresolved(_))))
     }
 
     /// The errors and warnings, each with its level.

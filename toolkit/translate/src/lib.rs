@@ -24,12 +24,10 @@ use std::path::Path;
 
 use loggos_trust::client::properties::{PropertiesError, java_entries};
 
-pub use finding::{Finding, Origin, Outcome, Translation};
+pub use finding::{Finding, Origin, Outcome, Rejection, Translation};
 pub use kafka::table::{Verdict, is_restriction, successors};
 use translator::Translator;
-pub use translator::{
-    Dialect, File, Given, Input, Machine, OPTIONS, Role, SHARED_ZOOKEEPER, UNRESOLVED, is_service_link,
-};
+pub use translator::{Dialect, File, Given, Input, Machine, OPTIONS, Role, is_service_link};
 pub use zookeeper::MAX_BUFFER_BYTES;
 
 /// Parses a file of Kafka or ZooKeeper. `None` if it is meant as TOML, whose keys are `toml_keys`.

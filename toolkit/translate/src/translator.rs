@@ -8,14 +8,7 @@ use std::path::{Path, PathBuf};
 use loggos_protocol::address;
 use loggos_trust::client::properties::Entry;
 
-use crate::finding::{Finding, Origin, Outcome, Translation};
-
-/// The text of the one error that can end without a change of the settings.
-pub const UNRESOLVED: &str = "the name has no address";
-
-/// The text of the error that concerns only a server without data.
-pub const SHARED_ZOOKEEPER: &str = "this ZooKeeper is not used, so each broker would become a cluster of its own; give \
-    all the same --servers, or --coordinator with a path that Kafka doesn't use; for a single broker, remove it";
+use crate::finding::{Finding, Origin, Outcome, Rejection, Translation};
 
 /// The options that a translation sets or depends on.
 pub const OPTIONS: &[&str] = &[
@@ -202,10 +195,10 @@ impl<'a> Translator<'a> {
     }
 
     pub fn reject(&mut self, origin: &Origin, text: impl ToString) {
-        self.push(origin, Outcome::Error(text.to_string()));
+        self.push(origin, Outcome::Error(Rejection::Other(text.to_string())));
     }
 
-    fn push(&mut self, origin: &Origin, outcome: Outcome) {
+    pub fn push(&mut self, origin: &Origin, outcome: Outcome) {
         self.translation.findings.push(Finding { origin: origin.clone(), outcome });
     }
 
@@ -227,7 +220,7 @@ impl<'a> Translator<'a> {
             host => host.parse().ok().or_else(|| self.input.machine.resolve(host)),
         };
         if ip.is_none() {
-            self.reject(origin, format!("can't listen on '{host}': {UNRESOLVED}"));
+            self.push(origin, Outcome::Error(Rejection::Unresolved(host.to_owned())));
         }
         Some(SocketAddr::new(ip?, port))
     }

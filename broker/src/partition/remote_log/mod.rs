@@ -45,8 +45,19 @@ pub use eviction::DiskSpace;
 pub use settling::{Settler, Settling};
 pub use upload::{Backlog, Upload, UploadKind};
 
-/// Begins the obstacle of a partition that has lost an object.
+/// Begins what is said about a read that the store fails.
 const UNREADABLE: &str = "can't read from the tier";
+
+/// Why tiering of a partition makes no progress.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Obstacle {
+    /// An object that a consumer needs is missing or corrupt.
+    #[error("{UNREADABLE}: {0}")]
+    LostObject(TierError),
+    /// Uploading, eviction or settling fails, as the message says.
+    #[error("{0}")]
+    Task(String),
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum TieringError {
@@ -92,7 +103,7 @@ struct TierState {
     /// The head that disabling has replaced, in a commit whose outcome may be unknown.
     emptied: Option<Head>,
     /// Why uploads, eviction or settling make no progress.
-    obstacle: Option<String>,
+    obstacle: Option<Obstacle>,
 }
 
 impl RemoteLog {
@@ -232,18 +243,22 @@ impl RemoteLog {
     }
 
     pub fn obstacle(&self) -> Option<String> {
-        self.state.lock().obstacle.clone()
+        self.state.lock().obstacle.as_ref().map(Obstacle::to_string)
     }
 
     /// Notes why tiering makes no progress; returns whether that is news.
-    pub fn set_obstacle(&self, obstacle: Option<String>) -> bool {
-        let previous = std::mem::replace(&mut self.state.lock().obstacle, obstacle.clone());
-        previous.is_some() != obstacle.is_some()
+    pub fn set_obstacle(&self, obstacle: Option<Obstacle>) -> bool {
+        let is_obstructed = obstacle.is_some();
+        let previous = std::mem::replace(&mut self.state.lock().obstacle, obstacle);
+        previous.is_some() != is_obstructed
     }
 
-    /// The partition's obstacle, if that is a missing or corrupt object which a consumer needs.
-    pub fn lost_object(&self) -> Option<String> {
-        self.obstacle().filter(|obstacle| obstacle.starts_with(UNREADABLE))
+    /// The error of a missing or corrupt object which a consumer needs, if that is the partition's obstacle.
+    pub fn lost_object(&self) -> Option<TierError> {
+        match &self.state.lock().obstacle {
+            Some(Obstacle::LostObject(error)) => Some(error.clone()),
+            _ => None,
+        }
     }
 
     /// The head and the local start, if there are offsets before that.

@@ -8,7 +8,7 @@ use loggos_protocol::registry::path;
 
 use super::change::delete_op;
 use super::{GroupNodes, GroupStore};
-use crate::session::{REQUEST_BYTES_MAX, TOO_LARGE};
+use crate::session::REQUEST_BYTES_MAX;
 use crate::{Op, RegistryError};
 
 /// Begins a list of pieces. Any other value is JSON.
@@ -76,8 +76,11 @@ impl GroupNodes {
         ops: &mut Vec<Op>,
     ) -> Result<Vec<u8>, RegistryError> {
         if value.len() > MEMBER_BYTES_MAX {
-            let reason = format!("a member of {} bytes {TOO_LARGE} {MEMBER_BYTES_MAX}", value.len());
-            return Err(RegistryError::Other { reason });
+            return Err(RegistryError::TooLarge {
+                what: "a member",
+                bytes: value.len(),
+                limit: MEMBER_BYTES_MAX,
+            });
         }
 
         if !self.pieces.has_parent {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use loggos_limits::Backoff;
 use zookeeper_client as zk;
 
-use super::request_size::TOO_LARGE;
 use crate::RegistryError;
 
 /// The timeout of a call, which is longer than a failover of the ensemble.
@@ -39,27 +38,6 @@ pub(super) async fn call_raw<T, F: Future<Output = Result<T, zk::Error>>>(
     tokio::time::timeout(CALL_DEADLINE, attempts).await.map_err(|_| RegistryError::Timeout)
 }
 
-impl RegistryError {
-    /// Whether the same request fails until an operator acts, even after a reconnect and a new read.
-    pub fn is_permanent(&self) -> bool {
-        // The released enum has no variant for these, so their text identifies them.
-        let permanent = [
-            zk::Error::NoAuth,
-            zk::Error::QuotaExceeded,
-            zk::Error::InvalidAcl,
-            zk::Error::MarshallingError,
-            zk::Error::BadArguments(&""),
-        ];
-        match self.root() {
-            Self::Other { reason } => {
-                reason.contains(TOO_LARGE)
-                    || permanent.iter().any(|error| reason.starts_with(&error.to_string()))
-            }
-            other => matches!(other, Self::Malformed(_) | Self::Unsupported),
-        }
-    }
-}
-
 pub(super) fn error_of(error: &zk::Error) -> RegistryError {
     match error {
         zk::Error::NoNode => RegistryError::Absent,
@@ -67,11 +45,34 @@ pub(super) fn error_of(error: &zk::Error) -> RegistryError {
         zk::Error::BadVersion => RegistryError::Conflict,
         zk::Error::NotEmpty => RegistryError::NotEmpty,
         zk::Error::Unimplemented => RegistryError::Unsupported,
+        zk::Error::NoAuth => RegistryError::Unauthorized,
+        zk::Error::QuotaExceeded => RegistryError::QuotaExceeded,
+        zk::Error::InvalidAcl | zk::Error::MarshallingError | zk::Error::BadArguments(_) => {
+            RegistryError::InvalidRequest { reason: error.to_string() }
+        }
         zk::Error::Throttled => RegistryError::Timeout,
         zk::Error::SessionExpired | zk::Error::SessionMoved => RegistryError::Expired,
         zk::Error::ConnectionLoss | zk::Error::Timeout | zk::Error::NoHosts => RegistryError::Lost,
         // The library reports a reset or silent socket this way.
         zk::Error::Custom(_) => RegistryError::Lost,
         other => RegistryError::Other { reason: other.to_string() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_errors_that_need_an_operator_are_permanent() {
+        for error in [zk::Error::NoAuth, zk::Error::QuotaExceeded, zk::Error::BadArguments(&"path")] {
+            let of_part = RegistryError::Refused { part: 1, source: Box::new(error_of(&error)) };
+            assert!(error_of(&error).is_permanent() && of_part.is_permanent(), "{error}");
+        }
+
+        let quoting = zk::Error::UnexpectedError("it exceeds the limit of 1".to_owned());
+        for error in [zk::Error::BadVersion, zk::Error::ConnectionLoss, quoting] {
+            assert!(!error_of(&error).is_permanent(), "{error}");
+        }
     }
 }

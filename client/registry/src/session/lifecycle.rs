@@ -14,7 +14,7 @@ use super::established::{Established, declarable_min};
 use super::handshake;
 use super::servers::Servers;
 use super::{CALL_DEADLINE, Session, Shared, call, ensure_node, error_of};
-use crate::RegistryError;
+use crate::{ConnectError, RegistryError};
 
 /// How long the preferred server may take before the others are tried.
 const NEAR_DEADLINE: Duration = Duration::from_secs(1);
@@ -41,16 +41,6 @@ const RECONNECT_CHANCE: Duration = Duration::from_secs(2);
 /// which allows for a slow one.
 const LEASE_SILENCE_PARTS: u32 = 6;
 const LEASE_SILENCE_MIN: Duration = Duration::from_secs(2);
-const REQUIRES_TLS: &str =
-    "it requires TLS and a login: a broker needs --secret FILE, a tool --data-dir or --client-config";
-
-impl RegistryError {
-    /// Whether the coordinator is `Unreachable` because of this client's settings: an invalid connection
-    /// string, or no TLS where it is required.
-    pub fn is_misconfiguration(&self) -> bool {
-        matches!(self, Self::Unreachable { cluster, reason } if reason == REQUIRES_TLS || Servers::parse(cluster).is_err())
-    }
-}
 
 impl Session {
     /// Closes the session and waits up to `timeout` for the ensemble to confirm, so that it need not expire.
@@ -109,7 +99,7 @@ impl Dialer {
                     failed += 1;
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
-                Err(RegistryError::Unreachable { cluster, mut reason })
+                Err(RegistryError::Unreachable { cluster, reason: ConnectError::NoSession(mut reason) })
                     if self.servers.security.has_tls() =>
                 {
                     match handshake::diagnose(&self.servers).await {
@@ -119,7 +109,10 @@ impl Dialer {
                     if !self.servers.security.has_certificate_files() {
                         reason += " (an external ZooKeeper needs --coordinator-config)";
                     }
-                    return Err(RegistryError::Unreachable { cluster, reason });
+                    return Err(RegistryError::Unreachable {
+                        cluster,
+                        reason: ConnectError::NoSession(reason),
+                    });
                 }
                 other => return other,
             }
@@ -256,7 +249,7 @@ impl Dialer {
         let connected = tokio::time::timeout(deadline, self.servers.security.connect(connector, cluster));
         connected.await.unwrap_or(Err(zk::Error::Timeout)).map_err(|error| RegistryError::Unreachable {
             cluster: self.servers.text().to_owned(),
-            reason: error.to_string(),
+            reason: ConnectError::NoSession(error.to_string()),
         })
     }
 }
@@ -270,8 +263,7 @@ async fn missing_tls(servers: &Servers) -> RegistryError {
         && servers.four_letter_word(host, port, "srvr").await == WORD_REFUSED
     {
         let cluster = servers.text().to_owned();
-        let reason = REQUIRES_TLS.to_owned();
-        return RegistryError::Unreachable { cluster, reason };
+        return RegistryError::Unreachable { cluster, reason: ConnectError::RequiresTls };
     }
     std::future::pending().await
 }

@@ -47,14 +47,14 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use zookeeper_client as zk;
 
-use super::RegistryError;
+use super::{ConnectError, RegistryError};
 use calls::{CALL_DEADLINE, call, call_raw, error_of};
 use capabilities::{Capabilities, Capability};
 pub(crate) use established::Established;
 pub use four_letter::send_four_letter_word;
 pub use node::{Done, Op, Znode};
+pub(crate) use request_size::REQUEST_BYTES_MAX;
 use request_size::op_bytes;
-pub(crate) use request_size::{REQUEST_BYTES_MAX, TOO_LARGE};
 pub use security::RegistrySecurity;
 use servers::Servers;
 pub use tree_watch::TreeWatch;
@@ -184,7 +184,7 @@ impl Session {
             options;
         let mut servers = Servers::parse(cluster).map_err(|error| RegistryError::Unreachable {
             cluster: cluster.to_owned(),
-            reason: error.to_string(),
+            reason: ConnectError::InvalidAddress(error.to_string()),
         })?;
         servers.security = security.clone();
 

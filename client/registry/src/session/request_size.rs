@@ -6,8 +6,6 @@ use crate::RegistryError;
 
 /// The default of ZooKeeper's `jute.maxbuffer`, and the least limit of Loggos' coordinator.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1_048_575;
-/// Part of the reason of every error about a size.
-pub(crate) const TOO_LARGE: &str = "exceeds the limit of";
 /// The header of a request, and the end of a `multi`.
 const REQUEST_OVERHEAD: usize = 8 + 9;
 /// The header of an operation, the length of its path, and its version or flags.
@@ -39,6 +37,5 @@ pub(super) fn check(
     if bytes <= limit {
         return Ok(());
     }
-    let reason = format!("a request of {bytes} bytes {TOO_LARGE} {limit}");
-    Err(RegistryError::Other { reason })
+    Err(RegistryError::TooLarge { what: "a request", bytes, limit })
 }

@@ -47,7 +47,6 @@ impl RegistrySecurity {
     }
 
     /// As [`from_file`](Self::from_file), with an error that has a type.
-    #[doc(hidden)]
     pub fn for_file(path: &Path) -> Result<Self, ConfigError> {
         Self::read(path).map_err(|error| ConfigError::from(error).in_source(path.display()))
     }
@@ -74,13 +73,7 @@ impl RegistrySecurity {
     /// secret can move to TLS later, and keeps its ephemeral nodes when it does.
     ///
     /// # Errors
-    /// A message about the config file for an external ZooKeeper.
-    pub fn of_server(trust: &Trust, awaits_secret: bool) -> Result<Self, String> {
-        Self::for_server(trust, awaits_secret).map_err(|error| error.to_string())
-    }
-
-    /// As [`of_server`](Self::of_server), with an error that has a type.
-    #[doc(hidden)]
+    /// The config file for an external ZooKeeper can't be used.
     pub fn for_server(trust: &Trust, awaits_secret: bool) -> Result<Self, ConfigError> {
         if let Some(path) = &trust.options().coordinator_config {
             let security = Self::for_file(path).map_err(|error| error.in_source("--coordinator-config"))?;

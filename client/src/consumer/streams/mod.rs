@@ -36,7 +36,7 @@ use super::mailbox::Mailbox;
 use super::metrics::ConsumerMetrics;
 use super::prefetch::{Cursor, Offsets, Prefetch, check_committed};
 use crate::config::StreamsConfig;
-use crate::error::ClientError;
+use crate::error::{ClientError, ConnectionError};
 use crate::simple::OffsetSpec;
 
 pub use self::stream::{MessageStream, Messages};
@@ -189,7 +189,7 @@ impl ConsumerConnector {
                 Err(ConsumerError::Registry(error)) if error.retriable() => {
                     let cause = ClientError::Disconnected {
                         address: "the coordinator".to_owned(),
-                        reason: error.to_string(),
+                        reason: ConnectionError::Coordinator(error.to_string()),
                     };
                     retry.failed(cause).await.map_err(|_| ConsumerError::Registry(error))?;
                 }

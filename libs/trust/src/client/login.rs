@@ -6,9 +6,9 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use loggos_boxed::boxed;
 
-use super::token::TokenSource;
+use super::token::{TokenError, TokenSource};
 use crate::password::Password;
-use crate::sasl::{self, Mechanism, bearer, plain, scram};
+use crate::sasl::{self, Mechanism, SaslError, bearer, plain, scram};
 
 /// A SASL mechanism with its credentials.
 #[derive(Clone, Debug)]
@@ -78,9 +78,9 @@ impl Sasl {
     /// Begins an exchange, and returns its first message.
     ///
     /// # Errors
-    /// A message, if no token is available.
+    /// No token is available.
     #[boxed]
-    pub async fn begin(&self) -> Result<(Exchange, Vec<u8>), String> {
+    pub async fn begin(&self) -> Result<(Exchange, Vec<u8>), TokenError> {
         let (state, first) = match (&self.proof, self.mechanism.scram()) {
             (Proof::Password { user, password }, Some(hash)) => {
                 let client = scram::Client::new(hash, user, password.expose(), &sasl::nonce());
@@ -91,7 +91,7 @@ impl Sasl {
                 (SaslStep::Done, plain::message(user, password.expose()))
             }
             (Proof::Token { source, extensions }, _) => {
-                let token = source.token().await.map_err(|error| error.to_string())?;
+                let token = source.token().await?;
                 (SaslStep::Bearer(source.clone()), bearer::message(token.expose(), extensions))
             }
         };
@@ -100,13 +100,13 @@ impl Sasl {
 
     /// The credentials as an HTTP `Authorization` header; errors as [`begin`](Self::begin).
     #[boxed]
-    pub async fn http_authorization(&self) -> Result<Password, String> {
+    pub async fn http_authorization(&self) -> Result<Password, TokenError> {
         Ok(Password::from(match &self.proof {
             Proof::Password { user, password } => {
                 format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{}", password.expose())))
             }
             Proof::Token { source, .. } => {
-                format!("Bearer {}", source.token().await.map_err(|error| error.to_string())?.expose())
+                format!("Bearer {}", source.token().await?.expose())
             }
         }))
     }
@@ -128,23 +128,21 @@ impl Exchange {
     ///
     /// # Errors
     /// The message is malformed, or the server does not prove that it knows the credential.
-    pub fn step(&mut self, challenge: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    pub fn step(&mut self, challenge: &[u8]) -> Result<Option<Vec<u8>>, SaslError> {
         match std::mem::replace(&mut self.0, SaslStep::Done) {
             SaslStep::ScramFirst(mut client) => {
-                let proof = client.prove(challenge).map_err(|error| error.to_string())?;
+                let proof = client.prove(challenge)?;
                 self.0 = SaslStep::ScramFinal(client);
                 Ok(Some(proof))
             }
-            SaslStep::ScramFinal(client) => {
-                client.verify(challenge).map(|()| None).map_err(|error| error.to_string())
-            }
+            SaslStep::ScramFinal(client) => client.verify(challenge).map(|()| None),
             // A server accepts a token with an empty message, so any other is a rejection (RFC 7628).
             SaslStep::Bearer(source) if !challenge.is_empty() => {
                 source.rejected();
                 self.0 = SaslStep::BearerRejected;
                 Ok(Some(bearer::ACKNOWLEDGE.to_vec()))
             }
-            SaslStep::BearerRejected => Err("the token was refused".to_owned()),
+            SaslStep::BearerRejected => Err(SaslError::TokenRefused),
             SaslStep::Bearer(_) | SaslStep::Done => Ok(None),
         }
     }

@@ -5,7 +5,7 @@
 //! | `properties`, `settings` | the syntax of a configuration file; its meaning |
 //! | `reload` | follows changes of the file and its stores |
 //! | `error` | what can be wrong with it |
-//! | `tls` | the handshake |
+//! | `tls`, `tls_error` | the handshake; why TLS fails |
 //! | `login`, `token` | SASL; OAuth tokens |
 
 mod error;
@@ -14,6 +14,7 @@ pub mod properties;
 mod reload;
 mod settings;
 mod tls;
+mod tls_error;
 mod token;
 
 use std::fmt;
@@ -27,9 +28,8 @@ pub use self::login::{Exchange, Sasl};
 use self::properties::Properties;
 use self::reload::{Origin, Reloader};
 pub use self::settings::Settings;
-pub use self::tls::explain;
-#[doc(hidden)]
-pub use self::tls::{reports_expired_certificate, reports_uncovered_name};
+pub use self::tls_error::TlsError;
+pub use self::token::TokenError;
 use crate::keystore::{StoreError, certificate_to_pem};
 
 /// Why a client's configuration can't be used. The text names the setting to change.
@@ -124,10 +124,10 @@ impl Security {
         Self { is_tls_optional: true, ..Self::tls(config) }
     }
 
-    /// Whether a connection that has failed with this text may be made again without TLS.
+    /// Whether a connection that has failed with this error may be made again without TLS.
     #[doc(hidden)]
-    pub fn allows_plaintext_after(&self, failure: &str) -> bool {
-        self.is_tls_optional && failure.contains(tls::USE_PLAINTEXT)
+    pub fn allows_plaintext_after(&self, failure: &TlsError) -> bool {
+        self.is_tls_optional && matches!(failure, TlsError::NoTls(_))
     }
 
     /// The settings for a connection made now.

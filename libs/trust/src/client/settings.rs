@@ -10,6 +10,7 @@ use super::error::SettingsError;
 use super::login::Sasl;
 use super::properties::{Properties, unquote};
 use super::tls;
+use super::tls_error::TlsError;
 use super::token::{Grant, TokenEndpoint, TokenSource};
 use crate::jaas::{self, LoginModule};
 use crate::password::Password;
@@ -67,13 +68,11 @@ impl Settings {
     /// Starts TLS, if configured, on a connection to `address` (`host:port`).
     ///
     /// # Errors
-    /// A message with the cause and the remedy.
+    /// The handshake fails.
     #[boxed]
-    pub async fn wrap(&self, socket: TcpStream, address: &str) -> Result<Stream, String> {
+    pub async fn wrap(&self, socket: TcpStream, address: &str) -> Result<Stream, TlsError> {
         match &self.tls {
-            Some(config) => Box::pin(tls::handshake(socket, Arc::clone(config), address))
-                .await
-                .map_err(|error| error.to_string()),
+            Some(config) => Box::pin(tls::handshake(socket, Arc::clone(config), address)).await,
             None => Ok(socket.into()),
         }
     }

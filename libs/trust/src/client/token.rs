@@ -30,6 +30,7 @@ const DEFAULT_LIFETIME_SECONDS: u32 = 60;
 
 /// Why there is no token.
 #[derive(Clone, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
 pub enum TokenError {
     #[error("no token in {}: {cause}", .path.display())]
     File { path: PathBuf, cause: Arc<std::io::Error> },

@@ -67,6 +67,9 @@ pub enum SaslError {
     /// The server's signature does not match.
     #[error("the server could not prove that it knows the user's credential")]
     WrongSignature,
+    /// The server has rejected the client's token.
+    #[error("the token was refused")]
+    TokenRefused,
 }
 
 /// 192 random bits as printable text.

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use loggos_boxed::boxed;
-use loggos_trust::client::explain;
+use loggos_trust::client::{ConfigError, TlsError, TokenError};
 use loggos_trust::password::Password;
 use loggos_trust::stream::Stream;
 use tokio::net::TcpStream;
@@ -47,11 +47,12 @@ pub struct Response {
 pub enum Error {
     #[error("{}", .0.step)]
     Connect(loggos_dial::DialError),
-    /// The released API of `loggos-trust` gives this cause and the next as text.
-    #[error("{0}")]
-    Handshake(String),
-    #[error("{0}")]
-    Login(String),
+    #[error(transparent)]
+    Settings(ConfigError),
+    #[error(transparent)]
+    Handshake(TlsError),
+    #[error(transparent)]
+    Login(TokenError),
     #[error("its response is not HTTP")]
     NotHttp,
     #[error("it has not responded for {} s", SILENCE_MAX.as_secs())]
@@ -122,7 +123,10 @@ async fn read_body(body: Body) -> Result<Vec<u8>, BoxError> {
 /// The I/O error that caused an error, with advice if it comes from TLS.
 fn explain_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
-    causes.find_map(|cause| cause.downcast_ref()).map_or_else(|| error.to_string(), explain)
+    let Some(cause) = causes.find_map(|cause| cause.downcast_ref::<std::io::Error>()) else {
+        return error.to_string();
+    };
+    TlsError::of(cause).map_or_else(|| cause.to_string(), |failure| failure.to_string())
 }
 
 #[cfg(test)]

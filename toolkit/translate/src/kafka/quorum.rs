@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 
 use super::listeners::Listeners;
 use crate::ensemble::{self, Voter};
-use crate::finding::Origin;
-use crate::translator::{SHARED_ZOOKEEPER, Setting, Translator, host_and_port};
+use crate::finding::{Origin, Outcome, Rejection};
+use crate::translator::{Setting, Translator, host_and_port};
 
 /// Where a broker that is no controller finds the coordinators, on the voters' hosts.
 const COORDINATOR_PORT: u16 = 2181;
@@ -193,7 +193,9 @@ fn zookeeper(translator: &mut Translator<'_>) {
         match ["coordinator", "servers", "join"].into_iter().find(|flag| translator.given(flag).is_some()) {
             Some(flag) => translator.no_effect(&connect.origin, format!("--{flag} is given")),
             None if has_voters => translator.no_effect(&connect.origin, "KRaft's voters are given"),
-            None if !is_single_local => translator.reject(&connect.origin, SHARED_ZOOKEEPER),
+            None if !is_single_local => {
+                translator.push(&connect.origin, Outcome::Error(Rejection::SharedZooKeeper))
+            }
             None => translator.warn(
                 &connect.origin,
                 "this ZooKeeper is not used, and the server coordinates itself; brokers of one cluster need \

@@ -16,8 +16,7 @@ use loggos_protocol::kafka::corruption::MissingOffsets;
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::tiering::{StoreFacts, TierQuery};
 use loggos_registry::clock;
-use loggos_runtime::exit::Failure;
-use loggos_runtime::options::Bootstrap;
+use loggos_runtime::options::{Bootstrap, BootstrapError};
 use serde::Serialize;
 
 use super::check::Check;
@@ -71,7 +70,7 @@ pub struct Survey {
 
 impl Survey {
     /// Queries every broker, at its advertised address.
-    pub async fn take(bootstrap: &Bootstrap) -> Result<Self, Failure> {
+    pub async fn take(bootstrap: &Bootstrap) -> Result<Self, BootstrapError> {
         let collect = async |inspector: &Inspector| {
             let mut clock_skews_ms = BTreeMap::new();
             let mut broker_configs = BTreeMap::new();
@@ -127,7 +126,8 @@ impl Survey {
             })
         };
 
-        Ok(Inspector::collect(&bootstrap.cluster().await?, collect).await?)
+        let (cluster, _) = bootstrap.connect().await?;
+        Inspector::collect(&cluster, collect).await.map_err(BootstrapError::Cluster)
     }
 
     pub fn checks(&self) -> Vec<Check> {

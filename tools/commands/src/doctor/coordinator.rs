@@ -106,7 +106,9 @@ impl LocalCoordinator {
                 let finding = "the coordinator is ready, but none of its brokers runs".to_owned();
                 return Err(Check::error(Kind::Cluster, finding, "start the brokers, or see their logs"));
             }
-            Ok(Brokers::Registered(addresses)) => Survey::take(&self.bootstrap.with_brokers(addresses)).await,
+            Ok(Brokers::Registered(addresses)) => {
+                Survey::take(&self.bootstrap.with_brokers(addresses)).await.map_err(Failure::from)
+            }
             Err(failure) => Err(failure),
         };
 

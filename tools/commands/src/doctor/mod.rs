@@ -29,6 +29,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
+use loggos_client::{ConnectionError, TlsError};
 use loggos_inspect::Kind;
 use loggos_inspect::model::tier::STUCK_UPLOADS_REMEDY;
 use loggos_protocol::sentences::NO_MEMBER_YET;
@@ -36,9 +37,8 @@ use loggos_runtime::credentials::Access;
 use loggos_runtime::data_dir::ADDRESSES_FILE;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::http::is_forming;
-use loggos_runtime::options::Bootstrap;
+use loggos_runtime::options::{Bootstrap, BootstrapError};
 use loggos_runtime::terminal;
-use loggos_trust::client::{reports_expired_certificate, reports_uncovered_name};
 use serde_json::json;
 
 use self::check::{Check, Status};
@@ -46,8 +46,10 @@ use self::cluster::Survey;
 use self::coordinator::LocalCoordinator;
 use super::http::{Endpoint, Server};
 
-/// How the client says that something listens at the address, and has hung up.
-const CLOSED_WITHOUT_RESPONSE: &str = "closed the connection without a response";
+const EXPIRED_REMEDY: &str = "renew that certificate and replace its files, or correct this machine's clock. A \
+    server loads new files within 10 s";
+const UNCOVERED_NAME_REMEDY: &str =
+    "name the broker in --bootstrap or the client config by a host that its certificate covers";
 /// The remedy for a server that runs, and closes new connections.
 const CLOSED_REMEDY: &str = "a server runs there. If the port and TLS are right, its log names the limit that it \
     has reached, such as max.connections or the open files: stop the client that holds the connections, or raise it";
@@ -136,20 +138,28 @@ async fn take_survey(options: &Options, server: &Server) -> Result<Result<Survey
         }
     }
 
-    let why = match Survey::take(&options.bootstrap).await {
-        Err(Failure::Failed(why)) => why,
-        survey => return survey.map(Ok),
+    let error = match Survey::take(&options.bootstrap).await {
+        Ok(survey) => return Ok(Ok(survey)),
+        Err(error) => error,
+    };
+    let cause = match &error {
+        BootstrapError::Cluster(error) => error.connection_error().cloned(),
+        _ => None,
+    };
+    let is_about_settings = matches!(error, BootstrapError::Settings(_));
+    let why = match Failure::from(error) {
+        Failure::Failed(why) => why,
+        usage => return Err(usage),
     };
 
-    if reports_expired_certificate(&why) {
-        let remedy = "renew that certificate and replace its files, or correct this machine's clock. A server \
-                      loads new files within 10 s";
-        return Ok(Err(vec![Check::error(Kind::CertificateExpires, why, remedy)]));
+    // Invalid settings are an error of usage, unless only the dates of their certificate are wrong.
+    if is_about_settings {
+        return Ok(Err(vec![Check::error(Kind::CertificateExpires, why, EXPIRED_REMEDY)]));
     }
-    if reports_uncovered_name(&why) {
-        let remedy =
-            "name the broker in --bootstrap or the client config by a host that its certificate covers";
-        return Ok(Err(vec![Check::error(Kind::Addresses, why, remedy)]));
+    if let Some(ConnectionError::Tls(failure)) = &cause
+        && let Some((kind, remedy)) = certificate_remedy(failure)
+    {
+        return Ok(Err(vec![Check::error(kind, why, remedy)]));
     }
 
     if !server.names_cluster()
@@ -166,9 +176,22 @@ async fn take_survey(options: &Options, server: &Server) -> Result<Result<Survey
     };
     Ok(Err(vec![match state {
         Some(state) => not_ready(&why, &state),
-        None if why.contains(CLOSED_WITHOUT_RESPONSE) => Check::error(Kind::Cluster, why, CLOSED_REMEDY),
+        None if cause == Some(ConnectionError::ClosedWithoutResponse) => {
+            Check::error(Kind::Cluster, why, CLOSED_REMEDY)
+        }
         None => Check::error(Kind::Cluster, why, "start the server, or give its address with --bootstrap"),
     }]))
+}
+
+/// The kind of finding and its remedy, if a certificate's dates or names are why TLS has failed.
+const fn certificate_remedy(failure: &TlsError) -> Option<(Kind, &'static str)> {
+    match failure {
+        TlsError::ServerCertificateExpired(_) | TlsError::ClientCertificateExpired(_) => {
+            Some((Kind::CertificateExpires, EXPIRED_REMEDY))
+        }
+        TlsError::UncoveredName(_) => Some((Kind::Addresses, UNCOVERED_NAME_REMEDY)),
+        _ => None,
+    }
 }
 
 /// The check for a server that runs, and whose `/readyz` says `state`.

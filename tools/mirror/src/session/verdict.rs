@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use loggos_client::ClientError;
 use loggos_protocol::ids::TopicPartition;
 use tokio::time::Instant;
 
@@ -13,6 +14,31 @@ use crate::report::{PartitionReport, Report, TopicReport, TopicState};
 
 /// Trouble that passes sooner, like a leader change, is not logged.
 const PASSING: Duration = Duration::from_secs(2);
+
+/// How a problem is logged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Severity {
+    /// A retry may end the problem.
+    Passing,
+    /// The problem lasts until somebody acts.
+    Lasting,
+    /// The copy lacks records or deletions for good.
+    Loss,
+}
+
+impl Severity {
+    fn of_error(error: &ClientError) -> Self {
+        if is_lasting(error) { Self::Lasting } else { Self::Passing }
+    }
+
+    fn of_trouble(trouble: &Trouble) -> Self {
+        match trouble {
+            Trouble::Lost { .. } | Trouble::MissedDeletions { .. } => Self::Loss,
+            _ if trouble.is_lasting() => Self::Lasting,
+            _ => Self::Passing,
+        }
+    }
+}
 
 #[derive(Default)]
 pub struct Activity {
@@ -74,22 +100,25 @@ impl Session<'_> {
         activity
     }
 
-    /// The report, with each problem and whether it lasts.
-    fn assess(&self) -> (Report, BTreeMap<String, bool>) {
+    /// The report, and the severity of each problem in it.
+    fn assess(&self) -> (Report, BTreeMap<String, Severity>) {
         let mut report = Report::default();
         let mut problems = BTreeMap::new();
-        let mut note = |text: String, is_lasting| {
-            problems.insert(text.clone(), is_lasting);
+        let mut note = |text: String, severity| {
+            problems.insert(text.clone(), severity);
             text
         };
 
-        report.error = self.error.as_ref().map(|error| note(error.to_string(), is_lasting(error)));
+        report.error = self.error.as_ref().map(|error| note(error.to_string(), Severity::of_error(error)));
         for (group, error) in &self.group_errors {
-            report.groups.insert(group.clone(), note(format!("group {group}: {error}"), is_lasting(error)));
+            report
+                .groups
+                .insert(group.clone(), note(format!("group {group}: {error}"), Severity::of_error(error)));
         }
 
         for (name, topic) in &self.topics {
-            let problems = topic.troubles.iter().map(|one| note(one.to_string(), one.is_lasting())).collect();
+            let problems =
+                topic.troubles.iter().map(|one| note(one.to_string(), Severity::of_trouble(one))).collect();
             let target = topic.target.clone();
             let state = topic.state;
             report.topics.insert(
@@ -104,7 +133,7 @@ impl Session<'_> {
                 if matches!(trouble, Trouble::Lost { .. }) {
                     topic.losses.push(trouble.to_string());
                 }
-                topic.problems.push(note(trouble.to_string(), trouble.is_lasting()));
+                topic.problems.push(note(trouble.to_string(), Severity::of_trouble(&trouble)));
             }
 
             let fetched = self.copies.get(source_tp).map(|copy| copy.source_end);
@@ -144,24 +173,21 @@ impl Session<'_> {
     pub(super) fn log_problems(&mut self) -> Report {
         let (report, problems) = self.assess();
         self.problems.retain(|text, _| problems.contains_key(text));
-        for (text, is_lasting) in problems {
+        for (text, severity) in problems {
             // The time is `None` once the problem has been logged.
             let since = self.problems.entry(text.clone()).or_insert_with(|| Some(Instant::now()));
-            let is_due = since.is_some_and(|since| is_lasting || since.elapsed() >= PASSING);
+            let is_due =
+                since.is_some_and(|since| severity != Severity::Passing || since.elapsed() >= PASSING);
             if !is_due {
                 continue;
             }
 
             *since = None;
-            let mut missed_deletions = self.partitions.values().filter_map(|one| one.missed.as_ref());
-            let is_loss = report.topics.values().any(|topic| topic.losses.contains(&text))
-                || missed_deletions.any(|trouble| trouble.to_string() == text);
-            if is_loss {
-                tracing::error!(reserved = tracing::field::Empty, source = self.source.name, "{text}");
-            } else if is_lasting {
-                tracing::error!(source = self.source.name, "{text}");
-            } else {
-                tracing::warn!(source = self.source.name, "{text}; retrying");
+            let source = &self.source.name;
+            match severity {
+                Severity::Loss => tracing::error!(reserved = tracing::field::Empty, source, "{text}"),
+                Severity::Lasting => tracing::error!(source, "{text}"),
+                Severity::Passing => tracing::warn!(source, "{text}; retrying"),
             }
         }
         report

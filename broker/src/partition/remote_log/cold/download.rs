@@ -10,7 +10,7 @@ use super::cache::{Failure, Start};
 use super::{ColdReads, Item, Key, Part, Value};
 use crate::log::CachedPart;
 use crate::partition::Partition;
-use crate::partition::remote_log::UNREADABLE;
+use crate::partition::remote_log::{Obstacle, UNREADABLE};
 
 loggos_metrics::declare! {
     TIER_DOWNLOADED_BYTES_TOTAL: Counter(Bytes) = "loggos_tier_downloaded_bytes_total",
@@ -89,8 +89,8 @@ impl ColdReads {
         let id = partition.id();
         match result {
             Ok(value) => {
-                if let (Item::Part(part), Some(obstacle)) = (key.item, partition.remote.lost_object())
-                    && obstacle.contains(&part.location.part.to_string())
+                if let (Item::Part(part), Some(error)) = (key.item, partition.remote.lost_object())
+                    && error.lost_object() == Some(&part.location.part.to_string())
                 {
                     partition.remote.set_obstacle(None);
                 }
@@ -105,7 +105,7 @@ impl ColdReads {
             // Otherwise the object may have expired, or been replaced, and was collected.
             Err(DownloadError::Tier(error)) if current().is_some_and(|now| now.start == head.start) => {
                 TIER_CORRUPT_READS_TOTAL.increment(1);
-                let is_news = partition.remote.set_obstacle(Some(format!("{UNREADABLE}: {error}")));
+                let is_news = partition.remote.set_obstacle(Some(Obstacle::LostObject(error.clone())));
                 let may_warn = self.may_warn();
                 if is_news || may_warn {
                     tracing::error!(%topic, partition = %id, %error, "{UNREADABLE}; consumers wait until the object is restored or its records are deleted");

@@ -218,6 +218,6 @@ fn a_corrupt_part_is_reported_and_never_served() {
         assert!(twins.disk.list(Path::new("/data/cache")).unwrap().is_empty());
         let head = twins.tiered.remote.head().unwrap().starting_at(twins.tiered.high_watermark());
         twins.tiered.remote.learn_head(StoredHead { head, version: Some(1) });
-        assert_eq!(twins.tiered.remote.lost_object(), None);
+        assert!(twins.tiered.remote.lost_object().is_none());
     }
 }
