@@ -108,9 +108,8 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
         return Some(format!("{keyword}={}", escape(&value)));
     }
 
-    let hex: Vec<_> =
-        attribute.attr_value().to_der_vec().ok()?.iter().map(|byte| format!("{byte:02x}")).collect();
-    Some(format!("{}=#{}", keyword.unwrap_or(&oid), hex.concat()))
+    let der = attribute.attr_value().to_der_vec().ok()?;
+    Some(format!("{}=#{}", keyword.unwrap_or(&oid), hex::encode(der)))
 }
 
 fn string(value: &Any<'_>) -> Option<String> {

@@ -85,8 +85,7 @@ impl Exact {
             integer
                 .and_then(|integer| i32::try_from(integer).ok())
                 .map(|integer| integer.to_be_bytes().to_vec()),
-            text.strip_prefix("0x")
-                .and_then(|digits| loggos_runtime::record_json::from_hex(&digits.replace(' ', ""))),
+            text.strip_prefix("0x").and_then(|digits| hex::decode(digits.replace(' ', "")).ok()),
         ];
         Self { forms: forms.into_iter().flatten().collect() }
     }

@@ -138,7 +138,7 @@ impl Serialize for Text<'_> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match str::from_utf8(self.0) {
             Ok(text) => serializer.serialize_str(text),
-            Err(_) => serializer.collect_map([("hex", hex(self.0))]),
+            Err(_) => serializer.collect_map([("hex", hex::encode(self.0))]),
         }
     }
 }
@@ -153,18 +153,6 @@ impl Serialize for Header<'_> {
         pair.serialize_element(&self.0.value.as_ref().map(Text))?;
         pair.end()
     }
-}
-
-/// `00ff10`.
-pub fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
-}
-
-/// The reverse of [`hex`].
-pub fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    text.as_bytes().chunks(2).map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8)).collect()
 }
 
 /// What a line says.
@@ -265,7 +253,7 @@ fn bytes(field: Value, name: &'static str) -> Result<Option<Bytes>, JsonError> {
         Value::Null => Ok(None),
         Value::String(text) => Ok(Some(text.into())),
         Value::Object(object) if object.len() == 1 => {
-            let bytes = object.get("hex").and_then(Value::as_str).and_then(from_hex);
+            let bytes = object.get("hex").and_then(Value::as_str).and_then(|digits| hex::decode(digits).ok());
             bytes.map(|bytes| Some(bytes.into())).ok_or(JsonError::Bytes(name))
         }
         _ => Err(JsonError::Bytes(name)),

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use loggos_protocol::printable;
+use unicode_width::UnicodeWidthStr;
 
 use crate::exit::Failure;
 use crate::terminal;
@@ -18,12 +19,12 @@ fn print_columns<const N: usize>(
     columns: &[usize],
 ) -> io::Result<()> {
     let rows: Vec<_> = rows.iter().map(|row| row.each_ref().map(|cell| printable::escape(cell))).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let width = |column: usize| rows.iter().map(|row| row[column].width()).max().unwrap_or(0);
     let widths: Vec<(usize, usize)> = columns.iter().map(|&column| (column, width(column))).collect();
 
     for row in &rows {
-        let cells: Vec<String> =
-            widths.iter().map(|&(column, width)| format!("{:<width$}", row[column])).collect();
+        let padded = |cell: &str, width: usize| cell.to_owned() + &" ".repeat(width - cell.width());
+        let cells = Vec::from_iter(widths.iter().map(|&(column, width)| padded(&row[column], width)));
         writeln!(out, "{}", cells.join("  ").trim_end())?;
     }
     Ok(())
@@ -49,4 +50,17 @@ pub fn show_without<const N: usize>(
     let mut out = terminal::stdout();
     print_columns(&mut out, &rows, &columns)?;
     Ok(out.flush()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wide_letter_takes_two_columns() {
+        let rows = [["東京", "1"], ["Zürich", "2"]].map(|row| row.map(str::to_owned));
+        let mut out = Vec::new();
+        print(&mut out, &rows).expect("memory");
+        assert_eq!(str::from_utf8(&out), Ok("東京    1\nZürich  2\n"));
+    }
 }

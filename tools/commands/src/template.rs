@@ -8,7 +8,6 @@ use bytes::Bytes;
 use loggos_inspect::model::humanize;
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::TopicPartition;
-use loggos_runtime::record_json::hex;
 
 /// Reads `\t`, `\n`, `\r`, `\0`, `\\` and `\xNN`. Any other backslash stays.
 pub fn unescape(mut text: &str) -> Vec<u8> {
@@ -131,7 +130,7 @@ impl Template {
             Piece::Bytes(field, encoding) => match (pair[*field as usize], encoding) {
                 (None, _) => out.write_all(null.as_bytes()),
                 (Some(bytes), Encoding::Raw) => out.write_all(bytes),
-                (Some(bytes), Encoding::Hex) => out.write_all(hex(bytes).as_bytes()),
+                (Some(bytes), Encoding::Hex) => out.write_all(hex::encode(bytes).as_bytes()),
                 (Some(bytes), Encoding::Base64) => out.write_all(BASE64.encode(bytes).as_bytes()),
             },
             Piece::Length(field) => {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::TopicPartition;
-use loggos_runtime::record_json::{Decoded, Line, hex};
+use loggos_runtime::record_json::{Decoded, Line};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value, json};
 
@@ -142,7 +142,7 @@ fn with_decoded(
                     line.insert(format!("{name}_message"), to_raw_value(message)?);
                 }
                 if let Some(reason) = skipped {
-                    let bytes = BTreeMap::from([("hex", part.data(record).map(hex))]);
+                    let bytes = BTreeMap::from([("hex", part.data(record).map(hex::encode))]);
                     line.insert(format!("{name}_bytes"), to_raw_value(&bytes)?);
                     line.insert(format!("{name}_error"), to_raw_value(reason)?);
                 }

@@ -8,7 +8,7 @@ use loggos_trust::Credentials;
 use loggos_trust::client::ConfigError;
 use loggos_trust::client::properties::{Properties, PropertiesError};
 use loggos_trust::keystore::{
-    FileWatch, KeyStore, Lifetime, StoreError, TrustStore, certificate_to_pem, system_certificates,
+    FileWatch, KeyStore, Lifetime, StoreError, TrustStore, certificate_to_pem, system_certificates, to_pem,
 };
 use loggos_trust::password::Password;
 use loggos_trust::verifier::ServerVerifier;
@@ -157,12 +157,11 @@ impl PropertiesFile {
         let chain_pem =
             pair.certified.cert.iter().map(|certificate| certificate_to_pem(certificate)).collect();
         let label = match pair.key {
-            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY-----",
-            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY-----",
-            _ => "PRIVATE KEY-----",
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
         };
-        // PEM differs only in its label, so the encoder of certificates serves for the key.
-        let key_pem = certificate_to_pem(pair.key.secret_der()).replace("CERTIFICATE-----", label).into();
+        let key_pem = to_pem(label, pair.key.secret_der()).into();
         Ok(Some(Identity { chain_pem, key_pem, subject_and_lifetime: Some((pair.subject, pair.lifetime)) }))
     }
 }

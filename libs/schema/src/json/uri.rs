@@ -1,6 +1,7 @@
 //! As much of URIs and JSON pointers as `$ref` needs.
 
-/// Resolves `relative` against `base`. Neither has a fragment, and the base may itself be relative.
+/// Resolves `relative` against `base`. Neither has a fragment, and the base may itself be relative, which
+/// no resolver by RFC 3986 allows.
 pub fn join(base: &str, relative: &str) -> String {
     let has_scheme = relative.split('/').next().is_some_and(|first| first.contains(':'));
     if has_scheme {
@@ -32,17 +33,7 @@ pub fn join(base: &str, relative: &str) -> String {
 
 /// The steps of a fragment that is a JSON pointer.
 pub fn pointer(fragment: &str) -> Option<Vec<String>> {
-    let mut parts = fragment.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        match part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)))
-        {
-            Some((byte, rest)) => bytes.extend([byte].into_iter().chain(rest.bytes())),
-            None => bytes.extend(b"%".iter().chain(part.as_bytes())),
-        }
-    }
-
-    let text = String::from_utf8(bytes).ok()?;
+    let text = percent_encoding::percent_decode_str(fragment).decode_utf8().ok()?;
     let mut steps = text.split('/');
     if steps.next() != Some("") {
         return None;

@@ -36,7 +36,7 @@ pub use self::error::{Problem, StoreError};
 pub use self::format::decode;
 pub use self::key_pair::KeyPair;
 pub use self::lifetime::Lifetime;
-pub use self::pem::certificate_to_pem;
+pub use self::pem::{certificate_to_pem, to_pem};
 pub use self::watch::FileWatch;
 use crate::password::Password;
 

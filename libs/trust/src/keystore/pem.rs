@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::pki_types::PrivateKeyDer;
 
 use super::contents::{Contents, Unlock};
@@ -9,7 +10,6 @@ use super::error::Problem;
 use super::pkcs12;
 
 pub const BEGIN: &str = "-----BEGIN ";
-const LINE_BYTES: usize = 48;
 
 /// Decodes the certificates and keys of a text, and skips everything else.
 pub fn decode(text: &str, unlock: Unlock<'_>) -> Result<Contents, Problem> {
@@ -43,6 +43,10 @@ pub fn from_base64(text: &str) -> Option<Vec<u8>> {
 
 /// A certificate as PEM.
 pub fn certificate_to_pem(der: &[u8]) -> String {
-    let lines: Vec<String> = der.chunks(LINE_BYTES).map(|line| BASE64_STANDARD.encode(line)).collect();
-    format!("{BEGIN}CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    to_pem("CERTIFICATE", der)
+}
+
+/// One PEM block with this label.
+pub fn to_pem(label: &str, der: &[u8]) -> String {
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }

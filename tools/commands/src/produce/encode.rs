@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use loggos_client::{Cluster, Message};
 use loggos_protocol::ids::TopicName;
-use loggos_runtime::record_json::{self, hex};
+use loggos_runtime::record_json;
 use loggos_schema::{EncodeError, Format, JsonEncoding, KEY_HEADER, Schema, SchemaId, VALUE_HEADER};
 use loggos_schema_registry::{Resolver, SourceOptions};
 use serde_json::Value;
@@ -180,7 +180,7 @@ impl Encoder {
                         return Err(LineError::Partial(part, target.id));
                     }
 
-                    let bytes = hex(&bytes);
+                    let bytes = hex::encode(&bytes);
                     *data =
                         to_raw_value(&BTreeMap::from([("hex", bytes)])).expect("a map of strings is JSON");
 

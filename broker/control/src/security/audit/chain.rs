@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const HASH_FIELD: &str = r#","hash":""#;
 
 fn hash(text: &str) -> String {
-    digest(&SHA256, text.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(&SHA256, text.as_bytes()))
 }
 
 /// An entry's position in its chain.
