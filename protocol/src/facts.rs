@@ -95,7 +95,7 @@ impl Facts {
     }
 }
 
-/// More facts for a [`Query`]. They stand apart because a new field in [`Facts`] would break its users.
+/// More facts for a [`Query`]. They travel in a tag of their own, in which brokers exchange them too.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
