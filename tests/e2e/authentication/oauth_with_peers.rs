@@ -144,7 +144,7 @@ fn tokens_follow_the_issuer_through_an_outage_and_a_rotation() {
 }
 
 #[test]
-fn the_issuers_truststore_is_reloaded_and_admits_no_client_certificate() {
+fn the_issuers_truststore_is_its_own_is_reloaded_and_admits_no_client_certificate() {
     if !have("openssl") || !have("curl") {
         return;
     }
@@ -158,6 +158,18 @@ fn the_issuers_truststore_is_reloaded_and_admits_no_client_certificate() {
          {new} -subj /CN=other > trust.pem"
     ));
     issuer.rotate();
+
+    // The listener's truststore doesn't stand in for the issuer's, and doesn't stop the start either.
+    let misplaced: [&str; 2] = [
+        &format!("sasl.oauthbearer.expected.issuer={}", issuer.url),
+        &format!("ssl.truststore.location={directory}/authority.pem"),
+    ];
+    run("openssl x509 -in issuer.pem > authority.pem");
+    let server = Server::secured(&misplaced.map(|config| ["--set", config]).concat());
+    server.logs(&["can't fetch the OAuth issuer's keys", "ssl.truststore.location", "in sasl.jaas.config"]);
+    server.logs(&["every client certificate from the authorities in", "authority.pem"]);
+    drop(server);
+
     let configs: [&str; 4] = [
         &format!("sasl.oauthbearer.expected.issuer={}", issuer.url),
         &format!("sasl.jaas.config=a.B required ssl.truststore.location=\"{directory}/trust.pem\";"),

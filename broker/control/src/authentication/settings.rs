@@ -7,7 +7,7 @@ use std::time::Duration;
 use loggos_trust::issuer::{Issuer, KeySource};
 use loggos_trust::jaas::{self, JaasError};
 use loggos_trust::jwt::Validator;
-use loggos_trust::keystore::{Problem, StoreError, TrustStore, system_certificates};
+use loggos_trust::keystore::{Problem, StoreError, TrustStore};
 use loggos_trust::password::Password;
 use loggos_trust::principal::{MappingRules, RuleError};
 use loggos_trust::sasl::Mechanism;
@@ -243,15 +243,12 @@ fn listener_truststore(scope: Scope<'_>) -> Result<Option<TrustStore>, StoreErro
     TrustStore::from_config(&|name| scope.store_setting(name).map(str::to_owned))
 }
 
-/// The issuer's own truststore, or else the listener's together with the system's authorities.
+/// The issuer's own truststore, or none for the system's authorities. Never the listener's truststore: an
+/// authority there also admits its client certificates.
 fn issuer_roots(configs: &Reloadable, listener: &str) -> Result<Vec<CertificateDer<'static>>, StoreError> {
     let configs = configs.current()?;
     let scope = Scope::new(&configs, listener).for_mechanism(Mechanism::OAuthBearer.name());
-    match (issuer_truststore(scope)?, listener_truststore(scope)?) {
-        (Some(own), _) => own.certificates(),
-        (None, Some(shared)) => Ok([shared.certificates()?, system_certificates()].concat()),
-        (None, None) => Ok(Vec::new()),
-    }
+    issuer_truststore(scope)?.map_or_else(|| Ok(Vec::new()), |own| own.certificates())
 }
 
 fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, SettingsError> {
