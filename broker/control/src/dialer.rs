@@ -189,7 +189,7 @@ impl Dialer {
     }
 
     fn by_certificate(&self, peers: &[&BrokerView]) -> Option<Security> {
-        let applies = support_tokens(peers) && (self.trust.mode() == Mode::Required || expect_tls(peers));
+        let applies = self.trust.mode() == Mode::Required || expect_tls(peers);
         if !applies {
             return None;
         }
@@ -206,11 +206,7 @@ impl Dialer {
             _ => Security::default(),
         };
 
-        if support_tokens(peers) {
-            transport.with_sasl(Sasl::plain(TOKEN_USER, self.credentials.token.expose()))
-        } else {
-            transport
-        }
+        transport.with_sasl(Sasl::plain(TOKEN_USER, self.credentials.token.expose()))
     }
 
     /// Whether a token is that of a live broker.
@@ -222,11 +218,6 @@ impl Dialer {
             |view: &View| view.brokers.values().any(|broker| broker.endpoints.token_digest == digest);
         self.metadata.wait_for(REGISTRATION_DEADLINE, has_it).await.is_some()
     }
-}
-
-/// Older brokers, and Kafka's, know neither tokens nor the cluster's authority.
-fn support_tokens(peers: &[&BrokerView]) -> bool {
-    peers.iter().all(|peer| peer.endpoints.token_digest.is_some())
 }
 
 fn expect_tls(peers: &[&BrokerView]) -> bool {

@@ -1,11 +1,8 @@
-//! A follower's fetch. It is *pipelined* (decision 0044), or *serial* if an older broker sends one request at
-//! a time.
+//! A follower's fetch, which is one of several in flight on its connection (decision 0044).
 
 use std::collections::BTreeMap;
-use std::future::pending;
 
 use loggos_protocol::ids::BrokerId;
-use loggos_registry::clock;
 use tokio::time::Instant;
 
 use super::fetch_read::{Limits, collect, verify_slices};
@@ -20,38 +17,19 @@ const FOLLOWER_SLICES_MAX: usize = 1000;
 const IDLE_RECHECK_BATCHES: usize = 8;
 
 pub(super) fn begin(fetch: Fetch, follower: BrokerId) -> Progress {
-    let number_in_pipeline = fetch_pipeline::arrive(&fetch.context, &fetch.body, fetch.origin);
+    let arrival = fetch_pipeline::arrive(&fetch, follower);
 
     Progress::pending(async move {
-        let handled = match number_in_pipeline {
-            Some(number) => handle_pipelined(&fetch, follower, number).await,
-            None => handle_serial(&fetch, follower).await,
+        let handled = match arrival {
+            Ok(number) => handle(&fetch, follower, number).await,
+            Err(code) => Err(FetchError::Refused(code)),
         };
         handled.unwrap_or_else(|error| fetch.fail(&error))
     })
 }
 
-async fn handle_serial(fetch: &Fetch, follower: BrokerId) -> Result<Outcome, FetchError> {
-    let context = &fetch.context;
-
-    // This refuses a client that poses as `follower`, so it precedes the note for the fencing.
-    let mut session = fetch.session().await?;
-    context.table.fencing().follower_fetched(follower, clock::moment());
-    session.recheck(follower, fetch.arrived.into_std());
-
-    let limits = follower_limits(fetch, fetch.max_bytes());
-    let deadline = fetch.arrived + fetch.max_wait();
-    let mut results = collect(context, &mut session, &limits, deadline, pending()).await;
-
-    verify_slices(context, &session, &limits, &context.connection.backlog, &mut results).await?;
-    stale_clients::fail_one_partition(context, &mut session, &mut results);
-
-    count_traffic(&session, &results);
-    Ok(fetch.respond(&session, results))
-}
-
 /// Handles a request whose turn has come. Its reports and its confirmation have counted on its arrival.
-async fn handle_pipelined(fetch: &Fetch, follower: BrokerId, number: u64) -> Result<Outcome, FetchError> {
+async fn handle(fetch: &Fetch, follower: BrokerId, number: u64) -> Result<Outcome, FetchError> {
     let context = &fetch.context;
     let pipeline = &context.connection.fetch_pipeline;
     // The requests wait one after the other, or a follower that has caught up would get all their responses.

@@ -13,18 +13,18 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use loggos_protocol::ids::BrokerId;
-use loggos_protocol::kafka::messages::FetchRequest;
+use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::RequestContext;
+use super::fetch_request::{Fetch, check_replica};
 use super::fetch_result::{FetchResult, advance_cursors};
 use super::fetch_session::{PartitionKey, Session};
 use crate::log::LogSlice;
+use crate::partition::arrival;
 use crate::partition::pipelining::{Header, Pipeline};
-use crate::partition::{FetchOrigin, arrival};
-use crate::security::Principal;
 
 /// What a producer's connection may have in flight in addition, while its records cross a long link.
 const FAR_BYTES: usize = 8 << 20;
@@ -55,20 +55,18 @@ pub(super) struct FetchPipeline {
     wait_shortened: Notify,
 }
 
-/// The first phase of a fetch. Returns its number on the connection, if it is pipelined.
-pub(super) fn arrive(context: &RequestContext, body: &FetchRequest, origin: FetchOrigin) -> Option<u64> {
-    let FetchOrigin::Follower(follower, _) = origin else { return None };
-    let header = Header::of(body)?;
+/// The first phase of a follower's fetch. Returns its number on the connection.
+pub(super) fn arrive(fetch: &Fetch, follower: BrokerId) -> Result<u64, ErrorCode> {
+    let Fetch { context, body, origin, .. } = fetch;
     // Reports advance the high watermark, and come before the check of the sender in `Fetch::session`.
-    if context.connection.identity().principal != Principal::Server {
-        return None;
-    }
+    check_replica(context, *origin)?;
+    let header = Header::of(body).ok_or(ErrorCode::INVALID_REQUEST)?;
 
     let number = context.connection.fetch_pipeline.arrive(context, follower, header);
     context.far_followers.set(follower, header.is_far);
 
-    arrival::apply_reports(&context.table, body, origin);
-    Some(number)
+    arrival::apply_reports(&context.table, body, *origin);
+    Ok(number)
 }
 
 impl FetchPipeline {

@@ -105,19 +105,15 @@ impl Fetch {
     }
 }
 
-/// A replica's fetch reads past the high watermark and advances it, so only a broker may send one. The
-/// exception is a live broker of an older release, which can't authenticate.
-fn check_replica(context: &RequestContext, origin: FetchOrigin) -> Result<(), ErrorCode> {
+/// A replica's fetch reads past the high watermark and advances it, so only a broker may send one.
+pub(super) fn check_replica(context: &RequestContext, origin: FetchOrigin) -> Result<(), ErrorCode> {
     let id = match origin {
         FetchOrigin::Follower(id, _) => id,
         FetchOrigin::Repairer => BrokerId::new(DEBUGGING_REPLICA),
         FetchOrigin::Consumer | FetchOrigin::RackConsumer | FetchOrigin::Verifier => return Ok(()),
     };
 
-    let is_older = || {
-        context.metadata.view().brokers.get(&id).is_some_and(|broker| broker.endpoints.token_digest.is_none())
-    };
-    if context.connection.identity().principal == Principal::Server || is_older() {
+    if context.connection.identity().principal == Principal::Server {
         return Ok(());
     }
 

@@ -54,8 +54,8 @@ pub struct Fencing {
     lease: Arc<Lease>,
     /// The lease covers no role from before this broker epoch.
     required_epoch: AtomicI64,
-    /// When each follower's last two fetches arrived, the older first.
-    fetches: Mutex<BTreeMap<BrokerId, [Moment; 2]>>,
+    /// For each follower, when the last response was sent that it has confirmed by another fetch.
+    confirmed: Mutex<BTreeMap<BrokerId, Moment>>,
     /// When the end of the lease was first noticed, which after a pause is long after that end.
     lapsed: Mutex<Option<Moment>>,
     is_stopping: AtomicBool,
@@ -97,33 +97,26 @@ impl Fencing {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Notes the arrival of a follower's fetch request.
-    pub fn follower_fetched(&self, follower: BrokerId, now: Moment) {
-        let mut fetches = self.fetches.lock();
-        let times = fetches.entry(follower).or_insert([Moment::new(i64::MIN); 2]);
-        *times = [times[1], now];
-    }
-
-    /// Notes that a follower with pipelined requests has fetched again after a response that was sent `at`.
+    /// Notes that a follower has fetched again after a response that was sent `at`.
     pub fn follower_confirmed(&self, follower: BrokerId, at: Moment) {
         // Another of the follower's connections may have confirmed a later response.
-        let mut fetches = self.fetches.lock();
-        let times = fetches.entry(follower).or_insert([at; 2]);
-        *times = [times[0].max(at); 2];
+        let mut confirmed = self.confirmed.lock();
+        let latest = confirmed.entry(follower).or_insert(at);
+        *latest = at.max(*latest);
     }
 
     /// The latest moment at which `follower` is known to have followed this broker.
     pub(crate) fn confirmed_by(&self, follower: BrokerId) -> Option<Moment> {
-        self.fetches.lock().get(&follower).map(|[older, _]| *older)
+        self.confirmed.lock().get(&follower).copied()
     }
 
-    /// Whether all of these followers are fetching. The last request proves nothing, as it may have waited
-    /// out a pause.
+    /// Whether all of these followers are fetching. A request's arrival proves nothing, as it may have
+    /// waited out a pause.
     pub(crate) fn is_followed_by(&self, mut followers: impl Iterator<Item = BrokerId>, now: Moment) -> bool {
-        let fetches = self.fetches.lock();
+        let confirmed = self.confirmed.lock();
         let is_recent =
             |at: Moment| now.since(at) <= FOLLOWED_MS && !Bug::IgnoresFollowersWithoutLease.is_planted();
-        followers.all(|follower| fetches.get(&follower).is_some_and(|[older, _]| is_recent(*older)))
+        followers.all(|follower| confirmed.get(&follower).is_some_and(|at| is_recent(*at)))
     }
 
     /// Whether a request that `arrived` without a lease would be confirmed by a fetch from before it. That
@@ -132,7 +125,7 @@ impl Fencing {
         if self.lease.holds(now) {
             return false;
         }
-        self.fetches.lock().values().any(|[older, _]| *older <= arrived && now.since(*older) <= FOLLOWED_MS)
+        self.confirmed.lock().values().any(|at| *at <= arrived && now.since(*at) <= FOLLOWED_MS)
     }
 
     /// For a caller that has found no lease: since when that is known.
@@ -152,7 +145,7 @@ impl Fencing {
             return Standing::Leased;
         }
 
-        let is_followed = self.fetches.lock().values().any(|[older, _]| now.since(*older) < CUT_OFF_MS);
+        let is_followed = self.confirmed.lock().values().any(|at| now.since(*at) < CUT_OFF_MS);
         if is_followed || self.lapsed_ms(now) < CUT_OFF_MS {
             Standing::Unleased(self.turn(now))
         } else {
@@ -170,11 +163,11 @@ mod tests {
     #[test]
     fn a_fetch_that_waited_out_a_pause_confirms_nothing() {
         let fencing = Fencing::default();
-        let fetched = |at| {
-            fencing.follower_fetched(TWO, Moment::new(at));
-            fencing.is_followed_by([TWO].into_iter(), Moment::new(at))
+        let fetched = |(responded, arrived)| {
+            fencing.follower_confirmed(TWO, Moment::new(responded));
+            fencing.is_followed_by([TWO].into_iter(), Moment::new(arrived))
         };
-        assert_eq!([0, 50, 5_000, 5_050].map(fetched), [false, true, false, true]);
+        assert_eq!([(0, 50), (50, 5_000), (5_000, 5_050)].map(fetched), [true, false, true]);
         assert!(!fencing.is_followed_by([TWO, BrokerId::new(3)].into_iter(), Moment::new(5_050)));
     }
 

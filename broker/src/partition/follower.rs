@@ -23,11 +23,9 @@ use super::divergence::Verdict;
 use super::fencing::IDLE_FETCH_INTERVAL;
 use super::fetcher_share::{FetcherShare, Resources};
 use super::follower_session::{FollowerSession, Outcome, Part};
-use super::pipelining::FetchProtocol;
 use super::{Partition, Table};
 use crate::config::keys;
 use crate::dialer::{Dialer, Symptom};
-use crate::features;
 use crate::log::{Log, LogError};
 use crate::metadata::{BrokerView, Metadata, View};
 use crate::tasks;
@@ -86,11 +84,6 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
 
         let mut needed = BTreeMap::new();
         for (leader, broker) in leaders(me, &table, &view) {
-            let shares = match protocol_of(leader, &view) {
-                // Such a leader takes any two requests for proof that its response has arrived.
-                FetchProtocol::Serial => &[FetcherShare::ALL],
-                FetchProtocol::Pipelined { .. } => &shares[..],
-            };
             needed.extend(shares.iter().map(|share| ((leader, broker.epoch, *share), &broker.replication)));
         }
 
@@ -102,7 +95,6 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
                     leader: key.0,
                     share: key.2,
                     address: address.clone(),
-                    protocol: protocol_of(key.0, &view),
                     table: Arc::clone(&table),
                     dialer: dialer.clone(),
                 };
@@ -113,16 +105,6 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
         if applied.changed().await.is_err() {
             return;
         }
-    }
-}
-
-fn protocol_of(leader: BrokerId, view: &View) -> FetchProtocol {
-    if view.lacks(leader, features::PIPELINED_FETCH) {
-        FetchProtocol::Serial
-    } else if view.lacks(leader, features::IDLE_FETCH) {
-        FetchProtocol::Pipelined { idle_interval: None }
-    } else {
-        FetchProtocol::Pipelined { idle_interval: Some(IDLE_FETCH_INTERVAL) }
     }
 }
 
@@ -146,7 +128,6 @@ struct ReplicaFetcher {
     leader: BrokerId,
     share: FetcherShare,
     address: String,
-    protocol: FetchProtocol,
     table: Arc<Table>,
     dialer: Dialer,
 }
@@ -180,7 +161,7 @@ impl ReplicaFetcher {
 
     /// Fetches until the connection breaks.
     async fn copy(&self, connection: &Connection) -> Result<(), FetchError> {
-        let mut session = FollowerSession::of_share(self.me, self.leader, self.protocol, self.share);
+        let mut session = FollowerSession::of_share(self.me, self.leader, IDLE_FETCH_INTERVAL, self.share);
         let mut applied = self.table.applied();
         let changes = self.table.subscribe();
         let mut in_flight = VecDeque::new();

@@ -41,7 +41,7 @@ use super::changes::PartitionSet;
 use super::divergence::FetchOffset;
 use super::fetcher_share::FetcherShare;
 use super::follower_window::{News, Window};
-use super::pipelining::{self, FetchProtocol};
+use super::pipelining;
 use super::{Partition, Table};
 use crate::planted::Bug;
 
@@ -49,8 +49,9 @@ use crate::planted::Bug;
 const HELD_WAIT: Duration = Duration::from_millis(20);
 /// The backoff of a partition whose fetch failed, perhaps because its leader doesn't know yet that it leads.
 const BACKOFF: Backoff = Backoff::from_millis(5, 320);
-/// The maximum bytes of a partition in a response, unless it is streamed.
-const PARTITION_BYTES: i32 = 1 << 20;
+/// The maximum bytes of a partition in a response, so large that a response can make up for what the last one
+/// left unused.
+const PARTITION_BYTES: i32 = 2 << 20;
 /// The maximum bytes of a throttled partition, small enough for an even rate.
 const THROTTLED_BYTES: i32 = 256 << 10;
 /// The most partitions that one fetch starts, so that it blocks neither broker's thread for long.
@@ -92,8 +93,6 @@ struct Stream {
 enum Pace {
     /// Responses continue until the stream ends.
     ReadAhead,
-    /// One response with records for each start, from an older leader.
-    Once,
     /// One small response and then a pause, for a replica that catches up on a busy broker.
     Yielding,
     /// One small response, whenever the replication throttle allows a start.
@@ -156,15 +155,16 @@ pub struct FollowerSession {
 }
 
 impl FollowerSession {
-    /// A session of broker `me` with `leader`, on a new connection.
-    pub fn new(me: BrokerId, leader: BrokerId, protocol: FetchProtocol) -> Self {
-        Self::of_share(me, leader, protocol, FetcherShare::ALL)
+    /// A session of broker `me` with `leader`, on a new connection. While idle, it fetches once in
+    /// `idle_interval`.
+    pub fn new(me: BrokerId, leader: BrokerId, idle_interval: Duration) -> Self {
+        Self::of_share(me, leader, idle_interval, FetcherShare::ALL)
     }
 
     pub(super) fn of_share(
         me: BrokerId,
         leader: BrokerId,
-        protocol: FetchProtocol,
+        idle_interval: Duration,
         share: FetcherShare,
     ) -> Self {
         Self {
@@ -174,7 +174,7 @@ impl FollowerSession {
             session_id: 0,
             session_epoch: 0,
             share,
-            window: Window::new(protocol, share.window_bytes),
+            window: Window::new(idle_interval, share.window_bytes),
             members: BTreeMap::new(),
             to_report: BTreeSet::new(),
             starting: VecDeque::new(),
@@ -241,10 +241,8 @@ impl FollowerSession {
             Pace::Throttled
         } else if catch_up.is_yielding() {
             Pace::Yielding
-        } else if self.window.is_pipelined() {
-            Pace::ReadAhead
         } else {
-            Pace::Once
+            Pace::ReadAhead
         }
     }
 
@@ -261,7 +259,7 @@ impl FollowerSession {
             self.starting.push_back(key);
         }
 
-        if !self.window.is_open(now) || (self.members.is_empty() && self.to_forget.is_empty()) {
+        if !self.window.is_open() || (self.members.is_empty() && self.to_forget.is_empty()) {
             return None;
         }
 
@@ -288,13 +286,7 @@ impl FollowerSession {
         // The window declines only a request without news, so no report or start is lost here.
         let terms = self.window.send(news, now);
         debug_assert!(terms.is_some() || news == News::None, "a report or a start is never sent");
-        let mut terms = terms?;
-        if !self.window.is_pipelined() {
-            // Nothing can start before the response.
-            let next_start = if self.starting.is_empty() { self.retry_at() } else { Some(now) };
-            let until_start = next_start.map_or(Duration::MAX, |at| at.saturating_duration_since(now));
-            terms.max_wait = terms.max_wait.min(until_start.max(Duration::from_millis(1)));
-        }
+        let terms = terms?;
 
         // The leader forgets before it adds, so one request can end a stream and start the next.
         let mut forgotten = Vec::new();
@@ -314,9 +306,7 @@ impl FollowerSession {
             .with_session_epoch(self.session_epoch)
             .with_topics(topics)
             .with_forgotten_topics_data(forgotten);
-        if let Some(header) = terms.header {
-            header.add_to(&mut request);
-        }
+        terms.header.add_to(&mut request);
 
         self.session_epoch = if self.session_epoch == i32::MAX { 1 } else { self.session_epoch + 1 };
         Some(request)
@@ -364,9 +354,7 @@ impl FollowerSession {
         member.stream = Some(stream);
 
         let mut entry = member.entry(&stream, start.last_epoch);
-        if self.window.is_pipelined() {
-            pipelining::mark_start(&mut entry, pace == Pace::ReadAhead);
-        }
+        pipelining::mark_start(&mut entry, pace == Pace::ReadAhead);
         Some(entry)
     }
 
@@ -396,8 +384,7 @@ impl FollowerSession {
 
     /// When a request may become due without any event.
     pub fn retry_at(&self) -> Option<Instant> {
-        let next_start = self.held.first().map(|(until, _)| *until);
-        next_start.into_iter().chain(self.window.opens_at()).min()
+        self.held.first().map(|(until, _)| *until)
     }
 
     /// The parts of the next response that belong to current streams. Their outcomes go to
@@ -435,7 +422,7 @@ impl FollowerSession {
             let key = (partition.topic_id(), partition.id());
             if let Outcome::Appended { bytes, .. } = outcome {
                 let unflushed = self.await_flush(&partition, bytes);
-                self.window.appended(unflushed, now);
+                self.window.appended(unflushed);
             }
 
             let Some(member) = self.members.get_mut(&key) else { continue };
@@ -545,9 +532,7 @@ impl Member {
             .with_last_fetched_epoch(last_epoch.raw())
             .with_log_start_offset(log_start.raw())
             .with_partition_max_bytes(match stream.pace {
-                // A response may make up for what the last one left unused.
-                Pace::ReadAhead => 2 * PARTITION_BYTES,
-                Pace::Once => PARTITION_BYTES,
+                Pace::ReadAhead => PARTITION_BYTES,
                 Pace::Yielding | Pace::Throttled => THROTTLED_BYTES,
             })
     }

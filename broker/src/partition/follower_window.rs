@@ -4,22 +4,17 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::pipelining::{FetchProtocol, Header, IN_FLIGHT_MAX};
+use super::pipelining::{Header, IN_FLIGHT_MAX};
 
-/// The maximum wait of a fetch. It is short because partitions that an older leader takes over meanwhile join
-/// only the next fetch, because a new high watermark waits for its end, and because a leader without a lease
-/// needs to hear from its followers.
+/// The maximum wait of a fetch. It is short because a new high watermark waits for its end, and because a
+/// leader without a lease needs to hear from its followers.
 const FETCH_WAIT: Duration = Duration::from_millis(50);
 /// A follower is idle after so many *quiet* responses in a row.
 const QUIET_RESPONSES: usize = 4;
 /// A far one needs more, because only requests that keep moving correct an overestimated round trip.
 const QUIET_RESPONSES_FAR: usize = 2 * DEPTH_MAX;
-/// A pipelined request allows one part in so many of the window.
+/// A request allows one part in so many of the window.
 const RESPONSES_PER_WINDOW: usize = 4;
-/// The bytes that the only request to an older leader allows.
-const UNPIPELINED_BYTES: i32 = 16 << 20;
-/// How long that request waits for the flush of the last response, without whose partitions it then goes.
-const UNPIPELINED_FLUSH_TIMEOUT: Duration = Duration::from_millis(20);
 /// The bounds of the depth: the requests for records that are kept in flight.
 const DEPTH_MIN: usize = 2;
 const DEPTH_MAX: usize = 12;
@@ -47,7 +42,7 @@ pub(super) enum News {
 /// The limits of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Terms {
-    pub header: Option<Header>,
+    pub header: Header,
     pub max_bytes: i32,
     pub min_bytes: i32,
     pub max_wait: Duration,
@@ -64,7 +59,8 @@ struct InFlight {
 pub(super) struct Window {
     /// Requests allow no records while so many bytes wait for the disk.
     bytes: usize,
-    protocol: FetchProtocol,
+    /// How often an idle follower fetches.
+    idle_interval: Duration,
     in_flight: VecDeque<InFlight>,
     received: u64,
     /// The shortest time that a response has taken.
@@ -74,27 +70,20 @@ pub(super) struct Window {
     /// Whether the last response to a request for records would have filled half of a small request.
     are_responses_large: bool,
     unflushed_bytes: usize,
-    /// Until when the request to an older leader waits for the flush.
-    flush_deadline: Option<Instant>,
 }
 
 impl Window {
-    pub const fn new(protocol: FetchProtocol, bytes: usize) -> Self {
+    pub const fn new(idle_interval: Duration, bytes: usize) -> Self {
         Self {
             bytes,
-            protocol,
+            idle_interval,
             in_flight: VecDeque::new(),
             received: 0,
             round_trip: None,
             quiet_responses: 0,
             are_responses_large: false,
             unflushed_bytes: 0,
-            flush_deadline: None,
         }
-    }
-
-    pub const fn is_pipelined(&self) -> bool {
-        matches!(self.protocol, FetchProtocol::Pipelined { .. })
     }
 
     pub const fn response_bytes(&self) -> i32 {
@@ -111,12 +100,8 @@ impl Window {
 
     /// For how long the leader may hold an empty response back; zero unless the follower is idle.
     pub fn idle_wait(&self) -> Duration {
-        let FetchProtocol::Pipelined { idle_interval: Some(interval) } = self.protocol else {
-            return Duration::ZERO;
-        };
-
         let required = if self.is_far() { QUIET_RESPONSES_FAR } else { QUIET_RESPONSES };
-        if self.quiet_responses < required { Duration::ZERO } else { interval }
+        if self.quiet_responses < required { Duration::ZERO } else { self.idle_interval }
     }
 
     /// The number of the next request, from 0.
@@ -125,16 +110,9 @@ impl Window {
     }
 
     /// Whether a request may be sent. The second needs the session id from the first response.
-    pub fn is_open(&mut self, now: Instant) -> bool {
-        self.flush_deadline.take_if(|deadline| *deadline <= now || self.unflushed_bytes == 0);
-
-        let limit = if self.is_pipelined() && self.received > 0 { IN_FLIGHT_MAX } else { 1 };
-        self.in_flight.len() < limit && self.flush_deadline.is_none()
-    }
-
-    /// When the window opens without a response or a flush.
-    pub const fn opens_at(&self) -> Option<Instant> {
-        self.flush_deadline
+    pub fn is_open(&self) -> bool {
+        let limit = if self.received > 0 { IN_FLIGHT_MAX } else { 1 };
+        self.in_flight.len() < limit
     }
 
     /// Whether the next request may start partitions. Only one in flight does, as it may exceed the depth.
@@ -148,18 +126,13 @@ impl Window {
             self.quiet_responses = 0;
         }
 
-        let terms = if self.is_pipelined() {
-            self.pipelined(news)?
-        } else {
-            Terms { header: None, max_bytes: UNPIPELINED_BYTES, min_bytes: 1, max_wait: FETCH_WAIT }
-        };
-
+        let terms = self.terms(news)?;
         let has_starts = news == News::Starts;
         self.in_flight.push_back(InFlight { sent: now, max_bytes: terms.max_bytes, has_starts });
         Some(terms)
     }
 
-    fn pipelined(&self, news: News) -> Option<Terms> {
+    fn terms(&self, news: News) -> Option<Terms> {
         let round_trip = self.round_trip.unwrap_or_default();
         let extra = round_trip.as_millis() / ROUND_TRIP_PER_REQUEST.as_millis();
         let depth = DEPTH_MIN + extra.min((DEPTH_MAX - DEPTH_MIN) as u128) as usize;
@@ -202,7 +175,7 @@ impl Window {
 
         let idle_wait = if is_urgent { Duration::ZERO } else { self.idle_wait() };
         Some(Terms {
-            header: Some(Header { received: self.received, is_urgent, is_far, idle_wait }),
+            header: Header { received: self.received, is_urgent, is_far, idle_wait },
             max_bytes: if allows_records { max_bytes } else { 0 },
             min_bytes,
             max_wait,
@@ -231,11 +204,8 @@ impl Window {
     }
 
     /// Notes records that were appended, and are being flushed.
-    pub fn appended(&mut self, bytes: usize, now: Instant) {
+    pub const fn appended(&mut self, bytes: usize) {
         self.unflushed_bytes += bytes;
-        if !self.is_pipelined() && bytes > 0 {
-            self.flush_deadline = Some(now + UNPIPELINED_FLUSH_TIMEOUT);
-        }
     }
 
     pub const fn flushed(&mut self, bytes: usize) {
@@ -248,17 +218,16 @@ mod tests {
     use super::*;
 
     const IDLE_INTERVAL: Duration = Duration::from_millis(400);
-    const PIPELINED: FetchProtocol = FetchProtocol::Pipelined { idle_interval: Some(IDLE_INTERVAL) };
 
     /// Sends all that the window takes, and counts those that allow records and all.
     fn fill(window: &mut Window, news: News, now: Instant) -> (usize, usize) {
-        let next = || window.is_open(now).then(|| window.send(news, now)).flatten();
+        let next = || window.is_open().then(|| window.send(news, now)).flatten();
         let sent: Vec<Terms> = std::iter::from_fn(next).collect();
         (sent.iter().filter(|terms| terms.max_bytes > 0).count(), sent.len())
     }
 
-    fn after_round_trip(protocol: FetchProtocol, ms: u64) -> (Window, Instant) {
-        let mut window = Window::new(protocol, 4 << 20);
+    fn after_round_trip(ms: u64) -> (Window, Instant) {
+        let mut window = Window::new(IDLE_INTERVAL, 4 << 20);
         let began = Instant::now();
         assert_eq!(fill(&mut window, News::Starts, began), (1, 1));
         let now = began + Duration::from_millis(ms);
@@ -277,7 +246,7 @@ mod tests {
                 let wait = terms.max_wait.max(window.idle_wait());
                 last_arrival = last_arrival.max(now + round_trip) + wait;
                 arrivals.push_back(last_arrival);
-                assert_eq!(terms.header.map(|header| header.idle_wait), Some(window.idle_wait()));
+                assert_eq!(terms.header.idle_wait, window.idle_wait());
             }
             if waits.len() == count {
                 return waits;
@@ -292,14 +261,14 @@ mod tests {
     #[test]
     fn a_follower_is_idle_after_some_empty_responses_and_until_either_side_has_news() {
         let idle = || {
-            let (mut window, now) = after_round_trip(PIPELINED, 0);
+            let (mut window, now) = after_round_trip(0);
             assert_eq!(idle_waits(&mut window, now, Duration::ZERO, 5), [0, 0, 0, 400, 400]);
             (window, now + Duration::from_secs(1))
         };
 
         for news in [News::Reports, News::Starts] {
             let (mut window, now) = idle();
-            let header = window.send(news, now).and_then(|terms| terms.header);
+            let header = window.send(news, now).map(|terms| terms.header);
             assert_eq!(header.map(|header| header.idle_wait), Some(Duration::ZERO));
         }
 
@@ -309,15 +278,9 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_is_never_idle_at_a_leader_that_has_not_announced_it() {
-        let (mut window, now) = after_round_trip(FetchProtocol::Pipelined { idle_interval: None }, 0);
-        assert_eq!(idle_waits(&mut window, now, Duration::ZERO, 20), [0; 20]);
-    }
-
-    #[test]
     fn a_far_follower_becomes_idle_too_but_corrects_an_overestimate_first() {
         for (measured_ms, real_ms) in [(150, 150), (45, 0), (150, 0), (3_000, 0)] {
-            let (mut window, now) = after_round_trip(PIPELINED, measured_ms);
+            let (mut window, now) = after_round_trip(measured_ms);
             let waits = idle_waits(&mut window, now, Duration::from_millis(real_ms), 500);
 
             assert_eq!(waits.last(), Some(&400));
@@ -328,7 +291,7 @@ mod tests {
     #[test]
     fn the_depth_follows_the_round_trip_and_reports_beyond_it_allow_no_records() {
         for (ms, depth) in [(0, DEPTH_MIN), (60, 6), (150, DEPTH_MAX), (3_000, DEPTH_MAX)] {
-            let (mut window, now) = after_round_trip(PIPELINED, ms);
+            let (mut window, now) = after_round_trip(ms);
             assert_eq!(fill(&mut window, News::None, now), (depth, depth));
             assert_eq!(fill(&mut window, News::Reports, now), (SPARE_REQUESTS, IN_FLIGHT_MAX - depth));
         }
@@ -336,7 +299,7 @@ mod tests {
 
     #[test]
     fn small_responses_get_more_requests_within_the_same_bytes() {
-        let (mut window, now) = after_round_trip(PIPELINED, 0);
+        let (mut window, now) = after_round_trip(0);
         let allowed = |window: &Window| window.in_flight.iter().map(|request| request.max_bytes).sum::<i32>();
         fill(&mut window, News::None, now);
         let usual = allowed(&window);
@@ -353,22 +316,11 @@ mod tests {
 
     #[test]
     fn a_slow_disk_stops_the_records_but_not_the_reports() {
-        let (mut window, now) = after_round_trip(PIPELINED, 0);
-        window.appended(window.bytes, now);
+        let (mut window, now) = after_round_trip(0);
+        window.appended(window.bytes);
         assert_eq!(fill(&mut window, News::None, now), (0, 0));
         assert_eq!(window.send(News::Reports, now).map(|terms| terms.max_bytes), Some(0));
         window.flushed(1);
         assert_eq!(fill(&mut window, News::None, now), (DEPTH_MIN, DEPTH_MIN));
-    }
-
-    #[test]
-    fn an_older_leader_gets_one_request_after_the_flush_or_its_timeout() {
-        let (mut window, now) = after_round_trip(FetchProtocol::Serial, 150);
-        window.appended(5, now);
-        assert!(!window.is_open(now));
-        window.flushed(5);
-        assert!(window.is_open(now));
-        window.appended(5, now);
-        assert_eq!(fill(&mut window, News::None, now + UNPIPELINED_FLUSH_TIMEOUT), (1, 1));
     }
 }

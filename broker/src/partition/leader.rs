@@ -18,9 +18,6 @@ use super::replica::{Replica, check_epoch};
 use super::replication::{Fetched, IsrChange, Role};
 use super::silence::{Copying, Verdicts};
 
-/// From this `flush.ms` on, a follower's wait for its flush could pass for a stall.
-const LAZY_FLUSH_MS: i64 = 1_000;
-
 pub struct Leader {
     replica: Arc<Replica>,
     remote: Arc<RemoteLog>,
@@ -170,9 +167,7 @@ impl Leader {
             return;
         }
 
-        // A follower on 0.4.0 reports records only once `flush.ms` has passed.
-        let flushes_lazily = (LAZY_FLUSH_MS..i64::MAX).contains(&self.replica.config.read().flush_ms);
-        self.replica.replication().survey(step_ms, lag_ms, flushes_lazily, note);
+        self.replica.replication().survey(step_ms, lag_ms, note);
     }
 
     /// Notes which of this broker's followers are silent. That may resume the producers with `acks=1`.

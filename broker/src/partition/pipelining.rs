@@ -23,18 +23,6 @@ const PIPELINING_TAG: i32 = PrivateTag::Pipelining as i32;
 /// The most requests that a follower has in flight, which is below a connection's limit on both sides.
 pub(super) const IN_FLIGHT_MAX: usize = 48;
 
-/// How a follower fetches from a leader, by the features that the leader announces.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FetchProtocol {
-    /// One request at a time.
-    Serial,
-    /// Several requests in flight.
-    Pipelined {
-        /// How often an idle follower fetches. `None` if the leader holds no empty response back.
-        idle_interval: Option<Duration>,
-    },
-}
-
 /// What marks a request as pipelined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {

@@ -12,7 +12,7 @@ use loggos_broker::log::Log;
 use loggos_broker::partition::changes::Subscription;
 use loggos_broker::partition::fencing::IDLE_FETCH_INTERVAL;
 use loggos_broker::partition::follower_session::FollowerSession;
-use loggos_broker::partition::pipelining::{FetchProtocol, Header, Pipeline};
+use loggos_broker::partition::pipelining::{Header, Pipeline};
 use loggos_broker::partition::{
     FetchOrigin, Partition, Read, ReadRequest, RepairResponse, Table, arrival, follower,
 };
@@ -31,10 +31,6 @@ use crate::world::{Address, BrokerEvent, Event, World};
 const REQUEST_TIMEOUT_MS: i64 = 160;
 /// A leader keeps so many connections, so that late requests still find theirs.
 const CONNECTIONS_MAX: usize = 12;
-/// The share of connections on which one side is of a version without pipelining.
-const UNPIPELINED: f64 = 0.2;
-/// On one in so many of the others, one side is of a version whose followers are never idle.
-const NEVER_IDLE: u64 = 5;
 /// An idle follower fetches so often in the time after which it would count as silent.
 const IDLE_FETCHES_PER_SILENCE: u32 = 3;
 /// How often an empty response that is held back is read again. The broker is notified of changes instead.
@@ -77,8 +73,8 @@ pub struct Fetcher {
 pub struct FetchSession {
     from: Address,
     requests: Inbox<FetchRequest>,
-    /// The requests without a response, each with its number if it is pipelined.
-    queue: VecDeque<(FetchRequest, Option<u64>)>,
+    /// The requests without a response, each with its number.
+    queue: VecDeque<(FetchRequest, u64)>,
     /// Whether the first of them has been applied to the session, and waits for records.
     is_parked: bool,
     partitions: Session,
@@ -197,12 +193,12 @@ impl World {
         });
         for key @ (leader, _) in leaders {
             let connection = self.next_serial();
-            let protocol = self.draw_protocol(connection);
+            let idle_interval = self.idle_interval();
             let process = self.process(broker);
             let (table, from) = (&process.table, process.address);
             let fetcher = process.fetchers.entry(key).or_insert_with(|| Fetcher {
                 connection,
-                session: FollowerSession::new(broker, leader, protocol),
+                session: FollowerSession::new(broker, leader, idle_interval),
                 changes: table.subscribe(),
                 responses: Inbox::new(),
                 in_flight: 0,
@@ -234,20 +230,11 @@ impl World {
         }
     }
 
-    /// The protocol of a new connection, whose ends may be of different versions.
-    fn draw_protocol(&mut self, connection: u64) -> FetchProtocol {
-        // Without pipelining, a leader can't tell that its responses are lost.
-        if self.rng.random_bool(UNPIPELINED) && !self.faults.passes_small_packets {
-            return FetchProtocol::Serial;
-        }
-        if connection.is_multiple_of(NEVER_IDLE) {
-            return FetchProtocol::Pipelined { idle_interval: None };
-        }
-
+    /// How often an idle follower fetches.
+    fn idle_interval(&self) -> Duration {
         // Silences are far shorter here than in a real cluster.
         let silence = Duration::from_millis(self.plan.timeouts().silence_ms.unsigned_abs());
-        let idle_interval = (silence / IDLE_FETCHES_PER_SILENCE).min(IDLE_FETCH_INTERVAL);
-        FetchProtocol::Pipelined { idle_interval: Some(idle_interval) }
+        (silence / IDLE_FETCHES_PER_SILENCE).min(IDLE_FETCH_INTERVAL)
     }
 
     pub fn take_fetch(
@@ -275,14 +262,9 @@ impl World {
         session.requests.early.insert(request.session_epoch, request);
         while let Some(request) = session.requests.pop() {
             let table = &process.table;
-            let number = if let Some(header) = Header::of(&request) {
-                let number = arrival::note_request(table, &mut session.pipeline, from.broker, header);
-                arrival::apply_reports(table, &request, session.origin(&request));
-                Some(number)
-            } else {
-                table.fencing().follower_fetched(from.broker, clock::moment());
-                None
-            };
+            let header = Header::of(&request).expect("a follower's request has a header");
+            let number = arrival::note_request(table, &mut session.pipeline, from.broker, header);
+            arrival::apply_reports(table, &request, session.origin(&request));
             session.queue.push_back((request, number));
         }
         self.serve(leader, connection, None);
@@ -296,7 +278,7 @@ impl World {
             let Some(session) = process.fetch_sessions.get_mut(&connection) else { return };
             let Some((request, number)) = session.queue.front() else { return };
             let (address, turn, wait) = (process.address, request.session_epoch, request.max_wait_ms);
-            let is_overtaken = number.is_some_and(|number| session.pipeline.is_overtaken(number));
+            let is_overtaken = session.pipeline.is_overtaken(*number);
             let is_new = !std::mem::replace(&mut session.is_parked, true);
             if is_new {
                 let (origin, table) = (session.origin(request), &process.table);
@@ -348,8 +330,8 @@ impl World {
         let max_bytes = self.rng.random_range(100..3_000);
         let process = self.process(leader);
         let session = process.fetch_sessions.get_mut(&connection).unwrap();
-        let (request, number) = &session.queue[0];
-        let (origin, turn, is_pipelined) = (session.origin(request), request.session_epoch, number.is_some());
+        let (request, _) = &session.queue[0];
+        let (origin, turn) = (session.origin(request), request.session_epoch);
 
         let partitions = &mut session.partitions;
         let mut reads = Reads::default();
@@ -374,9 +356,7 @@ impl World {
         }
 
         fetch_result::keep_whole_batches(partitions, &mut reads.results);
-        if is_pipelined {
-            fetch_result::advance_cursors(partitions, &reads.results);
-        }
+        fetch_result::advance_cursors(partitions, &reads.results);
         let is_ahead = reads.is_ahead;
         let is_large = !reads.records.is_empty();
         let response = Box::new(reads.into_response(request, partitions));

@@ -43,7 +43,7 @@ pub struct Endpoints {
     pub listeners: Vec<Endpoint>,
     /// The name of the listener for other brokers, if the broker names one.
     pub inter_broker: Option<String>,
-    /// The SHA-256 of the token that it shows other brokers. Kafka's brokers and Loggos 0.1.0 have none.
+    /// The SHA-256 of the token that it shows other brokers. Kafka's brokers have none.
     pub token_digest: Option<String>,
 }
 

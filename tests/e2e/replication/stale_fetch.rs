@@ -1,32 +1,48 @@
 //! A follower sends its fetch offset once, and again only when that has changed. A stale fetch from a broken
 //! connection can arrive after that.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use loggos_client::connection::Connection;
+use loggos_client::{Sasl, Security};
 use loggos_harness::cluster::Cluster;
-use loggos_harness::eventually;
 use loggos_harness::wire::{Client, name};
+use loggos_harness::{DEADLINE, Server, eventually, until};
 use loggos_protocol::kafka::messages::*;
+use loggos_protocol::kafka::{ErrorCode, PrivateTag};
+use loggos_trust::sasl::scram::Hash;
+use serde_json::Value;
+use tokio::runtime::Runtime;
 
 use crate::support::produce_load::{Plan, ProduceLoad};
 
 const TOPIC: &str = "quiet";
 const RECORDS: usize = 100;
 
-/// Makes a registration look like that of a version without tokens, whose fetches need no proof. Returns its
-/// epoch.
-fn downgrade(cluster: &Cluster, broker: i32) -> i64 {
+/// Replaces or removes the token's digest in a broker's registration, and returns the broker's epoch.
+fn set_token(runtime: &Runtime, cluster: &Cluster, broker: i32, token: Option<&str>) -> i64 {
     let coordinator = cluster.first.as_ref().and_then(|server| server.addresses().coordinator);
     let address = coordinator.expect("a combined server").to_string();
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         let client = zookeeper_client::Client::connect(&address).await.expect("a session");
         let path = format!("/brokers/ids/{broker}");
-        let record =
-            String::from_utf8(client.get_data(&path).await.expect("it is registered").0).expect("JSON");
-        client
-            .set_data(&path, record.replace("token_digest", "unknown").as_bytes(), None)
-            .await
-            .expect("a response")
-            .czxid
+        let (data, stat) = client.get_data(&path).await.expect("it is registered");
+
+        let mut record: Value = serde_json::from_slice(&data).expect("JSON");
+        record["token_digest"] =
+            token.map(|token| BASE64_STANDARD.encode(Hash::Sha256.digest(token.as_bytes()))).into();
+        client.set_data(&path, record.to_string().as_bytes(), None).await.expect("a response");
+        stat.czxid
+    })
+}
+
+/// Logs in as a broker, once the server's view has a registration with this token.
+fn log_in(runtime: &Runtime, server: &Server, token: &str) -> Connection {
+    let security = Security::default().with_sasl(Sasl::plain("loggos:broker", token));
+    until("the token is accepted", || {
+        let deadline = tokio::time::Instant::now() + DEADLINE;
+        runtime
+            .block_on(Connection::open_with_security(&server.bootstrap(), "broker-0", &security, deadline))
+            .ok()
     })
 }
 
@@ -47,10 +63,12 @@ fn stale_fetch(known: &MetadataResponse, follower: i32, broker_epoch: i64) -> Fe
         .with_session_epoch(-1)
         .with_max_bytes(1)
         .with_topics(vec![topic])
+        // The header of a connection's first request: no response received, and no flags.
+        .with_unknown_tagged_field(PrivateTag::Pipelining as i32, vec![0; 9].into())
 }
 
 #[test]
-fn a_stale_fetch_does_not_keep_a_follower_out_of_the_isr() {
+fn a_stale_fetch_needs_a_brokers_login_and_does_not_keep_a_follower_out_of_the_isr() {
     let cluster = Cluster::combined(&["--set", "replica.lag.time.max.ms=1000"]);
     cluster.create(TOPIC, 1);
     let load = ProduceLoad::start(Plan::on(&cluster, TOPIC, 1));
@@ -68,11 +86,32 @@ fn a_stale_fetch_does_not_keep_a_follower_out_of_the_isr() {
     let follower = follower.parse().expect("a number");
     let requested = metadata_request::MetadataRequestTopic::default().with_name(Some(name(TOPIC)));
     let known = client.call(12, &MetadataRequest::default().with_topics(Some(vec![requested])));
-    assert_eq!(client.call(17, &stale_fetch(&known, follower, -1)).error_code, 31, "a client is no replica");
-    let question = stale_fetch(&known, follower, downgrade(&cluster, follower));
+
+    // The leader fetches from nobody, so the test can take its token's place.
+    let runtime = Runtime::new().expect("a runtime");
+    let leader_id = row[1].parse().expect("a number");
+    let epoch = set_token(&runtime, &cluster, follower, None);
+    set_token(&runtime, &cluster, leader_id, Some("token"));
+    let broker = log_in(&runtime, leader, "token");
+    let send = |request: &FetchRequest| {
+        let response = runtime.block_on(broker.call_at(request, 17, DEADLINE)).expect("a response");
+        ErrorCode::new(response.error_code)
+    };
+
+    // The view that has the token also has the follower's registration without one, which admits nobody.
+    let stale = stale_fetch(&known, follower, epoch);
+    let without_header = stale.clone().with_unknown_tagged_fields(Default::default());
+    for request in [&stale, &without_header] {
+        assert_eq!(
+            ErrorCode::new(client.call(17, request).error_code),
+            ErrorCode::CLUSTER_AUTHORIZATION_FAILED
+        );
+    }
+    assert_eq!(send(&without_header), ErrorCode::INVALID_REQUEST);
+
     // It may send its real fetch offset again before the test checks.
     eventually("the leader believes what it hears", || {
-        client.call(17, &question);
+        assert_eq!(send(&stale), ErrorCode::NONE);
         cluster.in_sync(TOPIC) == Some(2)
     });
     eventually("the follower is in sync though nothing is written", || cluster.in_sync(TOPIC) == Some(3));

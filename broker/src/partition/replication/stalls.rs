@@ -6,18 +6,11 @@ use super::{FIRST_EPOCH, Replication};
 use crate::partition::silence::Copying;
 
 impl Replication {
-    /// Adds `step_ms` to each stall, and passes each follower's state to `note`. If the topic
-    /// `flushes_lazily`, a follower may take any time to flush.
+    /// Adds `step_ms` to each stall, and passes each follower's state to `note`.
     ///
     /// A stall begins only in the ISR, since other replicas may be throttled or under repair. Outside it the
     /// stall is forgotten after `lag_ms`, so that one stuck replica doesn't keep its broker out of all ISRs.
-    pub fn survey(
-        &mut self,
-        step_ms: i64,
-        lag_ms: i64,
-        flushes_lazily: bool,
-        mut note: impl FnMut(BrokerId, Copying),
-    ) {
+    pub fn survey(&mut self, step_ms: i64, lag_ms: i64, mut note: impl FnMut(BrokerId, Copying)) {
         if !self.leads() {
             return;
         }
@@ -38,7 +31,7 @@ impl Replication {
             if let Some(known) = self.followers.get_mut(&follower) {
                 copying.fetched_in = Some(known.broker_epoch);
                 copying.has_advanced = std::mem::take(&mut known.has_advanced);
-                lacks_records = !flushes_lazily && known.flushed < expected_end;
+                lacks_records = known.flushed < expected_end;
             }
 
             let before_ms = self.stalls.get(&follower).copied();

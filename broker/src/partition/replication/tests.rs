@@ -133,7 +133,7 @@ fn proposed(replica: &mut Replication, verdicts: &Verdicts) -> Option<(BrokerId,
 /// Surveys after `step_ms`, and returns what that finds about the third broker.
 fn survey(replica: &mut Replication, step_ms: i64) -> Copying {
     let mut found = BTreeMap::new();
-    replica.survey(step_ms, LAG_MS, false, |follower, copying| {
+    replica.survey(step_ms, LAG_MS, |follower, copying| {
         found.insert(follower, copying);
     });
     found[&THREE]
