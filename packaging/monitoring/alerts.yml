@@ -293,9 +293,9 @@ groups:
           console: 'http://127.0.0.1:9644/ui/'
           runbook_url: 'file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it'
       - alert: LoggosTierBacklogGrows
-        # The value is the share of the time in which the store was behind. A broker before 0.7.0 doesn't report that.
+        # The value is the share of the time in which the store was behind.
         expr: >-
-          (avg_over_time(loggos_tier_store_behind[20m]) or loggos_tier_backlog_bytes * 0 + 1)
+          avg_over_time(loggos_tier_store_behind[20m])
           and loggos_tier_backlog_bytes > 2^30
           and min_over_time(loggos_tier_backlog_bytes[10m]) > max_over_time(loggos_tier_backlog_bytes[10m] offset 20m)
         for: 10m
@@ -319,10 +319,7 @@ groups:
           console: 'http://127.0.0.1:9644/ui/'
           runbook_url: 'file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it'
       - alert: LoggosCertificateExpires
-        # Servers before 0.6.0 report no warning period.
-        expr: >-
-          loggos_certificate_expires_seconds <= loggos_certificate_warning_seconds
-          or (loggos_certificate_expires_seconds < 7 * 86400 unless loggos_certificate_warning_seconds)
+        expr: loggos_certificate_expires_seconds <= loggos_certificate_warning_seconds
         labels: {severity: ticket}
         annotations:
           summary: 'A certificate of {{ $labels.instance }} expires soon, or has expired. Replace its files.'

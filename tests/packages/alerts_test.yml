@@ -33,6 +33,7 @@ tests:
       - {series: 'up{job="loggos",instance="a"}', values: 1x9 0x120}
       - {series: 'loggos_compaction_failed_partitions{job="loggos",instance="a"}', values: 0x9 1x120}
       - {series: 'loggos_certificate_expires_seconds{job="loggos",instance="a"}', values: 606000-60x120}
+      - {series: 'loggos_certificate_warning_seconds{job="loggos",instance="a"}', values: 604800x120}
       # A new certificate of six days, and one of a year that has 30 days left.
       - {series: 'loggos_certificate_expires_seconds{job="loggos",instance="b"}', values: 518400-60x120}
       - {series: 'loggos_certificate_warning_seconds{job="loggos",instance="b"}', values: 103680x120}
@@ -289,7 +290,6 @@ tests:
       - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="a"}', values: 0x19 0+100000000x60}
       - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="b"}', values: 0x4 900000000000-1000000000x75}
       - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="c"}', values: 0x19 0+100000000x60}
-      - {series: 'loggos_tier_backlog_bytes{job="loggos",instance="old"}', values: 0x19 0+100000000x60}
       - {series: 'loggos_tier_store_behind{job="loggos",instance="a"}', values: 0x19 1x60}
       - {series: 'loggos_tier_store_behind{job="loggos",instance="b"}', values: 1x80}
       - {series: 'loggos_tier_store_behind{job="loggos",instance="c"}', values: 0x57 1x22}
@@ -325,11 +325,6 @@ tests:
           - exp_labels: {job: loggos, severity: ticket, instance: c}
             exp_annotations:
               summary: 'c uploads less than it receives, and keeps the rest on its disk. The store keeps up, so the broker is behind.'
-              console: http://127.0.0.1:9644/ui/
-              runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it
-          - exp_labels: {job: loggos, severity: ticket, instance: old}
-            exp_annotations:
-              summary: 'old uploads less than it receives, and keeps the rest on its disk. The store is behind: uploads fail or are slow.'
               console: http://127.0.0.1:9644/ui/
               runbook_url: file:///usr/share/doc/loggos/guides/tiered-storage.md#watch-it
       - alertname: LoggosTierObjectLost

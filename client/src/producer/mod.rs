@@ -229,7 +229,7 @@ impl Producer {
 
     /// As [`queue_at`](Self::queue_at), for a partition that ends at `gap.start`: the record gets the offset
     /// `gap.end`, and those before it stay without a record. The record is rejected with `INVALID_RECORD` if
-    /// the gap exceeds [`GAP_MAX`](Self::GAP_MAX), and by brokers of version 0.1.0.
+    /// the gap exceeds [`GAP_MAX`](Self::GAP_MAX).
     ///
     /// # Errors
     /// Those of [`queue`](Self::queue).

@@ -208,10 +208,8 @@ pub struct WholePlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Wait {
-    /// The broker runs a version without a balancer, or last ran one.
+    /// The broker runs a version without a balancer, or last ran one. Only brokers up to 0.8.0 wait for that.
     Upgrade { broker: BrokerId },
-    /// A topic is tiered, and the broker lacks the shared store. Only a broker of 0.4.0 waits for that.
-    TierStore { broker: BrokerId },
     /// The set of brokers has changed less than `loggos.balance.delay.ms` ago.
     Delay { left_ms: u64 },
     /// The broker has been absent, or its replicas stalled, for less than `loggos.balance.broker.timeout.ms`.
@@ -231,11 +229,6 @@ impl fmt::Display for Wait {
                 f,
                 "The balancer waits until broker {broker} is upgraded. If that broker is gone for good, run \
                  `loggos broker drain {broker} --replicas`."
-            ),
-            Self::TierStore { broker } => write!(
-                f,
-                "The balancer waits because a topic is tiered, and broker {broker} can't read its history. \
-                 Start that broker with the cluster's --tier."
             ),
             Self::Delay { left_ms } => write!(
                 f,

@@ -149,8 +149,7 @@ pub enum Cause {
     WouldExpose,
 }
 
-/// The tools of 0.4.0 reject a status with a cause that they don't know. So `cause` is the nearest that they
-/// do, and `detail` the exact one.
+/// Brokers up to 0.8.0 send some causes as `detail`, with the nearest one that 0.4.0 knew as `cause`.
 mod cause_fields {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -163,13 +162,8 @@ mod cause_fields {
         detail: Option<Cause>,
     }
 
-    pub fn serialize<S: Serializer>(exact: &Cause, serializer: S) -> Result<S::Ok, S::Error> {
-        let cause = match exact {
-            Cause::Unfit | Cause::WouldExpose => Cause::TooFewBrokers,
-            Cause::RepairLimit => Cause::NoSpace,
-            known => *known,
-        };
-        Fields { cause, detail: (cause != *exact).then_some(*exact) }.serialize(serializer)
+    pub fn serialize<S: Serializer>(cause: &Cause, serializer: S) -> Result<S::Ok, S::Error> {
+        Fields { cause: *cause, detail: None }.serialize(serializer)
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Cause, D::Error> {

@@ -93,7 +93,7 @@ pub struct Reset {
 
 impl Reset {
     /// Marks offsets that are stored only where the group has none, or a lower one. A running group accepts
-    /// them too. No pause has this end, so a coordinator of 0.6.0 refuses them.
+    /// them too. No pause has this end.
     pub const AT_LEAST: Self = Self { pause: Some(Timestamp::new(-1)) };
 
     /// The value of the tagged field: an int64, or nothing without a pause.

@@ -127,8 +127,6 @@ pub struct Pause {
     until: Option<Timestamp>,
     /// Set if the group is to be paused for as long as this value is used.
     lease: Option<Lease>,
-    /// The starts that a coordinator of 0.6.0 takes only once the pause is complete.
-    deferred: Offsets,
 }
 
 /// A short pause that is extended while it is needed, so that a killed process leaves no paused group.
@@ -143,13 +141,7 @@ struct Lease {
 impl Pause {
     /// The pause that is in force. It is never changed, so the user needs no right to alter configs.
     pub fn existing(admin: &Admin, group: &GroupId) -> Self {
-        Self {
-            admin: admin.clone(),
-            group: group.clone(),
-            until: None,
-            lease: None,
-            deferred: Offsets::new(),
-        }
+        Self { admin: admin.clone(), group: group.clone(), until: None, lease: None }
     }
 
     /// A pause from [`Self::wait`] to [`Self::release`]. An earlier pause keeps its end.
@@ -160,29 +152,12 @@ impl Pause {
     /// Commits the starts of empty partitions before the group is paused, so that consumers return to them
     /// even if the pause is held up or this process is killed. It skips no record, since none lies before.
     #[boxed]
-    pub async fn commit_starts(&mut self, starts: &Offsets) -> Result<(), ClientError> {
+    pub async fn commit_starts(&self, starts: &Offsets) -> Result<(), ClientError> {
         if starts.is_empty() {
             return Ok(());
         }
 
-        match self.admin.reset_group_offsets(&self.group, starts, Reset::AT_LEAST.pause).await {
-            Err(error) if error.code() == Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
-                self.deferred = starts.clone();
-                Ok(())
-            }
-            result => result,
-        }
-    }
-
-    async fn commit_deferred(&mut self) -> Result<(), PauseError> {
-        let mut starts = std::mem::take(&mut self.deferred);
-        if starts.is_empty() {
-            return Ok(());
-        }
-
-        let committed = offsets_of(&self.admin, &self.group, false).await?;
-        starts.retain(|id, start| committed.get(id).copied() < Some(*start));
-        self.set_offsets(false, &starts).await
+        self.admin.reset_group_offsets(&self.group, starts, Reset::AT_LEAST.pause).await
     }
 
     /// Waits until the members have given up their partitions, so that the group's offsets stand still.
@@ -196,7 +171,7 @@ impl Pause {
                 return Err(PauseError::Ended(self.group.clone()));
             }
             if status.is_complete {
-                return self.commit_deferred().await;
+                return Ok(());
             }
             if began.elapsed() >= timeout {
                 return Err(PauseError::HeldUp { group: self.group.clone(), holders: holders(&status) });

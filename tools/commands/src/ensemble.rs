@@ -81,15 +81,14 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Add(change) => {
             let server = change.server.for_change().await?;
-            let status = call(&server, "GET", "status").await?;
             let add: Vec<u64> = change.numbers.into_iter().map(u64::from).collect();
-            amend_voters(&server, &status, &add, &[]).await
+            amend_voters(&server, &add, &[]).await
         }
         Command::Replace(Swap { server, old, new }) => {
             let server = server.for_change().await?;
             let status = call(&server, "GET", "status").await?;
             check_swap(&status, old.into(), new.into())?;
-            amend_voters(&server, &status, &[new.into()], &[old.into()]).await
+            amend_voters(&server, &[new.into()], &[old.into()]).await
         }
         Command::Recover(options) => super::recover::run(options).await,
         Command::Remove(change) => {
@@ -121,19 +120,9 @@ async fn request_change(
     print("done\n")
 }
 
-/// Sends a difference, because the server's `status` may lag behind the leader's. Older servers read only
-/// `servers`, the whole set.
-async fn amend_voters(server: &Endpoint, status: &Value, add: &[u64], remove: &[u64]) -> Result<(), Failure> {
-    let mut voters = voters(status);
-    voters.retain(|voter| !remove.contains(voter));
-    voters.extend(add);
-
-    let path = format!(
-        "voters?add={}&remove={}&servers={}",
-        with_commas(add),
-        with_commas(remove),
-        with_commas(voters)
-    );
+/// Sends a difference, because the server's `status` may lag behind the leader's.
+async fn amend_voters(server: &Endpoint, add: &[u64], remove: &[u64]) -> Result<(), Failure> {
+    let path = format!("voters?add={}&remove={}", with_commas(add), with_commas(remove));
     call(server, "POST", &path).await?;
     print("done\n")
 }

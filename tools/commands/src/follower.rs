@@ -25,7 +25,7 @@ const QUIET_TIME: Duration = Duration::from_secs(2);
 
 /// Whether the balancer moves nothing while it waits for this.
 pub const fn stops_everything(wait: &Wait) -> bool {
-    matches!(wait, Wait::Upgrade { .. } | Wait::TierStore { .. })
+    matches!(wait, Wait::Upgrade { .. })
 }
 
 pub struct Follower<'a> {

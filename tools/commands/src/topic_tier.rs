@@ -112,14 +112,6 @@ impl Fork {
                  --as {name}-restored` brings the deleted one back beside it"
             ));
         }
-        // An older broker takes only a time.
-        if code == ErrorCode::INVALID_CONFIG && message.as_ref().is_some_and(|text| text.starts_with(FORK_AT))
-        {
-            return Failure::Failed(format!(
-                "this broker is too old to find the snapshot; use `loggos topic fork {source} {name} --at TIME`, \
-                 with a time just after the deletion"
-            ));
-        }
         ClientError::Refused { what: format!("undeleting topic '{source}'"), code, message }.into()
     }
 

@@ -561,8 +561,7 @@ async fn chunks(
             let offsets = read.from.offset..raw.next;
             let found =
                 Found { offsets, batches: &raw.batches, hidden: &raw.hidden, now: clock::now(), room_bytes };
-            let must_reach = read.goal.is_some_and(|goal| raw.next >= goal);
-            let Shaped { pieces, next } = shape(read.rules, read.end, &found, must_reach)
+            let Shaped { pieces, next } = shape(read.rules, read.end, &found)
                 .map_err(|error| Trouble::Shape(source_tp.clone(), error))?;
             Ok(Chunk {
                 pieces,

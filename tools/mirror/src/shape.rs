@@ -31,8 +31,6 @@ const REBUILT_BYTES: usize = 900 * 1024;
 pub enum Gaps {
     /// In any batch, also in one without records. Such a target keeps append times too.
     Padded,
-    /// Only in a batch that has a record, as Loggos 0.1.0 does.
-    BesideRecords,
     /// Not at all, but a transaction marker can take the offset of a marker or an aborted record.
     Markers,
     /// Not at all.
@@ -54,7 +52,7 @@ pub struct Rules {
 
 impl Rules {
     const fn takes_gaps(self) -> bool {
-        matches!(self.gaps, Gaps::Padded | Gaps::BesideRecords)
+        matches!(self.gaps, Gaps::Padded)
     }
 
     /// Smaller batches are merged. Without given offsets, each batch costs a round trip.
@@ -117,9 +115,8 @@ pub struct Shaped {
     pub next: Offset,
 }
 
-/// The writes that continue a copy from its `end`. Unless its room runs out, they reach the end of `found`,
-/// except where that would take a filler in a target that has no others and `must_reach` is false.
-pub fn shape(rules: Rules, end: Offset, found: &Found<'_>, must_reach: bool) -> Result<Shaped, ShapeError> {
+/// The writes that continue a copy from its `end`. Unless its room runs out, they reach the end of `found`.
+pub fn shape(rules: Rules, end: Offset, found: &Found<'_>) -> Result<Shaped, ShapeError> {
     let mut shaper = Shaper { rules, hidden: found.hidden, end, open: None, pieces: Vec::new(), bytes: 0 };
     let is_small = |batch: &Batch| batch.len() < rules.small_bytes() && rules.append_time(batch).is_none();
     let room_bytes = found.room_bytes.max(found.batches.iter().map(Batch::len).sum());
@@ -140,9 +137,6 @@ pub fn shape(rules: Rules, end: Offset, found: &Found<'_>, must_reach: bool) -> 
 
     let kind = shaper.open.as_ref().map_or(Kind::default(), |open| open.kind);
     shaper.bridge(next, found.now, kind)?;
-    if must_reach && next == found.offsets.end && shaper.end < next {
-        shaper.fill(next.plus(-1), found.now, kind);
-    }
     shaper.close();
     Ok(Shaped { pieces: shaper.pieces, next })
 }
@@ -200,9 +194,10 @@ impl Shaper<'_> {
             && header.base_offset >= from
             && kind.codec == codec
             && !header.attributes.has_delete_horizon()
-            && (rules.takes_gaps() || !header.is_sparse())
-            && (rules.gaps == Gaps::Padded
-                || (header.timestamp_type() == TimestampType::CreateTime && batch.len() <= rules.max_bytes));
+            && (rules.takes_gaps()
+                || (!header.is_sparse()
+                    && header.timestamp_type() == TimestampType::CreateTime
+                    && batch.len() <= rules.max_bytes));
 
         if merges || !fits {
             match records(batch).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
@@ -237,7 +232,7 @@ impl Shaper<'_> {
         Ok(())
     }
 
-    /// Covers the offsets before `to`. With `BesideRecords`, it may leave some to the next record's batch.
+    /// Covers the offsets before `to`.
     fn bridge(&mut self, to: Offset, time: Timestamp, kind: Kind) -> Result<(), ShapeError> {
         let gap = to.raw() - self.end.raw();
         if gap <= 0 {
@@ -254,11 +249,6 @@ impl Shaper<'_> {
                 let delta = (offsets.end.raw() - offsets.start.raw() - 1) as i32;
                 Piece::Batch(Batch::placeholder(offsets.start, delta, LeaderEpoch::NONE))
             }),
-            Gaps::BesideRecords => {
-                while to.raw() - self.end.raw() >= SPAN_MAX {
-                    self.fill(self.end.plus(SPAN_MAX - 1), time, kind);
-                }
-            }
             Gaps::Markers if is_hidden && gap <= MARKERS_MAX => {
                 self.cover(to, MARKERS_PER_REQUEST, Piece::Markers);
             }
@@ -350,10 +340,10 @@ mod tests {
 
     use super::*;
 
-    const GAPS: [Gaps; 4] = [Gaps::Padded, Gaps::BesideRecords, Gaps::Markers, Gaps::Fillers];
+    const GAPS: [Gaps; 3] = [Gaps::Padded, Gaps::Markers, Gaps::Fillers];
 
     fn rules(gaps: Gaps) -> Rules {
-        let given_offsets = matches!(gaps, Gaps::Padded | Gaps::BesideRecords);
+        let given_offsets = gaps == Gaps::Padded;
         Rules { given_offsets, gaps, compacted: false, max_bytes: 5_000, codec: None }
     }
 
@@ -390,7 +380,7 @@ mod tests {
         fn every_target_gets_the_same_records_and_the_same_end(
             source in prop::collection::vec(
                 (0..3i64, 0..5usize, any::<bool>(), prop::collection::vec((0..2, 0..1500usize), 1..6)), 0..8),
-            (end, skipped, trailing, gaps) in (0..3i64, 0..3i64, 0..3i64, 0..4usize),
+            (end, skipped, trailing, gaps) in (0..3i64, 0..3i64, 0..3i64, 0..GAPS.len()),
         ) {
             let (rules, end, from) = (rules(GAPS[gaps]), Offset::new(end), Offset::new(end + skipped));
             let (mut batches, mut hidden, mut next) = (Vec::new(), Vec::new(), Offset::ZERO);
@@ -406,7 +396,7 @@ mod tests {
             let next = next.max(from).plus(trailing);
             let (mut copied, mut at) = (Vec::new(), end);
             let found = Found { hidden: &hidden, ..found(from..next, &batches) };
-            for piece in shape(rules, end, &found, true).unwrap().pieces {
+            for piece in shape(rules, end, &found).unwrap().pieces {
                 prop_assert_eq!(piece.offsets().start, at);
                 at = piece.offsets().end;
                 let Piece::Batch(mut batch) = piece else { continue };
@@ -430,8 +420,7 @@ mod tests {
             let mut opaque = batch(Offset::ZERO, Compression::Zstd, &[(0, 9)]);
             opaque.payload = vec![1; 3_000].into();
             let batches = [opaque];
-            let shaped =
-                shape(rules(gaps), Offset::ZERO, &found(Offset::ZERO..Offset::new(1), &batches), true);
+            let shaped = shape(rules(gaps), Offset::ZERO, &found(Offset::ZERO..Offset::new(1), &batches));
             let same =
                 |piece: &Piece| matches!(piece, Piece::Batch(one) if one.payload == batches[0].payload);
             assert!(same(&shaped.unwrap().pieces[0]), "{gaps:?}");
@@ -453,7 +442,7 @@ mod tests {
             while position < goal {
                 let rest = &source[source.partition_point(|batch| batch.header.base_offset < position)..];
                 let found = Found { room_bytes: 20_000, ..found(position..goal, rest) };
-                let Shaped { pieces, next } = shape(rules, end, &found, true).unwrap();
+                let Shaped { pieces, next } = shape(rules, end, &found).unwrap();
                 assert!(
                     next > position && pieces.iter().map(Piece::bytes).sum::<usize>() < 40_000,
                     "{gaps:?}"
@@ -480,7 +469,7 @@ mod tests {
         let far = Offset::new(5_000_000_000);
         let batches = [batch(far, Compression::None, &[(0, 9)])];
         for gaps in GAPS {
-            let shaped = shape(rules(gaps), Offset::ZERO, &found(Offset::ZERO..far.next(), &batches), false);
+            let shaped = shape(rules(gaps), Offset::ZERO, &found(Offset::ZERO..far.next(), &batches));
             let end = shaped.ok().and_then(|shaped| Some(shaped.pieces.last()?.offsets().end));
             assert_eq!(end, rules(gaps).takes_gaps().then_some(far.next()), "{gaps:?}");
         }

@@ -137,14 +137,7 @@ impl Survey {
         }
         let responses = responses.into_iter().collect::<Result<Vec<_>, _>>()?;
 
-        // The first release rejects gaps, and is the only one without this API.
-        let producers = ApiKey::DescribeProducers as i16;
-        Ok(if responses.iter().all(|one| one.unknown_tagged_fields.contains_key(&VERBATIM_TAG)) {
-            Gaps::Padded
-        } else if responses.iter().all(|one| one.api_keys.iter().any(|api| api.api_key == producers)) {
-            Gaps::BesideRecords
-        } else {
-            Gaps::Fillers
-        })
+        let pads = responses.iter().all(|one| one.unknown_tagged_fields.contains_key(&VERBATIM_TAG));
+        Ok(if pads { Gaps::Padded } else { Gaps::Fillers })
     }
 }

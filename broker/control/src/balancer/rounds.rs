@@ -213,7 +213,7 @@ fn interval_after(status: &Status, delay: Duration) -> Duration {
 
     let ends_of_waits = status.waits.iter().filter_map(|wait| match wait {
         Wait::Delay { left_ms } | Wait::Timeout { left_ms, .. } => Some(Duration::from_millis(*left_ms)),
-        Wait::Upgrade { .. } | Wait::TierStore { .. } => None,
+        Wait::Upgrade { .. } => None,
     });
     ends_of_waits.fold(delay.clamp(BUSY_INTERVAL, IDLE_INTERVAL), Duration::min)
 }

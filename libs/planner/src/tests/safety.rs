@@ -106,8 +106,8 @@ fn a_stalled_replica_is_replaced_although_its_broker_is_registered() {
 }
 
 #[test]
-fn a_new_cause_travels_beside_one_that_released_tools_know() {
-    use loggos_protocol::batch::{Compression, decompress};
+fn a_cause_is_sent_as_itself_and_read_from_the_detail_of_0_8() {
+    use loggos_protocol::batch::{Compression, compress, decompress};
     use loggos_protocol::tiering::Tagged;
 
     let obstacle = Obstacle {
@@ -121,5 +121,9 @@ fn a_new_cause_travels_beside_one_that_released_tools_know() {
     assert_eq!(messages::Status::from_bytes(&status.to_bytes()), Some(status.clone()));
 
     let json = decompress(Compression::Zstd, &status.to_bytes(), 1 << 20).unwrap();
-    assert!(String::from_utf8_lossy(&json).contains(r#""cause":"no_space","detail":"repair_limit""#));
+    let json = String::from_utf8_lossy(&json);
+    let of_0_8 = json.replace(r#""cause":"repair_limit""#, r#""cause":"no_space","detail":"repair_limit""#);
+    assert_ne!(of_0_8, json);
+    let sent = compress(Compression::Zstd, None, of_0_8.into_bytes()).into();
+    assert_eq!(messages::Status::from_bytes(&sent), Some(status));
 }
