@@ -10,8 +10,6 @@ use loggos_protocol::ids::{Offset, PartitionId, TopicId};
 use loggos_registry::clock;
 use tokio::sync::oneshot;
 
-use crate::controller::{Admin, FeatureError};
-use crate::features::Feature;
 use crate::log::{CleanerResources, LogError};
 use crate::log_dirs::Directory;
 use crate::partition::{Partition, Table};
@@ -34,8 +32,6 @@ loggos_metrics::declare! {
 /// How long a round waits for the checkpoint that its passes need.
 const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(10);
 const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
-/// How long a round waits to learn whether the stopped brokers support compaction.
-const REGISTRY_DEADLINE: Duration = Duration::from_secs(1);
 /// The shortest pause between rounds, whatever `log.cleaner.backoff.ms` says.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
@@ -63,10 +59,9 @@ impl PartlyDeleted {
 }
 
 /// Runs a round every `log.cleaner.backoff.ms`.
-pub async fn run(admin: Admin, table: Arc<Table>, dir: Arc<Directory>) {
+pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
     let mut has_backlog = false;
     let mut partly_deleted = PartlyDeleted::default();
-    let mut is_supported: Option<bool> = None;
     loop {
         if !std::mem::take(&mut has_backlog) {
             tokio::time::sleep(table.configs().log_cleaner_backoff.max(BACKOFF_MIN)).await;
@@ -86,19 +81,7 @@ pub async fn run(admin: Admin, table: Arc<Table>, dir: Arc<Directory>) {
             continue;
         }
 
-        match tokio::time::timeout(REGISTRY_DEADLINE, admin.require(Feature::Compaction)).await {
-            // While the registry is unreachable, no broker can join.
-            Err(_) | Ok(Err(FeatureError::Registry(_))) => {}
-            Ok(Ok(())) => is_supported = Some(true),
-            Ok(Err(reason)) => {
-                if is_supported != Some(false) {
-                    tracing::warn!(%reason, "compaction is paused");
-                }
-                is_supported = Some(false);
-            }
-        }
-
-        let paused = pause_reason(&table, is_supported == Some(true));
+        let paused = pause_reason(&table);
         let table = Arc::clone(&table);
         let (done, outcome) = oneshot::channel();
         // A shutdown ends the thread by closing the logs.
@@ -115,7 +98,7 @@ pub async fn run(admin: Admin, table: Arc<Table>, dir: Arc<Directory>) {
     }
 }
 
-fn pause_reason(table: &Table, is_supported: bool) -> Option<&'static str> {
+fn pause_reason(table: &Table) -> Option<&'static str> {
     let configs = table.configs();
     if !configs.log_cleaner_enable {
         return Some("disabled by log.cleaner.enable");
@@ -123,7 +106,7 @@ fn pause_reason(table: &Table, is_supported: bool) -> Option<&'static str> {
     if table.view().topic_defaults.lacks_majority && configs.sources().is_compaction_imposed() {
         return Some("waiting for a majority of the brokers, since this one's log.cleanup.policy differs");
     }
-    (!is_supported).then_some("waiting until all brokers are updated")
+    None
 }
 
 /// Cleans the partitions that are due; returns whether one of them needs another pass at once.

@@ -1,7 +1,6 @@
 //! The definition of one config.
 
 use crate::Configs;
-use crate::features::Feature;
 use crate::value::{InvalidValue, Kind, list_items, trim};
 
 /// A config's name, valid values, default and description.
@@ -24,8 +23,6 @@ pub struct Key {
     /// Whether this broker config deletes or forgets more with a lower value, or with `true`. The brokers
     /// then [agree](crate::agreement) on it as on a retention.
     pub is_agreed: bool,
-    /// What all brokers must support before this topic or group config may differ from its default.
-    pub(crate) feature: Option<Feature>,
     /// The config's description.
     pub doc: &'static str,
 }
@@ -54,7 +51,6 @@ impl Key {
             update_mode,
             is_mirrored: false,
             is_agreed: false,
-            feature: None,
             doc,
         }
     }
@@ -84,25 +80,10 @@ impl Key {
         Self { is_agreed: true, ..self }
     }
 
-    pub(crate) const fn requires(self, feature: Feature) -> Self {
-        Self { feature: Some(feature), ..self }
-    }
-
     /// The broker configs that give the value on which the brokers agree: this config itself, or the
     /// defaults of a topic config.
     pub const fn broker_keys(&self) -> &[Self] {
         if self.is_agreed { std::slice::from_ref(self) } else { self.synonyms }
-    }
-
-    /// The feature that a change of configs needs for this config. Keeping its value needs none, and neither
-    /// does a return to the default, which older brokers follow anyway.
-    pub fn required_feature(&self, before: &Configs, after: &Configs) -> Option<Feature> {
-        let feature = self.feature?;
-        let value = after.get(self.name)?;
-        if before.get(self.name) == Some(value) || self.read_stored(value).as_deref() == self.default {
-            return None;
-        }
-        Some(feature)
     }
 
     /// The canonical form of a value, in which it is stored and reported.

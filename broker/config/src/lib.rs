@@ -13,7 +13,7 @@
 //! | `group` | a group's overrides, within the broker's bounds |
 //! | [`scope`] | overrides for one listener |
 //! | [`change`] | set, delete, append and subtract |
-//! | [`features`] | what this broker supports and older ones lack |
+//! | [`features`] | the features that a broker names in its registration |
 //! | [`planted`] | deliberate bugs for the simulations, which a debug build takes from its environment |
 
 pub mod agreement;

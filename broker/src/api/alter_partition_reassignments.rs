@@ -94,9 +94,6 @@ async fn serve_balancer_request(
         Some(Request::BalanceOnce) => context.balancer.set_balance_requested(true).await?,
         Some(Request::EndBalanceOnce) => context.balancer.set_balance_requested(false).await?,
         Some(Request::Reassign { pin, throttle, sets_factor }) => {
-            if throttle.is_some() {
-                context.balancer.require_support().await?;
-            }
             return Ok(Terms { pin: Some(pin), throttle, sets_factor });
         }
     }

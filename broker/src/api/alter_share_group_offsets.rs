@@ -17,8 +17,6 @@ use super::guard::{Check, Verdict, take_denied};
 use super::results::{WithError, WithPartitions};
 use super::{RequestContext, invalid_request, names};
 use crate::controller::AdminError;
-use crate::controller::FeatureError;
-use crate::features::Feature;
 
 pub(super) fn guard(
     request: &mut AlterShareGroupOffsetsRequest,
@@ -84,7 +82,7 @@ pub(super) async fn handle(
     }
 
     let group = GroupId::new(request.group_id.as_str());
-    let altered = match context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable) {
+    let altered = match context.admin.finalize_group_types().await {
         Ok(()) => context.groups.alter_share_offsets(&group, &context.user(), starts).await,
         Err(error) => Err((error.code, error.message)),
     };

@@ -9,19 +9,21 @@ use loggos_protocol::kafka::messages::api_versions_response::{
 use loggos_protocol::kafka::messages::{ApiVersionsRequest, ApiVersionsResponse};
 
 use super::{RequestContext, names};
-use crate::features::{Feature, SHARE_VERSION, STREAMS_VERSION, TRANSACTION_VERSION};
+use crate::features::{SHARE_VERSION, STREAMS_VERSION, TRANSACTION_VERSION};
 
 /// The first version with features, and with the client's name.
 const FEATURES: i16 = 3;
 
-/// Kafka's features with their levels here, and what holds each back during a rolling upgrade.
-pub(super) const FEATURE_LEVELS: [(&str, i16, Option<Feature>); 5] = [
-    ("eligible.leader.replicas.version", 1, None),
-    ("group.version", 1, None),
-    (SHARE_VERSION, 2, Some(Feature::GroupTypes)),
-    (STREAMS_VERSION, 1, Some(Feature::GroupTypes)),
-    (TRANSACTION_VERSION, 2, Some(Feature::Transactions)),
+/// Kafka's features with their levels here. All are finalized.
+pub(super) const FEATURE_LEVELS: [(&str, i16); 5] = [
+    ("eligible.leader.replicas.version", 1),
+    ("group.version", 1),
+    (SHARE_VERSION, 2),
+    (STREAMS_VERSION, 1),
+    (TRANSACTION_VERSION, 2),
 ];
+/// Clients take the features with the highest epoch. Brokers of 0.8.0 send this one with the same features.
+const FEATURES_EPOCH: i64 = 2;
 
 pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {
     let is_unnamed = request.client_software_name.is_empty() || request.client_software_version.is_empty();
@@ -53,28 +55,21 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
         return response.with_finalized_features_epoch(-1);
     }
 
-    let transactions = context.transactions.is_enabled();
-    let groups = context.admin.is_offered(Feature::GroupTypes);
-    let features = FEATURE_LEVELS.map(|(name, level, gate)| match gate {
-        Some(Feature::Transactions) => (name, level, transactions),
-        _ => (name, level, gate.is_none() || groups),
-    });
-    let supported = features.iter().map(|(name, level, _)| {
+    let supported = FEATURE_LEVELS.iter().map(|(name, level)| {
         SupportedFeatureKey::default()
             .with_name(names::text(name))
             .with_min_version(1)
             .with_max_version(*level)
     });
-    let finalized = features.iter().filter(|(.., is_finalized)| *is_finalized).map(|(name, level, _)| {
+    let finalized = FEATURE_LEVELS.iter().map(|(name, level)| {
         FinalizedFeatureKey::default()
             .with_name(names::text(name))
             .with_min_version_level(*level)
             .with_max_version_level(*level)
     });
 
-    // Clients take the features with the highest epoch, so each gate that opens raises the epoch by one.
     response
         .with_supported_features(supported.collect())
         .with_finalized_features(finalized.collect())
-        .with_finalized_features_epoch(i64::from(transactions) + i64::from(groups))
+        .with_finalized_features_epoch(FEATURES_EPOCH)
 }

@@ -50,7 +50,7 @@ pub(super) fn guard(
 }
 
 pub(super) fn handle(context: &RequestContext, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
-    if let Some((code, reason)) = unsupported(context, request.key_type) {
+    if let Some((code, reason)) = unsupported(request.key_type) {
         context.log_error_with(code, "the lookup of a coordinator", reason);
     }
 
@@ -82,13 +82,9 @@ fn view_of_cluster(context: &Context) -> Arc<View> {
 }
 
 /// Why keys of this type have no coordinator.
-fn unsupported(context: &Context, key_type: i8) -> Option<(ErrorCode, &'static str)> {
+fn unsupported(key_type: i8) -> Option<(ErrorCode, &'static str)> {
     match key_type {
-        GROUP => None,
-        TRANSACTION if context.transactions.is_enabled() => None,
-        TRANSACTION => {
-            Some((ErrorCode::COORDINATOR_NOT_AVAILABLE, "transactions are off until all brokers are updated"))
-        }
+        GROUP | TRANSACTION => None,
         _ => Some((ErrorCode::INVALID_REQUEST, "only groups and transactional ids have a coordinator")),
     }
 }
@@ -102,7 +98,7 @@ fn not_found(key: &str) -> Coordinator {
 
 fn find(context: &RequestContext, view: &View, key: &str, key_type: i8) -> Coordinator {
     let not_found = not_found(key);
-    if let Some((code, reason)) = unsupported(context, key_type) {
+    if let Some((code, reason)) = unsupported(key_type) {
         return not_found.with_error((code, reason));
     }
 

@@ -20,8 +20,7 @@ use super::guard::{Check, Denial, Verdict, take_denied};
 use super::results::{ApiError, WithError};
 use super::{Context, RequestContext, group_configs, invalid_request};
 use crate::config::change::Change;
-use crate::controller::{AdminError, Entity, FeatureError};
-use crate::features::Feature;
+use crate::controller::{AdminError, Entity};
 use crate::group::ownership::table::GROUP_ID_MAX;
 use crate::tier_tasks::SharedSafeguard;
 
@@ -200,7 +199,7 @@ pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> 
         GROUP if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
         GROUP if name.len() > GROUP_ID_MAX => Err(invalid_request("The group id is too long.")),
         GROUP => {
-            context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable)?;
+            context.admin.finalize_group_types().await?;
             Ok(Entity::Group(GroupId::new(name)))
         }
         BROKER if name.is_empty() => Ok(Entity::Broker(None)),

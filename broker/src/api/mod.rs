@@ -190,7 +190,7 @@ table::api_keys! {
         describe_user_scram_credentials([Describe CLUSTER], async handle) throttled;
     AlterUserScramCredentialsRequest: alter_user_scram_credentials(guard, async handle) throttled audited;
     DescribeQuorumRequest: describe_quorum([Describe CLUSTER], async handle);
-    UpdateFeaturesRequest: update_features([Alter CLUSTER], async handle) throttled audited;
+    UpdateFeaturesRequest: update_features([Alter CLUSTER], sync handle) throttled audited;
     DescribeClusterRequest: describe_cluster(guard, async handle) throttled;
     DescribeProducersRequest: describe_producers(guard, sync handle) throttled;
     UnregisterBrokerRequest: unregister_broker([Alter CLUSTER], async handle) throttled;

@@ -235,7 +235,7 @@ impl Appender<'_> {
         let transaction = terms.transaction.as_ref().map_err(|code| *code)?.as_ref();
         let mut batch = state.into_batch(partition)?;
         partition.replica.check_responsive()?;
-        policy.imply_offset(&mut batch.header, || context.connection.client.software());
+        policy.imply_offset(&mut batch.header);
         let records = batch.header.record_count;
         let bytes = batch.len();
 

@@ -10,8 +10,6 @@ use super::guard::{Check, Verdict};
 use super::results::WithError;
 use super::share_requests::MEMBER_ID_MAX;
 use super::{RequestContext, names};
-use crate::controller::FeatureError;
-use crate::features::Feature;
 use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
 use crate::group::share_membership::state::ShareHeartbeat;
 
@@ -59,8 +57,7 @@ async fn heartbeat(
 ) -> Result<HeartbeatReply, Rejection> {
     check(&request).map_err(|message| (ErrorCode::INVALID_REQUEST, message.to_owned()))?;
     if request.member_epoch == JOINING
-        && let Err(error) =
-            context.admin.require(Feature::GroupTypes).await.map_err(FeatureError::unavailable)
+        && let Err(error) = context.admin.finalize_group_types().await
     {
         // Clients retry this without a word.
         context.log_error_with(error.code, "a new member of a share group", &error);

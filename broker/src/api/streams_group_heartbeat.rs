@@ -13,8 +13,7 @@ use super::guard::{Check, Verdict};
 use super::metadata::is_internal;
 use super::results::WithError;
 use super::{RequestContext, names};
-use crate::controller::{AdminError, FeatureError, Placement, TopicSpec};
-use crate::features::Feature;
+use crate::controller::{AdminError, Placement, TopicSpec};
 use crate::group::event::{Event, Rejection, Reply};
 use crate::group::streams::{MISSING_INTERNAL_TOPICS, StreamsHeartbeat, StreamsReply, topics_in};
 use crate::security::audit::{self, EventKind};
@@ -72,12 +71,8 @@ async fn heartbeat(
     }
 
     let member = request.member_id.clone();
-    // A static member would die if its group moved to an older broker. Its feature implies the other one.
-    let feature =
-        if request.instance_id.is_some() { Feature::StaticStreamsMembers } else { Feature::GroupTypes };
     let beat = Box::new(StreamsHeartbeat::new(request, context.client_id_and_host(), clock::now())?);
-    let required = context.admin.require(feature).await.map_err(FeatureError::unavailable);
-    required.map_err(|error| (error.code, error.message))?;
+    context.admin.finalize_group_types().await.map_err(|error| (error.code, error.message))?;
 
     match context
         .groups

@@ -1,5 +1,5 @@
-//! UpdateFeatures (KIP-584). A feature reaches its level once all brokers support it, and stays there. So an
-//! upgrade succeeds or names the broker that holds it back, and a downgrade is rejected.
+//! UpdateFeatures (KIP-584). Every feature is at its only level, so a request for that level succeeds,
+//! and any other is rejected.
 
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::update_features_request::FeatureUpdateKey;
@@ -10,8 +10,7 @@ use super::RequestContext;
 use super::api_versions::FEATURE_LEVELS;
 use super::audit::{Audited, failure};
 use super::results::WithError;
-use crate::controller::{AdminError, FeatureError};
-use crate::features::Feature;
+use crate::controller::AdminError;
 
 impl Audited for UpdateFeaturesRequest {
     fn actions(&self) -> Vec<String> {
@@ -29,11 +28,8 @@ impl Audited for UpdateFeaturesRequest {
     }
 }
 
-pub(super) async fn handle(
-    context: &RequestContext,
-    request: UpdateFeaturesRequest,
-) -> UpdateFeaturesResponse {
-    let response = UpdateFeaturesResponse::from_result(update(context, &request).await);
+pub(super) fn handle(_: &RequestContext, request: UpdateFeaturesRequest) -> UpdateFeaturesResponse {
+    let response = UpdateFeaturesResponse::from_result(request.feature_updates.iter().try_for_each(check));
     if response.error_code != 0 {
         return response;
     }
@@ -44,34 +40,12 @@ pub(super) async fn handle(
     response.with_results(results.collect())
 }
 
-async fn update(context: &RequestContext, request: &UpdateFeaturesRequest) -> Result<(), AdminError> {
-    let gates = request.feature_updates.iter().map(gate_of).collect::<Result<Vec<_>, _>>()?;
-    for (.., gate) in FEATURE_LEVELS {
-        if !gates.contains(&gate) {
-            continue;
-        }
-        let Some(gate) = gate else { continue };
-
-        let outcome = if request.validate_only {
-            context.admin.check_support(&context.metadata.view(), gate).await
-        } else {
-            context.admin.require(gate).await
-        };
-        outcome.map_err(|error| match error {
-            FeatureError::Registry(error) => error.into(),
-            unsupported => AdminError::new(ErrorCode::INVALID_UPDATE_VERSION, unsupported.to_string()),
-        })?;
-    }
-    Ok(())
-}
-
-/// Validates an update, and returns what it waits for.
-fn gate_of(update: &FeatureUpdateKey) -> Result<Option<Feature>, AdminError> {
+fn check(update: &FeatureUpdateKey) -> Result<(), AdminError> {
     let name = update.feature.as_str();
     let requested = update.max_version_level;
-    let problem = match FEATURE_LEVELS.iter().find(|(known, ..)| *known == name) {
-        Some((_, level, gate)) if *level == requested => return Ok(*gate),
-        Some((_, level, _)) => format!("Loggos runs this feature only at level {level}."),
+    let problem = match FEATURE_LEVELS.iter().find(|(known, _)| *known == name) {
+        Some((_, level)) if *level == requested => return Ok(()),
+        Some((_, level)) => format!("Loggos runs this feature only at level {level}."),
         None => "Loggos does not have this feature.".to_owned(),
     };
     let message = format!("Invalid update version {requested} for feature {name:.100}. {problem}");

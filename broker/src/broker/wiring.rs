@@ -25,7 +25,6 @@ use crate::dialer::Dialer;
 use crate::disk_health::{self, Demotion, Watchdog};
 use crate::error::BrokerError;
 use crate::facts::Collector;
-use crate::features::Feature;
 use crate::group::ownership::table::Groups;
 use crate::health::{self, ReplicaSync};
 use crate::lifecycle::deferred_logs;
@@ -183,7 +182,7 @@ impl Wiring {
         tasks.spawn("retention", expiry::expire_records(table.clone(), dir.clone(), registry.clone()));
         tasks.spawn("producer-expiry", expiry::expire_producers(table.clone(), dir.clone()));
         tasks.spawn("scrubber", crate::scrubber::run(table.clone(), dir.clone()));
-        tasks.spawn("log-cleaner", cleaner::run(admin.clone(), table.clone(), dir.clone()));
+        tasks.spawn("log-cleaner", cleaner::run(table.clone(), dir.clone()));
         if table.dirs().are_several() {
             tasks.spawn("disk-space", crate::gauges::measure_space(dir.clone()));
             tasks.spawn("mover", Mover { table: table.clone(), target: dir.clone(), admin, throttle }.run());
@@ -206,22 +205,21 @@ impl Wiring {
         store: Arc<dyn Store>,
         options: &BrokerOptions,
     ) -> Arc<Tier> {
-        let Self { me, trust, registry, metadata, admin, table, .. } = self.clone();
+        let Self { me, trust, registry, metadata, table, .. } = self.clone();
         let tier = Tier::new(store, registry, table);
         tier.spawn(tasks);
-        let backup = Backup::new(tier.clone(), me, metadata, admin, trust);
+        let backup = Backup::new(tier.clone(), me, metadata, trust);
         tasks.spawn("backup", backup.run(options.tier.is_some()));
         tier
     }
 
     fn start_groups(&self, tasks: &mut Tasks) -> Arc<Groups> {
-        let Self { me, registry, metadata, admin, table, .. } = self.clone();
+        let Self { me, registry, metadata, table, .. } = self.clone();
         let lease = table.lease().clone();
         let holds = Box::new(move || lease.holds(clock::moment()));
         let configs = Box::new(move || table.configs());
 
         let groups = Groups::new(me, registry.groups(), metadata, configs, holds)
-            .with_admin(admin)
             .with_quarantine(Quarantine::catching(tasks::fail_points()));
         let groups = Arc::new(groups);
         tasks.spawn("groups", groups.clone().run());
@@ -262,10 +260,6 @@ impl Wiring {
             authentication,
         )
         .with_external_coordinator(options.external_coordinator());
-
-        if let Err(reason) = admin.require(Feature::Transactions).await {
-            tracing::info!(%reason, "transactions are not enabled yet");
-        }
 
         let offsets_topic =
             OffsetsTopic::new(registry.clone(), metadata.clone(), admin.clone(), table.clone());

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::TryFutureExt;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, TopicId};
 use loggos_protocol::registry::endpoints::{Endpoint, Endpoints};
 use loggos_registry::{Registry, stalls};
@@ -28,7 +29,7 @@ use super::registration::Registration;
 use super::replaced_directory::Withdrawal;
 use super::server_names::ServerNames;
 use super::succession::{self, Succession};
-use super::{deferred_logs, duplicate_id, replaced_directory, survey};
+use super::{deferred_logs, duplicate_id, outdated_brokers, replaced_directory, survey};
 use crate::balancer::DefaultMode;
 use crate::config::agreement;
 use crate::error::{BrokerError, DirectoryError};
@@ -81,6 +82,16 @@ pub(crate) async fn join(
     let mut failed = Vec::new();
     loop {
         let mut plan = plan(start, &registry, surveyed).await?;
+
+        // The plan comes first, because it refuses the registries of other clusters, and Apache Kafka's.
+        let find_outdated = || outdated_brokers::find(&registry, plan.broker_id).err_into();
+        if retrying(start, &registry, find_outdated).await?.is_some() {
+            renewing(&registry, outdated_brokers::await_departure(&registry, plan.broker_id)).await?;
+            // The cluster has gone on during the wait, so the start is decided again.
+            surveyed = renewing(&registry, survey::disks(start.options, start.hang_timeout, &failed)).await?;
+            continue;
+        }
+
         let opening = directories::open(start.options, &mut plan, start.log_options, start.hang_timeout);
         let opened = renewing(&registry, opening).await?;
 
@@ -212,6 +223,9 @@ async fn try_register(
 ) -> Result<Joined, BrokerError> {
     let options = start.options;
     let cluster_id = enter_cluster(options, registry, plan).await?;
+    if !registry.transactions_enabled().await? {
+        registry.enable_transactions().await?;
+    }
     let balance_default = DefaultMode::read(registry, &options.configs).await?;
 
     let server = options.local_coordinator.as_ref();

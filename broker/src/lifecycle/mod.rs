@@ -15,6 +15,7 @@
 //! | `older_registry` | brings back the strays since the registry's moment |
 //! | `succession`, `duplicates` | the directories' step into the next incarnation, with one copy of each partition |
 //! | `join` | runs the steps of a start, up to the registration |
+//! | `outdated_brokers` | the wait for live brokers of 0.6.0 or older to leave |
 //! | `server_names` | the id that a replaced server inherits |
 //! | `previous_session` | the session that a restart after a crash may close |
 //! | `duplicate_id` | another broker that is registered under the same id |
@@ -41,6 +42,7 @@ pub(crate) mod join;
 pub(crate) mod late_disks;
 mod mounts;
 mod older_registry;
+mod outdated_brokers;
 mod previous_session;
 pub(crate) mod registration;
 pub mod replaced_directory;

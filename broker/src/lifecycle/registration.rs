@@ -141,7 +141,7 @@ impl Registration {
 
     fn record(&self) -> BrokerRecord {
         let record = BrokerRecord::listening(&self.endpoints, self.rack.clone(), clock::now().raw())
-            .with_features(crate::features::SUPPORTED)
+            .with_features(crate::features::BASELINE)
             .with_features(self.has_tier_store.then_some((crate::features::TIER_STORE, 1)).as_slice())
             .with_features(self.ignores_case.then_some((crate::features::IGNORES_CASE, 1)).as_slice())
             .with_topic_defaults(self.topic_defaults.clone())

@@ -172,13 +172,9 @@ impl AppendPolicy {
         self.check_within(bytes, now, QUICK_RECORD_BYTES).ok()
     }
 
-    /// Ordinary producers send the base offset 0, so for a copy any other is given. So is a 0 from Loggos'
-    /// client 0.1.0, whose mirror has no way to say so.
-    pub fn imply_offset(&self, header: &mut BatchHeader, software: impl FnOnce() -> (String, String)) {
-        if self.is_copy
-            && !header.has_given_offset()
-            && (header.base_offset > Offset::ZERO || software() == ("loggos".into(), "0.1.0".into()))
-        {
+    /// Ordinary producers send the base offset 0, so for a copy any other is given.
+    pub fn imply_offset(&self, header: &mut BatchHeader) {
+        if self.is_copy && !header.has_given_offset() && header.base_offset > Offset::ZERO {
             header.give_offset(header.base_offset);
         }
     }

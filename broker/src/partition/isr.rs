@@ -18,7 +18,6 @@ use super::replication::IsrChange;
 use super::silence::Verdicts;
 use super::{Partition, Table, survey};
 use crate::controller::MANY_PARTITIONS;
-use crate::features;
 use crate::metadata::{Metadata, View};
 use crate::planted::Bug;
 
@@ -239,8 +238,7 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64, verdicts: &Verdicts)
     // Behind a bad link, producers may be waiting for the handover.
     let is_urgent = view.is_demoted(partition.replica.replication().role().leader);
     let mut change = partition.leader.isr_change(lag_ms, verdicts, is_urgent, broker_epoch_of)?;
-    if view.lacks(change.leader, features::ELR) || Bug::ForgetsEligibleReplicas.is_planted() {
-        // An older leader would advance the high watermark past the eligible replicas.
+    if Bug::ForgetsEligibleReplicas.is_planted() {
         change.elr = Elr::NONE;
     }
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use loggos_control::features::Feature;
 use loggos_protocol::ids::{PartitionId, Sequence, TopicName};
 use loggos_protocol::kafka::{ErrorCode, redrive};
 use loggos_share::Fate;
@@ -22,7 +21,7 @@ use super::letter::{self, LetterBatch, LetterError};
 use super::{Services, Shares};
 use crate::config::TopicConfig;
 use crate::config::keys::topic::{errors_deadletterqueue_group_enable as ENABLE, max_message_bytes};
-use crate::controller::{FeatureError, TopicSpec};
+use crate::controller::TopicSpec;
 use crate::metadata::TopicView;
 use crate::partition::remote_log::cold::Unready;
 use crate::tasks;
@@ -139,14 +138,6 @@ impl Writer {
     /// Sends the claim's pending batch, or else its next.
     async fn write_next(&self, (name, partition): &Target, claim: &Arc<Claim>) -> Result<(), LetterError> {
         let (topic, max_bytes) = self.topic(name).await?;
-        let is_supported = match self.services.admin.require(Feature::ShareRetention).await {
-            Err(FeatureError::Registry(_)) => {
-                return Err(LetterError::Store(ErrorCode::COORDINATOR_NOT_AVAILABLE));
-            }
-            required => required.is_ok(),
-        };
-        let _ = claim.change(|state| state.set_stores_pending(is_supported));
-
         let Some(mut letters) = self.build(claim, max_bytes).await? else { return Ok(()) };
         let (producer_id, sequence) = match letters.take_producer(claim) {
             Some(producer) => producer,

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use loggos_control::features::Feature;
 use loggos_protocol::facts::{self, ExtraFacts, Query};
 use loggos_protocol::ids::{BrokerId, GroupId, Timestamp};
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
@@ -153,8 +152,6 @@ async fn expire_if_abandoned(
     }
 
     // An expired group leaves a tombstone with its start offsets, so members that return skip nothing.
-    // An older group coordinator would ignore the tombstone.
-    services.admin.require(Feature::ShareRetention).await.ok()?;
     let paths = services.groups.share_partitions(group).await.ok()?;
     let states = states::read(services.registry.session(), &Vec::from_iter(paths.clone())).await.ok()?;
     let logs = states::log_offsets(table, &services.peers, &Vec::from_iter(states.keys().copied())).await;

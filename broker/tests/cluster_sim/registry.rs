@@ -219,7 +219,7 @@ impl Registry {
             replication: String::new(),
             endpoints: Default::default(),
             rack: None,
-            features: features::SUPPORTED.iter().map(|(name, _)| (*name).to_owned()).collect(),
+            features: features::BASELINE.iter().map(|(name, _)| (*name).to_owned()).collect(),
             epoch,
             continues,
             incarnation_count: count,

@@ -24,6 +24,7 @@ mod in_sync_replicas;
 mod log_dirs;
 #[cfg(feature = "librdkafka-tests")]
 mod metadata_consistency;
+mod outdated_brokers;
 mod paused_leader;
 #[cfg(feature = "librdkafka-tests")]
 mod reassignment;

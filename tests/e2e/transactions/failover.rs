@@ -6,10 +6,8 @@ use loggos_harness::zookeeper::ZooKeeper;
 use loggos_harness::{Coordinator, DEADLINE, Server, eventually};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
-use loggos_protocol::kafka::messages::{ApiVersionsRequest, FindCoordinatorRequest, MetadataRequest};
-use loggos_protocol::registry::record::{BrokerRecord, Record};
+use loggos_protocol::kafka::messages::{FindCoordinatorRequest, MetadataRequest};
 use loggos_protocol::registry::transaction::Producer;
-use loggos_registry::Registry;
 
 use super::raw::{COMMIT, OK, RawProducer, TOPIC, aborted_below, edit_record, init_request, offset};
 
@@ -175,36 +173,4 @@ fn a_pending_offset_of_an_unknown_transaction_is_discarded() {
     assert_eq!(RawProducer::start(&server, "a").commit_offset(5, "g", 7), OK);
     edit_record(&server, "a", |record| record.replace("ongoing", "empty"));
     assert_eq!(offset(&server, "g", true), Ok(-1));
-}
-
-#[test]
-fn transactions_are_off_until_every_broker_supports_them() {
-    let coordinator = Coordinator::start();
-    let address = coordinator.address();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let registry = runtime.block_on(Registry::connect(&address, DEADLINE)).unwrap();
-    let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let old_broker =
-        BrokerRecord::plaintext("127.0.0.1", socket.local_addr().unwrap().port(), None, 0).to_bytes();
-    for (path, data) in [("/brokers", &[][..]), ("/brokers/ids", &[]), ("/brokers/ids/5", &old_broker)] {
-        runtime.block_on(registry.session().create_if_absent(path, data)).unwrap();
-    }
-    let server = brokers(&address, 1, &SESSION).remove(0);
-    let status = || {
-        let mut client = Client::connect(&server);
-        let request = ApiVersionsRequest::default()
-            .with_client_software_name(text("t"))
-            .with_client_software_version(text("1"));
-        let features = client.call(3, &request).finalized_features;
-        let level = features
-            .iter()
-            .find(|one| one.name.as_str() == "transaction.version")
-            .map(|one| one.max_version_level);
-        let found =
-            client.call(3, &FindCoordinatorRequest::default().with_key(text("a")).with_key_type(TRANSACTION));
-        (level, ErrorCode::new(found.error_code))
-    };
-    assert_eq!(status(), (None, ErrorCode::COORDINATOR_NOT_AVAILABLE));
-    runtime.block_on(registry.session().delete("/brokers/ids/5")).unwrap();
-    eventually("the feature is finalized", || status() == (Some(2), OK));
 }

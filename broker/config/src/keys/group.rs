@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::{Key, configs};
-use crate::features::Feature;
 use crate::offset_reset::OffsetReset;
 use crate::typed::choice;
 use crate::value::Kind::{self, Boolean, Int, List, Long, OneOf, Text};
@@ -29,8 +28,7 @@ configs! {
         /// The topic for a share group's rejected and exhausted records; empty for none.
         errors_deadletterqueue_topic_name: String = ("errors.deadletterqueue.topic.name", Text, "");
         /// Until this time, in milliseconds since 1970, members get no partitions; see loggos group pause.
-        loggos_group_paused_until: i64 = ("loggos.group.paused.until", Long(at_least(0)), "0")
-            .requires(Feature::GroupPause);
+        loggos_group_paused_until: i64 = ("loggos.group.paused.until", Long(at_least(0)), "0");
         /// How long records may wait without a commit before their group counts as stuck.
         loggos_group_stall_ms: i64 = ("loggos.group.stall.ms", Int(at_least(1)), "20000")
             broker("loggos.group.stall.ms");
@@ -39,8 +37,7 @@ configs! {
             ("loggos.share.acquire.mode", OneOf(AcquireMode::NAMES), "batch_optimized");
         /// With key, a record waits until its key's earlier ones are finished. That implies record_limit.
         loggos_share_delivery_order: DeliveryOrder =
-            ("loggos.share.delivery.order", OneOf(DeliveryOrder::NAMES), "none")
-            .requires(Feature::ShareOrder);
+            ("loggos.share.delivery.order", OneOf(DeliveryOrder::NAMES), "none");
         /// Attempts beyond the limit for a record whose member may have crashed over another record.
         loggos_share_extra_attempts: u32 = ("loggos.share.extra.attempts", Int(between(0, 10)), "2");
         /// The most records of one fetch, with order by key. A worker must finish them within their lock.
@@ -54,8 +51,7 @@ configs! {
             ("loggos.share.retention.hold.ms", Long(at_least(0)), "604800000");
         /// The topics whose retention waits for this share group. It takes AlterConfigs on them.
         loggos_share_retention_hold_topics: Vec<String> =
-            ("loggos.share.retention.hold.topics", List(&[]), "")
-            .requires(Feature::ShareRetention);
+            ("loggos.share.retention.hold.topics", List(&[]), "");
         /// The longest delay before a share group delivers a record again.
         loggos_share_retry_backoff_max: Duration =
             ("loggos.share.retry.backoff.max.ms", Int(at_least(0)), "900000");

@@ -1,7 +1,6 @@
 //! The topic configs, with the broker configs that give their defaults.
 
 use super::{Key, configs};
-use crate::features::Feature;
 use crate::throttled::ThrottledReplicas;
 use crate::typed::{ConfigValue, choice};
 use crate::value::Kind::{Boolean, Int, List, Long, OneOf, Ratio, Replicas};
@@ -27,8 +26,7 @@ configs! {
         compression_zstd_level: i64 = ("compression.zstd.level", Int(between(-131_072, 22)), "3")
             broker("compression.zstd.level").mirrored();
         /// Whether each key must carry the id of a schema of its subject.
-        confluent_key_schema_validation: bool = ("confluent.key.schema.validation", Boolean, "false")
-            .requires(Feature::SchemaValidation);
+        confluent_key_schema_validation: bool = ("confluent.key.schema.validation", Boolean, "false");
         /// The subject of keys, for validation.
         confluent_key_subject_name_strategy: SubjectNameStrategy = (
             "confluent.key.subject.name.strategy",
@@ -36,8 +34,7 @@ configs! {
             "io.confluent.kafka.serializers.subject.TopicNameStrategy"
         );
         /// Whether each value must carry the id of a schema of its subject.
-        confluent_value_schema_validation: bool = ("confluent.value.schema.validation", Boolean, "false")
-            .requires(Feature::SchemaValidation);
+        confluent_value_schema_validation: bool = ("confluent.value.schema.validation", Boolean, "false");
         /// The subject of values, for validation.
         confluent_value_subject_name_strategy: SubjectNameStrategy = (
             "confluent.value.subject.name.strategy",
@@ -82,14 +79,13 @@ configs! {
         /// What consumers see and producers wait for: flushed records, or appended ones as in Kafka.
         loggos_expose: Expose = ("loggos.expose", OneOf(Expose::NAMES), "flushed") broker("loggos.expose");
         /// Refuses requests to delete the topic or its records. Retention and compaction go on.
-        loggos_protected: bool = ("loggos.protected", Boolean, "false").requires(Feature::Protection);
+        loggos_protected: bool = ("loggos.protected", Boolean, "false");
         /// Set on a topic that took the default replication factor with fewer than three brokers. It gets
         /// a replica on each broker, up to three.
         loggos_replicas_grow: bool = ("loggos.replicas.grow", Boolean, "false");
         /// Whether schema validation checks only the id, or also decodes the payload.
         loggos_schema_validation: SchemaValidation =
-            ("loggos.schema.validation", OneOf(SchemaValidation::NAMES), "id")
-            .requires(Feature::PayloadValidation);
+            ("loggos.schema.validation", OneOf(SchemaValidation::NAMES), "id");
         /// On `_schemas`: the schema registry writes the topic, and it can't be deleted, truncated or
         /// expired.
         loggos_schemas_writable: bool = ("loggos.schemas.writable", Boolean, "false");

@@ -55,8 +55,6 @@ pub struct Inputs<'a> {
     /// They have taken in the view and the reports.
     pub stalls: &'a Stalls,
     pub settings: Settings,
-    /// A broker whose version has no balancer.
-    pub older_broker: Option<BrokerId>,
     pub now: Instant,
 }
 
@@ -69,11 +67,6 @@ pub struct Decision {
 
 pub fn decide(inputs: Inputs<'_>) -> Decision {
     let cluster = cluster(inputs);
-
-    // An older broker would drop the pins, and ignore the brokers' states.
-    if let Some(broker) = inputs.older_broker {
-        return Decision { cluster, plan: Plan::default(), waits: vec![Wait::Upgrade { broker }] };
-    }
 
     let mut waits = Vec::new();
     let mut scope = inputs.settings.mode;

@@ -41,8 +41,7 @@ use loggos_protocol::registry::path;
 use loggos_registry::{Registry, RegistryError};
 use parking_lot::Mutex;
 
-use crate::controller::{Admin, AdminError, FeatureError};
-use crate::features::Feature;
+use crate::controller::{Admin, AdminError};
 use crate::metadata::{Metadata, View};
 use crate::transaction::Peers;
 use decision::{Decision, Inputs, Settings};
@@ -224,11 +223,6 @@ impl Balancer {
 
     async fn survey(&self, report_timeout: Duration) -> Result<Survey, AdminError> {
         let (view, mut history) = self.observe();
-        let older_broker = match self.admin.check_support(&view, Feature::Balance).await {
-            Ok(()) => None,
-            Err(FeatureError::Unsupported { broker, .. }) => Some(broker),
-            Err(FeatureError::Registry(error)) => return Err(error.into()),
-        };
         let reports = reports::collect(&self.peers, &view, report_timeout).await;
         history.quotas = self.observe_quotas(&view, &reports);
 
@@ -244,15 +238,8 @@ impl Balancer {
             let now = Instant::now();
             stalls.observe(&view, &reports, now);
 
-            let inputs = Inputs {
-                view: &view,
-                reports: &reports,
-                history: &history,
-                stalls: &stalls,
-                settings,
-                older_broker,
-                now,
-            };
+            let inputs =
+                Inputs { view: &view, reports: &reports, history: &history, stalls: &stalls, settings, now };
             let decision = decision::decide(inputs);
             let status =
                 Status { is_off_by_default, ..status::describe(inputs, &decision, &mut tracker.lock()) };

@@ -11,8 +11,7 @@ use loggos_protocol::registry::path;
 use loggos_registry::RegistryError;
 
 use super::{Balancer, REPORT_TIMEOUT};
-use crate::controller::{AdminError, FeatureError};
-use crate::features::Feature;
+use crate::controller::AdminError;
 use crate::metadata::{BrokerStates, View};
 
 /// The attempts at a write that conflicts with concurrent ones.
@@ -25,9 +24,6 @@ impl Balancer {
     #[boxed]
     pub async fn set_state(&self, broker: BrokerId, state: BrokerState) -> Result<(), AdminError> {
         self.check_known(broker).await?;
-        if state != BrokerState::Active {
-            self.require_support().await?;
-        }
 
         for _ in 0..ATTEMPTS {
             let before = self.metadata.view().broker_states.clone();
@@ -55,8 +51,6 @@ impl Balancer {
     /// is left to move.
     #[boxed]
     pub async fn set_balance_requested(&self, is_requested: bool) -> Result<(), AdminError> {
-        self.require_support().await?;
-
         for _ in 0..ATTEMPTS {
             // It is written also if it is unchanged, so that a controller which is about to clear it fails.
             let mut states = self.metadata.view().broker_states.clone();
@@ -94,16 +88,6 @@ impl Balancer {
 
         let message = format!("The cluster has never had a broker {broker}; see `loggos broker list`.");
         Err(AdminError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, message))
-    }
-
-    /// An older controller would ignore a state, and an older follower a throttle.
-    #[boxed]
-    pub async fn require_support(&self) -> Result<(), AdminError> {
-        match self.admin.require(Feature::Balance).await {
-            Ok(()) => Ok(()),
-            Err(FeatureError::Registry(error)) => Err(error.into()),
-            Err(error) => Err(AdminError::new(ErrorCode::UNSUPPORTED_VERSION, error.to_string())),
-        }
     }
 }
 

@@ -83,8 +83,7 @@ impl Admin {
         after: &mut Configs,
     ) -> Result<(), AdminError> {
         schemas::pin(topic, partitions, before, after)?;
-        self.check_tiering(topic, before, after).await?;
-        self.require_for_configs(before, after).await
+        self.check_tiering(topic, before, after).await
     }
 
     /// Refuses the deletion of a topic with `loggos.protected`. It reads the registry, since this broker's
@@ -167,8 +166,6 @@ impl Admin {
                 let partitions =
                     self.metadata.view().topics.get(topic).map_or(0, |known| known.partitions.len());
                 self.check_topic_configs(topic, partitions, &before, &mut after).await?;
-            } else {
-                self.require_for_configs(&before, &after).await?;
             }
             if validate_only || (after == before && version.is_some()) {
                 return Ok(None);

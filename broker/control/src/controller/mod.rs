@@ -39,7 +39,7 @@ mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use loggos_boxed::boxed;
@@ -168,8 +168,8 @@ pub struct Admin {
     /// The configs that the broker was started with, and when.
     start: Arc<Configs>,
     started: Instant,
-    /// One bit for each feature that is known to be finalized.
-    finalized: Arc<AtomicU32>,
+    /// Whether the registry is known to have the node that finalizes share and streams groups.
+    are_group_types_finalized: Arc<AtomicBool>,
     declared_topics: DeclaredTopics,
 }
 
@@ -185,7 +185,7 @@ impl Admin {
             placer: Arc::default(),
             start,
             started,
-            finalized: Arc::default(),
+            are_group_types_finalized: Arc::default(),
             declared_topics: DeclaredTopics::default(),
         }
     }

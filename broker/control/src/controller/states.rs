@@ -7,7 +7,6 @@ use loggos_registry::{NewState, Op, Registry};
 
 use super::election::{self, Elected};
 use super::reassignment::{self, Step};
-use crate::features;
 use crate::metadata::{Link, PartitionView, TopicView, View};
 
 #[derive(Clone, Debug)]
@@ -34,8 +33,7 @@ pub fn new_state(
     let is_planned = elected.leader != partition.leader
         && elected.isr.contains(&partition.leader)
         && has_working_leader(view, topic.id, id, partition);
-    // An older leader would ignore the announcement.
-    if !is_planned || view.lacks(partition.leader, features::HANDOVER) {
+    if !is_planned {
         return state_of(view, topic, id, elected, controller_epoch);
     }
 
@@ -86,9 +84,7 @@ fn state_of(
 
     // With enough replicas in sync, records are committed again, which the eligible ones would lack.
     let is_enough = isr.len() >= view.min_in_sync(topic).min(partition.replication_factor());
-    // An older leader would advance the high watermark past the eligible replicas.
-    let lacks_elr = view.lacks(leader, features::ELR) || Bug::ForgetsEligibleReplicas.is_planted();
-    let elr = if is_enough || lacks_elr { Elr::NONE } else { elr };
+    let elr = if is_enough || Bug::ForgetsEligibleReplicas.is_planted() { Elr::NONE } else { elr };
 
     let state = PartitionState::new(leader, leader_epoch, controller_epoch, isr)
         .with_elr(elr)
@@ -276,26 +272,13 @@ fn elect(
         returned.iter().filter_map(|broker| Some((*broker, view.brokers.get(broker)?.incarnation_count)));
     let checks = incarnations.map(|(broker, count)| Registry::check_life(broker, count)).collect();
 
-    // An older broker does not leave the eligible replicas when its data directory is replaced.
-    let elr = partition.elr.filtered(|broker| !view.lacks(*broker, features::ELR));
-    let trusted = PartitionView { elr, ..election::rejoined(partition, &returned) };
-    if let Some(mut elected) = election::elect(&trusted, is_alive, has_restarted) {
-        // Any replica of the new ISR has every committed record, so a broker that is demoted comes last.
-        if view.is_demoted(elected.leader) {
-            let other = elected.isr.iter().copied().find(|broker| !view.is_demoted(*broker));
-            elected.leader = other.unwrap_or(elected.leader);
-        }
-        return Some((elected, checks));
+    let mut elected = election::elect(&election::rejoined(partition, &returned), is_alive, has_restarted)?;
+    // Any replica of the new ISR has every committed record, so a broker that is demoted comes last.
+    if view.is_demoted(elected.leader) {
+        let other = elected.isr.iter().copied().find(|broker| !view.is_demoted(*broker));
+        elected.leader = other.unwrap_or(elected.leader);
     }
-
-    // The partition stays offline, but the replicas that are no longer eligible must be written.
-    debug_assert_eq!(partition.leader, BrokerId::NONE, "a leader that doesn't work stays");
-    let PartitionView { leader, leader_epoch, isr, elr, .. } = trusted;
-    // A state from `new_state` awaits no data directory, so writing it would forget those that are awaited.
-    if elr == partition.elr || !partition.awaited.is_empty() {
-        return None;
-    }
-    Some((Elected { leader, leader_epoch: leader_epoch.next(), isr, elr }, checks))
+    Some((elected, checks))
 }
 
 #[cfg(test)]
@@ -313,8 +296,8 @@ mod tests {
     const NEW: BrokerId = BrokerId::new(2);
     const ONLY: PartitionId = PartitionId::new(0);
 
-    /// Two brokers with these features, and a partition whose one replica is ready to move between them.
-    fn ready_move(features: &[&str]) -> (View, TopicView) {
+    /// Two brokers, and a partition whose one replica is ready to move between them.
+    fn ready_move() -> (View, TopicView) {
         let partition = PartitionView {
             replicas: vec![NEW, OLD],
             adding: vec![NEW],
@@ -334,7 +317,7 @@ mod tests {
             placement: Default::default(),
             version: 0,
         };
-        let brokers = [OLD, NEW].into_iter().map(|id| (id, broker_with(features))).collect();
+        let brokers = [OLD, NEW].into_iter().map(|id| (id, broker_with(&[]))).collect();
         (View { brokers, ..View::default() }, topic)
     }
 
@@ -346,7 +329,7 @@ mod tests {
 
     #[test]
     fn a_move_announces_the_successor_once_and_completes_after_the_handover() {
-        let (mut view, mut topic) = ready_move(&[features::HANDOVER]);
+        let (mut view, mut topic) = ready_move();
         view.broker_states.set(NEW, BrokerState::Maintenance);
         assert_eq!(due(&view, &topic), Some((OLD, Some(NEW))));
 
@@ -363,11 +346,8 @@ mod tests {
     }
 
     #[test]
-    fn an_older_or_dead_leader_is_replaced_at_once() {
-        let (view, topic) = ready_move(&[]);
-        assert_eq!(due(&view, &topic), Some((NEW, None)));
-
-        let (mut view, mut topic) = ready_move(&[features::HANDOVER]);
+    fn a_dead_leader_is_replaced_at_once() {
+        let (mut view, mut topic) = ready_move();
         topic.partitions[&ONLY].successor = Some(NEW);
         view.brokers.remove(&OLD);
         assert_eq!(due(&view, &topic), Some((NEW, None)));
@@ -375,7 +355,7 @@ mod tests {
 
     /// A partition that B leads, with `min.insync.replicas=2`.
     fn led_by_b(replicas: &[BrokerId], isr: &[BrokerId]) -> TopicView {
-        let (_, mut topic) = ready_move(&[]);
+        let (_, mut topic) = ready_move();
         topic.configs.insert("min.insync.replicas".to_owned(), "2".to_owned());
         topic.partitions[&ONLY] = PartitionView {
             replicas: replicas.to_vec(),

@@ -9,7 +9,7 @@ use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 
 use super::{Admin, AdminError, FeatureError, Placement, placement};
-use crate::features::{Feature, TIER_STORE};
+use crate::features::TIER_STORE;
 use crate::group::offsets_topic;
 use crate::metadata::{Fitness, View};
 
@@ -135,8 +135,6 @@ impl Admin {
     /// Only a lone broker tiers without a shared store. A live broker that has none doesn't count if the
     /// topic is not on it, since it will get no replica.
     async fn check_brokers(&self, topic: &TopicName) -> Result<(), AdminError> {
-        self.require(Feature::Tiering).await.map_err(FeatureError::invalid_config)?;
-
         let mut view = View::clone(&self.metadata.view());
         let has_others = view.brokers.keys().chain(view.replica_counts.keys()).any(|id| *id != self.me);
 
@@ -150,9 +148,12 @@ impl Admin {
             }
         }
 
-        match self.broker_without(&view, TIER_STORE).await? {
-            Some(id) if has_others => Err(TieringError::NoSharedStore(id).into()),
-            _ => Ok(()),
+        match self.require(&view, TIER_STORE).await {
+            Err(FeatureError::Unsupported { broker, .. }) if has_others => {
+                Err(TieringError::NoSharedStore(broker).into())
+            }
+            Err(FeatureError::Registry(error)) => Err(error.into()),
+            Ok(()) | Err(FeatureError::Unsupported { .. }) => Ok(()),
         }
     }
 }

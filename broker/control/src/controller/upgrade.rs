@@ -1,9 +1,8 @@
-//! The gate that holds a [`Feature`] back during a rolling upgrade (decision 0058).
+//! What waits until all brokers have a feature, and the marker of share and streams groups (decision 0058).
 
 use std::sync::atomic::Ordering;
 
 use loggos_boxed::boxed;
-use loggos_config::{Configs, GROUP_KEYS, TOPIC_KEYS};
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -11,143 +10,73 @@ use loggos_protocol::registry::record::{LifeRecord, Record};
 use loggos_registry::RegistryError;
 
 use super::{Admin, AdminError};
-use crate::features::Feature;
 use crate::metadata::View;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FeatureError {
     #[error(
-        "All brokers need the feature {} for {}, and broker {broker} lacks it; upgrade that broker and start it, \
-         or reassign its replicas if it is lost.",
-        feature.name(), feature.description()
+        "All brokers need the feature {feature}, and broker {broker} lacks it; upgrade that broker and start it, \
+         or reassign its replicas if it is lost."
     )]
-    Unsupported { feature: Feature, broker: BrokerId },
+    Unsupported { feature: &'static str, broker: BrokerId },
     #[error(transparent)]
     Registry(#[from] RegistryError),
 }
 
-impl FeatureError {
-    /// For a request to a coordinator, which clients retry.
-    pub fn unavailable(self) -> AdminError {
-        AdminError::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, self.to_string())
-    }
-
-    /// For a config that needs the feature.
-    pub(super) fn invalid_config(self) -> AdminError {
-        match self {
-            Self::Unsupported { .. } => AdminError::new(ErrorCode::INVALID_CONFIG, self.to_string()),
-            Self::Registry(error) => error.into(),
-        }
-    }
-}
-
-/// The node that finalizes a feature whose state is in the registry, and must be served from then on.
-const fn marker(feature: Feature) -> Option<&'static str> {
-    match feature {
-        Feature::GroupTypes => Some(path::GROUP_CONFIGS),
-        Feature::Transactions => Some(path::TRANSACTIONS),
-        _ => None,
-    }
-}
-
 impl Admin {
-    /// Succeeds if `feature` is finalized, or if all live brokers and all stopped ones that hold replicas
-    /// support it. That finalizes a feature that has a marker.
+    /// Succeeds if the live brokers of `view` name `feature`, and the stopped ones that hold replicas did so
+    /// in their last run. A broker that has never run, as after an import, doesn't count.
     #[boxed]
-    pub async fn require(&self, feature: Feature) -> Result<(), FeatureError> {
-        if self.is_finalized(feature) {
+    pub async fn require(&self, view: &View, feature: &'static str) -> Result<(), FeatureError> {
+        if let Some(broker) = view.brokers.keys().copied().find(|id| view.lacks(*id, feature)) {
+            return Err(FeatureError::Unsupported { feature, broker });
+        }
+
+        for &broker in view.replica_counts.keys().filter(|id| !view.brokers.contains_key(id)) {
+            let Some(node) = self.registry.session().get(&path::lives(broker)).await? else { continue };
+            let last_run = LifeRecord::from_bytes(&node.data);
+            if !last_run.is_ok_and(|last| last.features().any(|had| had == feature)) {
+                return Err(FeatureError::Unsupported { feature, broker });
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the parent of all group configs, before a share group, a streams group or a group config is
+    /// first used. Brokers of 0.7.0 and 0.8.0 take that node to mean that they must serve all three.
+    ///
+    /// # Errors
+    ///
+    /// `COORDINATOR_NOT_AVAILABLE`, which clients retry.
+    #[boxed]
+    pub async fn finalize_group_types(&self) -> Result<(), AdminError> {
+        if self.are_group_types_finalized.load(Ordering::Relaxed) {
             return Ok(());
         }
 
         let session = self.registry.session();
-        let view = self.metadata.view();
-        let Some(marker) = marker(feature) else { return self.check_support(&view, feature).await };
-        if session.get_latest(marker).await?.is_none() {
-            // A view without this broker may lack others too.
-            if !view.brokers.contains_key(&self.me) {
-                return Err(RegistryError::Expired.into());
-            }
-            self.check_support(&view, feature).await?;
-            match feature {
-                Feature::Transactions => self.registry.enable_transactions().await?,
-                _ => session.create_if_absent(marker, b"").await?,
-            }
+        let unavailable =
+            |error: RegistryError| AdminError::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, error.to_string());
+        if session.get_latest(path::GROUP_CONFIGS).await.map_err(unavailable)?.is_none() {
+            session.create_if_absent(path::GROUP_CONFIGS, b"").await.map_err(unavailable)?;
         }
 
-        self.finalized.fetch_or(1 << feature as u32, Ordering::Relaxed);
+        self.are_group_types_finalized.store(true, Ordering::Relaxed);
         Ok(())
     }
-
-    /// Whether an earlier [`Admin::require`] has found or written the feature's marker.
-    pub fn is_finalized(&self, feature: Feature) -> bool {
-        self.finalized.load(Ordering::Relaxed) & (1 << feature as u32) != 0
-    }
-
-    /// Whether to tell clients of a feature that its first use finalizes, without a read of the registry.
-    pub fn is_offered(&self, feature: Feature) -> bool {
-        self.is_finalized(feature) || live_broker_without(&self.metadata.view(), feature.name()).is_none()
-    }
-
-    /// Checks the brokers as [`Admin::require`] does, and finalizes nothing.
-    #[boxed]
-    pub async fn check_support(&self, view: &View, feature: Feature) -> Result<(), FeatureError> {
-        match self.broker_without(view, feature.name()).await? {
-            Some(broker) => Err(FeatureError::Unsupported { feature, broker }),
-            None => Ok(()),
-        }
-    }
-
-    /// A live broker without this name in its registration, or a holder of replicas that last ran without it.
-    /// One that has never run, as after an import, doesn't count.
-    pub(super) async fn broker_without(
-        &self,
-        view: &View,
-        name: &str,
-    ) -> Result<Option<BrokerId>, RegistryError> {
-        if let Some(live) = live_broker_without(view, name) {
-            return Ok(Some(live));
-        }
-
-        for id in view.replica_counts.keys().filter(|id| !view.brokers.contains_key(id)) {
-            let Some(node) = self.registry.session().get(&path::lives(*id)).await? else { continue };
-            if !LifeRecord::from_bytes(&node.data).is_ok_and(|last| last.features().any(|had| had == name)) {
-                return Ok(Some(*id));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Requires the features that a change of configs turns on; a new topic had no configs.
-    pub(super) async fn require_for_configs(
-        &self,
-        before: &Configs,
-        after: &Configs,
-    ) -> Result<(), AdminError> {
-        for key in TOPIC_KEYS.iter().chain(GROUP_KEYS) {
-            if let Some(feature) = key.required_feature(before, after) {
-                self.require(feature).await.map_err(FeatureError::invalid_config)?;
-            }
-        }
-        Ok(())
-    }
-}
-
-fn live_broker_without(view: &View, name: &str) -> Option<BrokerId> {
-    view.brokers.keys().copied().find(|id| view.lacks(*id, name))
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use loggos_config::keys::group::loggos_share_retention_hold_topics as HELD_TOPICS;
-    use loggos_config::keys::topic::{confluent_value_schema_validation, loggos_schema_validation};
+    use loggos_config::Configs;
     use loggos_protocol::ids::TopicName;
     use loggos_registry::Registry;
     use tokio::sync::watch;
 
     use super::*;
-    use crate::features::{SUPPORTED, TIER_STORE};
+    use crate::features::TIER_STORE;
     use crate::metadata::ReplicaCounts;
     use crate::registry_races::{broker_with, two_sessions};
 
@@ -167,51 +96,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_feature_waits_for_live_and_stopped_brokers_and_tiering_for_a_shared_store() {
+    async fn a_feature_waits_for_live_and_stopped_brokers_and_tiering_for_a_shared_store() {
+        const NEXT: &str = "loggos.next";
         let dir = tempfile::tempdir().expect("a directory");
         let (coordinator, _, registry) = two_sessions(&dir).await;
-        let new: Vec<&str> = SUPPORTED.iter().map(|(name, _)| *name).collect();
-        // Broker 2 last ran an old version, 3 this one, and 4 never ran.
-        let upgraded = format!(r#"{{"version":1,"life":"a","features":{new:?}}}"#);
+        // Broker 2 last ran a version that recorded no features, 3 one with the feature, and 4 never ran.
+        let upgraded = format!(r#"{{"version":1,"life":"a","features":["{NEXT}"]}}"#);
         for (node, data) in [("", ""), ("/2", ""), ("/3", &upgraded)] {
             let path = format!("{}{node}", path::BROKER_LIVES);
             registry.session().create_if_absent(&path, data.as_bytes()).await.expect("a node");
         }
-        let mixed = [admin(&registry, &[&new, &[]], &[]), admin(&registry, &[&new], &[2, 3])];
-        for &feature in Feature::ALL {
-            for admin in &mixed {
-                let error = admin.require(feature).await.expect_err("an old broker").to_string();
-                assert!(error.contains("broker 2 lacks it") && !admin.is_finalized(feature), "{error}");
-            }
-            admin(&registry, &[&new], &[3, 4]).require(feature).await.expect("all support it");
-            let stays = matches!(feature, Feature::GroupTypes | Feature::Transactions);
-            assert_eq!(mixed[0].require(feature).await.is_ok(), stays, "{feature:?}");
+
+        for (admin, expected) in [
+            (admin(&registry, &[&[NEXT], &[]], &[]), Some(2)),
+            (admin(&registry, &[&[NEXT]], &[2, 3]), Some(2)),
+            (admin(&registry, &[&[NEXT]], &[3, 4]), None),
+        ] {
+            let lacking = match admin.require(&admin.metadata.view(), NEXT).await {
+                Ok(()) => None,
+                Err(FeatureError::Unsupported { broker, .. }) => Some(broker.raw()),
+                Err(error) => panic!("{error}"),
+            };
+            assert_eq!(lacking, expected);
         }
 
         let none = Configs::new();
-        let on = |key: &str| Configs::from([(key.to_owned(), true.to_string())]);
-        let validated = on(confluent_value_schema_validation.name);
-        let rejected = mixed[1].require_for_configs(&none, &validated).await;
-        assert_eq!(rejected.map_err(|error| error.code), Err(ErrorCode::INVALID_CONFIG));
-        assert_eq!(mixed[1].require_for_configs(&validated, &validated).await, Ok(()));
-        let off = Configs::from([(confluent_value_schema_validation.name.to_owned(), false.to_string())]);
-        assert_eq!(mixed[1].require_for_configs(&validated, &off).await, Ok(()));
-        let released = admin(&registry, &[&new, &[Feature::SchemaValidation.name()]], &[]);
-        let payload = Configs::from([(loggos_schema_validation.name.to_owned(), "payload".to_owned())]);
-        assert_eq!(released.require_for_configs(&none, &validated).await, Ok(()));
-        assert!(released.require_for_configs(&none, &payload).await.is_err());
-        assert!(mixed[1].require_for_configs(&none, &on(HELD_TOPICS.name)).await.is_err());
-        assert_eq!(mixed[1].require_for_configs(&on(HELD_TOPICS.name), &none).await, Ok(()));
-
-        let shared = [&new[..], &[TIER_STORE]].concat();
-        let tiered = on("remote.storage.enable");
+        let tiered = Configs::from([("remote.storage.enable".to_owned(), true.to_string())]);
         for (admin, expected) in [
-            (admin(&registry, &[&new], &[]), "Ok"),
-            (admin(&registry, &[&shared, &shared], &[]), "Ok"),
-            (admin(&registry, &[&shared, &new], &[]), "Ok"),
-            (admin(&registry, &[&new, &new], &[]), "broker 1 has none"),
-            (admin(&registry, &[&shared], &[3]), "broker 3 has none"),
-            (admin(&registry, &[&new, &[]], &[]), "broker 2 lacks it"),
+            (admin(&registry, &[&[]], &[]), "Ok"),
+            (admin(&registry, &[&[TIER_STORE], &[TIER_STORE]], &[]), "Ok"),
+            (admin(&registry, &[&[TIER_STORE], &[]], &[]), "Ok"),
+            (admin(&registry, &[&[], &[]], &[]), "broker 1 has none"),
+            (admin(&registry, &[&[TIER_STORE]], &[3]), "broker 3 has none"),
         ] {
             let outcome = format!("{:?}", admin.check_tiering(&TopicName::new("t"), &none, &tiered).await);
             assert!(outcome.contains(expected), "{outcome}");

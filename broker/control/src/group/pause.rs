@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use loggos_protocol::ids::{BrokerId, MemberId};
+use loggos_protocol::ids::MemberId;
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
 
 use super::classic::member::Member;
@@ -41,8 +41,6 @@ pub(super) enum Obstacle {
          a consumer that assigns partitions itself would read on"
     )]
     Standalone,
-    #[error("all brokers must run Loggos 0.6.0 or later, and broker {0} does not")]
-    OutdatedBroker(BrokerId),
 }
 
 impl Obstacle {

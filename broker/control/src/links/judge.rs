@@ -9,7 +9,6 @@ use loggos_planner::BrokerState;
 use loggos_protocol::ids::BrokerId;
 
 use super::choice::choose;
-use crate::features::LINKS;
 use crate::metadata::{Link, LinkVerdict, View};
 
 /// How long a link must work before it is relied on again: twice as long after each relapse. The first time
@@ -76,8 +75,6 @@ impl Judge {
         let mut links = &view.failing_links() | &recorded.links;
         // A stored verdict may have any pair of numbers.
         links.retain(|link| link.is_between_two());
-        // A broker that was rolled back is no longer probed.
-        links.retain(|link| !link.ends().iter().any(|end| view.lacks(*end, LINKS)));
 
         self.histories.retain(|_, history| now.duration_since(history.bad_at) < FORGET_AFTER);
 

@@ -186,7 +186,7 @@ impl LinkWatcher {
     /// No verdict is unsafe. It only says whom to prefer, and each move is fenced as after a broker's start.
     async fn record(&self, view: &View, verdict: &LinkVerdict) {
         let Some(controller) = view.controller else { return };
-        let deposes = verdict.demoted.contains(&controller) && view.all_know_links();
+        let deposes = verdict.demoted.contains(&controller);
         let is_due = deposes || (controller == self.me && *verdict != view.links.verdict);
         if !is_due {
             return;

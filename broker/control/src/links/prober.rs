@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use super::probe::{Connections, Outcome, probe};
 use super::suspicions::{PAUSE, Suspicion, Suspicions};
 use crate::dialer::{Dialer, Symptom};
-use crate::features::LINKS;
 use crate::metadata::{LinkFailure, Metadata, View};
 
 /// The pause between two turns of routine probes.
@@ -133,7 +132,7 @@ impl Prober {
     /// Probes the peers that are new in `view`, or newly suspected, and forgets those that have left.
     fn follow(&mut self, view: &View) {
         let me = self.me;
-        let is_peer = |id: &BrokerId| *id != me && view.brokers.contains_key(id) && !view.lacks(*id, LINKS);
+        let is_peer = |id: &BrokerId| *id != me && view.brokers.contains_key(id);
         self.peers.retain(|id, _| is_peer(id));
         self.suspicions.retain(|id| is_peer(&id));
         self.unreachable.send_if_modified(|unreachable| {

@@ -17,7 +17,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::features::SUPPORTED;
+use crate::features::BASELINE;
 use crate::registry_races::two_sessions;
 
 const BROKERS: i32 = 4;
@@ -28,7 +28,7 @@ const EPOCHS_PER_TOPIC: i32 = 10_000;
 async fn register(registry: &Registry, id: BrokerId, retention: &str) -> BrokerEpoch {
     let published = agreement::published(&[("log.retention.ms".into(), retention.into())].into());
     let record = BrokerRecord::plaintext(&format!("host-{id}-{retention}"), 9092, None, 0);
-    let record = record.with_features(SUPPORTED).with_topic_defaults(published);
+    let record = record.with_features(BASELINE).with_topic_defaults(published);
 
     let lives = registry.number(id).await.expect("a count").lives;
     registry.begin_life(id, &record, ("life", lives)).await.expect("a response").expect("a vacant id")

@@ -10,7 +10,6 @@ use loggos_registry::{Op, Registry, RegistryError};
 use serde::{Deserialize, Serialize};
 
 use super::{TopicView, View};
-use crate::features::LINKS;
 
 /// The node of the verdict. Its children are the reports.
 pub(super) const ROOT: &str = "/brokers/links";
@@ -183,10 +182,9 @@ impl View {
         failing
     }
 
-    /// Whether a broker is demoted for a bad link. An older controller would not move its partitions.
+    /// Whether a broker is demoted for a bad link.
     pub fn is_demoted(&self, broker: BrokerId) -> bool {
         self.links.verdict.demoted.contains(&broker)
-            && self.controller.is_none_or(|controller| !self.lacks(controller, LINKS))
     }
 
     /// Whether two brokers have a bad link, for which one of them is demoted.
@@ -211,17 +209,10 @@ impl View {
         is_cut_off(follower) && partition.isr.iter().filter(remains).count() >= needed
     }
 
-    /// Whether all live brokers know of demotion. An older one would choose other coordinators.
-    pub fn all_know_links(&self) -> bool {
-        self.brokers.values().all(|broker| broker.features.contains(LINKS))
-    }
-
     /// Whether a broker leaves groups, transactional ids and the controller's role to the others.
     pub fn yields_coordination(&self, broker: BrokerId) -> bool {
         let demoted = &self.links.verdict.demoted;
-        demoted.contains(&broker)
-            && self.all_know_links()
-            && self.brokers.keys().any(|id| !demoted.contains(id))
+        demoted.contains(&broker) && self.brokers.keys().any(|id| !demoted.contains(id))
     }
 
     /// The brokers among which groups are spread.
@@ -281,10 +272,9 @@ pub(crate) mod tests {
     pub(crate) const C: BrokerId = BrokerId::new(3);
     const EPOCH: BrokerEpoch = BrokerEpoch::new(1);
 
-    /// Brokers from 1 on, of this version.
+    /// Brokers from 1 on.
     pub(crate) fn cluster(brokers: i32) -> View {
-        let features = Vec::from_iter(crate::features::SUPPORTED.iter().map(|(name, _)| *name));
-        let brokers = (1..=brokers).map(|id| (BrokerId::new(id), broker_with(&features)));
+        let brokers = (1..=brokers).map(|id| (BrokerId::new(id), broker_with(&[])));
         View { brokers: brokers.collect(), ..View::default() }
     }
 
@@ -336,7 +326,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn coordinators_avoid_a_bad_link_once_all_brokers_know_of_it() {
+    fn coordinators_avoid_a_bad_link() {
         let mut view = cluster(3);
         let coordinators =
             |view: &View| (Vec::from_iter(view.group_coordinators()), view.transaction_coordinators());
@@ -346,8 +336,6 @@ pub(crate) mod tests {
         demote(&mut view, &[A, C]);
         assert_eq!(coordinators(&view), (vec![A, C], vec![A, C]));
 
-        view.brokers.insert(A, broker_with(&[]));
-        assert_eq!(coordinators(&view), (vec![A, B, C], vec![A, B, C]));
         view.brokers.retain(|id, _| *id == B);
         assert_eq!(coordinators(&view), (vec![B], vec![B]), "the last broker coordinates all");
     }

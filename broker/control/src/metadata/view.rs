@@ -255,7 +255,7 @@ impl View {
         if Bug::IgnoresMinInSync.is_planted() { 1 } else { configured.unwrap_or(1) }
     }
 
-    /// Whether a live broker is of a version without this feature.
+    /// Whether a live broker's registration lacks this feature.
     pub fn lacks(&self, broker: BrokerId, feature: &str) -> bool {
         self.brokers.get(&broker).is_some_and(|known| !known.features.contains(feature))
     }

@@ -22,7 +22,6 @@ use loggos_registry::{RegistryError, StoredTransaction, clock};
 
 use super::routing;
 use super::service::{Command, Transactions, unavailable};
-use crate::features::Feature;
 use crate::metadata::View;
 
 loggos_metrics::declare! {
@@ -124,8 +123,7 @@ impl Transactions {
             }
 
             if must_scan {
-                let is_scanned = self.admin.require(Feature::Transactions).await.is_ok()
-                    && self.take_inventory().await.is_ok();
+                let is_scanned = self.take_inventory().await.is_ok();
                 self.needs_scan.fetch_or(!is_scanned || !is_routine, Ordering::Relaxed);
                 if is_scanned {
                     interval = if has_changed { RESCAN_AFTER } else { SCAN_EVERY };

@@ -4,18 +4,12 @@ use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::transaction::Participant;
 
 use super::machine::Destination;
-use crate::features::TRANSACTION_VERSION;
 use crate::group::ownership::routing::coordinator_of;
 use crate::metadata::View;
 
-/// The brokers that coordinate transactions, and support them.
-pub(super) fn candidates(view: &View) -> impl Iterator<Item = BrokerId> {
-    view.transaction_coordinators().into_iter().filter(move |id| !view.lacks(*id, TRANSACTION_VERSION))
-}
-
 /// The coordinator of all ids in a bucket, by rendezvous hashing.
 pub(super) fn coordinator_of_bucket(view: &View, bucket: &str) -> Option<BrokerId> {
-    coordinator_of(candidates(view), bucket)
+    coordinator_of(view.transaction_coordinators().into_iter(), bucket)
 }
 
 /// Where a participant's marker goes; `None` while no live broker is responsible for it.

@@ -19,7 +19,6 @@ use super::machine::{Operation, Reply, Request};
 use super::peers::Peers;
 use super::routing;
 use crate::controller::Admin;
-use crate::features::Feature;
 use crate::group::ownership::table::Groups;
 use crate::metadata::{Metadata, View};
 
@@ -99,15 +98,7 @@ impl Transactions {
         (Arc::new(transactions), queue)
     }
 
-    /// Whether the cluster has finalized `transaction.version`.
-    pub fn is_enabled(&self) -> bool {
-        self.admin.is_finalized(Feature::Transactions)
-    }
-
     pub fn coordinator(&self, view: &View, id: &TransactionalId) -> Option<BrokerId> {
-        if !self.is_enabled() {
-            return None;
-        }
         routing::coordinator_of_bucket(view, &path::transaction_bucket(id))
     }
 

@@ -55,11 +55,6 @@ impl SharePartition {
         }
     }
 
-    /// Sets whether writes include the pending batch, which release 0.2.0 takes for corruption.
-    pub const fn set_stores_pending(&mut self, stores_pending: bool) {
-        self.stores_pending = stores_pending;
-    }
-
     /// Makes the letters that have `fates` the pending batch. Returns the sequence that must be durable
     /// before it is sent, or `None` if one of its records was redriven meanwhile.
     pub fn prepare_letters(

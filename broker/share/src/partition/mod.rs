@@ -119,7 +119,6 @@ pub struct SharePartition {
     kept_locks: KeptLocks,
     /// The batch of dead letters that its target may have already. All its records are archiving.
     pending: Option<PendingLetters>,
-    stores_pending: bool,
     writer: Writer,
 }
 
@@ -149,7 +148,6 @@ impl SharePartition {
             runs,
             kept_locks: KeptLocks::default(),
             pending,
-            stores_pending: true,
             writer,
         };
 
@@ -556,7 +554,7 @@ impl SharePartition {
         let head = Stored {
             leader_epoch: self.leader_epoch,
             end_epoch: self.end_epoch,
-            pending: if self.stores_pending { self.pending.clone() } else { None },
+            pending: self.pending.clone(),
             ..Stored::starting_at(self.end)
         };
         Some(self.writer.take(head, &self.runs))

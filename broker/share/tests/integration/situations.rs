@@ -256,23 +256,6 @@ fn a_letter_has_its_true_cause_after_a_failover_while_archiving() {
 }
 
 #[test]
-fn pending_letters_stay_in_memory_while_an_older_broker_may_take_over() {
-    let mut queue = Queue::new(10, Policy { has_dead_letters: true, ..POLICY });
-    queue.fetch("a", 1);
-    queue.finish("a", 0..1, REJECT);
-    queue.write();
-    queue.state.set_stores_pending(false);
-    let letters = queue.state.letters(10);
-    queue
-        .state
-        .prepare_letters(&letters, &[Fate::DeadLettered], PRODUCER, SEQUENCE)
-        .expect("it is archiving");
-    queue.write();
-    assert_eq!(queue.stored().pending, None);
-    assert!(queue.state.letters(10).pending.is_some(), "a retry keeps its sequence");
-}
-
-#[test]
 fn a_new_leader_repeats_exactly_the_pending_letters_unless_they_are_redriven_or_truncated() {
     let mut queue = Queue::new(10, Policy { has_dead_letters: true, ..POLICY });
     queue.fetch("a", 4);

@@ -33,7 +33,6 @@ use tokio::sync::watch;
 
 use super::{Ownership, TaskError, Tier, blocking};
 use crate::config::keys::topic::remote_storage_enable;
-use crate::controller::Admin;
 use crate::metadata::{Metadata, TopicView};
 use crate::partition::remote_log::TieringError;
 
@@ -95,7 +94,6 @@ pub struct Backup {
     tier: Arc<Tier>,
     me: BrokerId,
     metadata: Metadata,
-    admin: Admin,
     trust: Trust,
     seen: watch::Sender<Seen>,
     /// Held during a check of the ownership, so that an earlier verdict never replaces a later one.
@@ -105,12 +103,11 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub fn new(tier: Arc<Tier>, me: BrokerId, metadata: Metadata, admin: Admin, trust: Trust) -> Self {
+    pub fn new(tier: Arc<Tier>, me: BrokerId, metadata: Metadata, trust: Trust) -> Self {
         Self {
             tier,
             me,
             metadata,
-            admin,
             trust,
             seen: watch::Sender::default(),
             checked: Default::default(),

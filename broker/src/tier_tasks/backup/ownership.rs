@@ -16,7 +16,6 @@ use loggos_tier::{liveness, walk};
 use tokio::time::Instant;
 
 use super::{Backup, BackupError, POLL_INTERVAL};
-use crate::features::Feature;
 use crate::tier_tasks::Ownership;
 
 /// A check is repeated so often while the catalog changes under it.
@@ -216,7 +215,7 @@ impl Backup {
 
     async fn claim(&self, catalog: Catalog, version: Option<i32>) -> Result<(), BackupError> {
         let registry = &self.tier.registry;
-        if !self.is_controller() || self.admin.require(Feature::Tiering).await.is_err() {
+        if !self.is_controller() {
             return Err(BackupError::Unclaimed);
         }
 

@@ -23,7 +23,6 @@ use tokio::time::Instant;
 
 use super::collection::{self, Collecting, Finished};
 use super::{Backup, BackupError, POLL_INTERVAL};
-use crate::features;
 use crate::partition::remote_log::TieringError;
 use crate::tier_tasks::TaskError;
 
@@ -237,7 +236,7 @@ impl Backup {
         Ok(Some(credentials.secret().clone()))
     }
 
-    /// Waits for the reports of those `leaders` that live and can write one.
+    /// Waits for the reports of those `leaders` that live.
     async fn reports(
         &self,
         round: u64,
@@ -248,10 +247,11 @@ impl Backup {
         let mut reports = BTreeMap::new();
         loop {
             let view = self.metadata.view();
-            let is_awaited =
-                |id: &BrokerId| view.brokers.contains_key(id) && !view.lacks(*id, features::TIER);
-            let missing: Vec<_> =
-                leaders.iter().copied().filter(|id| is_awaited(id) && !reports.contains_key(id)).collect();
+            let missing: Vec<_> = leaders
+                .iter()
+                .copied()
+                .filter(|id| view.brokers.contains_key(id) && !reports.contains_key(id))
+                .collect();
             if missing.is_empty() || began.elapsed() >= REPORT_DEADLINE || !self.is_controller() {
                 return Ok(reports);
             }

@@ -21,21 +21,15 @@ const REQUEST_RESERVE: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
-    is_allowed: bool,
     has_parent: bool,
     names: BTreeMap<MemberId, Vec<String>>,
 }
 
 impl GroupNodes {
     /// Whether a member's value is too large for one node.
-    pub fn needs_pieces(&self, member: &MemberId, value: &[u8]) -> bool {
+    fn needs_pieces(&self, member: &MemberId, value: &[u8]) -> bool {
         let paths = path::group(&self.group).len() + path::member(&self.group, member).len();
         paths + value.len() + REQUEST_RESERVE > REQUEST_BYTES_MAX
-    }
-
-    /// Lets [`GroupStore::keep_group`] split such values, which all brokers must be able to read.
-    pub const fn allow_pieces(&mut self) {
-        self.pieces.is_allowed = true;
     }
 
     /// Appends the operations that set or delete a member. They are taken to succeed: after a failure the
@@ -53,9 +47,7 @@ impl GroupNodes {
         let path = path::member(&self.group, member);
         let obsolete = self.pieces.names.remove(member);
         let data = match value {
-            Some(value) if self.pieces.is_allowed && self.needs_pieces(member, value) => {
-                Some(self.split(member, value, ops)?)
-            }
+            Some(value) if self.needs_pieces(member, value) => Some(self.split(member, value, ops)?),
             whole => whole.cloned(),
         };
 

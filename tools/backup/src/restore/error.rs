@@ -33,8 +33,6 @@ pub enum RestoreError {
     OtherCoordinator(String),
     #[error("the cluster has no live broker")]
     NoBroker,
-    #[error("broker {0} is older than this command, and would drop the pinned snapshots; upgrade it")]
-    OldBroker(BrokerId),
     #[error("broker {broker} has {found}; start all brokers of the new cluster with --tier {url}")]
     OtherStore { broker: BrokerId, found: String, url: String },
     #[error(

@@ -8,7 +8,7 @@ use clap::Args;
 use loggos_client::Isolation;
 use loggos_client::admin::{Admin, ConfigOwner, LATEST};
 use loggos_config::{BrokerConfig, TOPIC_KEYS};
-use loggos_control::features::{TIER_RESTORE, TIER_STORE};
+use loggos_control::features::TIER_STORE;
 use loggos_control::group::offsets_topic;
 use loggos_control::security::audit;
 use loggos_protocol::ids::{BrokerId, TopicPartition};
@@ -100,10 +100,6 @@ impl Target {
     pub async fn brokers(&self, url: &str) -> Result<Brokers, RestoreError> {
         let mut brokers = Brokers::new();
         for (broker, stored) in self.registry.brokers().await? {
-            if !stored.record.features().any(|feature| feature == TIER_RESTORE) {
-                return Err(RestoreError::OldBroker(broker));
-            }
-
             let found = if stored.record.features().any(|feature| feature == TIER_STORE) {
                 let other = self.store_url(broker).await?.filter(|own| normalized(own) != normalized(url));
                 other.map(|other| format!("--tier {other}"))

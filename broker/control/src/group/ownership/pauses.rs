@@ -13,8 +13,6 @@ use loggos_protocol::registry::record::Record;
 use loggos_registry::{RegistryError, clock};
 
 use super::table::{Group, Groups};
-use crate::controller::FeatureError;
-use crate::features::Feature;
 use crate::group::TopicNamePartition;
 use crate::group::event::{Caller, Event};
 use crate::group::offsets::committed::{Offsets, is_current};
@@ -42,31 +40,13 @@ impl Groups {
             locked => locked?,
         };
         if self.pause_in_force(id, &group).is_none() || group.machine.has_released() {
-            let status = self.status_of(id, &group);
-            drop(group);
-            return Ok(self.with_upgrade_obstacle(status).await);
+            return Ok(self.status_of(id, &group));
         }
 
         // No heartbeat may have begun the pause yet, and none comes from static members that are away.
         self.quarantine.catch_async(self.perform(id, group, Event::Tick)).await?;
         let group = self.lock_group(id).await?;
         Ok(self.status_of(id, &group))
-    }
-
-    /// Reports a broker for which the pause's config would be refused, so that no preview promises a pause.
-    async fn with_upgrade_obstacle(&self, mut status: GroupPause) -> GroupPause {
-        let Some(admin) = &self.admin else { return status };
-        if status.until.is_some() || status.obstacle.is_some() {
-            return status;
-        }
-
-        // An error of the registry is left to the change of the config, which makes the same check.
-        let view = self.metadata.view();
-        let support = admin.check_support(&view, Feature::GroupPause).await;
-        if let Err(FeatureError::Unsupported { broker, .. }) = support {
-            status.obstacle = Some(Obstacle::OutdatedBroker(broker).to_string());
-        }
-        status
     }
 
     /// Why a group can't be paused, as far as the registry shows it. Any broker may call this.

@@ -6,11 +6,9 @@ use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::MemberId;
 use loggos_protocol::registry::record::Record;
-use loggos_registry::{GroupChange, GroupNodes, RegistryError, clock};
+use loggos_registry::{GroupChange, RegistryError, clock};
 
 use super::table::{Group, Groups, IN_USE};
-use crate::controller::FeatureError;
-use crate::features::Feature;
 use crate::group::TopicNamePartition;
 use crate::group::machine::Machine;
 use crate::group::offsets::committed::Committed;
@@ -62,20 +60,10 @@ impl Groups {
 
         let committed = Arc::clone(&group.committed);
         let unconfirmed = Unconfirmed(Some(&committed));
-        let is_supported = self.allow_large_members(&mut group.nodes, &change_of_nodes).await?;
         // The write raises the version that offset commits require. With this lock the committer waits for
         // the new version, and doesn't take it for another broker's claim.
         let _changing = committed.changing.lock().await;
-        match self.store.keep_group(&mut group.nodes, &change_of_nodes).await {
-            // A retry succeeds after the upgrade, so the member must not get a fatal error.
-            Err(error) if !is_supported && error.is_permanent() => {
-                tracing::warn!(%error, "a large member waits for the upgrade");
-                return Err(RegistryError::Other {
-                    reason: "not all brokers can read a split member".into(),
-                });
-            }
-            written => written?,
-        }
+        self.store.keep_group(&mut group.nodes, &change_of_nodes).await?;
         unconfirmed.confirm();
 
         if group.head.pause == PauseStage::Running && change.head.pause != PauseStage::Running {
@@ -102,34 +90,6 @@ impl Groups {
         group.is_empty_since_assumed = false;
         group.in_use_until = group.in_use_until.max(now + grace);
         Ok(())
-    }
-
-    /// Lets the change's large members be split, if all brokers can read that. Returns false if not.
-    async fn allow_large_members(
-        &self,
-        nodes: &mut GroupNodes,
-        change: &GroupChange,
-    ) -> Result<bool, RegistryError> {
-        if !change
-            .members
-            .iter()
-            .any(|(id, value)| value.as_ref().is_some_and(|value| nodes.needs_pieces(id, value)))
-        {
-            return Ok(true);
-        }
-
-        let supported = match &self.admin {
-            Some(admin) => admin.require(Feature::LargeMembers).await,
-            None => Ok(()),
-        };
-        let is_supported = supported.is_ok();
-        match supported {
-            Ok(()) => nodes.allow_pieces(),
-            Err(FeatureError::Registry(error)) => return Err(error),
-            // It may just fit into one node; otherwise the session rejects it.
-            Err(error) => tracing::warn!(%error, "a group's large member can't be split"),
-        }
-        Ok(is_supported)
     }
 }
 

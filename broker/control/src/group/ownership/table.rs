@@ -27,7 +27,6 @@ use super::inventory::{Inventory, Summary};
 use super::liveness::{HasLease, Liveness};
 use super::routing::coordinator_of;
 use super::slot::{Slot, SlotGuard};
-use crate::controller::Admin;
 use crate::group::activity::Activity;
 use crate::group::assignor::Topics;
 use crate::group::config::{GroupConfig, config_of};
@@ -167,8 +166,6 @@ pub struct Groups {
     pub configs: CurrentConfigs,
     /// Shared with the transaction coordinator and the delivery to share groups.
     pub quarantine: Arc<Quarantine>,
-    /// Gates features. A simulation has none, and all its brokers are of this version.
-    pub(super) admin: Option<Admin>,
     /// The loaded groups. It is locked before `inventory`.
     pub(super) slots: Mutex<HashMap<GroupId, Slot<Group>>>,
     pub(super) inventory: Mutex<Inventory>,
@@ -204,7 +201,6 @@ impl Groups {
             metadata,
             configs,
             quarantine: Arc::default(),
-            admin: None,
             slots: Mutex::default(),
             topics: Mutex::default(),
             inventory: Mutex::default(),
@@ -214,11 +210,6 @@ impl Groups {
             loaded_shares: Arc::default(),
             next: AtomicU64::new(0),
         }
-    }
-
-    /// Makes new formats wait until all brokers can read them.
-    pub fn with_admin(self, admin: Admin) -> Self {
-        Self { admin: Some(admin), ..self }
     }
 
     pub fn with_quarantine(self, quarantine: Quarantine) -> Self {

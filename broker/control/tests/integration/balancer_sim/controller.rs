@@ -135,15 +135,7 @@ impl Controller {
         let stalls = self.stalls.entry(view.brokers[&round.broker].epoch).or_default();
         stalls.observe(view, &reports, world.now);
 
-        let inputs = Inputs {
-            view,
-            reports: &reports,
-            history,
-            stalls,
-            settings: SETTINGS,
-            older_broker: None,
-            now: world.now,
-        };
+        let inputs = Inputs { view, reports: &reports, history, stalls, settings: SETTINGS, now: world.now };
         self.last_plan = decision::decide(inputs).plan;
         for obstacle in &self.last_plan.obstacles {
             reached(format_args!("{:?}", obstacle.cause), 1);

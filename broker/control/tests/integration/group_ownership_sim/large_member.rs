@@ -30,11 +30,9 @@ fn run<T>(tree: &Arc<Mutex<Tree>>, steps: usize, work: impl AsyncFnOnce(&GroupSt
 }
 
 async fn claim(store: &GroupStore) -> GroupNodes {
-    let Ok(Claim::New(mut nodes) | Claim::Ours { mut nodes, .. }) = store.claim_group(&"g".into()).await
-    else {
+    let Ok(Claim::New(nodes) | Claim::Ours { nodes, .. }) = store.claim_group(&"g".into()).await else {
         panic!("the claim fails")
     };
-    nodes.allow_pieces();
     nodes
 }
 
