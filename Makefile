@@ -237,14 +237,11 @@ interop-schemas: interop-setup
 interop-clients: interop-setup
 	$(CARGO) test $(E2E) -- --ignored --nocapture real_input apache_kafka_ interop_
 
-# Clusters of the last release, and of older ones, upgrade one server at a time; those of the last one also go back (root).
+# Clusters of the last release upgrade one server at a time, and go back; older ones upgrade with all servers stopped (root).
 .PHONY: upgrades
 upgrades: setup
 	$(LAST_RELEASE) \
-	$(call released,LOGGOS_RELEASED_BINARY_C12D2DA,c12d2da) \
 	$(call released,LOGGOS_RELEASED_BINARY_56F79CE,56f79ce) \
-	$(call released,LOGGOS_RELEASED_BINARY_C5D2196,c5d2196) \
-	$(call released,LOGGOS_RELEASED_BINARY_42BA16D,42ba16d) \
 	$(call released,LOGGOS_RELEASED_BINARY_E2F3FBE,e2f3fbe) \
 	$(CARGO) test $(E2E) -- --ignored --nocapture ::upgrade_
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use loggos_harness::brokers::{Brokers, batch_of};
 use loggos_harness::wire::{Client, name};
-use loggos_harness::{Release, STEADY, Server, binary, released_binary};
+use loggos_harness::{STEADY, Server};
 use loggos_protocol::kafka::messages::MetadataRequest;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 
@@ -122,20 +122,6 @@ fn the_record_of_an_earlier_stop_keeps_no_epoch() {
     server.kill();
     fs::write(&age, earlier).expect("an age");
     assert_eq!(restart_and_produce(&mut server), (2, 1));
-}
-
-#[test]
-#[ignore = "needs the binary of 56f79ce: make upgrades"]
-fn upgrade_and_downgrade_each_end_the_epoch() {
-    let Some(released) = released_binary(Release::V0_4) else { return };
-    let mut server = lone_server();
-    server.stop();
-    server.binary = released;
-    assert_eq!(restart_and_produce(&mut server), (1, 1));
-
-    server.stop();
-    server.binary = binary();
-    assert_eq!(restart_and_produce(&mut server), (2, 2));
 }
 
 #[test]

@@ -103,9 +103,6 @@ impl World {
             "loggos.tier.snapshot.interval.ms=2000",
         ];
         let tiering = if is_tiered { &tiering[..] } else { &[] };
-        // A release without share groups rejects the setting.
-        let short_locks = ["--set", "group.share.min.record.lock.duration.ms=1000"];
-        let short_locks = if release != Some(Release::E2f3fbe) { &short_locks[..] } else { &[] };
 
         // Servers know each other by name. The clients in this process can't see those names.
         let hosts_file = shelf.path().join(HOSTS);
@@ -138,6 +135,7 @@ impl World {
                     // Tests wait for every preferred leader, also the last tenth.
                     ["--set", "leader.imbalance.per.broker.percentage=0"],
                     ["--set", "log.cleaner.backoff.ms=500"],
+                    ["--set", "group.share.min.record.lock.duration.ms=1000"],
                     ["--set", "default.replication.factor=3"],
                     ["--set", "min.insync.replicas=2"],
                     // Shorter than most faults, so that followers also leave the ISR by lag.
@@ -146,7 +144,7 @@ impl World {
                 let data_dir = images[at].path().join("data");
                 let for_clients = addresses.kafka.to_string();
                 let for_brokers = format!("{}:9092", names[at]);
-                let mut options = [settings.as_flattened(), tiering, short_locks].concat();
+                let mut options = [settings.as_flattened(), tiering].concat();
                 if schedule::is_drawn() {
                     options.extend(["--advertise", &for_clients, "--replication-advertise", &for_brokers]);
                 }

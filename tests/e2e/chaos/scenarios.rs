@@ -33,10 +33,10 @@ impl Failures {
 }
 
 /// The clients of a run. Each workload includes those before it.
-#[derive(Clone, Copy, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, PartialEq)]
 enum Workload {
     Groups,
-    Transactions,
+    /// Transactions and share groups.
     Queues,
 }
 
@@ -51,7 +51,7 @@ fn survive(
     let target =
         Target { bootstrap: world.bootstrap.clone(), topic: TOPIC.to_owned(), partitions: PARTITIONS };
     let addresses: Vec<_> = world.servers.iter().map(|server| server.addresses().kafka).collect();
-    let transactions = (workload >= Workload::Transactions).then(|| CompactedTransactions::start(&mut world));
+    let transactions = (workload == Workload::Queues).then(|| CompactedTransactions::start(&mut world));
     let mut queues = Vec::new();
     if workload == Workload::Queues {
         for (topic, target) in [(TOPIC, "dlq.chaos"), (compacted_transactions::TOPIC, "dlq.ledger")] {
@@ -139,37 +139,27 @@ fn chaos_of_tiered_topics_loses_nothing() {
 #[test]
 #[ignore = "needs a released binary: make upgrades"]
 fn upgrade_a_released_cluster_upgrades_one_server_at_a_time() {
-    upgrade_under_load(Release::Last, Workload::Queues);
-}
-
-#[test]
-#[ignore = "needs the binary of e2f3fbe: make upgrades"]
-fn upgrade_a_cluster_of_e2f3fbe_upgrades_one_server_at_a_time() {
-    upgrade_under_load(Release::E2f3fbe, Workload::Transactions);
+    replace_under_load((0..3).map(|server| (server, binary())).collect());
 }
 
 #[test]
 #[ignore = "needs a released binary: make upgrades"]
 fn upgrade_of_two_of_three_servers_can_be_taken_back() {
     let Some(released) = released_binary(Release::Last) else { return };
-    replace_under_load(Release::Last, Workload::Queues, upgrade_and_downgrade(&released, &[0, 1]));
+    replace_under_load(upgrade_and_downgrade(&released, &[0, 1]));
 }
 
 #[test]
 #[ignore = "needs a released binary: make upgrades"]
 fn upgrade_of_all_servers_can_be_taken_back() {
     let Some(released) = released_binary(Release::Last) else { return };
-    replace_under_load(Release::Last, Workload::Queues, upgrade_and_downgrade(&released, &[0, 1, 2]));
+    replace_under_load(upgrade_and_downgrade(&released, &[0, 1, 2]));
 }
 
-fn upgrade_under_load(release: Release, workload: Workload) {
-    replace_under_load(release, workload, (0..3).map(|server| (server, binary())).collect());
-}
-
-/// Starts three servers of a release, and restarts one at a time with another binary.
-fn replace_under_load(release: Release, workload: Workload, restarts: Vec<(usize, PathBuf)>) {
-    let Some(world) = World::released(release, 3) else { return };
-    survive(world, 0, workload, |world, progress| {
+/// Starts three servers of the last release, and restarts one at a time with another binary.
+fn replace_under_load(restarts: Vec<(usize, PathBuf)>) {
+    let Some(world) = World::released(Release::Last, 3) else { return };
+    survive(world, 0, Workload::Queues, |world, progress| {
         let work = || {
             let goal = progress() + 3_000;
             eventually("the producers write", || progress() >= goal);

@@ -1,4 +1,5 @@
-//! A secured cluster of the released binary, upgraded one server at a time, and the way back.
+//! A secured cluster of the released binary, upgraded one server at a time, and the way back. Those of older
+//! releases upgrade with all servers stopped.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -10,6 +11,7 @@ use loggos_trust::ClusterSecret;
 use crate::support::downgrade::upgrade_and_downgrade;
 use crate::support::scratch::Scratch;
 use crate::support::secured::{Traffic, wait_until_ready};
+use crate::support::stopped_upgrade::upgrade_with_all_stopped;
 
 fn succeeds(binary: &Path, scratch: &Scratch, line: &str) -> bool {
     let mut command = Command::new(binary);
@@ -32,18 +34,6 @@ fn server(binary: &Path, data_dir: &Path, flags: &str) -> Server {
     server
 }
 
-#[test]
-#[ignore = "needs the released binary: make upgrades"]
-fn upgrade_a_released_secured_cluster_upgrades_one_server_at_a_time() {
-    upgrade_under_traffic(Release::Last);
-}
-
-#[test]
-#[ignore = "needs the binary of e2f3fbe: make upgrades"]
-fn upgrade_a_secured_cluster_of_e2f3fbe_upgrades_one_server_at_a_time() {
-    upgrade_under_traffic(Release::E2f3fbe);
-}
-
 /// Three servers of a release, with the data directories `0` to `2`.
 fn start_secured_cluster(released: &Path, scratch: &Scratch) -> [Server; 3] {
     let peers = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
@@ -57,9 +47,8 @@ fn start_secured_cluster(released: &Path, scratch: &Scratch) -> [Server; 3] {
     servers
 }
 
-fn upgrade_under_traffic(release: Release) {
-    let (Some(released), scratch) = (released_binary(release), Scratch::new()) else { return };
-    let mut servers = start_secured_cluster(&released, &scratch);
+/// Creates two topics, and users of each kind with their files.
+fn create_users(released: &Path, scratch: &Scratch) {
     for command in [
         "topic create orders --partitions 3 --replication-factor 3 --config min.insync.replicas=2",
         "topic create events --partitions 3 --replication-factor 3 --config min.insync.replicas=2",
@@ -70,20 +59,47 @@ fn upgrade_under_traffic(release: Release) {
         "user create ops --admin",
         "registry user create ops --read /solr --certificate",
     ] {
-        assert!(succeeds(&released, &scratch, &format!("{command} --data-dir 0")), "{command}");
+        assert!(succeeds(released, scratch, &format!("{command} --data-dir 0")), "{command}");
     }
-    let traffic = [("orders", "shop"), ("events", "job")]
-        .map(|(topic, user)| Traffic::start(topic, &scratch.path(&format!("{user}.properties"))));
-    let files_work = |server: &Server| {
-        let (kafka, coordinator) =
-            (server.bootstrap(), server.addresses().coordinator.expect("a combined server"));
+}
+
+fn start_users_traffic(scratch: &Scratch) -> [Traffic; 2] {
+    [("orders", "shop"), ("events", "job")]
+        .map(|(topic, user)| Traffic::start(topic, &scratch.path(&format!("{user}.properties"))))
+}
+
+fn assert_files_work(servers: &[Server], scratch: &Scratch) {
+    for server in servers {
+        let kafka = server.bootstrap();
+        let coordinator = server.addresses().coordinator.expect("a combined server");
         for user in ["shop", "job"] {
             scratch.ok(&format!("topic list --bootstrap {kafka} --client-config {user}.properties"));
         }
         for user in ["solr", "nifi"] {
             scratch.ok(&format!("registry set /{user} x --coordinator {coordinator} --client-config {user}-registry/client.properties"));
         }
-    };
+    }
+}
+
+/// The certificate of the registry user `ops` never passes for the Kafka user of that name, and the others'
+/// files outlast a new secret.
+fn assert_logins_stay_apart(servers: &[Server], scratch: &Scratch) {
+    scratch.write("stolen", servers[0].certificate_login(&scratch.path("ops-registry/client.pem")));
+    scratch.run("topic list --client-config stolen", 1, &[]);
+    scratch.ok("registry user delete ops --data-dir 0");
+    scratch.run("topic list --client-config stolen", 1, &[]);
+    scratch.ok("secret replace --yes --data-dir 0");
+    assert_files_work(servers, scratch);
+}
+
+#[test]
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_a_released_secured_cluster_upgrades_one_server_at_a_time() {
+    let (Some(released), scratch) = (released_binary(Release::Last), Scratch::new()) else { return };
+    let mut servers = start_secured_cluster(&released, &scratch);
+    create_users(&released, &scratch);
+    let traffic = start_users_traffic(&scratch);
+
     for upgraded in 0..3 {
         let authority = std::fs::read(servers[upgraded].ca_file()).expect("its authority");
         assert_eq!(servers[upgraded].stop(), Some(0));
@@ -92,28 +108,45 @@ fn upgrade_under_traffic(release: Release) {
         wait_until_ready(&scratch.path("0"), 6);
         assert_eq!(std::fs::read(servers[upgraded].ca_file()).expect("its authority"), authority);
         if upgraded == 0 {
-            match release {
-                Release::Last | Release::V0_6 | Release::V0_4 | Release::V0_3 | Release::V0_2 => {
-                    scratch.ok("secret replace --yes --data-dir 0")
-                }
-                Release::E2f3fbe => scratch.run(
-                    "secret replace --yes --data-dir 0",
-                    1,
-                    &["nothing is changed", "older version"],
-                ),
-            }
+            scratch.ok("secret replace --yes --data-dir 0");
             scratch.ok("secret rotate --data-dir 0");
         }
-        servers.iter().for_each(files_work);
+        assert_files_work(&servers, &scratch);
     }
 
-    scratch.write("stolen", servers[0].certificate_login(&scratch.path("ops-registry/client.pem")));
-    scratch.run("topic list --client-config stolen", 1, &[]);
-    scratch.ok("registry user delete ops --data-dir 0");
-    scratch.run("topic list --client-config stolen", 1, &[]);
-    scratch.ok("secret replace --yes --data-dir 0");
-    servers.iter().for_each(files_work);
+    assert_logins_stay_apart(&servers, &scratch);
     traffic.map(Traffic::stop).iter().for_each(|sent| sent.assert_stored(&servers[0]));
+}
+
+#[test]
+#[ignore = "needs the binary of 56f79ce: make upgrades"]
+fn upgrade_a_stopped_secured_cluster_of_56f79ce_keeps_its_users_and_records() {
+    keep_users_and_records(Release::V0_4);
+}
+
+#[test]
+#[ignore = "needs the binary of e2f3fbe: make upgrades"]
+fn upgrade_a_stopped_secured_cluster_of_e2f3fbe_keeps_its_users_and_records() {
+    keep_users_and_records(Release::E2f3fbe);
+}
+
+fn keep_users_and_records(release: Release) {
+    let (Some(released), scratch) = (released_binary(release), Scratch::new()) else { return };
+    let mut servers = start_secured_cluster(&released, &scratch);
+    create_users(&released, &scratch);
+    let traffic = start_users_traffic(&scratch);
+    assert_files_work(&servers, &scratch);
+    let acknowledged = traffic.map(Traffic::stop);
+    assert!(acknowledged.iter().all(|sent| sent.count > 0));
+    let authority = std::fs::read(servers[0].ca_file()).expect("its authority");
+
+    upgrade_with_all_stopped(&mut servers);
+    wait_until_ready(&scratch.path("0"), 6);
+
+    assert_eq!(std::fs::read(servers[0].ca_file()).expect("its authority"), authority);
+    assert_files_work(&servers, &scratch);
+    assert_logins_stay_apart(&servers, &scratch);
+    acknowledged.iter().for_each(|sent| sent.assert_stored(&servers[0]));
 }
 
 #[test]
@@ -152,17 +185,7 @@ fn upgrade_of_a_secured_cluster_can_be_taken_back_with_its_new_users() {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_a_released_secured_cluster_and_this_version_hand_each_other_the_secret() {
-    hand_each_other_the_secret(Release::Last);
-}
-
-#[test]
-#[ignore = "needs the binary of e2f3fbe: make upgrades"]
-fn upgrade_e2f3fbe_and_this_version_hand_each_other_the_secret() {
-    hand_each_other_the_secret(Release::E2f3fbe);
-}
-
-fn hand_each_other_the_secret(release: Release) {
-    let Some(released) = released_binary(release) else { return };
+    let Some(released) = released_binary(Release::Last) else { return };
     for [first, second] in [[released.clone(), binary()], [binary(), released]] {
         let (scratch, peer) = (Scratch::new(), format!("127.0.0.1:{}", free_port()));
         let joins = format!("--join {peer} --peer-listen 127.0.0.1:{}", free_port());
@@ -172,15 +195,7 @@ fn hand_each_other_the_secret(release: Release) {
         ];
         servers.iter_mut().for_each(Server::restart);
         wait_until_ready(&scratch.path("a"), 4);
-        match release {
-            Release::Last | Release::V0_6 | Release::V0_4 | Release::V0_3 | Release::V0_2 => {
-                scratch.ok("security required --yes --data-dir a")
-            }
-            Release::E2f3fbe => {
-                scratch.run("security required --yes --data-dir a", 1, &["older version"]);
-                scratch.run("security required --yes --force --data-dir a", 0, &["loggos secret replace"]);
-            }
-        }
+        scratch.ok("security required --yes --data-dir a");
         assert!(succeeds(&second, &scratch, "secret rotate --data-dir b"));
         assert!(succeeds(&first, &scratch, "secret rotate --drop-old --data-dir a"));
         let secret = |name: &str| ClusterSecret::read(&scratch.path(name)).expect("a secret");

@@ -1,11 +1,10 @@
 //! Stopped jobs keep their offsets among brokers whose retention and limit of offsets differ.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use loggos_harness::brokers::{Brokers, batch_of};
+use loggos_harness::brokers::Brokers;
 use loggos_harness::cluster::{Cluster, brokers};
-use loggos_harness::{Addresses, Release, STEADY, Server, binary, eventually, released_binary};
+use loggos_harness::{Addresses, Release, STEADY, Server, released_binary};
 use loggos_protocol::kafka::messages::OffsetFetchRequest;
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
 
@@ -13,6 +12,7 @@ use super::error_codes::{code, commit_of, group};
 use super::upgrade::on_coordinator;
 use crate::support::doctor::{Doctor, Kind};
 use crate::support::scratch::Scratch;
+use crate::support::stopped_upgrade::upgrade_with_all_stopped;
 
 const TOPIC: &str = "orders";
 /// Enough that every broker coordinates some.
@@ -87,58 +87,30 @@ fn differing_cluster(released: &std::path::Path, scratch: &Scratch) -> Cluster {
     Cluster { first: Some(first), brokers: vec![start("2", 525_600, 3000, &joins), start("3", 1, 3, &joins)] }
 }
 
-/// Writes records until `is_over`. Returns the acknowledged offsets.
-fn write_until(bootstrap: &str, is_over: &AtomicBool) -> Vec<i64> {
-    let brokers = Brokers::new(bootstrap);
-    let mut acknowledged = Vec::new();
-    while !is_over.load(Ordering::Relaxed) {
-        acknowledged.push(brokers.produce(TOPIC, 0, &batch_of(["order"])));
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    acknowledged
-}
-
 #[test]
-#[ignore = "needs the binary of c12d2da: make upgrades"]
-fn upgrade_of_servers_that_differ_in_the_offsets_limits_loses_no_offset() {
-    let (Some(released), scratch) = (released_binary(Release::V0_6), Scratch::new()) else { return };
+#[ignore = "needs the binary of 56f79ce: make upgrades"]
+fn upgrade_of_stopped_servers_that_differ_in_the_offsets_limits_loses_no_offset() {
+    let (Some(released), scratch) = (released_binary(Release::V0_4), Scratch::new()) else { return };
     let mut cluster = differing_cluster(&released, &scratch);
     let bootstrap = cluster.bootstrap();
     let brokers = Brokers::new(&bootstrap);
     let config = |words: &str| scratch.ok(&format!("config {words} --bootstrap {bootstrap}"));
 
-    // The step that the upgrade from 0.6.0 needs. The jobs follow it, or 0.6.0 would lose their offsets.
+    // The step that this upgrade needs. The jobs follow it, or 0.4.0 would lose their offsets.
     config("set offsets.retention.minutes=525600 loggos.group.offsets.max=3000");
     cluster.create(TOPIC, 1);
     run_jobs(&brokers, "monthly");
     let stopped_at = Instant::now();
 
-    let is_over = std::sync::Arc::new(AtomicBool::new(false));
-    let writer = std::thread::spawn({
-        let (bootstrap, is_over) = (bootstrap.clone(), is_over.clone());
-        move || write_until(&bootstrap, &is_over)
-    });
-    for index in 0..3 {
-        let server = cluster.first.iter_mut().chain(&mut cluster.brokers).nth(index).expect("three servers");
-        assert_eq!(server.stop(), Some(0));
-        server.binary = binary();
-        server.restart();
-        eventually("all replicas are in sync", || cluster.in_sync(TOPIC) == Some(3));
-
-        run_jobs(&brokers, &format!("round{index}"));
-        assert_jobs_have_offsets(&brokers, "monthly");
-    }
-    is_over.store(true, Ordering::Relaxed);
-    let acknowledged = writer.join().expect("the writer ends");
-    assert!(acknowledged.is_sorted_by(|earlier, later| earlier < later));
-    assert!(acknowledged.last().is_some_and(|last| *last < brokers.list_offset(TOPIC, 0, -1)));
+    upgrade_with_all_stopped(cluster.first.iter_mut().chain(&mut cluster.brokers));
+    assert_jobs_have_offsets(&brokers, "monthly");
 
     // The agreement now holds by itself, also beyond the others' retention.
     config("reset offsets.retention.minutes loggos.group.offsets.max");
     Doctor::of(&cluster.brokers[0]).finds(Kind::TopicDefaults);
     std::thread::sleep(Duration::from_secs(60).saturating_sub(stopped_at.elapsed()) + Duration::from_secs(3));
     run_jobs(&brokers, "daily");
-    for name in ["monthly", "round0", "round1", "round2", "daily"] {
+    for name in ["monthly", "daily"] {
         assert_jobs_have_offsets(&brokers, name);
     }
 }

@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use loggos_harness::wire::{Client, text};
 use loggos_harness::zookeeper::ZooKeeper;
-use loggos_harness::{Addresses, Release, STEADY, Server, binary, eventually, loggos_ok, released_binary};
+use loggos_harness::{STEADY, Server, loggos_ok};
 use loggos_protocol::kafka::messages::*;
 
 use super::error_codes::{committed, group, join};
-use crate::support::scratch::Scratch;
 
 /// Joins alone, and returns the request that assigns itself so many bytes.
 fn joined(client: &mut Client, id: &str, subscription: usize, assignment: usize) -> SyncGroupRequest {
@@ -77,38 +76,4 @@ fn a_member_beyond_the_limit_gets_a_final_error_and_its_size_is_logged() {
     let sync = joined(&mut client, "huge", 0, 12_600_000);
     assert_eq!(client.call(3, &sync).error_code, -1);
     server.logs(&["huge", "a member of 16800", "exceeds the limit"]);
-}
-
-#[test]
-#[ignore = "needs the binary of 42ba16d: make upgrades"]
-fn upgrade_members_are_split_only_once_the_last_broker_is_upgraded() {
-    let (Some(released), scratch) = (released_binary(Release::V0_2), Scratch::new()) else { return };
-    let combined = Server::start(&[&STEADY[..], &["--broker-id", "1"]].concat());
-    loggos_ok(&["topic", "create", "shared", "--bootstrap", &combined.bootstrap()]);
-    let mut client = Client::connect(&combined);
-    let ids = Vec::from_iter((0..8).map(|number| format!("g{number}")));
-    ids.iter().for_each(|id| assert_eq!(client.commit(id, &[0]), [0]));
-
-    let coordinator = combined.addresses().coordinator.expect("built in").to_string();
-    let flags = [&STEADY[..], &["--broker-id", "2", "--coordinator", &coordinator]].concat();
-    let mut old = Server::at(&scratch.path("2"), Addresses::free(), Vec::new(), &flags);
-    old.binary = released;
-    old.restart();
-    let mut has_moved = |id: &&String| client.heartbeat(id).error_code == 16;
-    eventually("groups move", || ids.iter().any(|id| has_moved(&id)));
-    let (moved, kept): (Vec<_>, Vec<_>) = ids.iter().partition(has_moved);
-    assert_eq!(committed(&mut Client::connect(&old), moved[0]), 5);
-    let sync = joined(&mut Client::connect(&old), moved[0], 0, 785_000);
-    assert_eq!(Client::connect(&old).call(3, &sync).error_code, 0);
-
-    let sync = joined(&mut client, kept[0], 0, 900_000);
-    assert_eq!(client.call(3, &sync).error_code, 15, "the member retries until the upgrade ends");
-    combined.logs(&["broker 2 lacks it"]);
-    combined.logs(&["a request of 1200", "exceeds the limit"]);
-    assert!(!combined.log().contains("coordinator broke"));
-    old.stop();
-    old.binary = binary();
-    old.restart();
-    let sync = joined(&mut client, kept[1], 0, 900_000);
-    assert_eq!(client.call(3, &sync).error_code, 0);
 }

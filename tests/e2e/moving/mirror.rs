@@ -370,17 +370,7 @@ fn apache_kafka_is_left_and_returned_to() {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_mirrors_and_brokers_of_the_last_release_work_with_ours() {
-    mirror_beside(Release::Last);
-}
-
-#[test]
-#[ignore = "needs the binary of e2f3fbe: make upgrades"]
-fn upgrade_mirrors_and_brokers_of_e2f3fbe_work_with_ours() {
-    mirror_beside(Release::E2f3fbe);
-}
-
-fn mirror_beside(release: Release) {
-    let Some(released) = released_binary(release) else { return };
+    let Some(released) = released_binary(Release::Last) else { return };
     between(&[], &[], |old, new| {
         let theirs = |topics: &str| {
             let line = format!("{} --once", old.command(new, topics));

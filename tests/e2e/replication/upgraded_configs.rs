@@ -1,4 +1,4 @@
-//! The effective configs of topics in a rolling upgrade from the last release, and from one without layers.
+//! The effective configs of topics in a rolling upgrade, and in one from 0.4.0 with all servers stopped.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,7 @@ use loggos_protocol::kafka::messages::{
 };
 
 use crate::support::scratch::Scratch;
+use crate::support::stopped_upgrade::upgrade_with_all_stopped;
 
 const TOPIC_RESOURCE: i8 = 2;
 /// The topics with their flags for `topic create`.
@@ -76,7 +77,7 @@ fn set(server: &Server, topic: &str, name: &str, value: &str, expected: &mut Val
     expected.insert((topic.to_owned(), name.to_owned()), Some(value.to_owned()));
 }
 
-fn await_in_sync(server: &Server) {
+pub(super) fn await_in_sync(server: &Server) {
     let http = server.addresses().http.to_string();
     eventually("the server is in sync", || {
         loggos(&["health", "--in-sync", "--http", &http]).status.success()
@@ -84,7 +85,7 @@ fn await_in_sync(server: &Server) {
 }
 
 /// Three servers of the release, with a tier and without other configs.
-fn released_cluster(release: Release, scratch: &Scratch) -> Option<[Server; 3]> {
+pub(super) fn released_cluster(release: Release, scratch: &Scratch) -> Option<[Server; 3]> {
     let released = released_binary(release)?;
     let peers = [(); 3].map(|()| free_address().to_string());
     let all_peers = peers.join(",");
@@ -113,21 +114,8 @@ fn released_cluster(release: Release, scratch: &Scratch) -> Option<[Server; 3]> 
     Some(servers)
 }
 
-#[test]
-#[ignore = "needs the released binary: make upgrades"]
-fn upgrade_from_the_last_release_keeps_every_effective_topic_config() {
-    keep_effective_configs(Release::Last);
-}
-
-#[test]
-#[ignore = "needs the binary of c5d2196: make upgrades"]
-fn upgrade_from_c5d2196_keeps_every_effective_topic_config() {
-    keep_effective_configs(Release::V0_3);
-}
-
-fn keep_effective_configs(release: Release) {
-    let scratch = Scratch::new();
-    let Some(mut servers) = released_cluster(release, &scratch) else { return };
+/// Creates the topics, and returns their effective configs.
+fn create_topics(servers: &[Server]) -> Values {
     servers.iter().for_each(await_in_sync);
     for (topic, flags) in TOPICS {
         let line = format!("topic create {topic}{flags} --bootstrap {}", servers[0].bootstrap());
@@ -135,7 +123,7 @@ fn keep_effective_configs(release: Release) {
     }
     Schemas::of(&servers[0]).register("orders-value", "\"int\"");
 
-    let mut expected = effective(&servers[0]);
+    let expected = effective(&servers[0]);
     for (topic, name, value) in [
         ("plain", "min.insync.replicas", "2"),
         ("plain", "remote.storage.enable", "true"),
@@ -143,6 +131,24 @@ fn keep_effective_configs(release: Release) {
     ] {
         assert_eq!(expected[&(topic.to_owned(), name.to_owned())].as_deref(), Some(value));
     }
+    expected
+}
+
+/// What the release has added to a topic outlasts a request that omits it.
+fn assert_implied_configs_stay(servers: &[Server], expected: &Values) {
+    let resource =
+        AlterConfigsResource::default().with_resource_type(TOPIC_RESOURCE).with_resource_name(text("plain"));
+    let request = AlterConfigsRequest::default().with_resources(vec![resource]);
+    assert_eq!(Client::connect(&servers[0]).call(2, &request).responses[0].error_code, 0);
+    await_values(servers, expected);
+}
+
+#[test]
+#[ignore = "needs the released binary: make upgrades"]
+fn upgrade_from_the_last_release_keeps_every_effective_topic_config() {
+    let scratch = Scratch::new();
+    let Some(mut servers) = released_cluster(Release::Last, &scratch) else { return };
+    let mut expected = create_topics(&servers);
 
     for at in 0..servers.len() {
         assert_eq!(servers[at].stop(), Some(0));
@@ -158,10 +164,19 @@ fn keep_effective_configs(release: Release) {
         await_values(&servers, &expected);
     }
 
-    // What the release has added to a topic outlasts a request that omits it.
-    let resource =
-        AlterConfigsResource::default().with_resource_type(TOPIC_RESOURCE).with_resource_name(text("plain"));
-    let request = AlterConfigsRequest::default().with_resources(vec![resource]);
-    assert_eq!(Client::connect(&servers[0]).call(2, &request).responses[0].error_code, 0);
+    assert_implied_configs_stay(&servers, &expected);
+}
+
+#[test]
+#[ignore = "needs the binary of 56f79ce: make upgrades"]
+fn upgrade_of_a_stopped_cluster_of_56f79ce_keeps_every_effective_topic_config() {
+    let scratch = Scratch::new();
+    let Some(mut servers) = released_cluster(Release::V0_4, &scratch) else { return };
+    let expected = create_topics(&servers);
+
+    upgrade_with_all_stopped(&mut servers);
+    servers.iter().for_each(await_in_sync);
+
     await_values(&servers, &expected);
+    assert_implied_configs_stay(&servers, &expected);
 }

@@ -81,17 +81,7 @@ fn schemas_survive_a_restore_and_a_lost_id_is_not_given_again() {
 #[test]
 #[ignore = "needs the released binary: make upgrades"]
 fn upgrade_schemas_are_served_while_brokers_of_the_last_release_hold_the_topic() {
-    serve_schemas_during_an_upgrade(Release::Last);
-}
-
-#[test]
-#[ignore = "needs the binary of e2f3fbe: make upgrades"]
-fn upgrade_schemas_are_served_while_brokers_of_e2f3fbe_hold_the_topic() {
-    serve_schemas_during_an_upgrade(Release::E2f3fbe);
-}
-
-fn serve_schemas_during_an_upgrade(release: Release) {
-    let Some(released) = released_binary(release) else { return };
+    let Some(released) = released_binary(Release::Last) else { return };
     let dir = TempDir::with_prefix("loggos-upgrade-").expect("a directory");
     let first = Server::start(&["--broker-id", "1", "--session-timeout-ms", "4000"]);
     let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
@@ -107,9 +97,7 @@ fn serve_schemas_during_an_upgrade(release: Release) {
     assert_eq!(api.register("first", "\"int\""), 1);
     for (id, server) in (2..).zip(&mut others) {
         assert_eq!(api.register(&format!("during{id}"), &record("During", [format!("f{id}")])), id);
-        if release == Release::Last {
-            assert_eq!(Schemas::of(server).get("/subjects"), api.get("/subjects"));
-        }
+        assert_eq!(Schemas::of(server).get("/subjects"), api.get("/subjects"));
         server.stop();
         server.binary = loggos_harness::binary();
         server.restart();

@@ -26,6 +26,7 @@ pub mod replica_files;
 pub mod requests;
 pub mod scratch;
 pub mod secured;
+pub mod stopped_upgrade;
 pub mod tree_client;
 pub mod zookeeper_proxy;
 #[cfg(feature = "librdkafka-tests")]

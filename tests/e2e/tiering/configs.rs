@@ -1,9 +1,8 @@
 //! Which topics may be tiered, and which are by default.
 
-use loggos_harness::wire::{Client, text};
+use loggos_harness::wire::Client;
 use loggos_harness::{Addresses, Release, Server, binary, eventually, loggos, loggos_ok, released_binary};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::{AlterConfigsRequest, alter_configs_request};
 use tempfile::TempDir;
 
 use super::fixture::{EAGER, EARLIEST, Tiered, files};
@@ -143,54 +142,4 @@ fn upgrade_a_tiered_topic_of_the_last_release_goes_on_in_both_directions() {
         server.restart();
         add_history(&tiered);
     }
-}
-
-#[test]
-#[ignore = "needs the binary of e2f3fbe: make upgrades"]
-fn upgrade_tiering_waits_for_the_last_broker_of_e2f3fbe() {
-    let Some(released) = released_binary(Release::E2f3fbe) else { return };
-    let mut tiered = without_store(Vec::new());
-    let first = Addresses::free();
-    let coordinator = first.coordinator.expect("a combined server").to_string();
-    let own = [&["--broker-id", "1"][..], &["--broker-id", "2", "--coordinator", &coordinator]];
-    for (options, addresses) in own.iter().zip([first, Addresses::free()]) {
-        let dir = tiered.dir.path().join(options[1]);
-        let mut server = Server::at(&dir, addresses, Vec::new(), &[options, &EAGER[..]].concat());
-        server.binary.clone_from(&released);
-        server.restart();
-        tiered.servers.push(server);
-    }
-    Client::connect(&tiered.servers[0]).create("events", &[1, 2], &[("min.insync.replicas", "1")]);
-    let end = tiered.produce("events", 200);
-    let url = tiered.url.clone();
-    let upgrade = |server: &mut Server, options: &[&str]| {
-        server.binary = binary();
-        server.restart_with(&[options, &EAGER, &["--tier", &url]].concat());
-    };
-    tiered.servers[0].stop();
-    upgrade(&mut tiered.servers[0], own[0]);
-    tiered.wait_until_in_sync("events", 2);
-    let mut last = tiered.servers.pop().expect("two");
-    let enable = text("remote.storage.enable");
-    let config =
-        alter_configs_request::AlterableConfig::default().with_name(enable).with_value(Some(text("true")));
-    let resource = alter_configs_request::AlterConfigsResource::default().with_resource_type(2);
-    let resource = resource.with_resource_name(text("events")).with_configs(vec![config]);
-    let request = AlterConfigsRequest::default().with_resources(vec![resource]);
-    let response = Client::connect(&tiered.servers[0]).call(2, &request);
-    assert!(format!("{response:?}").contains("broker 2 lacks it"), "{response:?}");
-    last.stop();
-    is_refused(&tiered, ENABLE, "broker 2 lacks it");
-    tiered.cli("topic create early -r 1");
-    assert!(!is_tiered(&tiered, "early"));
-
-    upgrade(&mut last, own[1]);
-    tiered.wait_until_in_sync("events", 2);
-    // Its features are known while it is down.
-    last.stop();
-    tiered.cli(ENABLE);
-    tiered.wait_until_evicted("events");
-    last.restart();
-    tiered.wait_until_in_sync("events", 2);
-    tiered.assert_history("events", 0..end);
 }

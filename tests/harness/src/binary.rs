@@ -37,15 +37,9 @@ fn program_named_by(variable: &str) -> Option<PathBuf> {
 pub enum Release {
     /// The baseline of the rolling upgrade.
     Last,
-    /// c12d2da, the last one without order by key, and whose brokers apply their own limits of offsets.
-    V0_6,
-    /// 56f79ce, the last one whose lone server begins a new leader epoch at each start.
+    /// 56f79ce, whose clusters upgrade with all servers stopped.
     V0_4,
-    /// c5d2196, the last one without layers of configs.
-    V0_3,
-    /// 42ba16d, the last one that stores each member of a group in a single node.
-    V0_2,
-    /// The last one without tiered storage, share groups and schemas.
+    /// The last one that wrote certificates without a kind, and let users create `__consumer_offsets`.
     E2f3fbe,
 }
 
@@ -53,10 +47,7 @@ pub enum Release {
 pub fn released_binary(release: Release) -> Option<PathBuf> {
     let variable = match release {
         Release::Last => "LOGGOS_RELEASED_BINARY",
-        Release::V0_6 => "LOGGOS_RELEASED_BINARY_C12D2DA",
         Release::V0_4 => "LOGGOS_RELEASED_BINARY_56F79CE",
-        Release::V0_3 => "LOGGOS_RELEASED_BINARY_C5D2196",
-        Release::V0_2 => "LOGGOS_RELEASED_BINARY_42BA16D",
         Release::E2f3fbe => "LOGGOS_RELEASED_BINARY_E2F3FBE",
     };
     let released = program_named_by(variable);
