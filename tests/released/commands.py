@@ -2,7 +2,7 @@
 """Which commands, flags, configuration keys, routes and metrics a release offers: write them down, or see that a later one still takes them.
 
 usage: commands.py LOGGOS --write RELEASE_DIR     (once, with that release's binary)
-       commands.py LOGGOS RELEASE_DIR...          exit 0 if everything is still taken
+       commands.py LOGGOS RELEASE_DIR             exit 0 if everything is still taken
 """
 
 import functools
@@ -21,7 +21,7 @@ import server
 
 @functools.cache
 def run(exe, *line):
-    """Each command line runs once, since the releases share most of their flags."""
+    """Each command line runs once, although several checks read its --help."""
     return subprocess.run([exe, *line], capture_output=True, text=True, stdin=subprocess.DEVNULL, timeout=20)
 
 
@@ -97,30 +97,28 @@ if sys.argv[2] == "--write":
     sys.exit()
 
 now = live(exe)
-has_failed = False
-for release in sys.argv[2:]:
-    kept, gone = json.load(open(os.path.join(release, "commands.json"))), []
-    for command, flags in kept["flags"].items():
-        path = command.split()
-        if run(exe, *path, "--help").returncode != 0:
-            gone.append(f"command {command}")
-        # Trying a flag costs a process, so the gate tries only those that are hidden or are aliases now.
-        tried = flags if server.IS_FULL_SIZE else sorted(set(flags) - listed(exe, path))
-        gone += [f"{command} {flag}" for flag in tried if not is_accepted(exe, path, flag)]
-    for role in ("serve", "coordinator"):
-        with tempfile.NamedTemporaryFile("w", suffix=".toml") as f:
-            f.write(kept[role + ".toml"])
-            f.flush()
-            said = run(exe, role, "--config", f.name, "--dump-config")
-            if said.returncode != 0:
-                gone.append(f"{role}.toml: {said.stderr.strip()[:200]}")
-    gone += [f"{kind[:-1]} {name}" for kind in ("metrics", "routes") for name in kept[kind] if name not in now[kind]]
+release = sys.argv[2]
+kept, gone = json.load(open(os.path.join(release, "commands.json"))), []
+for command, flags in kept["flags"].items():
+    path = command.split()
+    if run(exe, *path, "--help").returncode != 0:
+        gone.append(f"command {command}")
+    # Trying a flag costs a process, so the gate tries only those that are hidden or are aliases now.
+    tried = flags if server.IS_FULL_SIZE else sorted(set(flags) - listed(exe, path))
+    gone += [f"{command} {flag}" for flag in tried if not is_accepted(exe, path, flag)]
+for role in ("serve", "coordinator"):
+    with tempfile.NamedTemporaryFile("w", suffix=".toml") as f:
+        f.write(kept[role + ".toml"])
+        f.flush()
+        said = run(exe, role, "--config", f.name, "--dump-config")
+        if said.returncode != 0:
+            gone.append(f"{role}.toml: {said.stderr.strip()[:200]}")
+gone += [f"{kind[:-1]} {name}" for kind in ("metrics", "routes") for name in kept[kind] if name not in now[kind]]
 
-    for g in gone:
-        print("GONE", g)
-    print(
-        f"{os.path.basename(os.path.normpath(release))}: "
-        + (f"{len(gone)} things gone" if gone else "every command, flag, key, route and metric is still taken")
-    )
-    has_failed |= bool(gone)
-sys.exit(has_failed)
+for g in gone:
+    print("GONE", g)
+print(
+    f"{os.path.basename(os.path.normpath(release))}: "
+    + (f"{len(gone)} things gone" if gone else "every command, flag, key, route and metric is still taken")
+)
+sys.exit(bool(gone))

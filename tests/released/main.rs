@@ -1,7 +1,7 @@
-//! Every release's data directories open whole and are written on, and its commands, flags, keys, routes and
-//! metrics are still served. Each directory here is one release; README.md says how to add one.
+//! Every release's stored data opens whole and is written on. The last release's commands, flags, keys, routes
+//! and metrics are still served. Each directory here is one release; README.md says how to add one.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use loggos_harness::{python, root};
@@ -15,22 +15,22 @@ fn releases_with(expected: &str) -> Vec<PathBuf> {
     releases
 }
 
-/// Runs a script of this directory once, with these releases as its arguments.
-fn run_script(script: &str, releases: &[PathBuf]) {
+/// Runs a script of this directory for one release.
+fn run_script(script: &str, release: &Path) {
     let Some(python) = python() else { return };
     let mut command = Command::new(&python);
     command.arg("-B").arg(root().join("tests/released").join(script));
-    command.arg(env!("CARGO_BIN_EXE_loggos")).args(releases);
+    command.arg(env!("CARGO_BIN_EXE_loggos")).arg(release);
 
     let output = command.output().expect("Python starts");
     let said = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "{releases:?}:\n{}", String::from_utf8_lossy(&said));
+    assert!(output.status.success(), "{release:?}:\n{}", String::from_utf8_lossy(&said));
 }
 
 /// Runs a script of this directory for each release that has the file `expected`.
 fn for_each_release(script: &str, expected: &str) {
     for release in releases_with(expected) {
-        run_script(script, &[release]);
+        run_script(script, &release);
     }
 }
 
@@ -44,7 +44,7 @@ mod with_peers {
 
     #[test]
     fn released_commands_flags_keys_routes_and_metrics_are_served() {
-        run_script("commands.py", &releases_with("commands.json"));
+        for_each_release("commands.py", "commands.json");
     }
 
     #[test]
@@ -55,5 +55,25 @@ mod with_peers {
     #[test]
     fn released_log_directories_and_journals_open_whole_and_are_written_on() {
         for_each_release("disks.py", "disks.json");
+    }
+
+    #[test]
+    fn released_clusters_open_whole_and_a_lagging_server_catches_up() {
+        for_each_release("cluster.py", "cluster.tar.zst");
+    }
+
+    #[test]
+    fn released_agents_lz4_batches_are_read_and_their_spools_are_sent_once() {
+        for_each_release("agent.py", "agent.tar.zst");
+    }
+
+    #[test]
+    fn released_loads_resume_without_gaps_or_duplicates() {
+        for_each_release("loader.py", "loader.tar.zst");
+    }
+
+    #[test]
+    fn released_mirrors_resume_without_gaps_or_duplicates() {
+        for_each_release("mirror.py", "mirror.tar.zst");
     }
 }

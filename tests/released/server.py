@@ -49,8 +49,13 @@ class Server:
 
 
 def start(exe: str, data: str, compacts: bool = False, flags: Sequence[str] = ()) -> Server:
-    """The cleaner is off by default, so that a compacted topic is compared as it was stored."""
-    k, z, h, p, b = (f"127.0.0.1:{free_port()}" for _ in range(5))
+    return await_ready(spawn(exe, data, f"127.0.0.1:{free_port()}", compacts, flags))
+
+
+def spawn(exe: str, data: str, peer: str, compacts: bool = False, flags: Sequence[str] = (), session_ms: int = 10_000) -> Server:
+    """Listens on the host of `peer`. The cleaner is off by default, so that a compacted topic is compared as it was stored."""
+    host = peer.partition(":")[0]
+    k, z, h, b = (f"{host}:{free_port()}" for _ in range(4))
     log = open(os.path.join(os.path.dirname(data), "server.log"), "ab")
     proc = subprocess.Popen(
         [
@@ -65,11 +70,11 @@ def start(exe: str, data: str, compacts: bool = False, flags: Sequence[str] = ()
             "--http-listen",
             h,
             "--peer-listen",
-            p,
+            peer,
             "--bulk-listen",
             b,
             "--session-timeout-ms",
-            "10000",
+            str(session_ms),
             "--set",
             "loggos.journal.bytes=33554432",
             "--set",
@@ -81,15 +86,19 @@ def start(exe: str, data: str, compacts: bool = False, flags: Sequence[str] = ()
         stdin=subprocess.DEVNULL,
     )
     atexit.register(proc.kill)
+    return Server(proc, k, z, h, log.name)
+
+
+def await_ready(server: Server) -> Server:
     end = time.time() + 30
-    while time.time() < end and proc.poll() is None:
+    while time.time() < end and server.proc.poll() is None:
         try:
             # The Kafka port already accepts connections while the HTTP routes still respond with 503.
-            urllib.request.urlopen(f"http://{h}/readyz", timeout=5).close()
-            return Server(proc, k, z, h, log.name)
+            urllib.request.urlopen(f"http://{server.http}/readyz", timeout=5).close()
+            return server
         except OSError:
             time.sleep(0.02)
-    raise SystemExit(f"the server didn't start: {open(log.name).read()[-800:]}")
+    raise SystemExit(f"the server didn't start: {open(server.log).read()[-800:]}")
 
 
 def read_topics(kafka):
