@@ -78,8 +78,10 @@ def by_partition(*ranges: range) -> list[list[int]]:
     return [[number for part in ranges for number in part if number % PARTITIONS == index] for index in range(PARTITIONS)]
 
 
-def segments(data: str) -> dict[Path, bytes]:
-    return {file.relative_to(data): file.read_bytes() for file in Path(data).glob(f"broker/{TOPIC}-*/*.log")}
+def logs(data: str) -> list[bytes]:
+    """Each partition's segments are joined, because replicas may roll them at different offsets."""
+    directories = [Path(data, "broker", f"{TOPIC}-{number}") for number in range(PARTITIONS)]
+    return [b"".join(file.read_bytes() for file in sorted(directory.glob("*.log"))) for directory in directories]
 
 
 def write() -> None:
@@ -123,8 +125,8 @@ def check() -> None:
     same("the records after a stop", by_partition(REPLICATED, COMMITTED, MISSED, RESUMED, AFTER_A_STOP), numbers(c))
     same("the nodes after a stop", ["missed", "new", "replicated"], nodes(b))
 
-    same("the number of segments", PARTITIONS, len(segments("b")))
-    state.eventually("the replica that was behind has the same segments", lambda: segments("b") == segments("c"))
+    assert all(logs("b")), "a partition has no segment"
+    state.eventually("the replica that was behind has the same logs", lambda: logs("b") == logs("c"))
     same("what was set aside", [], [*Path().glob("*/*/aside/*"), *Path().glob("*/broker/stray/*")])
 
     # Without a quorum, the last server's stop would wait for its session to end.

@@ -26,7 +26,8 @@ CENTURY_MINUTES = 100 * 365 * 24 * 60
 
 def main(write: Callable[[], None], check: Callable[[], None]) -> None:
     """Runs one of the two in a new working directory, so that a state needs only relative paths."""
-    with tempfile.TemporaryDirectory() as root:
+    # After a failure the servers still write, and the cleanup's error would bury the failure's.
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as root:
         os.chdir(root)
         if sys.argv[2] == "--write":
             write()
