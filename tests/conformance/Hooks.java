@@ -1,6 +1,7 @@
 package conformance;
 
 import java.io.PrintStream;
+import java.net.InetSocketAddress;
 import java.util.List;
 import java.util.Map;
 import kafka.utils.TestInfoUtils;
@@ -27,6 +28,7 @@ public final class Hooks {
         Runner.Run run = Runner.RUN.get();
         switch (method) {
             case "invocationContextForClusterType": return invocation((Type) a[0], (ClusterConfig) a[2]);
+            case "connect": requireOwnServer(run, (InetSocketAddress) a[1]); return PROCEED;
             case "newKRaftQuorum":
                 if (!TestInfoUtils.isTransactionV2Enabled((TestInfo) a[0])) throw run.needs("a lower feature level");
                 return StandIns.quorum(new Cluster(run));
@@ -47,6 +49,15 @@ public final class Hooks {
                 return null;
             default: return null;  // checks of threads, of JMX and of Kafka's internal topics are left out
         }
+    }
+
+    /** Behind left_out.txt: Kafka's clients dial only the servers of this run. A test that tries another address is skipped. */
+    private static void requireOwnServer(Runner.Run run, InetSocketAddress address) {
+        boolean isLoopback = !address.isUnresolved() && address.getAddress().isLoopbackAddress();
+        if (isLoopback && Cluster.PORTS.contains(address.getPort())) return;
+
+        if (run != null) run.needs("an address that is no server of this run");
+        throw new SecurityException("not a server of this run: " + address);
     }
 
     /** Tests that run side by side each capture their own console. */

@@ -14,6 +14,7 @@ public final class Patches implements ClassFileTransformer {
     private static final String K = "org/apache/kafka/";
     private static final Map<String, Set<String>> HOOKED = Map.ofEntries(
         Map.entry(K + "common/test/junit/ClusterTestExtensions", Set.of("invocationContextForClusterType", "beforeEach", "afterEach")),
+        Map.entry(K + "common/network/Selector", Set.of("connect")),
         Map.entry(K + "common/protocol/ApiKeys", Set.of("latestVersion")),
         Map.entry(K + "common/utils/Exit", Set.of("exit", "setExitProcedure", "resetExitProcedure", "setHaltProcedure")),
         Map.entry(K + "clients/consumer/ShareConsumerTest", Set.of("verifyShareGroupStateTopicRecordsProduced", "verifyYammerMetricCount")),

@@ -3,7 +3,6 @@ package conformance;
 import java.io.*;
 import java.lang.reflect.Method;
 import java.nio.file.*;
-import java.security.Permission;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.regex.Pattern;
@@ -34,7 +33,6 @@ public final class Runner {
         Runtime.getRuntime().addShutdownHook(new Thread(() -> ProcessHandle.current().children().forEach(ProcessHandle::destroyForcibly)));
         System.setOut(console(0));
         System.setErr(console(1));
-        fence();
         fetchVersions();
         List<Callable<Object>> tests = new ArrayList<>();
         for (String className : lines(args[0], "classes.txt")) {
@@ -57,25 +55,6 @@ public final class Runner {
 
     private static List<String> lines(String directory, String file) throws IOException {
         return Files.readAllLines(Path.of(directory, file)).stream().filter(line -> !line.isBlank() && !line.startsWith("#")).toList();
-    }
-
-    /** Behind left_out.txt: no test looks up a name or dials anything but the servers of this run. */
-    @SuppressWarnings("removal")
-    private static void fence() {
-        System.setSecurityManager(new SecurityManager() {
-            @Override
-            public void checkPermission(Permission permission) { }
-
-            @Override
-            public void checkPermission(Permission permission, Object context) { }
-
-            @Override
-            public void checkConnect(String host, int port) {
-                if ((host.equals("localhost") || host.equals("127.0.0.1")) && (port == -1 || Cluster.PORTS.contains(port))) return;
-                if (port != -1 && RUN.get() != null) RUN.get().needs("an address that is no server of this run");
-                throw new SecurityException("not a server of this run: " + host + ":" + port);
-            }
-        });
     }
 
     private static void fetchVersions() throws Exception {

@@ -1,10 +1,13 @@
 <!-- Apache Kafka's published tests, and what they need to run. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>loggos</groupId>
+  <parent>
+    <groupId>loggos</groupId><artifactId>parent</artifactId><version>1</version>
+    <relativePath>../interop/pom.xml</relativePath>
+  </parent>
   <artifactId>conformance</artifactId>
-  <version>1</version>
   <properties>
+    <!-- The tests of kafka-clients-integration-tests are not available for 4.4.0. -->
     <kafka.version>4.3.1</kafka.version>
   </properties>
   <dependencies>
@@ -66,15 +69,18 @@
     </dependency>
     <dependency>
       <groupId>org.mockito</groupId><artifactId>mockito-core</artifactId>
-      <version>5.20.0</version>
+      <version>5.25.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.objenesis</groupId><artifactId>objenesis</artifactId>
+      <version>3.6</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
     </dependency>
     <dependency>
       <groupId>org.bouncycastle</groupId><artifactId>bcpkix-jdk18on</artifactId>
-      <version>1.80</version>
+      <version>1.87</version>
     </dependency>
     <dependency>
       <groupId>junit</groupId><artifactId>junit</artifactId>
