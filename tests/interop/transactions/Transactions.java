@@ -54,6 +54,8 @@ public class Transactions {
             producer.initTransactions();
             consumer.subscribe(List.of(topic));
             while (consumer.assignment().isEmpty()) consumer.poll(POLL);
+            // Finishes the OffsetFetch of that poll, whose outdated response committed() would otherwise return.
+            consumer.position(partition);
             long offset = 0;
             for (var member : List.of(consumer.groupMetadata(), new ConsumerGroupMetadata("etl"))) {
                 producer.beginTransaction();
