@@ -91,7 +91,7 @@ pub enum RestoreError {
     SchemaIds(loggos_schema_registry::Error),
 }
 
-const fn advice(error: &TierError) -> &'static str {
+fn advice(error: &TierError) -> &'static str {
     if error.is_data_loss() { "; try an earlier snapshot with --at" } else { "" }
 }
 
