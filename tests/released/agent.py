@@ -64,7 +64,7 @@ def await_spooled(http: str, count: int) -> None:
 
 
 def write() -> None:
-    Path("agent.toml").write_text(CONFIG)
+    Path("agent.toml").write_text(f'compression = "lz4"\n{CONFIG}')
     broker = server.start(state.LOGGOS, "data")
     state.keep_for_ever(broker)
     state.tool(broker, "topic", "create", "logs", "--partitions", "1")
@@ -85,6 +85,8 @@ def write() -> None:
             agent.terminate()
     same("the agent's exit code", 0, agent.returncode)
 
+    # A later release goes on with its own default compression.
+    Path("agent.toml").write_text(CONFIG)
     state.pack("data", "state", "agent.toml", str(LOG))
 
 
