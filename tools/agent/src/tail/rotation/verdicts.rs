@@ -79,6 +79,11 @@ impl Search<'_> {
     /// The file that was at the log's path before this search, if it has neither a name nor a copy now. A
     /// file with lines that can't be read any more is left out, since it is a loss by itself.
     fn gone_last(&mut self, survey: &Survey) -> Option<FileStat> {
+        // The run before a reload has seen later files than its saved cursor has.
+        if !self.before.sightings.is_empty() {
+            return None;
+        }
+
         let serial = self.before.cursor.live().filter(|file| !file.is_finished)?.serial;
         let last = self.log.cursor.files.iter().find(|file| file.serial == serial)?;
         let is_nameless = match last.state {

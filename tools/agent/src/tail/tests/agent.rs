@@ -143,7 +143,7 @@ impl Agent {
                 _ => {}
             }
         }
-        let log = &self.tail.logs[LOG];
+        let Some(log) = self.tail.logs.get(LOG) else { return };
         let files: Vec<_> = log
             .cursor
             .files
