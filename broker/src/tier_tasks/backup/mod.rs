@@ -55,7 +55,7 @@ enum BackupError {
     Registry(#[from] RegistryError),
     #[error(transparent)]
     Refused(#[from] Refusal),
-    #[error("the controller claims the store once all brokers support tiered storage")]
+    #[error("the controller has not claimed the store yet")]
     Unclaimed,
     #[error("a restore is running")]
     Restoring,
