@@ -45,8 +45,16 @@ pub fn decode_properties(bytes: &[u8]) -> Result<String, TextError> {
 /// # Errors
 /// The bytes don't fit their byte-order mark, or have a NUL.
 pub fn decode_utf8_or_latin1(bytes: &[u8]) -> Result<String, TextError> {
-    let encoding = if str::from_utf8(bytes).is_ok() { UTF_8 } else { WINDOWS_1252 };
-    decode_as(encoding, bytes)
+    decode_as(utf8_or_latin1(bytes), bytes)
+}
+
+/// The encoding in which [`decode_utf8_or_latin1`] reads these bytes.
+pub fn utf8_or_latin1(bytes: &[u8]) -> &'static Encoding {
+    match Encoding::for_bom(bytes) {
+        Some((marked, _)) => marked,
+        None if str::from_utf8(bytes).is_ok() => UTF_8,
+        None => WINDOWS_1252,
+    }
 }
 
 /// Decodes with U+FFFD for invalid bytes, for a file of which only ASCII parts count.

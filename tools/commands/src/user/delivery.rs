@@ -78,16 +78,14 @@ impl Delivery {
     pub fn stage(files: Vec<File>, to_stdout: bool) -> Result<Self, Failure> {
         let delivery = Self { files, to_stdout };
         for file in delivery.on_disk() {
-            write_private(&staged(file), file.text.expose().as_bytes())
-                .map_err(|error| unwritten(file, &error))?;
+            write_private(&staged(file), &file.bytes()).map_err(|error| unwritten(file, &error))?;
         }
         Ok(delivery)
     }
 
     /// Fails if a file with other content would be replaced.
     pub fn check_no_overwrite(&self) -> Result<(), Failure> {
-        let is_same =
-            |file: &File| std::fs::read(&file.path).is_ok_and(|old| old == file.text.expose().as_bytes());
+        let is_same = |file: &File| std::fs::read(&file.path).is_ok_and(|old| old == *file.bytes());
         match self.on_disk().iter().find(|file| file.path.exists() && !is_same(file)) {
             Some(file) => {
                 Err(Failure::Usage(format!("{} exists: remove it, or use --output", file.path.display())))
@@ -141,7 +139,7 @@ impl Delivery {
 
     fn print_files(&self) -> io::Result<()> {
         let mut out = io::stdout().lock();
-        self.files.iter().try_for_each(|file| out.write_all(file.text.expose().as_bytes()))?;
+        self.files.iter().try_for_each(|file| out.write_all(&file.bytes()))?;
         out.flush()
     }
 
@@ -208,7 +206,12 @@ mod tests {
     fn a_failed_rename_keeps_the_password_and_says_where() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("user.properties");
-        let file = File { path: path.clone(), text: "password".into(), purpose: "a test" };
+        let file = File {
+            path: path.clone(),
+            text: "password".into(),
+            encoding: encoding_rs::UTF_8,
+            purpose: "a test",
+        };
         let kept = staged(&file);
         let delivery = Delivery::stage(vec![file], false).unwrap();
         std::fs::create_dir(path).unwrap();

@@ -1,8 +1,10 @@
 //! Everything that a user's client needs, written for each family of clients. Pure.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
+use encoding_rs::{Encoding, UTF_8};
 use loggos_trust::client::properties::escape;
 use loggos_trust::jaas::quote;
 use loggos_trust::password::Password;
@@ -71,7 +73,17 @@ pub struct Profile {
 pub struct File {
     pub path: PathBuf,
     pub text: Password,
+    /// Java reads properties as Latin-1, so a file in that encoding must stay in it. UTF-16 is saved as UTF-8.
+    pub encoding: &'static Encoding,
     pub purpose: &'static str,
+}
+
+impl File {
+    /// The text as it is saved.
+    pub fn bytes(&self) -> Cow<'_, [u8]> {
+        let (bytes, _, _) = self.encoding.encode(self.text.expose());
+        bytes
+    }
 }
 
 type Lines = Vec<(&'static str, String)>;
@@ -104,7 +116,7 @@ impl Profile {
             self.user,
             lines.join("\n")
         );
-        files.insert(0, File { path: path.to_owned(), text: text.into(), purpose });
+        files.insert(0, File { path: path.to_owned(), text: text.into(), encoding: UTF_8, purpose });
         Ok(files)
     }
 
@@ -176,6 +188,7 @@ impl Profile {
         let file = |extension, text: &str, purpose| File {
             path: beside(path, extension).into(),
             text: text.into(),
+            encoding: UTF_8,
             purpose,
         };
 

@@ -11,7 +11,7 @@ use loggos_runtime::exit::Failure;
 use loggos_runtime::telemetry::complain;
 use loggos_trust::client::ClientConfigFile;
 use loggos_trust::client::properties::{Properties, escape};
-use loggos_trust::text::{self, TextError};
+use loggos_trust::text;
 
 use super::delivery::Delivery;
 use super::issue;
@@ -61,7 +61,7 @@ async fn refreshed(path: &Path, authority: &str) -> Result<File, Failure> {
         Failure::Failed(format!("{}: {why}; nothing was changed", path.display()))
     };
     let bytes = std::fs::read(path).map_err(|error| failed(&error))?;
-    let text = rewritable_text(&bytes).map_err(|error| failed(&error))?;
+    let text = text::decode_utf8_or_latin1(&bytes).map_err(|error| failed(&error))?;
 
     let referenced_file = |extension| {
         let file = PathBuf::from(beside(path, extension));
@@ -89,22 +89,9 @@ async fn refreshed(path: &Path, authority: &str) -> Result<File, Failure> {
     // Renaming must not replace a link.
     let path =
         target.canonicalize().map_err(|error| failed(&format_args!("{}: {error}", target.display())))?;
-    Ok(File { path, text: new_text.into(), purpose: "it has the current authority" })
-}
-
-/// The text of a properties file, which will be saved as UTF-8. Java would read other letters from that than
-/// from Latin-1, so those of a file in another encoding become escapes.
-fn rewritable_text(bytes: &[u8]) -> Result<String, TextError> {
-    let text = text::decode_utf8_or_latin1(bytes)?;
-    if str::from_utf8(bytes).is_ok() {
-        return Ok(text);
-    }
-
-    let as_ascii = |unit: u16| match u8::try_from(unit) {
-        Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
-        _ => format!("\\u{unit:04x}"),
-    };
-    Ok(text.encode_utf16().map(as_ascii).collect())
+    // A PEM file beside the config is ASCII, which every such encoding saves alike.
+    let encoding = text::utf8_or_latin1(&bytes);
+    Ok(File { path, text: new_text.into(), encoding, purpose: "it has the current authority" })
 }
 
 /// A properties file with this value for each of its embedded authorities; `None` if it has none.
@@ -150,14 +137,21 @@ async fn mismatch(text: &str, authority: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_file_means_the_same_to_java_after_it_is_saved_as_utf8() {
-        let text = "password=zoë\r\n";
-        let utf16 = Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes));
+    #[tokio::test]
+    async fn a_password_keeps_its_letters_in_each_encoding() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("client.properties");
+        let utf8 = |pem: &str| format!("{JAVA_AUTHORITY}={pem}\nsasl.password=zoë\r\n");
+        let latin1 = |pem: &str| Vec::from_iter(utf8(pem).chars().map(|letter| letter as u8));
+        let utf16 = format!("\u{feff}{}", utf8("old")).encode_utf16().flat_map(u16::to_le_bytes).collect();
 
-        assert_eq!(rewritable_text(text.as_bytes()).as_deref(), Ok(text));
-        for bytes in [&b"password=zo\xeb\r\n"[..], &utf16] {
-            assert_eq!(rewritable_text(bytes).as_deref(), Ok("password=zo\\u00eb\r\n"));
+        for (old, new) in [
+            (utf8("old").into_bytes(), utf8("new").into_bytes()),
+            (latin1("old"), latin1("new")),
+            (utf16, utf8("new").into_bytes()),
+        ] {
+            std::fs::write(&path, old).unwrap();
+            assert_eq!(*refreshed(&path, "new").await.unwrap().bytes(), new);
         }
     }
 
