@@ -37,6 +37,7 @@ use super::delivery::Delivery;
 use super::metrics::ProducerMetrics;
 use super::routing::Route;
 use super::schedule::{Age, QueueId, Schedule, Wait};
+use super::topic_ids::TopicIdHistory;
 use crate::error::ClientError;
 
 pub use super::batch_queue::{Failure, OutgoingBatch};
@@ -76,6 +77,7 @@ pub struct Accumulator {
     queues: Vec<BatchQueue>,
     /// Each topic's queues, indexed by partition.
     ids: BTreeMap<TopicName, Vec<Option<QueueId>>>,
+    topic_ids: BTreeMap<TopicName, TopicIdHistory>,
     schedule: Schedule,
     ledger: Ledger,
     identity: Option<(ProducerId, ProducerEpoch)>,
@@ -93,6 +95,7 @@ impl Accumulator {
             settings,
             queues: Vec::new(),
             ids: BTreeMap::new(),
+            topic_ids: BTreeMap::new(),
             schedule: Schedule::default(),
             ledger: Ledger::default(),
             identity: None,
@@ -195,7 +198,10 @@ impl Accumulator {
 
         let id = self.queue_of(topic, route.partition);
         let queue = &mut self.queues[id];
-        queue.topic_id = route.topic_id;
+        if queue.topic_id != route.topic_id {
+            queue.topic_id = route.topic_id;
+            self.topic_ids.entry(topic.clone()).or_default().record(route.topic_id);
+        }
         queue.close_unless_fits(record, at);
 
         let mut changed_at = None;
@@ -310,12 +316,18 @@ impl Accumulator {
         queues.filter(|queue| queue.oldest_unresolved().is_some()).map(|queue| &queue.partition)
     }
 
-    /// Fails the records that wait for the leader of a deleted partition. `is_deleted` gets each partition
-    /// without a leader, and the id of the topic that its records were queued for.
-    pub fn fail_deleted(&mut self, now: Duration, is_deleted: impl Fn(&TopicPartition, TopicId) -> bool) {
+    /// Fails the records that wait for the leader of a deleted partition: a newer topic has the name now, and
+    /// lacks the partition. Under the same id, a lagging broker may only have missed the partition's addition.
+    pub fn fail_deleted(
+        &mut self,
+        now: Duration,
+        topic_lacking: impl Fn(&TopicPartition) -> Option<TopicId>,
+    ) {
         for id in Vec::from_iter(self.schedule.ready(None)) {
             let queue = &mut self.queues[id];
-            if queue.oldest_unresolved().is_none() || !is_deleted(&queue.partition, queue.topic_id) {
+            let Some(reported) = topic_lacking(&queue.partition) else { continue };
+            let Some(history) = self.topic_ids.get(&queue.partition.topic) else { continue };
+            if queue.oldest_unresolved().is_none() || !history.is_newer(reported, queue.topic_id) {
                 continue;
             }
 

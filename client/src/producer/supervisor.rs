@@ -172,7 +172,7 @@ async fn refresh_metadata(shared: &Shared) -> Result<Duration, ClientError> {
     shared.with(|accumulator| {
         // Records may have been queued by newer metadata than `known`. None is queued under this lock.
         let newest = shared.cluster.known();
-        accumulator.fail_deleted(shared.now(), |partition, topic_id| newest.is_deleted(partition, topic_id));
+        accumulator.fail_deleted(shared.now(), |partition| newest.topic_lacking(partition));
     });
 
     for error in leaderless.values().filter_map(|at| known.require_leader(at).err()) {
