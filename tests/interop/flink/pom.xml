@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Flink and its Kafka connector, pinned. -->
+<!-- Flink and its Kafka connector, pinned. Flink stays at the newest release of flink-connector-base. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <parent><groupId>loggos</groupId><artifactId>parent</artifactId><version>1</version></parent>
