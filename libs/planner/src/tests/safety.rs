@@ -107,7 +107,7 @@ fn a_stalled_replica_is_replaced_although_its_broker_is_registered() {
 
 #[test]
 fn a_cause_is_sent_as_itself_and_read_from_the_detail_of_0_8() {
-    use loggos_protocol::batch::{Compression, compress, decompress};
+    use loggos_protocol::batch::{Compression, decompress};
     use loggos_protocol::tiering::Tagged;
 
     let obstacle = Obstacle {
@@ -121,9 +121,29 @@ fn a_cause_is_sent_as_itself_and_read_from_the_detail_of_0_8() {
     assert_eq!(messages::Status::from_bytes(&status.to_bytes()), Some(status.clone()));
 
     let json = decompress(Compression::Zstd, &status.to_bytes(), 1 << 20).unwrap();
-    let json = String::from_utf8_lossy(&json);
-    let of_0_8 = json.replace(r#""cause":"repair_limit""#, r#""cause":"no_space","detail":"repair_limit""#);
-    assert_ne!(of_0_8, json);
-    let sent = compress(Compression::Zstd, None, of_0_8.into_bytes()).into();
+    assert!(String::from_utf8_lossy(&json).contains(r#""cause":"repair_limit","partitions""#));
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct ReleasedObstacle {
+        reason: Reason,
+        cause: Cause,
+        detail: Cause,
+        partitions: usize,
+        brokers: Vec<BrokerId>,
+    }
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct ReleasedStatus {
+        obstacles: [ReleasedObstacle; 1],
+    }
+    impl Tagged for ReleasedStatus {}
+
+    let released = ReleasedObstacle {
+        reason: Reason::Growth,
+        cause: Cause::NoSpace,
+        detail: Cause::RepairLimit,
+        partitions: 1,
+        brokers: ids(&[1]),
+    };
+    let sent = ReleasedStatus { obstacles: [released] }.to_bytes();
     assert_eq!(messages::Status::from_bytes(&sent), Some(status));
 }
