@@ -132,11 +132,13 @@ pub fn table(request: &Request, columns: &[Column], rows: Html) -> Html {
             html! { th.n { a href=(request.link.without("page").with("sort", key)) { (name) } } }
         }
     };
+    // `Html` tells whether it is empty only as text. That text is escaped, since it comes from `Html`.
+    let rows = rows.into_string();
     html! {
-        @if rows.0.is_empty() {
+        @if rows.is_empty() {
             p.card.muted { @if request.given("q").is_some() { "Nothing matches." } @else { "None." } }
         } @else {
-            .table { table { thead { tr { @for column in columns { (heading(column)) } } } tbody { (rows) } } }
+            .table { table { thead { tr { @for column in columns { (heading(column)) } } } tbody { (Html::from_already_escaped(rows)) } } }
         }
     }
 }

@@ -69,7 +69,7 @@ impl List {
                 th { "Value" }
             } }
         };
-        format!("<div class=\"table\"><table>{}<tbody id=\"records\">", head.0)
+        format!("<div class=\"table\"><table>{}<tbody id=\"records\">", head.into_string())
     }
 
     pub fn row(&self, found: &Found, decoded: &Decoded) -> Html {

@@ -270,7 +270,7 @@ fn ending(output: &Output, search: &Search, page: &Page) -> String {
                 "{}{}{}{}",
                 output.list.progress(&progress, false).into_string(),
                 record_list::CLOSING,
-                below.0,
+                below.into_string(),
                 layout::CLOSING
             )
         }
@@ -322,7 +322,7 @@ pub async fn tail(consumer: SimpleConsumer, query: Query, mut output: Output) ->
                 matches.drain(..skipped);
                 let note =
                     output.list.note(&format!("{} came too fast to be shown", count(skipped, "record")));
-                output.push(&format!("data: {}\n\n", json!(note.0)));
+                output.push(&format!("data: {}\n\n", json!(note.into_string())));
             }
             sleep(TAIL_PAUSE).await;
         }

@@ -58,7 +58,7 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
     let (mut output, body) = Output::new(request, format, list, query.decoder.clone(), slot);
     if format == Format::Page {
         let controls = controls(request, &topic, send_form::blank(request, &topic).await);
-        output.push(&(layout::opening(request, topic.as_str()) + &controls.0));
+        output.push(&(layout::opening(request, topic.as_str()) + &controls.into_string()));
     }
 
     if is_tail {

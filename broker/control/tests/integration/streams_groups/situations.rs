@@ -207,7 +207,8 @@ fn endpoints_are_sent_when_they_change_and_not_after_a_failover() {
     let first = group.heartbeat(request).expect("it joins").response;
     let map = first.partitions_by_user_endpoint.clone().expect("endpoints");
     let partitions: Vec<_> = map[0].active_partitions.iter().map(|topic| topic.partitions.clone()).collect();
-    assert_eq!((&map[0].user_endpoint, partitions), (&endpoint, vec![vec![0, 1, 2], vec![0]]));
+    assert_eq!((&map[0].user_endpoint.host, map[0].user_endpoint.port), (&endpoint.host, endpoint.port));
+    assert_eq!(partitions, [vec![0, 1, 2], vec![0]]);
     let again = beat("a", 2).with_endpoint_information_epoch(first.endpoint_information_epoch);
     group.fail_over();
     assert_eq!(group.heartbeat(again.clone()).expect("a member").response.partitions_by_user_endpoint, None);
