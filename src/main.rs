@@ -35,6 +35,9 @@ use std::process::ExitCode;
 use loggos_runtime::exit::{self, Failure};
 use loggos_runtime::{log_queue, signals, terminal};
 use loggos_tools::job::watchdog;
+// Only the tests call librdkafka, but Cargo has no optional dev-dependencies.
+#[cfg(feature = "librdkafka-tests")]
+use rdkafka as _;
 // Named only for their features, as Cargo.toml explains.
 use {ahash as _, hashbrown as _, rand_09 as _};
 

@@ -120,7 +120,6 @@ fn released_docs() -> String {
 }
 
 /// Builds both programs, and returns their executables by name.
-#[expect(clippy::print_stderr, reason = "shows whether the built dependencies were reused")]
 async fn build() -> BTreeMap<String, String> {
     let _ = fs::remove_dir_all(SCRATCH);
     let dir = Path::new(SCRATCH).join("programs");

@@ -1,8 +1,9 @@
 //! Which topics may be tiered, and which are by default.
 
-use loggos_harness::wire::Client;
-use loggos_harness::{Addresses, Release, Server, binary, eventually, loggos, loggos_ok, released_binary};
+use loggos_harness::wire::{Client, text};
+use loggos_harness::{Addresses, Release, Server, eventually, loggos, loggos_ok, released_binary};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::{AlterConfigsRequest, alter_configs_request};
 use tempfile::TempDir;
 
 use super::fixture::{EAGER, EARLIEST, Tiered, files};

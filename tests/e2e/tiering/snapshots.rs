@@ -459,7 +459,7 @@ fn walks_are_exact_while_transactions_run(coordinator: &str) {
             session.multi(&busy.each_ref().map(set)).await.unwrap();
         };
         let transact = async {
-            for number in 0.. {
+            for number in 0..u32::MAX {
                 commit(number).await;
             }
         };

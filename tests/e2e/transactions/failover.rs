@@ -3,10 +3,10 @@
 use loggos_harness::cluster::brokers;
 use loggos_harness::wire::{Client, name, text};
 use loggos_harness::zookeeper::ZooKeeper;
-use loggos_harness::{Coordinator, DEADLINE, Server, eventually};
+use loggos_harness::{Server, eventually};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
-use loggos_protocol::kafka::messages::{FindCoordinatorRequest, MetadataRequest};
+use loggos_protocol::kafka::messages::{ApiVersionsRequest, FindCoordinatorRequest, MetadataRequest};
 use loggos_protocol::registry::transaction::Producer;
 
 use super::raw::{COMMIT, OK, RawProducer, TOPIC, aborted_below, edit_record, init_request, offset};

@@ -13,9 +13,9 @@ use loggos_client::cluster::Metadata;
 use loggos_client::{Admin, ClientError, Cluster, Isolation};
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::internal::ORIGINS_GROUP;
+use loggos_protocol::kafka::StrBytes;
 use loggos_protocol::kafka::given_offsets::VERBATIM_TAG;
 use loggos_protocol::kafka::messages::ApiVersionsRequest;
-use loggos_protocol::kafka::StrBytes;
 
 use crate::error::Trouble;
 use crate::groups::Groups;

@@ -1,8 +1,6 @@
 //! Members in their own processes, so that they can be killed: this test binary, started again for one
 //! ignored test. A member prints each record at once, with the time; nothing else of it runs in between.
 
-#![expect(clippy::print_stdout, reason = "a member reports to the test that started it what it reads")]
-
 use std::io::{BufRead, BufReader, Read};
 use std::process::{ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
