@@ -1,7 +1,5 @@
 //! Ownership of a bucket, rounds of snapshots, and garbage collection.
 
-#![expect(clippy::unwrap_used, reason = "a panic in a helper fails its test")]
-
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,5 @@
 //! The Rust client's transactions, in both protocol versions, on our server and on Apache Kafka.
 
-#![expect(clippy::unwrap_used, reason = "the scenarios are the bodies of tests")]
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
