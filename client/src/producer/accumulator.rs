@@ -317,7 +317,7 @@ impl Accumulator {
     }
 
     /// Fails the records that wait for the leader of a deleted partition: a newer topic has the name now, and
-    /// lacks the partition. Under the same id, a lagging broker may only have missed the partition's addition.
+    /// lacks the partition. Under the same id, a lagging broker may only have missed its addition.
     pub fn fail_deleted(
         &mut self,
         now: Duration,
