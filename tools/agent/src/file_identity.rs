@@ -2,7 +2,6 @@
 //! [`Disk`] trait, through which `tail` sees a real or a simulated file system. Pure.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::Read;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -21,7 +20,8 @@ pub const NANOS_PER_SECOND: u64 = 1_000_000_000;
 const COMPRESSED: [&str; 4] = [".gz", ".zst", ".xz", ".bz2"];
 /// Extensions of compressed files that it can't read.
 const UNSUPPORTED: [&str; 4] = [".Z", ".zip", ".lz4", ".7z"];
-pub const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
+/// The length of the longest magic of a compressed file.
+pub const COMPRESSION_MAGIC_LIMIT: usize = 10;
 /// Where the first header of a tar file has its magic.
 const TAR_MAGIC_OFFSET: usize = 257;
 /// The magics of POSIX and of GNU tar. Each has a zero byte, so no text is taken for one.
@@ -183,9 +183,10 @@ pub struct Fingerprint {
     /// The generation in which the position lies. It goes wherever the position goes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<GenerationId>,
-    /// The file is a tar file. Its members may be any files, with any secrets, so none of it is ever sent.
-    #[serde(default, rename = "tar", skip_serializing_if = "std::ops::Not::not")]
-    pub is_tar: bool,
+    /// The file is a tar file, or is compressed under a name that doesn't say so, such as `.tgz`. It may hold
+    /// any files, with any secrets, so none of it is ever sent.
+    #[serde(default, rename = "packed", skip_serializing_if = "std::ops::Not::not")]
+    pub is_packed: bool,
 }
 
 impl Fingerprint {
@@ -206,7 +207,7 @@ impl Fingerprint {
 
     /// Records the first bytes. Zeros at their end are left out: a writer may have preallocated them.
     pub fn set_head(&mut self, start: u64, bytes: &[u8]) {
-        self.is_tar = begins_tar(bytes);
+        self.is_packed = has_tar_magic(bytes) || has_compression_magic(bytes);
 
         let bytes = trim_zeros(bytes);
         let line = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |at| at + 1);
@@ -245,19 +246,19 @@ impl Fingerprint {
     }
 }
 
-/// Whether a file that begins with `head` is a tar file, also behind gzip under a name such as `.tgz`.
-fn begins_tar(head: &[u8]) -> bool {
-    let has_magic = |header: &[u8]| {
-        header
-            .get(TAR_MAGIC_OFFSET..)
-            .is_some_and(|rest| TAR_MAGICS.iter().any(|magic| rest.starts_with(*magic)))
-    };
-    if !head.starts_with(&GZIP_MAGIC) {
-        return has_magic(head);
-    }
+fn has_tar_magic(head: &[u8]) -> bool {
+    head.get(TAR_MAGIC_OFFSET..).is_some_and(|rest| TAR_MAGICS.iter().any(|magic| rest.starts_with(*magic)))
+}
 
-    let mut header = [0; TAR_MAGIC_OFFSET + TAR_MAGICS[0].len()];
-    flate2::bufread::GzDecoder::new(head).read_exact(&mut header).is_ok() && has_magic(&header)
+/// Whether a file that begins with `head` is in the format of gzip, zstd, xz or bzip2.
+pub const fn has_compression_magic(head: &[u8]) -> bool {
+    matches!(
+        head,
+        [0x1f, 0x8b, 8, ..]
+            | [0x28, 0xb5, 0x2f, 0xfd, ..]
+            | [0xfd, b'7', b'z', b'X', b'Z', 0, ..]
+            | [b'B', b'Z', b'h', b'1'..=b'9', b'1', b'A', b'Y', b'&', b'S', b'Y', ..]
+    )
 }
 
 /// Reads up to `count` bytes.

@@ -53,8 +53,8 @@ pub enum Contents {
     /// The file is empty, or the log has its lines in another file.
     Known,
     OfOtherLog,
-    /// The file is a tar file, and so is no log's.
-    Tar,
+    /// The file is a tar file or compressed under a plain name, and so is no log's.
+    Packed,
     /// Nothing: the file has other lines, is an incomplete archive, or was not examined.
     Unknown,
     /// The file can't be opened.
@@ -116,8 +116,8 @@ impl Entry {
             Contents::Own => return Verdict::Reading,
             Contents::Known => return Verdict::Finished,
             Contents::OfOtherLog => return Verdict::OtherLogs,
-            Contents::Tar if self.name.is_excluded() => return Verdict::Excluded,
-            Contents::Tar => return Verdict::OtherLogs,
+            Contents::Packed if self.name.is_excluded() => return Verdict::Excluded,
+            Contents::Packed => return Verdict::OtherLogs,
             Contents::Unknown | Contents::Denied => {}
         }
 
@@ -226,7 +226,7 @@ impl Loss {
 
     /// The loss of a generation that its log gives up. There is none if the agent has seen its end.
     pub fn of_generation(file: &Generation) -> Option<Self> {
-        let is_whole = file.is_read() || file.is_superseded || file.print.is_tar;
+        let is_whole = file.is_read() || file.is_superseded || file.print.is_packed;
         (!is_whole).then(|| Self { id: file.print.generation, cause: Cause::Gone(file.print.position()) })
     }
 

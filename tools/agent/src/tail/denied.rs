@@ -28,7 +28,7 @@ pub fn mark(log: &mut Log, follows_crash: bool, now: Duration) {
             head: sighting.head,
             mark: Span::default(),
             generation: Some(sighting.id),
-            is_tar: false,
+            is_packed: false,
         };
         cursor.add(at.clone(), print, FileState::Missing, now);
     }

@@ -17,7 +17,9 @@ use super::ownership::Claim;
 use super::rotation::{Findings, Search};
 use super::survey::Survey;
 use super::{Change, Output, Save, Tail, denied, inherited, shortened, sightings};
-use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, GZIP_MAGIC, uncompressed_name};
+use crate::file_identity::{
+    COMPRESSION_MAGIC_LIMIT, Disk, FileId, FileStat, Fingerprint, has_compression_magic, uncompressed_name,
+};
 use crate::input::Input;
 use crate::pattern::split;
 use crate::unread::Reason;
@@ -51,8 +53,9 @@ impl<D: Disk> Tail<D> {
                 cursor.add(at.clone(), print, FileState::Live, self.now).framer = framer
             }
             Claim::Free => {
-                let mut magic = [0; GZIP_MAGIC.len()];
-                if self.disk.read(at, 0, &mut magic).is_ok() && magic == GZIP_MAGIC {
+                let mut magic = [0; COMPRESSION_MAGIC_LIMIT];
+                if self.disk.read(at, 0, &mut magic).is_ok_and(|count| has_compression_magic(&magic[..count]))
+                {
                     self.disk.close(at.id);
                     self.report(&at.path, Reason::Compressed, String::new());
                     return Ok(());

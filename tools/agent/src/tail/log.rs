@@ -121,6 +121,9 @@ pub struct Generation {
     /// This run has read it to the end that `at` shows.
     #[serde(skip)]
     pub at_end: bool,
+    /// This run has looked at its first bytes, which show its encoding and whether it is packed.
+    #[serde(skip)]
+    pub is_head_checked: bool,
     /// It is missing because a power cut has shortened its file, which a newer generation reads again.
     #[serde(skip)]
     pub is_superseded: bool,
@@ -255,6 +258,7 @@ impl Cursor {
                 moved: now,
                 grown: now,
                 at_end: false,
+                is_head_checked: false,
                 is_superseded: false,
             },
         );

@@ -44,8 +44,8 @@ impl Owners<'_> {
         queued: &[FileStat],
     ) -> io::Result<Contents> {
         let disk = &mut *self.disk;
-        if Fingerprint::take(file, 0, disk)?.is_tar {
-            return Ok(Contents::Tar);
+        if Fingerprint::take(file, 0, disk)?.is_packed {
+            return Ok(Contents::Packed);
         }
 
         let whole = Fingerprint::take(file, disk.length(file)?, disk)?;

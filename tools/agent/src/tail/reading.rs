@@ -6,7 +6,7 @@
 //!
 //! A chunk counts only if the file still matches both checksums. So a file that was truncated and has grown
 //! again is not read on from its old position: the outcome is `Changed`, and the log's files are searched
-//! for again. A compressed file is written once, so only its head is checked, before its first chunk.
+//! for again. A compressed file is written once, so only its head is checked, once in each run.
 
 use std::io;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::census::Loss;
 use super::log::{Archived, Cursor, FileState, Generation, Role};
 use crate::file_identity::{self, Disk, HEAD_LIMIT, Span, trim_zeros};
 use crate::input::Input;
-use crate::text::Records;
+use crate::text::{Framer, Records};
 
 /// How long a missing file is searched for.
 const MISSING_WAIT: Duration = Duration::from_secs(2);
@@ -143,7 +143,7 @@ impl Turn<'_> {
         let start = position - overlap as u64;
         let left = if is_compressed { u64::MAX } else { file.at.len.saturating_sub(start) };
         let length = left.min(buffer.len() as u64) as usize;
-        if is_compressed && !file.framer.is_prepared() && !check_head(file, self.input, self.disk)? {
+        if is_compressed && !file.is_head_checked && !check_head(file, self.input, self.disk)? {
             return Ok(false);
         }
 
@@ -156,8 +156,10 @@ impl Turn<'_> {
             return Ok(false);
         }
 
-        // Every byte that is sent passes here, so no way of finding a file can ship a tar file.
-        if file.print.is_tar {
+        // Every byte that is sent passes here, so no way of finding a file can ship a tar file. An earlier
+        // release may have saved an unfinished line of it.
+        if file.print.is_packed {
+            file.framer = Framer::default();
             file.at_end = true;
             return Ok(true);
         }
@@ -290,6 +292,7 @@ fn check_head(file: &mut Generation, input: &Input, disk: &mut dyn Disk) -> io::
         let known = (end - start).min(head.len() as u64) as usize;
         file.print.set_head(start, &head[..known]);
         file.framer.prepare(input.encoding, &head);
+        file.is_head_checked = true;
     }
     Ok(is_intact)
 }

@@ -91,7 +91,7 @@ fn may_be_copy(archive: &FileStat, before: &Log, after: &Log, disk: &mut dyn Dis
 }
 
 fn unidentified(files: &mut [Generation]) -> impl Iterator<Item = &mut Generation> {
-    let with_lines = files.iter_mut().filter(|file| !file.print.is_blank() && !file.print.is_tar);
+    let with_lines = files.iter_mut().filter(|file| !file.print.is_blank() && !file.print.is_packed);
     with_lines.filter(|file| file.print.generation.is_none())
 }
 

@@ -160,7 +160,9 @@ impl<D: Disk> Tail<D> {
             }
             Ok(outcome) => {
                 match log.cursor.live() {
-                    Some(file) if file.print.is_tar => self.report(path, Reason::Compressed, String::new()),
+                    Some(file) if file.print.is_packed => {
+                        self.report(path, Reason::Compressed, String::new())
+                    }
                     Some(_) => self.output.push(Output::Resolved(Arc::clone(path))),
                     None => {}
                 }

@@ -105,11 +105,6 @@ impl Framer {
         self.encoding = if configured == Encoding::Auto { Encoding::detect(head) } else { configured };
     }
 
-    /// Whether the encoding has been set.
-    pub fn is_prepared(&self) -> bool {
-        self.encoding != Encoding::Auto
-    }
-
     /// Bytes per code unit.
     pub const fn width(&self) -> u64 {
         self.encoding.width() as u64

@@ -20,7 +20,7 @@ fn scheme() -> impl Strategy<Value = Scheme> {
 }
 
 fn entry() -> impl Strategy<Value = Entry> {
-    use Contents::{Denied, Known, OfOtherLog, Own, Tar, Unknown};
+    use Contents::{Denied, Known, OfOtherLog, Own, Packed, Unknown};
 
     let name = prop_oneof![
         (scheme(), any::<bool>()).prop_map(|(scheme, is_selected)| Name::Sibling { scheme, is_selected }),
@@ -29,7 +29,7 @@ fn entry() -> impl Strategy<Value = Entry> {
             Name::Orphan { cutoff, latest: LATEST, is_supported, is_excluded, has_known_family }
         }),
     ];
-    let contents = select(vec![Own, Known, OfOtherLog, Tar, Unknown, Unknown, Unknown, Denied]);
+    let contents = select(vec![Own, Known, OfOtherLog, Packed, Unknown, Unknown, Unknown, Denied]);
     let path = select(vec!["file", "file.gz", "file.zip"]);
     (path, time(), time(), name, contents).prop_map(|(path, birth, mtime, name, contents)| {
         let at = FileStat { path: path.into(), id: FileId { dev: 1, ino: 1, birth }, len: 1, mtime };
@@ -75,7 +75,7 @@ proptest! {
         for (entry, verdict) in listing.iter().zip(take(&listing, &state).verdicts) {
             match entry.contents {
                 Contents::Own => prop_assert_eq!(verdict, Verdict::Reading),
-                Contents::Known | Contents::OfOtherLog | Contents::Tar => {
+                Contents::Known | Contents::OfOtherLog | Contents::Packed => {
                     prop_assert!(!is_read_or_counted(verdict))
                 }
                 Contents::Unknown | Contents::Denied => prop_assert_ne!(verdict, Verdict::Finished),

@@ -127,7 +127,7 @@ impl Search<'_> {
                 listing.push(Listed::of_sibling(&sibling, Found::Unexamined(print)));
             } else {
                 match self.examine_one(sibling.clone(), vanished) {
-                    Ok(Some(Candidate { whole, .. })) if whole.is_tar => {
+                    Ok(Some(Candidate { whole, .. })) if whole.is_packed => {
                         listing.push(Listed::of_sibling(&sibling, Found::Unexamined(whole)))
                     }
                     Ok(candidate) => candidates.extend(candidate),

@@ -18,7 +18,7 @@ pub struct Listed {
 /// How far the search has got with a listed file.
 pub enum Found {
     Examined(Candidate),
-    /// A sibling that is old, another log's or a tar file, with a fingerprint that is enough to recognise it again.
+    /// A sibling that is old, another log's or packed, with a fingerprint that is enough to recognise it again.
     Unexamined(Fingerprint),
     Unreadable(io::Error),
     Distant,
@@ -28,7 +28,7 @@ impl Listed {
     pub fn of_sibling(sibling: &Sibling, found: Found) -> Self {
         let contents = match &found {
             _ if sibling.is_foreign => Contents::OfOtherLog,
-            Found::Unexamined(print) if print.is_tar => Contents::Tar,
+            Found::Unexamined(print) if print.is_packed => Contents::Packed,
             _ if sibling.is_awaited => Contents::Own,
             Found::Unreadable(error) if error.kind() != io::ErrorKind::InvalidData => Contents::Denied,
             _ => Contents::Unknown,

@@ -2,12 +2,16 @@
 //! none of its business.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::accounting::{SETUP, compress, counts, settle, write};
 use super::agent::Agent;
 use super::simulation::{LOG, Simulation, Step};
 use crate::config::Files;
+use crate::file_identity::{Disk, Fingerprint};
 use crate::scans::Scan;
+use crate::tail::log::{FileState, Saved};
+use crate::text::Encoding;
 
 /// How the agent misses what happens.
 #[derive(Clone, Copy, Debug)]
@@ -118,6 +122,46 @@ fn a_tar_file_that_was_followed_while_it_was_empty_is_neither_read_nor_counted()
     };
     let remove = |disk: &mut Simulation| disk.perform(Step::Remove("/log/ticket".into()));
     assert_eq!(counts(&after(Absence::Stop, &input("/log/*", &[]), before, remove)), (0, 0, 0));
+}
+
+#[test]
+fn a_file_that_is_compressed_under_another_extension_is_not_read() {
+    let magics: [&[u8]; 4] = [b"\x1f\x8b\x08", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ\0", b"BZh91AY&SY"];
+    for magic in magics {
+        for is_seen_empty in [false, true] {
+            let before = |agent: &mut Agent| {
+                agent.tail.disk.perform(Step::Create("/log/ticket.txz".into()));
+                if is_seen_empty {
+                    settle(agent);
+                }
+
+                let disk = &mut agent.tail.disk;
+                disk.writer = (disk.names["/log/ticket.txz"], 0);
+                disk.perform(Step::WriteBytes(magic));
+                disk.perform(Step::Write(6));
+            };
+            let agent = after(Absence::Stop, &input("/log/*", &[]), before, |_| {});
+            assert_eq!(counts(&agent), (0, 0, 0), "{magic:?} {is_seen_empty}");
+        }
+    }
+}
+
+#[test]
+fn a_tar_file_that_an_earlier_release_has_partly_read_is_not_read_on() {
+    let mut disk = Simulation::new(SETUP, 0);
+    write_tar(&mut disk, "/log/ticket.tar.gz");
+    let at = disk.stat(&"/log/ticket.tar.gz".into()).unwrap();
+    let print = Fingerprint { is_packed: false, ..Fingerprint::take(&at, 2_000, &mut disk).unwrap() };
+
+    let mut saved = Saved::default();
+    let framer = &mut saved.cursor.add(at, print, FileState::Rotated, Duration::ZERO).framer;
+    framer.prepare(Encoding::Utf8, b"");
+    framer.push(1_994, b"secret", |_| {});
+
+    let state = [("/log/ticket.tar".into(), saved)].into();
+    let mut agent = Agent::start_with(input("/log/*", &["*.gz"]), disk, state, Vec::new());
+    settle(&mut agent);
+    assert_eq!(counts(&agent), (0, 0, 0));
 }
 
 #[test]

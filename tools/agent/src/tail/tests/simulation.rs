@@ -29,6 +29,7 @@ pub enum Step {
     Write(usize),
     /// Appends this text instead of numbered lines.
     WriteText(&'static str),
+    WriteBytes(&'static [u8]),
     Reopen,
     Rename(String, String),
     Create(String),
@@ -142,9 +143,10 @@ impl Simulation {
                 self.writer.1 = bytes.len();
                 self.written = first + count;
             }
-            Step::WriteText(text) => {
+            Step::WriteText(text) => self.perform(Step::WriteBytes(text.as_bytes())),
+            Step::WriteBytes(new) => {
                 let bytes = &mut self.node(self.writer.0).bytes;
-                bytes.extend(text.bytes());
+                bytes.extend(new);
                 self.writer.1 = bytes.len();
             }
             Step::Reopen => {
