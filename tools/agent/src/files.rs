@@ -298,8 +298,7 @@ impl Follower {
     /// Saves the patterns, after the cursors of all files that the first scan found. If the agent is killed
     /// before that, `from = "end"` still applies to the files without a cursor.
     fn end_first_scan(&mut self) {
-        self.tail.first_scan = None;
-        self.tail.queue_succeeded();
+        self.tail.end_first_scan();
         if let Some(patterns) = self.unsaved_patterns.take() {
             self.checkpoint(Arc::default(), &ReadProgress::Patterns(patterns), Save::AtOnce);
             // Releases up to 0.5.0 know only this mark.

@@ -128,6 +128,8 @@ pub struct Tail<D> {
     pub idle_after: Duration,
     /// When the caller last came late to look for changes. It has seen no file be idle before that.
     pub stalled_until: Option<Duration>,
+    /// What `first_scan` was, and the time of day at which that scan ended.
+    ended_first_scan: Option<(Vec<Selector>, Duration)>,
     /// For each pattern, the time before which no orphan is read.
     cutoffs: Cutoffs,
     inputs: Vec<Arc<Input>>,
@@ -155,7 +157,7 @@ pub struct Tail<D> {
     gone_in_stall: BTreeMap<Family, (Arc<str>, FileStat)>,
     /// The siblings that logs need and can't read.
     unreadable: BTreeMap<Arc<str>, Unreadable>,
-    /// The orphans from after their cutoff that have had their census.
+    /// The orphans from after a pattern's last scan that have had their census.
     classified_orphans: BTreeMap<Arc<str>, FileStat>,
     changes: BTreeMap<Arc<str>, Change>,
     output: Vec<Output>,
@@ -179,6 +181,7 @@ impl<D: Disk> Tail<D> {
             follows_crash: false,
             idle_after: IDLE_AFTER,
             stalled_until: None,
+            ended_first_scan: None,
             cutoffs: Cutoffs::new(),
             inputs,
             rotated_wait,

@@ -96,6 +96,21 @@ impl<D: Disk> Tail<D> {
         self.first_scan.as_ref().is_some_and(|earlier| !earlier.iter().any(|selector| selector.selects(path)))
     }
 
+    /// Ends the run's first scan.
+    pub fn end_first_scan(&mut self) {
+        self.ended_first_scan = self.first_scan.take().map(|earlier| (earlier, self.time_of_day));
+        self.queue_succeeded();
+    }
+
+    /// The time of day from which `from = "end"` lets files be read that were written at `path`.
+    pub(super) fn selected_since(&self, path: &str) -> Duration {
+        match &self.ended_first_scan {
+            Some((earlier, end)) if !earlier.iter().any(|selector| selector.selects(path)) => *end,
+            _ if self.is_newly_selected(path) => Duration::MAX,
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Finds out where a log's files are. If they moved during the search, the log stays stale and is
     /// searched again.
     pub(super) fn locate(&mut self, path: &Arc<str>) {
@@ -223,17 +238,19 @@ impl<D: Disk> Tail<D> {
         let scheme = log.cursor.scheme;
         let mut survey = Survey::take(log, target.as_deref(), &self.inputs, &mut self.disk);
         let is_new = log.cursor.cutoff.is_some() && log.cursor.live().is_some();
+        let may_be_no_log = live.is_none() && log.has_only_excluded_archives();
         for sibling in &mut survey.siblings {
             // If `app.log.2` is followed too, `app.log.2.gz` may hold any file of `app.log`.
-            if uncompressed_name(&sibling.at.path) == Some(&log.path)
-                && !self.origins_of(&log.path).is_empty()
-            {
+            let has_no_stamp = uncompressed_name(&sibling.at.path) == Some(&log.path);
+            if has_no_stamp && !self.origins_of(&log.path).is_empty() {
                 sibling.name.scheme.stamp = Stamp::Other;
             }
 
-            // A new log leaves a sibling that an input selects to be followed as a log of its own.
-            sibling.is_foreign =
-                (is_new && sibling.is_selected) || self.owners().is_of_other_log(&sibling.at, &log.path);
+            // A new log leaves a sibling that an input selects to be followed as a log of its own. The next
+            // `dump.sql.gz` is left to be an orphan, for which the exclusion wins.
+            sibling.is_foreign = (is_new && sibling.is_selected)
+                || (may_be_no_log && has_no_stamp && log.excludes(&sibling.at))
+                || self.owners().is_of_other_log(&sibling.at, &log.path);
             if !sibling.is_foreign {
                 touched.push(sibling.at.id);
             }

@@ -369,6 +369,16 @@ impl Log {
         read.chain(self.cursor.files.iter().map(|file| (&file.at, &file.print))).rev()
     }
 
+    /// Whether nothing shows that its path is a log's. Release 0.8.0 saved such a log for an excluded dump.
+    pub fn has_only_excluded_archives(&self) -> bool {
+        self.owned().all(|(file, _)| file.is_compressed() && self.excludes(file))
+    }
+
+    /// Whether its input excludes the name of a file.
+    pub fn excludes(&self, file: &FileStat) -> bool {
+        self.input.as_ref().is_some_and(|input| input.selector.excludes(&file.path))
+    }
+
     /// The rotated files that aren't read to their end, oldest first.
     pub fn unread_rotated(&self) -> impl Iterator<Item = &Generation> {
         self.cursor.files.iter().filter(|file| file.state == FileState::Rotated && !file.is_read())

@@ -154,11 +154,11 @@ pub fn origins(name: &str) -> impl Iterator<Item = String> {
     suffixed.chain(stem.match_indices(SEPARATORS).map(move |(at, _)| [&stem[..at], extension].concat()))
 }
 
-/// `name`, and then the names from which rotation may have made it by adding a suffix, longest first.
+/// `name`, and then the names from which rotation may have made it by adding a number or a date, longest first.
 pub fn without_stamps(name: &str) -> impl Iterator<Item = &str> {
     let is_stamped = move |shorter: &&str| {
         RotatedName::parse(shorter, name)
-            .is_some_and(|rotated| !matches!(rotated.scheme.stamp, Stamp::Instance | Stamp::Other))
+            .is_some_and(|rotated| matches!(rotated.scheme.stamp, Stamp::Counter | Stamp::Date))
     };
     let shorter = name.rmatch_indices(SEPARATORS).map(|(at, _)| &name[..at]);
     std::iter::once(name).chain(shorter.filter(is_stamped))

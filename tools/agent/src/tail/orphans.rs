@@ -52,7 +52,11 @@ impl<D: Disk> Tail<D> {
         let plain = plain_path(file);
         let Some(origin) = self.origin_of(plain) else { return };
         let Some(cutoff) = self.cutoff_for(file, &origin) else { return };
-        if !census::is_since(file, cutoff) || self.has_other_rules(plain, &origin.input) {
+        if !census::is_since(file, cutoff) {
+            self.classified_orphans.insert(Arc::clone(&file.path), file.clone());
+            return;
+        }
+        if self.has_other_rules(plain, &origin.input) || self.has_other_rules(&origin.path, &origin.input) {
             return;
         }
 
@@ -86,40 +90,47 @@ impl<D: Disk> Tail<D> {
     /// none, since that log's own search lists the file.
     fn origin_of(&self, plain: &str) -> Option<Origin> {
         let (directory, name) = split(plain);
-        let selected = |path: String| Some((select(&self.inputs, &path).input()?, path));
+
+        // Anybody may make a copy with a number in its name, and other programs may rotate into the same
+        // directory. So a path that the file has not had just before its compression needs a known family.
+        let selected = |path: String| {
+            let input = select(&self.inputs, &path).input()?;
+            (path == plain || self.families.contains_key(&Family::of(&path))).then_some((input, path))
+        };
 
         let mut found = Vec::new();
         if !matches!(select(&self.inputs, plain), Selection::Excluded) {
-            let beside = without_stamps(name).find_map(|name| selected(join(directory, name)));
-            found.extend(beside.filter(|(input, _)| !input.selector.excludes(plain)));
+            found.extend(without_stamps(name).find_map(|name| selected(join(directory, name))));
         }
 
-        // Other programs may rotate into the same directory, so a name there needs a known family.
         let rotates_here = |input: &Input| input.rotated_to.iter().any(|to| to == directory);
         if found.is_empty() && self.inputs.iter().any(|input| rotates_here(input)) {
             let paths = without_stamps(name)
                 .flat_map(|name| self.rotating_directories.iter().map(move |from| join(from, name)));
-            let of_known_families = paths.filter(|path| self.families.contains_key(&Family::of(path)));
-            found.extend(of_known_families.filter_map(selected).filter(|(input, _)| rotates_here(input)));
+            found.extend(paths.filter_map(selected).filter(|(input, _)| rotates_here(input)));
         }
 
         if found.iter().any(|(_, path)| path != plain && self.follows(path)) {
             return None;
         }
         let (input, path) = found.first()?;
-        let is_ambiguous = found.iter().any(|(other, _)| !Arc::ptr_eq(other, input));
+
+        // `old/app.1.log` may be a rotated file of `app.log`, whose own input doesn't look there.
+        let namesakes = if split(path).0 == directory { Vec::new() } else { self.namesakes_of(path) };
+        let of_namesakes = namesakes.iter().filter_map(|(log, _)| self.logs[log].input.as_ref());
+        let is_ambiguous =
+            found.iter().map(|(other, _)| other).chain(of_namesakes).any(|other| !Arc::ptr_eq(other, input));
         Some(Origin { path: path.as_str().into(), input: Arc::clone(input), is_ambiguous })
     }
 
     /// The time from which the origin's input wants an orphan: the pattern's last scan, or later.
     fn cutoff_for(&self, file: &FileStat, Origin { path, input, .. }: &Origin) -> Option<u64> {
-        if input.from_end && self.is_newly_selected(path) {
-            return None;
-        }
-
         let patterns = input.selector.patterns.iter().filter(|pattern| pattern.matches(path));
         let scans = patterns.filter_map(|pattern| self.cutoffs.get(pattern.text()));
         let mut cutoff = scans.map(|scan| scan.cutoff(path)).max()?;
+        if input.from_end {
+            cutoff = cutoff.max(nanos(self.selected_since(path)));
+        }
         if let Some(limit) = input.ignore_older {
             cutoff = cutoff.max(nanos(self.time_of_day.saturating_sub(limit)));
         }
@@ -136,11 +147,14 @@ impl<D: Disk> Tail<D> {
         if origin.is_ambiguous {
             return Name::Distant;
         }
+
+        let selector = &origin.input.selector;
+        let is_of_log = self.logs.get(&origin.path).is_some_and(|log| !log.has_only_excluded_archives());
         Name::Orphan {
             cutoff,
             latest: nanos(self.time_of_day + CLOCK_SKEW_LIMIT),
             is_supported: !is_unsupported(file),
-            is_excluded: origin.input.selector.excludes(&file.path) && !self.follows(&origin.path),
+            is_excluded: !is_of_log && (selector.excludes(&file.path) || selector.excludes(plain_path(file))),
             has_known_family: self.families.contains_key(&Family::of(&origin.path)),
         }
     }

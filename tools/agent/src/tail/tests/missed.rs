@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::accounting::{SETUP, compress, counts, settle, write};
 use super::agent::Agent;
 use super::simulation::{LOG, Simulation, Step};
-use crate::config::Files;
+use crate::config::{Config, Files, From};
 use crate::file_identity::{Disk, Fingerprint};
 use crate::scans::Scan;
 use crate::tail::log::{FileState, Saved};
@@ -188,6 +188,88 @@ fn a_rotated_file_of_another_program_or_of_an_excluded_path_is_neither_read_nor_
         let agent = after(Absence::Stop, &files, writing("/log/day-1.log"), |disk| write(disk, name));
         assert_eq!(counts(&agent), (6, 0, 0), "{name}");
     }
+}
+
+#[test]
+fn a_copy_under_a_rotated_name_is_not_read_without_a_number_or_date_and_a_known_family() {
+    for name in ["evidence.log.bak", "evidence.log.1", "evidence.log.1.gz", "day-2.log.bak", "day-2.log~"] {
+        let copy = |disk: &mut Simulation| write(disk, &format!("/log/{name}"));
+        let agent = after(Absence::Stop, &input("/log/*.log", &[]), writing("/log/day-1.log"), copy);
+        assert_eq!(counts(&agent), (6, 0, 0), "{name}");
+    }
+}
+
+#[test]
+fn an_excluded_log_is_not_read_where_rotation_has_kept_its_extension() {
+    for name in ["/old/worker-2.1.log", "/old/worker-2-20270104.log", "/old/worker-2.1.log.gz"] {
+        let files = input("/log/*.log", &["worker-2.log"]);
+        let agent = after(Absence::Stop, &files, writing("/log/worker-1.log"), |disk| write(disk, name));
+        assert_eq!(counts(&agent), (6, 0, 0), "{name}");
+    }
+}
+
+#[test]
+fn a_rotated_file_of_another_input_is_not_read_by_the_rules_of_the_one_that_names_its_directory() {
+    let mut agent = Agent::start(Simulation::new(SETUP, 0), BTreeMap::new(), Vec::new());
+    let files = vec![Files::with_paths(vec!["/log/worker-2.log".into()]), input("/log/*.log", &[])];
+    agent.tail.inputs = crate::input::compile(&Config { files, ..Config::default() }).unwrap();
+    agent.tail.set_cutoffs([("/log/*.log".to_owned(), Scan::first_at(0))].into());
+
+    for path in ["/log/worker-1.log", "/log/worker-2.log", "/old/worker-2.1.log"] {
+        write(&mut agent.tail.disk, path);
+        settle(&mut agent);
+    }
+    assert_eq!(counts(&agent), (12, 1, 0));
+}
+
+#[test]
+fn a_missed_file_of_a_known_family_is_counted_if_its_rotated_name_is_excluded() {
+    for name in ["/log/day-2.log.1", "/log/day-2.log.1.gz"] {
+        let files = input("/log/*.log", &["*.1"]);
+        let agent = after(Absence::Stop, &files, writing("/log/day-1.log"), |disk| write(disk, name));
+        assert_eq!(counts(&agent), (6, 1, 0), "{name}");
+    }
+}
+
+#[test]
+fn an_excluded_dump_that_an_earlier_release_has_shipped_is_no_log() {
+    let dumps = [("/log/dump.sql.gz", "/log/dump.sql.gz"), ("/log/dump-1.sql.gz", "/log/dump-2.sql.gz")];
+    for (first, next) in dumps {
+        // Without the exclusion, the agent leaves the state that 0.8.0 has left with it.
+        let earlier = after(Absence::Stop, &input("/log/*", &[]), |_| {}, |disk| write(disk, first));
+        assert_eq!(counts(&earlier), (6, 0, 0));
+
+        let Agent { tail, state, .. } = earlier;
+        let mut agent = Agent::start_with(input("/log/*", &["*.gz"]), tail.disk, state, Vec::new());
+        agent.tail.set_cutoffs([("/log/*".to_owned(), Scan::first_at(agent.tail.disk.clock + 1))].into());
+        for _ in 0..12 {
+            agent.tail.disk.perform(Step::Remove(next.into()));
+            write(&mut agent.tail.disk, next);
+            settle(&mut agent);
+        }
+        assert_eq!((counts(&agent), agent.warnings.len()), ((0, 0, 0), 12), "{next}");
+    }
+}
+
+#[test]
+fn a_new_pattern_that_is_read_from_the_end_leaves_the_rotated_files_from_before_its_first_scan() {
+    let mut disk = Simulation::new(SETUP, 0);
+    for path in ["/log/day-1.log.gz", "/log/day-2.log.1", "/old/day-3.log", "/log/day-4.log"] {
+        write(&mut disk, path);
+    }
+
+    let files = Files { from: From::End, ..input("/log/*.log", &[]) };
+    let mut agent = Agent::start_with(files, disk, BTreeMap::new(), Vec::new());
+    agent.tail.set_cutoffs([("/log/*.log".to_owned(), Scan::first_at(0))].into());
+    agent.tail.first_scan = Some(Vec::new());
+    agent.poll(10, 100);
+    agent.tail.end_first_scan();
+    settle(&mut agent);
+    assert_eq!(counts(&agent), (0, 0, 0));
+
+    write(&mut agent.tail.disk, "/log/day-5.log.gz");
+    settle(&mut agent);
+    assert_eq!(counts(&agent), (6, 0, 0));
 }
 
 #[test]
