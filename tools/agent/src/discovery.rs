@@ -9,7 +9,7 @@ use std::{fs, io};
 use crate::directories::{Directories, file_id, or_dot};
 use crate::file_identity::FileId;
 use crate::input::Input;
-use crate::pattern::{Pattern, split};
+use crate::pattern::{Pattern, normalize, split};
 use crate::status::Status;
 use crate::unread::Reason;
 
@@ -18,6 +18,8 @@ struct Search {
     pattern: Pattern,
     /// The index of its input.
     input: usize,
+    /// That input's `rotated-to`.
+    rotated_to: Vec<String>,
     /// A path that it matches.
     example: Option<Arc<str>>,
 }
@@ -25,7 +27,7 @@ struct Search {
 /// The patterns of all inputs.
 pub struct Discovery {
     searches: Vec<Search>,
-    /// The directories where the search begins.
+    /// The directories where the search begins, and those of `rotated-to`.
     roots: BTreeSet<String>,
     /// The paths of the patterns without wildcards. They can be read even if their directory can't be listed.
     literals: Vec<Arc<str>>,
@@ -37,17 +39,20 @@ impl Discovery {
     /// Wildcards never lead into `state_dir`: the agent would ship its own positions without end.
     pub fn new(inputs: &[Arc<Input>], state_dir: &Path, status: Arc<Status>) -> Self {
         let patterns = || inputs.iter().flat_map(|input| &input.selector.patterns);
-        let searches =
-            inputs.iter().map(Arc::as_ref).enumerate().flat_map(|(input, Input { selector, .. })| {
+        let searches = inputs.iter().map(Arc::as_ref).enumerate().flat_map(
+            |(input, Input { selector, rotated_to, .. })| {
                 selector.patterns.iter().map(move |pattern| Search {
                     pattern: pattern.clone(),
                     input,
+                    rotated_to: rotated_to.clone(),
                     example: None,
                 })
-            });
+            },
+        );
+        let prefixes = patterns().filter(|pattern| !pattern.is_literal()).map(Pattern::prefix);
         Self {
             searches: searches.collect(),
-            roots: patterns().filter(|pattern| !pattern.is_literal()).map(Pattern::prefix).collect(),
+            roots: prefixes.chain(inputs.iter().flat_map(|input| input.rotated_to.clone())).collect(),
             literals: patterns()
                 .filter(|pattern| pattern.is_literal())
                 .map(|pattern| pattern.prefix().into())
@@ -87,12 +92,14 @@ impl Discovery {
         all
     }
 
-    /// The patterns that have a match, each with the directories that it reaches and that can't be listed.
+    /// The patterns that have a match, each with the directories that may hold its files and can't be listed.
     pub fn matched_patterns(&self) -> impl Iterator<Item = (&str, Vec<String>)> {
         let unlisted = self.status.unread.unreadable_directories();
         let matched = self.searches.iter().filter(|search| search.example.is_some());
-        matched.map(move |Search { pattern, .. }| {
-            let reached = unlisted.iter().filter(|path| pattern.reaches_into(path));
+        matched.map(move |Search { pattern, rotated_to, .. }| {
+            let reached = unlisted
+                .iter()
+                .filter(|path| pattern.reaches_into(path) || rotated_to.contains(&normalize(path)));
             (pattern.text(), reached.map(ToString::to_string).collect())
         })
     }
@@ -177,5 +184,30 @@ impl Discovery {
             self.status.unread.report(path, Reason::Unreadable, "its name is not UTF-8");
         }
         is_invalid
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Config, Files};
+
+    #[test]
+    fn a_directory_of_rotated_files_that_cannot_be_listed_is_reported_and_holds_back_its_cutoff() {
+        let root = tempfile::tempdir().unwrap();
+        let pattern = format!("{}/*.log", root.path().display());
+        let old = root.path().join("old");
+        fs::write(root.path().join("app.log"), "").unwrap();
+        // Unlike a wrong mode, a loop stops root too.
+        std::os::unix::fs::symlink(&old, &old).unwrap();
+
+        let files = Files { rotated_to: vec![old.clone()], ..Files::with_paths(vec![pattern.clone()]) };
+        let inputs = crate::input::compile(&Config { files: vec![files], ..Config::default() }).unwrap();
+        let mut discovery = Discovery::new(&inputs, &root.path().join("state"), Arc::default());
+        discovery.changed(&mut Directories::new());
+
+        assert_eq!(discovery.status.unread.counts(), (1, 0));
+        let unlisted = vec![format!("{}/", old.display())];
+        assert_eq!(Vec::from_iter(discovery.matched_patterns()), [(pattern.as_str(), unlisted)]);
     }
 }

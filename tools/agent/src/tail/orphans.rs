@@ -127,7 +127,7 @@ impl<D: Disk> Tail<D> {
     fn cutoff_for(&self, file: &FileStat, Origin { path, input, .. }: &Origin) -> Option<u64> {
         let patterns = input.selector.patterns.iter().filter(|pattern| pattern.matches(path));
         let scans = patterns.filter_map(|pattern| self.cutoffs.get(pattern.text()));
-        let mut cutoff = scans.map(|scan| scan.cutoff(path)).max()?;
+        let mut cutoff = scans.map(|scan| scan.cutoff(path).min(scan.cutoff(&file.path))).max()?;
         if input.from_end {
             cutoff = cutoff.max(nanos(self.selected_since(path)));
         }

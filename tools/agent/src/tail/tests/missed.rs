@@ -9,7 +9,7 @@ use super::agent::Agent;
 use super::simulation::{LOG, Simulation, Step};
 use crate::config::{Config, Files, From};
 use crate::file_identity::{Disk, Fingerprint};
-use crate::scans::Scan;
+use crate::scans::{Scan, Scans};
 use crate::tail::log::{FileState, Saved};
 use crate::text::Encoding;
 
@@ -270,6 +270,19 @@ fn a_new_pattern_that_is_read_from_the_end_leaves_the_rotated_files_from_before_
     write(&mut agent.tail.disk, "/log/day-5.log.gz");
     settle(&mut agent);
     assert_eq!(counts(&agent), (6, 0, 0));
+}
+
+#[test]
+fn a_file_in_a_directory_that_could_not_be_listed_is_read_after_the_repair() {
+    let mut agent = after(Absence::Stop, &input("/log/*.log", &[]), writing("/log/day-1.log"), |_| {});
+    let mut scans = Scans::default();
+    scans.add("/log/*.log", agent.tail.disk.clock + 1);
+    write(&mut agent.tail.disk, "/old/day-2.log");
+    scans.advance(agent.tail.disk.clock + 1, [("/log/*.log", vec!["/old/".to_owned()])].into_iter());
+
+    agent.tail.set_cutoffs(scans.cutoffs());
+    settle(&mut agent);
+    assert_eq!(counts(&agent), (12, 0, 0));
 }
 
 #[test]
