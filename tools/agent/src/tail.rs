@@ -153,8 +153,6 @@ pub struct Tail<D> {
     families: BTreeMap<Family, u64>,
     /// The directories of the logs whose inputs have a `rotated-to`.
     rotating_directories: BTreeSet<Arc<str>>,
-    /// For some families, a log and its last file, which has gone in a stall and has no successor so far.
-    gone_in_stall: BTreeMap<Family, (Arc<str>, FileStat)>,
     /// The siblings that logs need and can't read.
     unreadable: BTreeMap<Arc<str>, Unreadable>,
     /// The orphans from after a pattern's last scan that have had their census.
@@ -196,7 +194,6 @@ impl<D: Disk> Tail<D> {
             families: BTreeMap::new(),
             unreadable: BTreeMap::new(),
             rotating_directories: BTreeSet::new(),
-            gone_in_stall: BTreeMap::new(),
             classified_orphans: BTreeMap::new(),
             changes: BTreeMap::new(),
             output: Vec::new(),
@@ -390,9 +387,10 @@ impl<D: Disk> Tail<D> {
         *noted = change.max(*noted);
     }
 
-    /// Whether the caller has just come late to look for changes.
-    fn was_stalled(&self) -> bool {
-        self.stalled_until.is_some_and(|end| self.now < end + self.idle_after)
+    /// The time of day at which a stall ended, if the caller has just come late to look for changes.
+    fn stall_end(&self) -> Option<Duration> {
+        let end = self.stalled_until.filter(|end| self.now < *end + self.idle_after)?;
+        Some((self.time_of_day + end).saturating_sub(self.now))
     }
 
     fn owners(&mut self) -> Owners<'_> {

@@ -72,8 +72,10 @@ pub struct State {
     pub live_birth: Option<u64>,
     /// Distant files that were last written until this time are older than the log, or have been counted.
     pub seen_until: u64,
-    /// The last known file at the log's path has gone, and has left no copy.
+    /// The last known file with lines has gone, and has left no copy.
     pub is_last_gone: bool,
+    /// A stall has just ended, in which a newer file was begun at the log's path or in its family.
+    pub has_unseen_successor: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +101,8 @@ pub struct Census {
 }
 
 pub fn take<'a>(listing: impl IntoIterator<Item = &'a Entry>, state: &State) -> Census {
-    let mut census = Census { verdicts: Vec::new(), has_gap: false };
+    let mut census =
+        Census { verdicts: Vec::new(), has_gap: state.is_last_gone && state.has_unseen_successor };
     for entry in listing {
         let verdict = entry.verdict(state);
         let is_unseen = verdict == Verdict::Reading && entry.contents != Contents::Own;
@@ -184,6 +187,7 @@ impl State {
             live_birth: live.map(|file| file.at.id.birth),
             seen_until,
             is_last_gone: false,
+            has_unseen_successor: false,
         }
     }
 }

@@ -185,9 +185,6 @@ impl<D: Disk> Tail<D> {
         self.set_unreadable(path, &findings.unreadable);
         self.save_sightings(path, &sightings);
         self.report_losses(path, findings.losses);
-        if let Some(gone) = findings.gone_last.filter(|_| self.was_stalled()) {
-            self.gone_in_stall.insert(log.family, (Arc::clone(path), gone));
-        }
 
         // A newer cursor ends the saved sightings, so that their loss is not reported again.
         if !std::mem::take(&mut log.sightings).is_empty() {
@@ -260,7 +257,7 @@ impl<D: Disk> Tail<D> {
         let unchecked = log.cursor.files.iter().filter(|file| log.is_restored || file.denial.is_some());
         let unchecked = Vec::from_iter(unchecked.cloned());
         let follows_crash = self.follows_crash && log.is_restored;
-        let was_stalled = self.was_stalled();
+        let stall_end = self.stall_end();
         let before = self.logs.get(&log.path)?;
         let search = Search {
             log,
@@ -270,7 +267,8 @@ impl<D: Disk> Tail<D> {
             inputs: &self.inputs,
             disk: &mut self.disk,
             now: self.now,
-            idle_after: if was_stalled { Duration::MAX } else { self.idle_after },
+            idle_after: if stall_end.is_some() { Duration::MAX } else { self.idle_after },
+            stall_end,
             follows_crash,
             live,
             denied,
@@ -338,9 +336,6 @@ impl<D: Disk> Tail<D> {
 
     /// Removes the logs whose files have been gone for long enough.
     pub fn expire_deleted(&mut self) {
-        // The caller has noticed all paths by now, so these files have no successor from their stall.
-        self.gone_in_stall.clear();
-
         let log_count = self.logs.len();
         let idle = self.logs.values().filter(|log| log.cursor.files.is_empty() || log.input.is_none());
         let paths: Vec<_> = idle.map(|log| Arc::clone(&log.path)).collect();

@@ -64,8 +64,6 @@ pub struct Findings {
     pub unreadable: Vec<(FileStat, io::Error)>,
     /// The awaited files that have gone.
     pub vanished: Vec<FileStat>,
-    /// The file that was at the path has gone without a name or a copy, and the census has found no gap.
-    pub gone_last: Option<FileStat>,
     pub losses: Vec<Loss>,
 }
 
@@ -82,6 +80,8 @@ pub struct Search<'a> {
     pub now: Duration,
     /// A file that wasn't written for this long before its truncation counts as idle.
     pub idle_after: Duration,
+    /// The time of day at which a stall has just ended.
+    pub stall_end: Option<Duration>,
     /// This is the log's first search after an unclean stop.
     pub follows_crash: bool,
     /// The file at the log's path, with its fingerprint at its end.

@@ -2,10 +2,8 @@
 //! a newer file of its family. A finished file is still followed, but is no loss when it goes. Pure.
 
 use std::collections::BTreeSet;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use super::census::Loss;
 use super::log::{FileState, Generation, Log};
 use super::{Change, Tail};
 use crate::file_identity::{Disk, FileStat};
@@ -17,6 +15,11 @@ const FLUSH_NANOS: u64 = 500_000_000;
 /// When a file was begun. A restored file is older than its birth time.
 fn begun(file: &FileStat) -> u64 {
     if file.id.birth == 0 { file.mtime } else { file.id.birth.min(file.mtime) }
+}
+
+/// Whether `next` was begun after `file`, and that file has been quiet since.
+pub fn succeeds(next: &FileStat, file: &FileStat) -> bool {
+    begun(file) < begun(next) && file.mtime <= begun(next).saturating_add(FLUSH_NANOS)
 }
 
 /// The generation at a log's path, unless others have been rotated from there. A program that rotates stays
@@ -38,18 +41,7 @@ impl<D: Disk> Tail<D> {
         let reuse = log.cursor.live().and_then(|file| file.reused_at);
         let last = plain.map(|(file, _)| begun(file)).chain(reuse).max().unwrap_or(0);
         let newest = self.families.entry(log.family).or_default();
-        if last <= *newest {
-            return;
-        }
-        *newest = last;
-
-        // Any number of files may have come and gone between one that went in a stall and its successor.
-        if let Entry::Occupied(gone) = self.gone_in_stall.entry(log.family)
-            && gone.get().1.mtime <= last.saturating_add(FLUSH_NANOS)
-        {
-            let (path, file) = gone.remove();
-            self.report_losses(&path, [Loss::of_gap_after(&file)]);
-        }
+        *newest = last.max(*newest);
     }
 
     /// Forgets the families that have no log any more.

@@ -187,7 +187,7 @@ fn distant(
 }
 
 /// The paths of the family of `rotated`. `log_name` is the name of its log, whose own numbers must stay.
-fn family_of(rotated: &str, log_name: &str, disk: &mut dyn Disk) -> Vec<Arc<str>> {
+pub fn family_of(rotated: &str, log_name: &str, disk: &mut dyn Disk) -> Vec<Arc<str>> {
     let (directory, name) = split(uncompressed_name(rotated).unwrap_or(rotated));
     let stem = split_extension(log_name).0;
     let kept = if name.starts_with(stem) { stem.len() } else { 0 };

@@ -42,13 +42,15 @@ fn listing() -> impl Strategy<Value = Vec<Entry>> {
 }
 
 fn state() -> impl Strategy<Value = State> {
-    (prop::option::of(scheme()), prop::option::of(time()), prop::option::of(time()), time(), any::<bool>())
-        .prop_map(|(scheme, cutoff, live_birth, seen_until, is_last_gone)| State {
-            scheme,
-            cutoff,
-            live_birth,
-            seen_until,
-            is_last_gone,
+    (
+        prop::option::of(scheme()),
+        prop::option::of(time()),
+        prop::option::of(time()),
+        time(),
+        any::<[bool; 2]>(),
+    )
+        .prop_map(|(scheme, cutoff, live_birth, seen_until, [is_last_gone, has_unseen_successor])| {
+            State { scheme, cutoff, live_birth, seen_until, is_last_gone, has_unseen_successor }
         })
 }
 
@@ -130,7 +132,8 @@ proptest! {
     #[test]
     fn a_gap_needs_the_last_file_to_be_gone_and_a_new_one_to_read(listing in listing(), state in state()) {
         let is_new = |entry: &Entry| is_unexplained(entry) && entry.verdict(&state) == Verdict::Reading;
-        prop_assert_eq!(take(&listing, &state).has_gap, state.is_last_gone && listing.iter().any(is_new));
+        let has_new = state.has_unseen_successor || listing.iter().any(is_new);
+        prop_assert_eq!(take(&listing, &state).has_gap, state.is_last_gone && has_new);
     }
 
     #[test]

@@ -2,12 +2,15 @@
 //! verdicts. Pure.
 
 use std::io;
+use std::time::Duration;
 
 use super::{Candidate, Search};
-use crate::file_identity::{FileStat, Fingerprint, Span};
+use crate::file_identity::{Disk, FileStat, Fingerprint, Span, has_compressed_name};
+use crate::input::select;
 use crate::tail::census::{self, Contents, Entry, Loss, State, Verdict};
-use crate::tail::log::{Archived, FileState, Role};
-use crate::tail::survey::{Sibling, Survey};
+use crate::tail::log::{Archived, FileState, Generation, Role};
+use crate::tail::succession::succeeds;
+use crate::tail::survey::{Sibling, Survey, family_of};
 
 /// A file for the census.
 pub struct Listed {
@@ -47,12 +50,12 @@ impl Search<'_> {
         survey: &Survey,
     ) -> io::Result<()> {
         let gone_last = self.gone_last(survey);
-        let state = State { is_last_gone: gone_last.is_some(), ..state };
+        let has_unseen_successor = gone_last.as_ref().is_some_and(|last| self.has_unseen_successor(last));
+        let state = State { is_last_gone: gone_last.is_some(), has_unseen_successor, ..state };
         let census = census::take(listing.iter().map(|listed| &listed.entry), &state);
-        match gone_last {
-            Some(last) if census.has_gap => self.findings.losses.push(Loss::of_gap_after(&last)),
-            _ => self.findings.gone_last = gone_last,
-        }
+        self.findings
+            .losses
+            .extend(gone_last.filter(|_| census.has_gap).map(|last| Loss::of_gap_after(&last)));
 
         let known_count = self.log.cursor.files.len();
         for (Listed { entry, found }, verdict) in listing.into_iter().zip(census.verdicts) {
@@ -76,7 +79,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// The file that was at the log's path before this search, if it has neither a name nor a copy now. A
+    /// The last file with lines that was known before this search, if it has neither a name nor a copy now. A
     /// file with lines that can't be read any more is left out, since it is a loss by itself.
     fn gone_last(&mut self, survey: &Survey) -> Option<FileStat> {
         // The run before a reload has seen later files than its saved cursor has.
@@ -84,20 +87,57 @@ impl Search<'_> {
             return None;
         }
 
-        let serial = self.before.cursor.live().filter(|file| !file.is_finished)?.serial;
-        let last = self.log.cursor.files.iter().find(|file| file.serial == serial)?;
-        let is_nameless = match last.state {
-            FileState::Live => false,
-            // A file that only its descriptor reaches keeps its last path.
-            FileState::Rotated => last.at.path == self.log.path,
-            FileState::Missing => last.is_read(),
+        let Some(live) = self.before.cursor.live().filter(|file| !file.print.is_blank()) else {
+            return self.gone_last_rotated();
         };
-        if !is_nameless || last.print.is_blank() || last.copies(&self.log.archive).next().is_some() {
+        let last = self.log.cursor.files.iter().find(|file| file.serial == live.serial)?;
+        let is_settled = live.is_finished || last.print.is_packed;
+        if is_settled || !is_nameless(last, self.disk) || last.copies(&self.log.archive).next().is_some() {
             return None;
         }
 
         let has_copy = survey.files().any(|file| last.print.matches(file, self.disk));
         (!has_copy).then(|| last.at.clone())
+    }
+
+    /// The newest rotated file of a log whose path was empty or absent, if all of those files have gone in a
+    /// stop or a stall.
+    fn gone_last_rotated(&mut self) -> Option<FileStat> {
+        let is_own = |old: &&Archived| old.role != Role::Foreign && !old.absent;
+        let was_away = self.before.is_restored || self.stall_end.is_some();
+        if !was_away || self.log.archive.iter().any(|old| is_own(&old)) {
+            return None;
+        }
+
+        let mut rotated = self.log.cursor.files.iter().filter(|file| file.state != FileState::Live);
+        if !rotated.all(|file| is_nameless(file, self.disk)) {
+            return None;
+        }
+
+        // A file that still has the log's path was deleted, and not rotated.
+        let archived = self.before.archive.iter().filter(is_own).map(|old| &old.at);
+        let draining = self.before.cursor.files.iter().filter(|file| file.state == FileState::Rotated);
+        let known = archived.chain(draining.map(|file| &file.at)).filter(|at| at.path != self.log.path);
+        known.max_by_key(|at| at.mtime).cloned()
+    }
+
+    /// Whether a file that succeeds `last` was begun in a stall, at the log's path or at a new path of its
+    /// family. After a stop, a file that has gone unfinished is a loss without that.
+    fn has_unseen_successor(&mut self, last: &FileStat) -> bool {
+        let Some(stall_end) = self.stall_end else { return false };
+        let is_successor =
+            |next: &FileStat| succeeds(next, last) && Duration::from_nanos(next.id.birth) <= stall_end;
+        if self.live.is_some_and(|(live, _)| is_successor(live)) {
+            return true;
+        }
+
+        let mut paths = family_of(&self.log.path, "", self.disk);
+        paths.retain(|path| {
+            !self.logs.contains_key(path)
+                && !has_compressed_name(path)
+                && select(self.inputs, path).input().is_some()
+        });
+        paths.iter().any(|path| self.disk.stat(path).is_ok_and(|next| is_successor(&next)))
     }
 
     fn queue(&mut self, at: FileStat, found: Found) -> io::Result<()> {
@@ -123,5 +163,15 @@ impl Search<'_> {
             Found::Unreadable(error) if self.log.misses_file() => self.findings.unreadable.push((at, error)),
             Found::Unreadable(_) | Found::Distant => {}
         }
+    }
+}
+
+/// Whether a generation's file has no name any more, and that costs none of its own lines.
+fn is_nameless(file: &Generation, disk: &mut dyn Disk) -> bool {
+    match file.state {
+        FileState::Live => false,
+        // A file that only its descriptor reaches keeps its last path.
+        FileState::Rotated => !disk.stat(&file.at.path).is_ok_and(|there| there.id.is(file.at.id)),
+        FileState::Missing => file.is_read(),
     }
 }

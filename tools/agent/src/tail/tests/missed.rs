@@ -327,6 +327,45 @@ fn more_rotations_than_files_are_kept_count_as_one_loss() {
 }
 
 #[test]
+fn more_rotations_than_files_are_kept_count_also_if_the_log_was_empty_or_absent() {
+    let name = |number: usize| format!("{LOG}.2027010{number}");
+    for absence in ABSENCES {
+        for creates in [true, false] {
+            for (rotations, lost) in [(1, 0), (4, 1)] {
+                let before = |agent: &mut Agent| {
+                    write(&mut agent.tail.disk, LOG);
+                    settle(agent);
+                    agent.tail.disk.perform(Step::Rename(LOG.into(), name(0)));
+                    if creates {
+                        agent.tail.disk.perform(Step::Reopen);
+                    }
+                };
+                let agent = after(absence, &input(LOG, &[]), before, |disk| {
+                    for number in 1..=rotations {
+                        write(disk, LOG);
+                        disk.perform(Step::Rename(LOG.into(), name(number)));
+                        if number >= 2 {
+                            disk.perform(Step::Remove(name(number - 2)));
+                        }
+                    }
+                    disk.perform(Step::Reopen);
+                });
+                assert_eq!(agent.tail.disk.lost_files, lost, "{absence:?} {creates} {rotations}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_successor_that_begins_after_a_stall_shows_no_loss() {
+    let remove = |disk: &mut Simulation| disk.perform(Step::Remove("/log/job-1.log".into()));
+    let mut agent = after(Absence::Stall, &input("/log/*.log", &[]), writing("/log/job-1.log"), remove);
+    write(&mut agent.tail.disk, "/log/job-2.log");
+    settle(&mut agent);
+    assert_eq!(counts(&agent), (12, 0, 0));
+}
+
+#[test]
 fn a_file_that_goes_in_a_stall_is_a_loss_only_if_a_successor_has_begun() {
     for (next, lost) in [("/log/day-5.log", 1), ("/log/other.log", 0)] {
         let agent = after(Absence::Stall, &input("/log/*.log", &[]), writing("/log/day-1.log"), |disk| {
