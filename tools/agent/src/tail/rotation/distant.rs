@@ -7,9 +7,12 @@ use std::sync::Arc;
 
 use super::Search;
 use super::verdicts::{Found, Listed};
-use crate::file_identity::{FileId, FileStat, HEAD_LIMIT, Span};
+use crate::file_identity::{FileId, FileStat, HEAD_LIMIT, Span, uncompressed_name};
+use crate::input::select;
+use crate::pattern::{join, split};
 use crate::tail::census::{Contents, Entry, Name, State, Verdict, vanished_blank};
 use crate::tail::log::{Archived, FileState, Log};
+use crate::tail::names::{Family, without_stamps};
 use crate::tail::owners::Owners;
 use crate::tail::shortened::{is_same_after_boot, may_be_shortened};
 use crate::tail::survey::{Survey, is_surveyed};
@@ -51,6 +54,12 @@ impl Search<'_> {
         entries.retain(|entry| entry.name == Name::Distant);
         self.find_begun(&mut entries, &mut queued, survey);
 
+        for entry in entries.iter_mut().filter(|entry| entry.verdict(&state) == Verdict::Lost) {
+            if survey.former_target.is_some() && self.has_selected_origin(&entry.at) {
+                entry.contents = Contents::OfOtherLog;
+            }
+        }
+
         let mut owners = Owners { logs: self.logs, inodes: self.inodes, disk: self.disk };
         for entry in entries.into_iter().filter(|entry| entry.verdict(&state) == Verdict::Lost) {
             // A file that was open before a reload is resumed after this search, or is reported by its id.
@@ -62,6 +71,27 @@ impl Search<'_> {
             };
         }
         state
+    }
+
+    /// Whether a file that the log's link has passed over is read anyway: as a log of its own, or as the
+    /// orphan of one.
+    fn has_selected_origin(&mut self, file: &FileStat) -> bool {
+        // A link's target is a canonical path, and a pattern may spell the directory in another way.
+        let beside = Arc::from(join(split(&self.log.path).0, split(&file.path).1));
+        let is_beside = self.disk.stat(&beside).is_ok_and(|there| there.id == file.id);
+        let path: &str = if is_beside { &beside } else { &file.path };
+        let plain = uncompressed_name(path).unwrap_or(path);
+
+        let (directory, name) = split(plain);
+        without_stamps(name).map(|name| join(directory, name)).any(|origin| {
+            let Some(input) = select(self.inputs, &origin).input() else { return false };
+            let family = Family::of(&origin);
+            let is_known = origin == plain || self.logs.values().any(|log| log.family == family);
+            is_known
+                && *origin != *self.log.path
+                && !input.selector.excludes(path)
+                && !input.selector.excludes(plain)
+        })
     }
 
     /// Lets the missing generations go on in their copies.

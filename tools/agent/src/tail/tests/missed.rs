@@ -308,6 +308,28 @@ fn the_files_that_a_link_has_passed_over_are_counted() {
 }
 
 #[test]
+fn a_file_that_a_link_has_passed_over_is_no_loss_if_a_pattern_selects_it_too() {
+    let name = |number: usize| format!("/log/day-{number}.log");
+    let begin = |disk: &mut Simulation, number: usize| {
+        write(disk, &name(number));
+        disk.perform(Step::Link(name(number)));
+    };
+
+    for absence in ABSENCES {
+        for (exclude, expected) in [(&[][..], (18, 0, 0)), (&["*.gz"], (12, 1, 0))] {
+            let before = |agent: &mut Agent| begin(&mut agent.tail.disk, 1);
+            let agent = after(absence, &input("/log/*.log", exclude), before, |disk| {
+                for number in 2..=3 {
+                    begin(disk, number);
+                    compress(disk, &name(number - 1), &format!("{}.gz", name(number - 1)));
+                }
+            });
+            assert_eq!(counts(&agent), expected, "{absence:?} {exclude:?}");
+        }
+    }
+}
+
+#[test]
 fn more_rotations_than_files_are_kept_count_as_one_loss() {
     for absence in ABSENCES {
         for (kept, rotations, expected) in [(2, 2, (18, 0, 0)), (2, 4, (24, 1, 0)), (0, 3, (12, 1, 0))] {
