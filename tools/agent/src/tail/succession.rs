@@ -82,7 +82,7 @@ impl<D: Disk> Tail<D> {
 
     /// Queues the logs that got a successor after their last turn. A run that ends has no later sweep for
     /// that.
-    pub fn queue_succeeded(&mut self) {
+    pub(super) fn queue_succeeded(&mut self) {
         let is_due =
             |log: &&Log| log.cursor.live().is_some_and(|file| !file.is_finished) && self.is_succeeded(log);
         let paths = Vec::from_iter(
