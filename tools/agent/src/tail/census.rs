@@ -38,7 +38,7 @@ pub enum Name {
         latest: u64,
         /// The file is plain, or the agent can decompress it.
         is_supported: bool,
-        /// The input excludes the file's name, with or without its compression, and no log is at the selected path.
+        /// The input excludes the file's plain or compressed name, and no log is at the selected path.
         is_excluded: bool,
         /// A log's name differs from the selected path only in numbers and dates.
         has_known_family: bool,

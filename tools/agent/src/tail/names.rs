@@ -154,7 +154,7 @@ pub fn origins(name: &str) -> impl Iterator<Item = String> {
     suffixed.chain(stem.match_indices(SEPARATORS).map(move |(at, _)| [&stem[..at], extension].concat()))
 }
 
-/// `name`, and then the names from which rotation may have made it by adding a number or a date, longest first.
+/// `name`, and then the names to which rotation may have added its number or date, longest first.
 pub fn without_stamps(name: &str) -> impl Iterator<Item = &str> {
     let is_stamped = move |shorter: &&str| {
         RotatedName::parse(shorter, name)

@@ -21,7 +21,7 @@ pub struct Listed {
 /// How far the search has got with a listed file.
 pub enum Found {
     Examined(Candidate),
-    /// A sibling that is old, another log's or packed, with a fingerprint that is enough to recognise it again.
+    /// A sibling that is old, another log's or packed, with enough of a fingerprint to recognise it again.
     Unexamined(Fingerprint),
     Unreadable(io::Error),
     Distant,
