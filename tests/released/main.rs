@@ -1,5 +1,5 @@
-//! Every release's stored data opens whole and is written on. The last release's commands, flags, keys, routes
-//! and metrics are still served. Each directory here is one release; README.md says how to add one.
+//! Every release's stored data opens whole and is written on. The last release's commands, flags, keys,
+//! routes and metrics are still served. Each directory here is one release; README.md says how to add one.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
