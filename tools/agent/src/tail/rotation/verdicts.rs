@@ -49,7 +49,7 @@ impl Search<'_> {
         state: State,
         survey: &Survey,
     ) -> io::Result<()> {
-        let gone_last = self.gone_last(survey);
+        let gone_last = self.gone_last(&listing, survey);
         let has_unseen_successor = gone_last.as_ref().is_some_and(|last| self.has_unseen_successor(last));
         let state = State { is_last_gone: gone_last.is_some(), has_unseen_successor, ..state };
         let census = census::take(listing.iter().map(|listed| &listed.entry), &state);
@@ -81,14 +81,16 @@ impl Search<'_> {
 
     /// The last file with lines that was known before this search, if it has neither a name nor a copy now. A
     /// file with lines that can't be read any more is left out, since it is a loss by itself.
-    fn gone_last(&mut self, survey: &Survey) -> Option<FileStat> {
+    fn gone_last(&mut self, listing: &[Listed], survey: &Survey) -> Option<FileStat> {
         // The run before a reload has seen later files than its saved cursor has.
         if !self.before.sightings.is_empty() {
             return None;
         }
 
         let Some(live) = self.before.cursor.live().filter(|file| !file.print.is_blank()) else {
-            return self.gone_last_rotated();
+            // A file that can't be compared may be one of the known ones.
+            let is_comparable = listing.iter().all(|listed| !matches!(listed.found, Found::Unreadable(_)));
+            return if is_comparable { self.gone_last_rotated() } else { None };
         };
         let last = self.log.cursor.files.iter().find(|file| file.serial == live.serial)?;
         let is_settled = live.is_finished || last.print.is_packed;
