@@ -16,13 +16,12 @@
 //! | [`lock`] | locks, semaphores, elections, sequencers and a consistent cache on the coordinator |
 //! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link`, `wire`, `plaintext` | partition leaders, and the connections to them |
 //! | [`retry`], `deadline`, `warnings`, `random` | the retry loop, with its deadlines, warnings and jitter |
-//! | [`config`], [`error`], `connection_error`, `error_text` | settings with their defaults; errors, and what their codes mean |
+//! | [`config`], [`error`], `error_text` | settings with their defaults; errors, and what their codes mean |
 
 pub mod admin;
 pub mod cluster;
 pub mod config;
 pub mod connection;
-mod connection_error;
 // Only the message streams use some of its shared parts, such as blocking reads.
 #[cfg_attr(not(feature = "registry"), allow(dead_code, unused_imports))]
 pub mod consumer;

@@ -71,7 +71,8 @@ const fn api(key: ApiKey, name: &'static str, min: i16, max: i16, flexible_from:
     Api { key, name, versions: VersionRange { min, max }, advertised_min, flexible_from }
 }
 
-/// Every key that Loggos knows, by number. The message structs have later versions of some, which need code of ours.
+/// Every key that Loggos knows, by number. For some keys the message structs have later versions, whose
+/// fields no code of ours handles.
 pub const APIS: &[Api] = &[
     api(ApiKey::Produce, "Produce", 3, 13, 9),
     api(ApiKey::Fetch, "Fetch", 4, 18, 12),

@@ -21,7 +21,6 @@
 //! | `unsupported_version` | the response to ApiVersions in an unsupported version |
 //! | `guard` | rejects false lengths before memory is reserved for them |
 //! | [`fetch_response`] | a fetch response around file slices |
-//! | [`messages`] | the message structs |
 //! | `error_code` | every code, its name, whether a retry can help |
 //!
 //! A request's path: `frame` → [`decode_request`] → [`Request::body`] for the type that the key names →

@@ -1,4 +1,4 @@
-//! Asks Cargo for a program. The layout of the build directory is Cargo's own, and changes between its releases.
+//! Asks Cargo for a program. The layout of the build directory is Cargo's own, and changes between releases.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

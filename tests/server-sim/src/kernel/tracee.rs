@@ -83,7 +83,8 @@ pub fn stay_on_this_core() -> impl Drop {
 
 /// Starts a program, and returns it stopped before its first instruction.
 pub fn spawn(mut command: Command) -> (Tracee, Memory) {
-    // A child whose exec fails is already traced, and stops while it reports that. `Command::spawn` would wait forever.
+    // A child whose exec fails is already traced, and stops while it reports that, so
+    // `Command::spawn` would wait forever.
     let program = command.get_program();
     let is_executable = rustix::fs::access(program, rustix::fs::Access::EXEC_OK);
     is_executable.unwrap_or_else(|error| panic!("can't run {}: {error}", program.display()));

@@ -73,7 +73,7 @@ pub struct Profile {
 pub struct File {
     pub path: PathBuf,
     pub text: Password,
-    /// Java reads properties as Latin-1, so a file in that encoding must stay in it. UTF-16 is saved as UTF-8.
+    /// Java reads properties as Latin-1, so such a file keeps that encoding. UTF-16 is saved as UTF-8.
     pub encoding: &'static Encoding,
     pub purpose: &'static str,
 }

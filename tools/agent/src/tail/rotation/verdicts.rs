@@ -53,9 +53,11 @@ impl Search<'_> {
         let has_unseen_successor = gone_last.as_ref().is_some_and(|last| self.has_unseen_successor(last));
         let state = State { is_last_gone: gone_last.is_some(), has_unseen_successor, ..state };
         let census = census::take(listing.iter().map(|listed| &listed.entry), &state);
-        self.findings
-            .losses
-            .extend(gone_last.filter(|_| census.has_gap).map(|last| Loss::of_gap_after(&last)));
+        if census.has_gap
+            && let Some(last) = gone_last
+        {
+            self.findings.losses.push(Loss::of_gap_after(&last));
+        }
 
         let known_count = self.log.cursor.files.len();
         for (Listed { entry, found }, verdict) in listing.into_iter().zip(census.verdicts) {
