@@ -125,7 +125,8 @@ proptest! {
 
     #[test]
     fn an_excluded_orphan_of_no_known_family_is_not_counted(entry in entry(), state in state()) {
-        let is_foreign = matches!(entry.name, Name::Orphan { is_excluded: true, has_known_family: false, .. });
+        let is_foreign =
+            matches!(entry.name, Name::Orphan { is_excluded: true, has_known_family: false, .. });
         prop_assert!(!is_foreign || entry.verdict(&state) != Verdict::Lost);
     }
 
