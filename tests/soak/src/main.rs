@@ -22,6 +22,8 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use loggos_seeds::{FRESH_SEEDS, kept};
+// Named only for the features that it selects.
+use loggos_shared_build as _;
 
 use build::Executable;
 use catalog::{Entry, Kind};
