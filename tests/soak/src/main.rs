@@ -23,6 +23,7 @@ use std::time::Instant;
 
 use loggos_seeds::{FRESH_SEEDS, kept};
 // Named only for the features that it selects.
+#[cfg(test)]
 use loggos_shared_build as _;
 
 use build::Executable;
