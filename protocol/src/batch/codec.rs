@@ -130,7 +130,11 @@ impl Encoder {
             #[cfg(feature = "gzip")]
             Self::Gzip(encoder) => encoder.finish().expect(IN_MEMORY),
             #[cfg(feature = "lz4")]
-            Self::Lz4(encoder) => encoder.finish().expect(IN_MEMORY),
+            Self::Lz4(mut encoder) => {
+                // Without a flush, a frame of one block would state its size, which Java's frames never do.
+                encoder.flush().expect(IN_MEMORY);
+                encoder.finish().expect(IN_MEMORY)
+            }
             #[cfg(feature = "zstd")]
             Self::Zstd(encoder) => encoder.finish().expect(IN_MEMORY),
         }
