@@ -145,7 +145,7 @@ impl Queue {
 
 #[test]
 fn every_record_of_a_queue_is_accounted_for() {
-    let seeds = Seeds::first(12);
+    let seeds = Seeds::first(13);
     let runs = seeds.run(seeds.all(), |seed| {
         let world = World::planned(Plan::plain(seed));
         let seen = Queue::new(if seeds.is_replay() { world.tracing() } else { world }).run();
@@ -202,10 +202,10 @@ fn expired_records_stay_finished_under_a_leader_that_still_has_them() {
 fn every_deliberate_bug_of_queues_is_found() {
     let bugs = [
         (Bug::CountsOwnStop, Invariant::OnlyFailuresUseAttempts, 12),
-        (Bug::NeverSweeps, Invariant::QueueSettles, 1),
+        (Bug::NeverSweeps, Invariant::QueueSettles, 2),
         (Bug::IgnoresHolds, Invariant::HeldRecordsStay, 0),
-        (Bug::ConfirmsUnsentLetters, Invariant::LossesAreCounted, 3),
-        (Bug::ForgetsPendingLetters, Invariant::LettersAreUnique, 4),
+        (Bug::ConfirmsUnsentLetters, Invariant::LossesAreCounted, 2),
+        (Bug::ForgetsPendingLetters, Invariant::LettersAreUnique, 8),
     ];
     assert_bugs_are_caught(
         &bugs,

@@ -102,7 +102,8 @@ impl Controller {
             let key = (due.state.topic, due.state.partition);
             let state = due.state.state;
             let elected = Elected {
-                leader: state.leader,
+                // The ISR has every record in this world, so a leader hands over as soon as it is told to.
+                leader: state.successor.unwrap_or(state.leader),
                 leader_epoch: state.leader_epoch,
                 isr: state.isr,
                 elr: state.elr,
