@@ -446,7 +446,11 @@ impl Reader<'_> {
         Ok(())
     }
 
+    /// Queues an event unless the client may not read its node, as for the events of live watches.
     fn missed(&mut self, event: EventType, path: String) {
+        if self.tree.exists(&path, self.ids) == Err(ErrorCode::NO_AUTH) {
+            return;
+        }
         self.missed.push(WatchEvent { event, path });
     }
 }

@@ -5,7 +5,9 @@ use loggos_coordinator::{Coordinator, CoordinatorOptions};
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::code::{XID_AUTH, XID_PING, XID_SET_WATCHES, op};
 use loggos_protocol::zookeeper::request::{Create, SetWatches};
-use loggos_protocol::zookeeper::{Acl, ConnectRequest, ConnectResponse, ErrorCode, EventType, Request};
+use loggos_protocol::zookeeper::{
+    Acl, ConnectRequest, ConnectResponse, ErrorCode, EventType, Request, perms,
+};
 
 use crate::support::raw::{Raw, connect_request};
 use crate::support::{Server, within};
@@ -163,6 +165,29 @@ async fn watches_that_are_set_again_fire_for_what_was_missed() {
     let (header, mut body) = raw.reply().await;
     assert_eq!((header.xid, body.int()), (-1, Ok(EventType::NodeCreated as i32)));
     assert_eq!(raw.outcome().await, (5, ErrorCode::OK));
+}
+
+#[tokio::test]
+async fn watches_that_are_set_again_reveal_nothing_of_an_unreadable_node() {
+    let server = Server::start().await;
+    let (mut raw, _) = Raw::open(server.address()).await;
+    let path = server.subtree().to_owned();
+    let mut acl = Acl::open();
+    acl[0].perms &= !perms::READ;
+    let unreadable = Create { op: op::CREATE, path: path.clone(), data: None, acl, flags: 0, ttl_ms: None };
+    raw.send(&[(1, Request::Create(unreadable))]).await;
+    assert_eq!(raw.outcome().await, (1, ErrorCode::OK));
+
+    let watches = SetWatches {
+        data: vec![path.clone()],
+        exist: vec![path.clone()],
+        child: vec![path],
+        ..SetWatches::default()
+    };
+    raw.send(&[(XID_SET_WATCHES, Request::SetWatches(watches))]).await;
+
+    // An event would precede this response.
+    assert_eq!(raw.outcome().await, (XID_SET_WATCHES, ErrorCode::OK));
 }
 
 #[tokio::test]
