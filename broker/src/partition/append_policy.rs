@@ -1,4 +1,5 @@
-//! What a topic requires of a produced batch. It is computed when the topic's config changes. Pure.
+//! Validates produced batches against their topic's config. The policy is rebuilt when that config changes.
+//! Pure.
 
 use std::ops::RangeInclusive;
 
@@ -13,26 +14,26 @@ use loggos_protocol::kafka::{ErrorCode, OFFSETS_TOPIC, StrBytes};
 
 use crate::config::TopicConfig;
 
-/// The most records that one response names: twice librdkafka's largest default batch.
+/// The most invalid records that one Produce response lists: twice librdkafka's largest default batch.
 pub(crate) const NAMED_MAX: usize = 20_000;
-/// The bytes that the quick checks of one request may decompress, in about a millisecond.
+/// The bytes that the network thread may decompress to validate one request, in about a millisecond.
 const QUICK_BYTES: usize = 2 << 20;
-/// A byte that needs no decompression is about so many times quicker.
+/// Validating uncompressed bytes is about this many times faster than validating compressed bytes.
 const PLAIN_SPEEDUP: usize = 8;
-/// A compressed batch counts as at least so many times its size, which few exceed. So a quick check is seldom
-/// begun in vain.
+/// The assumed compression ratio, which few batches exceed. So the network thread seldom begins a validation
+/// that must be abandoned for exceeding the [`QuickAllowance`].
 const EXPECTED_RATIO: usize = 8;
 
 const NO_KEY: &str = "Compacted topic cannot accept message without key";
 
-/// Why a batch is rejected.
+/// Why a produced batch is rejected, as the Produce response reports it.
 #[derive(Clone, Debug)]
 pub(crate) struct Rejection {
     pub code: ErrorCode,
     pub message: Option<String>,
     /// The first invalid records, in order, so that a client can resend the others (KIP-467).
     pub records: Vec<BatchIndexAndErrorMessage>,
-    /// For the log, if the code's usual remedy doesn't apply.
+    /// Advice for the broker's log message, if the error code's usual advice doesn't apply.
     pub remedy: Option<&'static str>,
 }
 
@@ -48,7 +49,8 @@ impl Rejection {
         )
     }
 
-    /// Keeps at most `nameable` records, and deducts them.
+    /// Truncates the list of invalid records to the response's remaining budget, `nameable`, and deducts the
+    /// listed records from that budget.
     pub fn limit_records(&mut self, nameable: &mut usize) {
         self.records.truncate(*nameable);
         self.records.shrink_to_fit();
@@ -106,7 +108,7 @@ impl InvalidRecords<'_> {
         self.named.push(named.with_batch_index_error_message(Some(message)));
     }
 
-    /// `None` if there are none. As in Kafka, an invalid timestamp decides the error code.
+    /// Returns `None` if no record is invalid. As in Kafka, an invalid timestamp decides the error code.
     fn into_rejection(self) -> Option<Rejection> {
         let Self { named, count, has_invalid_time, .. } = self;
         let index = named.first()?.batch_index;
@@ -125,8 +127,9 @@ impl InvalidRecords<'_> {
     }
 }
 
-/// How much of a request may still be checked on its network thread, in decompressed bytes. Checks within it
-/// are too short to delay other connections, and a change of threads would add much to their cost.
+/// How much of a request may still be validated on the network thread, in decompressed bytes. Such
+/// validations are too short to delay other connections, and a switch of threads would add much to their
+/// cost.
 pub(crate) struct QuickAllowance {
     left: usize,
     decompressed: usize,
@@ -139,22 +142,22 @@ impl Default for QuickAllowance {
 }
 
 impl QuickAllowance {
-    /// Whether a pipeline of such requests would keep the thread for too long.
+    /// Whether a pipeline of requests like this one would occupy the network thread for too long.
     pub const fn has_decompressed_much(&self) -> bool {
         self.decompressed > QUICK_BYTES / 4
     }
 }
 
-/// A valid batch, or why it is none.
+/// A validated batch, or the reason for its rejection.
 pub(crate) type Checked = Result<Batch, Rejection>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AppendPolicy {
     is_offsets_topic: bool,
-    /// Whether the topic is a mirror's copy, which accepts whatever its source holds.
+    /// Whether the topic is a mirror's destination, which accepts every batch that the source topic holds.
     is_copy: bool,
     max_bytes: usize,
-    /// How many milliseconds before and after now a record's time may be.
+    /// How many milliseconds a record's timestamp may be before and after the current time.
     tolerance: Option<(i64, i64)>,
     needs_keys: bool,
     compression: Option<CompressionSetting>,
@@ -177,7 +180,8 @@ impl AppendPolicy {
         }
     }
 
-    /// Checks a batch and each of its records, except for their schemas, and gives it the topic's codec.
+    /// Validates a batch and its records, except for their schemas, and converts the batch to the topic's
+    /// compression codec.
     pub fn check(&self, bytes: &Bytes, now: Timestamp) -> Checked {
         let batch = self.check_header(bytes)?;
         if self.is_copy {
@@ -188,7 +192,7 @@ impl AppendPolicy {
         checked
     }
 
-    /// As [`check`](Self::check); `None` if that would exceed the `allowance`.
+    /// As [`check`](Self::check), but returns `None` if the validation would exceed the `allowance`.
     pub fn check_quickly(
         &self,
         bytes: &Bytes,
@@ -217,7 +221,7 @@ impl AppendPolicy {
             Err(rejection) => return Some(Err(rejection)),
         };
 
-        // A walk that fails may have taken all that was left.
+        // A failed validation may have decompressed up to the limit, and so is charged the whole limit.
         let (checked, record_bytes) = match self.check_records(batch, now, limit) {
             Ok((checked, record_bytes)) => (Some(checked), record_bytes),
             Err(BatchError::Bomb { .. }) => (None, limit),
@@ -228,13 +232,14 @@ impl AppendPolicy {
         checked
     }
 
-    /// Whether the check may yield a batch that is many times as large as `bytes`.
+    /// Whether recompression may yield a batch that is many times as large as `bytes`.
     pub fn may_expand(&self, bytes: &[u8]) -> bool {
         BatchHeader::decode(bytes)
             .is_ok_and(|header| header.compression() != Ok(Compression::None) && self.recompresses(&header))
     }
 
-    /// Ordinary producers send the base offset 0, so for a copy any other is given.
+    /// Treats a positive base offset in a mirror's destination topic as chosen by the mirror, since ordinary
+    /// producers send the base offset 0.
     pub fn imply_offset(&self, header: &mut BatchHeader) {
         if self.is_copy && !header.has_given_offset() && header.base_offset > Offset::ZERO {
             header.give_offset(header.base_offset);
@@ -260,7 +265,8 @@ impl AppendPolicy {
         batch::validate(bytes.clone(), &limits)?.pop().ok_or_else(|| ErrorCode::INVALID_RECORD.into())
     }
 
-    /// Also returns the records' bytes. Fails if they are malformed, or decompress to more than `limit`.
+    /// Validates the records, and also returns their decompressed size. Fails if the records are malformed,
+    /// or decompress to more than `limit`.
     fn check_records(
         &self,
         batch: Batch,
@@ -283,9 +289,10 @@ impl AppendPolicy {
     }
 }
 
-/// A copied batch with the greatest timestamp that its producer left out, which retention and lookups need.
+/// Fills in a mirrored batch's max timestamp if the producer omitted it. Retention and timestamp lookups need
+/// that field.
 fn with_greatest_time(mut batch: Batch) -> Batch {
-    // A copy takes whatever its source holds, also records that can't be read.
+    // A mirror's destination accepts every batch of the source, even with unreadable records.
     let _ = batch.complete_times();
     batch
 }
@@ -307,7 +314,7 @@ mod tests {
         AppendPolicy { needs_keys: true, tolerance: Some((5, 5)), ..plain() }
     }
 
-    /// A batch of one record, whose value has so many `bytes`.
+    /// A batch of one record, whose value is `bytes` long.
     fn batch(compression: Compression, bytes: usize, time: i64) -> Batch {
         let mut builder = BatchBuilder::new(BatchOptions { compression, ..Default::default() });
         let timestamp = Timestamp::new(time);
@@ -356,7 +363,7 @@ mod tests {
     #[test]
     fn a_wrong_greatest_time_is_corrected_and_never_refused() {
         for codec in Compression::ALL {
-            // librdkafka begins its search for the greatest time at 0, also among records without any.
+            // librdkafka computes the max timestamp starting from 0, even if no record has a timestamp.
             for (time, claimed) in [(15, -1), (15, 3), (15, i64::MAX), (-1, 0)] {
                 let sent = batch(codec, 1, time);
                 let wrong =

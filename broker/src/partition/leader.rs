@@ -1,8 +1,8 @@
-//! A replica as the leader: which requests it may serve, and what it knows of its followers.
+//! The leader's side of a replica: which requests the leader may serve, and the state of its followers.
 //!
-//! The broker's *lease* is the time for which its session in the coordinator is certain to last. Without it,
-//! another broker may lead already. An append that waits for its commit is safe even then, because every
-//! cleanly elected successor has the committed records.
+//! The broker's *lease* is the time for which its session in the coordinator is certain to last. Without a
+//! lease, another broker may lead already. An append that waits for its commit is safe even then, because
+//! every cleanly elected successor has the committed records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct Leader {
     handover_holds: AtomicUsize,
 }
 
-/// While one exists, a handover of the partition waits, for a limited time.
+/// Delays a handover of the partition's leadership while this guard exists, for a limited time.
 pub(crate) struct HandoverHold(Arc<Leader>);
 
 impl Drop for HandoverHold {
@@ -41,13 +41,14 @@ impl Leader {
         Self { replica, remote, led_since: AtomicI32::new(i32::MAX), handover_holds: AtomicUsize::new(0) }
     }
 
-    /// Makes a handover wait. One whose [successor is ready](Self::has_ready_successor) may not notice.
+    /// Delays leadership handovers. A handover whose [successor is ready](Self::has_ready_successor) may
+    /// proceed anyway.
     pub(crate) fn hold_handover(self: &Arc<Self>) -> HandoverHold {
         self.handover_holds.fetch_add(1, Ordering::SeqCst);
         HandoverHold(Arc::clone(self))
     }
 
-    /// Whether a handover is announced, and its successor has caught up.
+    /// Whether a leadership handover is announced, and the chosen successor has caught up.
     pub(crate) fn has_ready_successor(&self) -> bool {
         self.replica.replication().ready_successor().is_some()
     }
@@ -74,8 +75,8 @@ impl Leader {
         self.check_role(current_epoch, self.replica.has_lease())
     }
 
-    /// As [`Leader::check_leased`], for a request about the latest offset. Without a lease it is served only
-    /// while no successor can have more.
+    /// As [`Leader::check_leased`], for a request about the latest offset. Without a lease, the request is
+    /// served only while every possible successor still follows this leader, and so has no newer records.
     ///
     /// # Errors
     /// As [`Leader::check_leased`].
@@ -83,8 +84,9 @@ impl Leader {
         self.check_role(current_epoch, self.is_confirmed())
     }
 
-    /// As [`Leader::check_latest`], for a request that a consumer needs in order to read. If nothing confirms
-    /// this leader, it is refused and served in turns: consumers find a successor, or read a last survivor.
+    /// As [`Leader::check_latest`], for a request that a consumer needs in order to read. An unconfirmed
+    /// leader alternates between periods of refusing and serving, so that consumers either find a new leader
+    /// or can read from the last surviving broker.
     ///
     /// # Errors
     /// As [`Leader::check_leased`].
@@ -94,8 +96,8 @@ impl Leader {
         self.check_role(current_epoch, may_act)
     }
 
-    /// As [`Leader::check_leased`], for a request about committed records, which even a deposed leader has
-    /// right.
+    /// As [`Leader::check_leased`], for a request about committed records. No lease is needed, because even a
+    /// deposed leader's committed records are correct.
     ///
     /// # Errors
     /// As [`Leader::check_leased`].
@@ -105,10 +107,10 @@ impl Leader {
 
     /// As [`Leader::check_leased`], for an append that is acknowledged only when it is committed.
     pub(crate) fn check_writable(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
-        // This is set if the topic allows unclean elections, whose winner may lack committed records.
+        // A topic that allows unclean elections needs the lease, since the winner may lack committed records.
         let needs_lease = self.replica.progress.needs_lease.load(Ordering::Relaxed);
         let is_confirmed = if needs_lease { self.replica.has_lease() } else { self.is_confirmed() };
-        // Produce has no leader epoch, so its clients don't expect the errors about one.
+        // Produce requests carry no leader epoch, so producers don't expect leader epoch errors.
         let epoch =
             self.check_role(current_epoch, is_confirmed).or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
 
@@ -128,7 +130,7 @@ impl Leader {
             (replication.leads(), replication.role().leader_epoch)
         };
 
-        // A tiered partition's new leader is settled once its log is known to continue the tier's records.
+        // A tiered partition's new leader serves only once its log is known to continue the remote log.
         if !leads || !may_act || !self.remote.is_settled(epoch) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
@@ -136,7 +138,8 @@ impl Leader {
         Ok(epoch)
     }
 
-    /// Whether the coordinator confirms this broker as the leader, or every replica that could succeed it.
+    /// Whether this broker is confirmed as the leader: by its lease, or by recent fetches from every replica
+    /// that could be elected instead.
     pub(crate) fn is_confirmed(&self) -> bool {
         if self.replica.has_lease() {
             return true;
@@ -160,9 +163,10 @@ impl Leader {
         replication.leads() && replication.role().replicas.len() > 1
     }
 
-    /// Times the followers' stalls, and passes each follower's state to `note`.
+    /// Advances the followers' stall timers by `step_ms`, and passes each follower's state to `note`.
     pub(super) fn survey(&self, step_ms: i64, lag_ms: i64, note: impl FnMut(BrokerId, Copying)) {
-        // Followers are not to blame while this leader refuses them, as when it waits for the tier.
+        // A follower doesn't count as stalled while this leader refuses fetches, for example while waiting
+        // for remote storage.
         if self.check_committed(LeaderEpoch::NONE).is_err() {
             return;
         }
@@ -170,19 +174,20 @@ impl Leader {
         self.replica.replication().survey(step_ms, lag_ms, note);
     }
 
-    /// Notes which of this broker's followers are silent. That may resume the producers with `acks=1`.
+    /// Records which followers are silent (make no progress). The change may release delayed `acks=1`
+    /// produces.
     pub(super) fn set_silent(&self, silent: &BTreeSet<BrokerId>) {
         self.replica.progress.change(|replication| replication.set_silent(silent));
     }
 
-    /// Whether nothing has shown yet that this leader's recovered log has every committed record. It may be
+    /// Whether this leader's recovered log is not yet known to have every committed record. The log may come
     /// from a restored snapshot, so an append could reuse the offsets of records that a follower still has.
     pub(crate) fn awaits_comparison(&self) -> bool {
         self.replica.replication().awaits_comparison()
     }
 
-    /// Whether a follower must keep a log that goes further than the one that this leader has inherited. If
-    /// so, this may also propose that follower as the leader.
+    /// Whether a follower's log extends beyond the log that this leader began with, and must not be
+    /// truncated. If so, the call may also propose that follower as the leader.
     pub(super) fn yields_to(&self, by: Fetched, last_epoch: LeaderEpoch) -> bool {
         let end = self.replica.replication().inherited_end();
         let inherited = (self.remote.epoch_before(end).unwrap_or(LeaderEpoch::NONE), end);
@@ -193,8 +198,8 @@ impl Leader {
         self.replica.replication().yields_to(by)
     }
 
-    /// The ISR change that is due, if any; or an earlier one whose outcome in the registry is unknown.
-    /// A handover that `is_urgent` ignores its holds.
+    /// The ISR change that is due, or an earlier change whose outcome in the registry is unknown. If
+    /// `is_urgent`, a leadership handover ignores its [`HandoverHold`]s.
     pub fn isr_change(
         &self,
         lag_ms: i64,
@@ -215,8 +220,8 @@ impl Leader {
         requested.or_else(|| replication.isr_change(clock::moment(), lag_ms, verdicts, broker_epoch_of))
     }
 
-    /// Whether this broker leads, and a live replica is outside the ISR, has yet to report its offset, or is
-    /// to take over.
+    /// Whether this broker leads and waits for a follower: a live replica is outside the ISR, has yet to
+    /// report its offset, or is to become the leader.
     pub(super) fn awaits_follower(&self, is_alive: impl Fn(&BrokerId) -> bool) -> bool {
         let replication = self.replica.replication();
         let Role { replicas, isr, successor, .. } = replication.role();
@@ -232,7 +237,7 @@ impl Leader {
         replication.leads() && replication.is_caught_up(follower)
     }
 
-    /// Whether this broker leads, and each of its followers in sync lacks an acknowledged record.
+    /// Whether this broker leads, and each of its in-sync followers lacks an acknowledged record.
     pub(crate) fn is_ahead_of_all_successors(&self) -> bool {
         let replication = self.replica.replication();
         replication.leads()
@@ -240,8 +245,8 @@ impl Leader {
             && !replication.in_sync_followers().any(|follower| replication.is_caught_up(follower))
     }
 
-    /// Whether this leader alone holds an acknowledged record, and all its followers in sync are silent. Its
-    /// stop would wait for them in vain, and the successor would lack that record.
+    /// Whether only this leader holds some acknowledged record, and all in-sync followers are silent. A
+    /// controlled shutdown would wait for the followers in vain, and the next leader would lack the record.
     pub(crate) fn would_lose_records_at_stop(&self) -> bool {
         let are_followers_silent = self.replica.replication().has_only_silent_followers();
         are_followers_silent && self.is_ahead_of_all_successors()
@@ -266,7 +271,8 @@ impl Leader {
 
     /// The followers that can serve a consumer at `offset`, furthest first.
     pub fn replicas_with(&self, offset: Offset) -> Vec<BrokerId> {
-        // Without a quorum no follower has a lease either, and each would send the consumer back.
+        // If the coordinator has lost its quorum, no follower has a lease either, and each would redirect the
+        // consumer back to the leader.
         if !self.replica.has_lease() {
             return Vec::new();
         }
@@ -279,11 +285,11 @@ impl Leader {
         replicas
     }
 
-    /// The least log start offset of the in-sync replicas.
+    /// The lowest log start offset among the in-sync replicas.
     ///
     /// # Errors
     ///
-    /// `NOT_LEADER_OR_FOLLOWER`, since only the leader knows it.
+    /// `NOT_LEADER_OR_FOLLOWER`, since only the leader knows the followers' log start offsets.
     pub fn low_watermark(&self) -> Result<Offset, ErrorCode> {
         self.check_leased(LeaderEpoch::NONE)?;
         let own = self.replica.log.log_start();

@@ -1,19 +1,19 @@
 //! This broker's replica of a topic partition: its log, its role, and the requests that wait for it.
 //!
-//! [`Partition`] holds these parts, and does what needs several of them: role changes, reads and repair. Each
-//! part uses only those before it.
+//! [`Partition`] holds the components below, and implements what needs several of them: role changes, reads
+//! and repair. Each component uses only the components above it in the table.
 //!
 //! | File | Part | Its state |
 //! |---|---|---|
 //! | `replica` | [`Replica`] | The role, the config, the high watermark and the waiting requests |
 //! | `remote_log` | [`RemoteLog`] | A tiered partition's head, backlog and lost parts |
-//! | `leader` | [`Leader`] | Since when it has led; it decides which requests may be served |
-//! | `follower_log` | [`FollowerLog`] | When it has last fetched; it appends and truncates for the fetcher |
+//! | `leader` | [`Leader`] | The epoch since which the replica has led; decides what may be served |
+//! | `follower_log` | [`FollowerLog`] | The epoch of the last fetch; appends and truncates for the fetcher |
 //! | `appender` | [`Appender`] | Producers' parked batches |
-//! | `retention` | [`Retention`] | The holds of share groups; it moves the log start |
+//! | `retention` | [`Retention`] | The holds of share groups; moves the log start |
 //! | `compaction` | [`Cleaner`] | The running pass and the last failure |
 //!
-//! An append locks the parked batches, the replica's turn and its replication, in that order.
+//! The lock order of an append is: the parked batches, the replica's `turn`, the replication state.
 //!
 //! | File | Job |
 //! |---|---|
@@ -23,7 +23,7 @@
 //! | `replication` | The high watermark, the ISR and the ELR (pure) |
 //! | `fencing` | Whether a leader may act, with or without a lease (pure) |
 //! | `silence` | Which followers make no progress (pure) |
-//! | `survey` | Gathers the evidence for that, and ends waits when the lease has ended |
+//! | `survey` | Samples the followers' progress, and ends waits when the lease has ended |
 //! | `divergence` | Log divergence between a follower and its leader (pure) |
 //! | `waiters` | Parked produces and fetches |
 //! | `producer_order` | Keeps a producer's batches behind one that it will retry (pure) |
@@ -35,11 +35,11 @@
 //! | `fetcher_share` | Which partitions each of a leader's fetchers copies (pure) |
 //! | `catch_up` | When a replica that is behind copies in steps (pure) |
 //! | `follower_window`, `pipelining` | Pipelined fetches, on the follower and on the leader (pure) |
-//! | `arrival` | What a leader takes from a pipelined fetch before it responds |
+//! | `arrival` | Applies a pipelined fetch on arrival, before the response |
 //! | `repair` | Repair of a corrupt replica |
 //! | `isr` | Writes ISR changes to the registry |
 //!
-//! Calls go down to the log and never up; results return through futures.
+//! Calls go only from the partition to the log. The log's results return through futures.
 
 pub mod admission;
 #[cfg(test)]
@@ -116,7 +116,7 @@ pub struct Partition {
     pub retention: Retention,
     pub cleaner: Cleaner,
     pub(crate) traffic: traffic::TrafficCounters,
-    /// The log start with which this leader has checked the share groups' states, or -1.
+    /// The log start offset against which this leader last checked the share groups' states, or -1.
     pub(crate) swept_start: AtomicI64,
     /// The leader epoch in which the replica came from another log directory.
     moved_in: OnceLock<LeaderEpoch>,
@@ -195,7 +195,7 @@ impl Partition {
         self.change_role(|_| Some(role));
     }
 
-    /// Takes the role that `decide` derives from the current one, with no other change in between.
+    /// Applies the role that `decide` derives from the current role, with no other change in between.
     fn change_role(&self, decide: impl FnOnce(&Replication) -> Option<Role>) {
         let turn = self.replica.turn.write();
         let (led, was_in_sync, before, role) = {
@@ -205,7 +205,7 @@ impl Partition {
         };
 
         let epoch = role.leader_epoch;
-        // Unless this replica led in the epoch just before, another one may have led in between.
+        // Unless this replica led in the preceding epoch, another replica may have led in between.
         if epoch >= before && !(led && epoch.raw() - 1 <= before.raw()) {
             self.leader.interrupted_before(epoch);
             self.swept_start.store(-1, Ordering::Release);
@@ -228,24 +228,25 @@ impl Partition {
         drop(turn);
 
         if epoch > before {
-            // A follower fetches from its flushed end, and a leader lists no offsets until the records of
-            // earlier epochs are committed.
+            // Flush now, because a follower fetches from its flushed end, and a leader answers no ListOffsets
+            // until the records of earlier epochs are committed.
             self.log.flush_for_waiter();
         }
 
         if led && !leads {
             self.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         } else if !self.replica.has_enough_in_sync() {
-            // Too few replicas are left for waiting `acks=all` producers: their records may or may not stay.
+            // The ISR is too small for the waiting `acks=all` produces, whose records may or may not survive.
             self.replica.progress.waiters.fail_committed(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
         }
         if was_in_sync && !self.replica.is_in_sync() {
-            // The consumers that wait here have to return to the leader.
+            // Consumers that wait on this follower must return to the leader.
             self.replica.progress.waiters.moved();
         }
     }
 
-    /// Notifies `watch` with `token` when the high watermark advances, or the log end if it `follows`.
+    /// Notifies `watch` with `token` when the high watermark advances. A follower's fetch (`follows`) is also
+    /// notified when the log end advances.
     pub fn watch(&self, watch: &Arc<FetchWatch>, token: u32, follows: bool) {
         self.replica.progress.waiters.watch(watch, token, follows);
     }
@@ -263,7 +264,7 @@ impl Partition {
         self.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
 
-    /// Whether the replica has left this broker. The table may have a new one under the same name.
+    /// Whether the replica has left this broker. The table may have a new replica of the same partition.
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }

@@ -1,4 +1,5 @@
-//! What a replica has in any role: its log, its config, the high watermark and the requests that wait for it.
+//! The state of a replica as leader or follower: the log, the config, the high watermark and the requests
+//! that wait for the high watermark.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -15,26 +16,27 @@ use super::replication::{self, Policy, Replication, Role};
 use super::waiters::{Acknowledgement, Goal, Waiters};
 use crate::log::{Log, LogError, LogId, LogListener, TopicConfig};
 
-/// The interval between errors about a replica that can't truncate.
+/// The minimum interval between logged errors about a failed truncation.
 const LOG_EVERY_MS: i64 = 10_000;
 
 pub struct Replica {
     pub(super) log: Arc<Log>,
-    /// Appends and truncations check the role under this lock, and a change of role waits for them.
+    /// Appends and truncations check the role under this lock, so a role change waits for them.
     pub(super) turn: RwLock<()>,
     pub(super) progress: Arc<Progress>,
     pub(super) config: RwLock<Arc<TopicConfig>>,
 }
 
-/// The state that the log's thread advances.
+/// A replica's replication state and waiting requests, shared with the log's thread, which reports flushes.
 pub(super) struct Progress {
     replication: Mutex<Replication>,
     pub fencing: Arc<Fencing>,
     /// The broker epoch in which the role was last compared with a view.
     role_epoch: AtomicI64,
-    /// Whether the topic allows unclean elections, after which only the lease stops the old leader.
+    /// Whether the topic allows unclean elections. After such an election, only the lease's expiry stops the
+    /// old leader.
     pub needs_lease: AtomicBool,
-    /// A copy for lock-free reads.
+    /// A copy of the replication state's high watermark, for lock-free reads.
     high_watermark: AtomicI64,
     flushed: AtomicI64,
     pub waiters: Waiters,
@@ -49,12 +51,13 @@ impl Progress {
         self.fencing.covers(BrokerEpoch::new(self.role_epoch.load(Ordering::Acquire)), now)
     }
 
-    /// Runs `change` and wakes the producers and fetches that it satisfies.
+    /// Runs `change` on the replication state, and wakes the produces and fetches that can now complete.
     pub fn change<T>(&self, change: impl FnOnce(&mut Replication) -> T) -> T {
         let (result, reached, moved) = {
             let mut replication = self.replication.lock();
             let result = change(&mut replication);
-            // A broker that stops waits for what it has acknowledged alone, and must not add to that.
+            // A stopping broker waits for the replication of the records that it acknowledged with `acks=1`,
+            // and so must not acknowledge more unreplicated records.
             if !self.fencing.is_stopping() {
                 replication.release_delayed();
             }
@@ -72,7 +75,7 @@ impl Progress {
         result
     }
 
-    /// The offset before which `goal` is reached.
+    /// The offset below which all records have reached `goal`.
     fn end_of(&self, goal: Goal, reached: replication::Progress) -> Offset {
         match goal {
             Goal::Flushed => Offset::new(self.flushed.load(Ordering::Acquire)),
@@ -81,9 +84,9 @@ impl Progress {
         }
     }
 
-    /// The response to a producer whose goal is reached.
+    /// The response to a produce whose records have reached `goal`.
     fn verdict(&self, goal: Goal, reached: replication::Progress) -> Acknowledgement {
-        // Every possible successor has a committed record, so that needs no lease.
+        // Every possible successor has the committed records, so acknowledging them needs no lease.
         let needs_lease = goal != Goal::Committed || self.needs_lease.load(Ordering::Relaxed);
         if needs_lease && (reached.is_resigning || !self.has_lease(clock::moment())) {
             // Another broker may lead already, so the producer has to refresh its metadata.
@@ -95,7 +98,7 @@ impl Progress {
         }
     }
 
-    /// Whether a goal is reached and may be acknowledged.
+    /// Whether the records before `end` have reached `goal`, and may be acknowledged.
     fn is_reached(&self, goal: Goal, end: Offset) -> bool {
         let reached = self.replication.lock().progress();
         self.end_of(goal, reached) >= end && self.verdict(goal, reached).is_ok()
@@ -141,17 +144,19 @@ impl Replica {
         self.progress.change(|replication| replication.set_policy(policy));
     }
 
-    /// Takes the turn beside other readers and appends, for a caller that may be a network thread.
+    /// Takes the `turn` lock in shared mode, for a caller that may be a network thread.
     pub(super) fn shared_turn(&self) -> RwLockReadGuard<'_, ()> {
         self.log.lock_isolated(|| self.turn.try_read(), || self.turn.read())
     }
 
-    /// Rejects a request for a hung disk, which would block the requests for other disks on its connection.
+    /// Rejects a request if the replica's disk hangs. The request would otherwise block its connection's
+    /// requests for other disks.
     pub(crate) fn check_responsive(&self) -> Result<(), ErrorCode> {
         if self.log.isolation().is_hung() { Err(ErrorCode::KAFKA_STORAGE_ERROR) } else { Ok(()) }
     }
 
-    /// Locks the state. Whatever can advance the high watermark goes through [`Progress::change`] instead.
+    /// Locks the replication state. A change that can advance the high watermark must use
+    /// [`Progress::change`] instead.
     pub(super) fn replication(&self) -> MutexGuard<'_, Replication> {
         self.progress.replication.lock()
     }
@@ -195,26 +200,28 @@ impl Replica {
         check_epoch(self.leader().1, current_epoch)
     }
 
-    /// Consumers see only the offsets before it.
+    /// The high watermark. Consumers see only the offsets below it.
     pub fn high_watermark(&self) -> Offset {
         Offset::new(self.progress.high_watermark.load(Ordering::Acquire)).max(self.log.log_start())
     }
 
-    /// Whether consumers may learn the log end, which is not so just after an election (KIP-207).
+    /// Whether the high watermark may be reported to consumers. Just after an election it may be stale
+    /// (KIP-207).
     pub fn knows_high_watermark(&self) -> bool {
         self.replication().knows_high_watermark()
     }
 
-    /// `read_committed` consumers see only the offsets before it.
+    /// The last stable offset. `read_committed` consumers see only the offsets below it.
     pub fn last_stable_offset(&self) -> Offset {
         self.log.producer_store().last_stable_offset(self.high_watermark())
     }
 
-    /// Completes when `goal` is reached for the offsets before `end`; `None` if it is already. A flush that
-    /// the topic's config would postpone starts now.
+    /// Returns a receiver that completes when the records before `end` reach `goal`, or `None` if they
+    /// already have. A flush that the topic's config would postpone starts now.
     ///
-    /// Whoever acknowledges an append holds the turn from the append until this returns. So `end` still names
-    /// the appended records, and a later truncation or loss of the leadership finds the waiter and fails it.
+    /// A caller that acknowledges an append holds the `turn` lock from the append until this call returns. So
+    /// `end` still refers to the appended records, and a later truncation or loss of the leadership finds and
+    /// fails the waiter.
     pub(super) fn wait(&self, goal: Goal, end: Offset) -> Option<oneshot::Receiver<Acknowledgement>> {
         debug_assert!(goal == Goal::Flushed || self.turn.is_locked(), "a truncation can miss this waiter");
 
@@ -238,7 +245,7 @@ impl Replica {
         self.wait(Goal::Flushed, self.log.log_end())
     }
 
-    /// Whether a producer may have been told of some of the records from `offset` on.
+    /// Whether any record from `offset` on may have been acknowledged to a producer.
     fn has_acknowledged_from(&self, offset: Offset) -> bool {
         let first = offset.max(self.log.log_start());
         let (acknowledged_alone, unclean_epoch) = {
@@ -254,8 +261,9 @@ impl Replica {
         self.log.epoch_of(first) < unclean_epoch
     }
 
-    /// Has the log's last checkpoint record which records were acknowledged alone, so that the next process
-    /// reports no others. The offset is final, because a stopping broker acknowledges nothing alone.
+    /// Stores in the log's final checkpoint how far records were acknowledged without replication (`acks=1`),
+    /// so that the next process reports no other records as acknowledged. The offset is final, because a
+    /// stopping broker acknowledges only committed records.
     pub(crate) fn note_clean_stop(&self) {
         assert!(self.progress.fencing.is_stopping(), "the leader may yet acknowledge records alone");
 
@@ -263,10 +271,12 @@ impl Replica {
         self.log.note_acks_one_end(acknowledged_alone);
     }
 
-    /// Saves the records from `offset` on, and has `doctor` report those that may have been acknowledged.
+    /// Copies the records from `offset` on to `aside/` before a truncation. `doctor` reports the copy if the
+    /// records may have been acknowledged.
     ///
-    /// No copy is needed of other records at or above a high watermark that this replica has learned since
-    /// the process started: a clean election truncates only uncommitted records, which lie there.
+    /// Unacknowledged records need no copy if this replica has learned a high watermark since the process
+    /// started: a clean election truncates only uncommitted records, which lie at or above that high
+    /// watermark.
     pub(super) fn put_aside(&self, offset: Offset) -> Result<(), LogError> {
         let LogId { topic, partition, .. } = self.log.id();
         let end = self.log.log_end();
@@ -298,25 +308,26 @@ impl Replica {
         }
     }
 
-    /// Brings the flushed end and the high watermark in line with a log that was truncated or restarted. The
-    /// caller holds the turn exclusively.
+    /// Updates the flushed end and the high watermark after the log was truncated or restarted. The caller
+    /// holds the `turn` lock exclusively.
     pub(super) fn after_truncation(&self) {
         debug_assert!(self.turn.is_locked_exclusive(), "a truncation can race with appends and role changes");
 
         let end = self.log.log_end();
         self.progress.flushed.store(self.log.flushed_end().raw(), Ordering::Release);
-        // A fetcher may wait for the flush of records that are gone.
+        // A replica fetcher may be waiting for the flush of the truncated records.
         self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
 
         let mut replication = self.replication();
         replication.truncated(end);
-        // A log that restarts at a later offset is flushed up to it, and may get no record to say so.
+        // A log that restarts at a later offset counts as flushed up to that offset, and no later flush may
+        // come to report that.
         replication.flushed(self.log.flushed_end());
         self.progress.high_watermark.store(replication.high_watermark().raw(), Ordering::Release);
     }
 }
 
-/// Compares a client's current leader epoch with ours.
+/// Compares a client's current leader epoch with this replica's leader epoch.
 pub(super) fn check_epoch(ours: LeaderEpoch, current_epoch: LeaderEpoch) -> Result<(), ErrorCode> {
     match current_epoch {
         LeaderEpoch::NONE => Ok(()),

@@ -1,6 +1,5 @@
-//! Requests parked on a partition, as in Kafka's purgatory: produces until an offset is flushed or
-//! replicated, and fetches until there are new records. A fetch is notified of the partitions that advanced,
-//! and reads no others.
+//! A partition's purgatory, as in Kafka: produces wait until an offset is flushed or replicated, and fetches
+//! wait for new records. A fetch is told which partitions advanced, and reads only those partitions.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -10,7 +9,7 @@ use loggos_protocol::kafka::ErrorCode;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-/// The outcome of a parked produce.
+/// The result of a delayed produce.
 pub type Acknowledgement = Result<(), ErrorCode>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +18,8 @@ pub enum Goal {
     Flushed,
     /// The flush of every in-sync replica (`acks=all`).
     Committed,
-    /// The leader's own flush, and the commit or the end of the followers' silence (`acks=1`).
+    /// The leader's own flush, and then the commit or the end of the followers' silence: an `acks=1` produce
+    /// that is delayed while followers make no progress.
     Released,
 }
 
@@ -32,14 +32,15 @@ struct Producer {
     sender: oneshot::Sender<Acknowledgement>,
 }
 
-/// A waiting fetch. It stays registered until it is dropped, so a fetch session registers only once.
+/// Tells a waiting fetch which partitions advanced. The watch stays registered until dropped, so a fetch
+/// session registers only once.
 #[derive(Debug, Default)]
 pub struct FetchWatch {
     moved: Mutex<Moved>,
     notify: Notify,
 }
 
-/// The partitions that advanced, each once and oldest first.
+/// The tokens of the partitions that advanced, without duplicates and oldest first.
 #[derive(Debug, Default)]
 struct Moved {
     order: Vec<u32>,
@@ -70,29 +71,31 @@ impl FetchWatch {
     }
 }
 
-/// The requests that wait for one partition.
+/// The delayed produces and fetches of one partition.
 #[derive(Default)]
 pub(super) struct Waiters {
-    /// A queue for each [`Goal`], sorted by end.
+    /// A queue of delayed produces for each [`Goal`], sorted by end offset.
     producers: Mutex<[VecDeque<Producer>; Goal::ALL.len()]>,
     fetches: Mutex<Vec<Registered>>,
 }
 
-/// A fetch that waits for a partition.
+/// A delayed fetch's registration with one partition.
 struct Registered {
     watch: Weak<FetchWatch>,
     token: u32,
-    /// Followers see what is appended, consumers what is committed.
+    /// Whether the fetch is a follower's. Followers are woken by appends, and consumers only by commits.
     follows: bool,
 }
 
 impl Waiters {
-    /// Waits for `end`. The caller checks again afterwards, since it may have been reached meanwhile.
+    /// Registers a produce that waits until the records before `end` reach `goal`. The caller must check the
+    /// goal again afterwards, since the goal may have been reached meanwhile.
     pub fn wait(&self, goal: Goal, end: Offset) -> oneshot::Receiver<Acknowledgement> {
         let (sender, response) = oneshot::channel();
         let producers = &mut self.producers.lock()[goal as usize];
         if producers.len() == producers.capacity() {
-            // A coordinator retries a marker until it is replicated, and abandons the earlier attempts.
+            // Drop abandoned waiters: a transaction coordinator retries a marker until the marker is
+            // replicated, and abandons its earlier attempts.
             producers.retain(|producer| !producer.sender.is_closed());
             producers.reserve(producers.len());
         }
@@ -100,7 +103,7 @@ impl Waiters {
         response
     }
 
-    /// Registers a fetch under `token`; of a follower, if it `follows`.
+    /// Registers a fetch under `token`. `follows` is true for a follower's fetch.
     pub fn watch(&self, watch: &Arc<FetchWatch>, token: u32, follows: bool) {
         let mut fetches = self.fetches.lock();
         if fetches.len() == fetches.capacity() {
@@ -117,15 +120,15 @@ impl Waiters {
         self.fetches.lock().retain(|known| !(known.watch.ptr_eq(&watch) && known.token == token));
     }
 
-    /// Completes the produces before the offset that `end_of` gives for their goal, with the result of
-    /// `verdict`.
+    /// Completes each produce that ends at or before the offset that `end_of` gives for its goal, with the
+    /// result of `verdict`.
     pub fn reached(&self, end_of: impl Fn(Goal) -> Offset, verdict: impl Fn(Goal) -> Acknowledgement) {
         let mut producers = self.producers.lock();
         for goal in Goal::ALL {
             let reached = end_of(goal);
             let queue = &mut producers[goal as usize];
             while let Some(producer) = queue.pop_front_if(|producer| producer.end <= reached) {
-                // The receiver may be gone.
+                // The produce may have timed out, and dropped its receiver.
                 let _ = producer.sender.send(verdict(goal));
             }
         }
@@ -142,7 +145,7 @@ impl Waiters {
     }
 
     fn notify_fetches(&self, is_selected: impl Fn(&Registered) -> bool) {
-        // Fetches that have ended are dropped on the way.
+        // The same pass removes the fetches that have ended.
         self.fetches.lock().retain(|known| {
             if !is_selected(known) {
                 return true;
@@ -153,7 +156,7 @@ impl Waiters {
         });
     }
 
-    /// Fails the produces that wait for all replicas.
+    /// Fails the produces that wait for all in-sync replicas.
     pub fn fail_committed(&self, code: ErrorCode) {
         for producer in self.producers.lock()[Goal::Committed as usize].drain(..) {
             let _ = producer.sender.send(Err(code));

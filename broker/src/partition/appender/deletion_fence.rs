@@ -1,6 +1,6 @@
-//! Stops the appends to a partition of a tiered topic that is about to be deleted, so that the last snapshot
-//! has every acknowledged record. The fence is a lease in memory: it ends by itself if no deletion follows.
-//! Markers and replication go on.
+//! Stops produces to a partition of a tiered topic that is about to be deleted, so that the last snapshot has
+//! every acknowledged record. The fence is kept in memory, and expires if no deletion follows. Transaction
+//! markers and replication continue.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use super::Appender;
 const TURN_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Appender {
-    /// Refuses producers' batches for `lease`. A follower does so too, in case it is elected meanwhile.
+    /// Refuses producers' batches for the duration `lease`. Followers are fenced too, because a follower may
+    /// be elected meanwhile.
     ///
     /// Returns the log end if this replica leads and has committed its whole log. No record beyond that end
     /// was acknowledged, with any `acks`, and this replica acknowledges none during the lease.
@@ -21,7 +22,8 @@ impl Appender {
         self.deletion_fence.extend(clock::moment().plus(lease));
         self.leader.check_latest(LeaderEpoch::NONE).ok()?;
 
-        // An append checks the fence while it holds the turn, so none gets past the end that is read here.
+        // An append checks the fence while holding the `turn` lock, so no append can follow the log end that
+        // is read here.
         let turn = self.replica.turn.try_write_for(TURN_TIMEOUT)?;
         let end = self.log.log_end();
         drop(turn);
@@ -30,7 +32,7 @@ impl Appender {
             return Some(end);
         }
 
-        // No producer may be waiting for the last records, as with `acks=0`.
+        // Start a flush, since with `acks=0` no waiting producer triggers the flush of the last records.
         self.log.flush_for_waiter();
         None
     }

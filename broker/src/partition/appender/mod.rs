@@ -1,4 +1,4 @@
-//! A leader's appends for producers, and their acknowledgement. `transactions` adds transactional batches
+//! Appends producers' batches on the leader, and acknowledges them. `transactions` adds transactional batches
 //! and markers, and `deletion_fence` refuses appends before a topic's deletion.
 
 mod deletion_fence;
@@ -33,11 +33,11 @@ pub use transactions::{RETRY_BATCH, TransactionalBatch, Verify};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
-    /// No response.
+    /// `acks=0`: the producer gets no response.
     None,
-    /// The leader's flush.
+    /// `acks=1`: the response waits for the leader's flush.
     Leader,
-    /// The flush of all in-sync replicas.
+    /// `acks=all`: the response waits until all in-sync replicas have flushed.
     All,
 }
 
@@ -52,13 +52,13 @@ impl Acks {
     }
 }
 
-/// An accepted append, which is acknowledged when enough replicas have flushed it.
+/// An appended batch whose acknowledgement waits until enough replicas have flushed the batch.
 #[derive(Debug)]
 pub struct Ticket {
     pub appended: Appended,
     /// The log append time, on topics that use it.
     pub append_time: Timestamp,
-    /// The first offset that can be read.
+    /// The partition's log start offset, for the Produce response.
     pub log_start: Offset,
     /// The pending acknowledgement; `None` if there is nothing to wait for.
     pub response: Option<oneshot::Receiver<Acknowledgement>>,
@@ -93,7 +93,7 @@ pub struct Appender {
     leader: Arc<Leader>,
     policy: RwLock<AppendPolicy>,
     parked: Mutex<Parked<transactions::Pending>>,
-    /// While this holds, only markers are appended.
+    /// While this lease holds, the topic is about to be deleted, and only transaction markers are appended.
     deletion_fence: Lease,
 }
 
@@ -117,14 +117,15 @@ impl Appender {
         *self.policy.read()
     }
 
-    /// Appends a batch of a writer that has no other in flight, such as the broker itself. The ticket
-    /// completes when enough replicas have flushed it.
+    /// Appends a batch for a writer that has no other batch in flight, such as the broker itself. The result
+    /// completes when enough replicas have flushed the batch.
     pub fn append(&self, batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
         self.append_in_epoch(None, batch, acks, LeaderEpoch::NONE, now).map_err(AppendError::code)
     }
 
-    /// Appends a batch from a client's connection, unless it would overtake one that the client will retry.
-    /// The caller passes each error to [`PartitionOrder::refused`], as it does its own refusals.
+    /// Appends a batch from a client's connection, unless the batch would overtake an earlier batch that the
+    /// client will retry. The caller passes each error to [`PartitionOrder::refused`], like the caller's own
+    /// refusals.
     pub fn append_in_order(
         &self,
         order: PartitionOrder<'_>,
@@ -149,7 +150,7 @@ impl Appender {
         order.check_gap(batch, epoch, is_replicated)
     }
 
-    /// Appends a batch, provided that the leader epoch is `epoch`; `NONE` stands for any.
+    /// Appends a batch, provided that the leader epoch is `epoch`. `NONE` matches any epoch.
     fn append_in_epoch(
         &self,
         order: Option<PartitionOrder<'_>>,
@@ -162,7 +163,7 @@ impl Appender {
         let config = self.replica.config();
         let moment = clock::moment();
 
-        // A copy keeps the append times of its source.
+        // A mirrored batch keeps the log append time of its source.
         let restamps = config.uses_append_time() && !header.has_given_offset();
         let append_time = if restamps { now } else { Timestamp::NONE };
         if restamps {
@@ -171,22 +172,23 @@ impl Appender {
 
         self.replica.check_responsive().map_err(AppendError::Other)?;
 
-        // The turn is the lock that truncations and changes of role wait for. It is held until the waiter is
-        // registered, so a later loss of the leadership fails that waiter.
+        // Truncations and role changes wait for the `turn` lock. The lock is held until the produce is
+        // registered as waiting, so a later loss of the leadership fails that produce.
         let turn = self.replica.shared_turn();
         let epoch = self.leader.check_writable(epoch).map_err(AppendError::Other)?;
         if self.deletion_fence.holds(moment) {
             return Err(AppendError::TopicDeletion);
         }
 
-        // Until the producer state of evicted batches is read from the tier, the log would append their
-        // retries twice. The producer retries after this error.
+        // Until the producer state of evicted batches is loaded from remote storage, a retry of such a batch
+        // would be appended as a duplicate. The producer retries after this error.
         if self.remote.may_repeat_evicted(&header) {
             return Err(AppendError::Other(ErrorCode::NOT_LEADER_OR_FOLLOWER));
         }
 
-        // Without a lease, only the followers can prove that a record will outlast this leader.
-        // Nor may a broker that stops keep an acknowledged record to itself.
+        // `acks=1` is treated as `acks=all` in two cases. Without a lease, only replication proves that a
+        // record will outlast this leader. And a stopping broker must not hold the only copy of an
+        // acknowledged record.
         let is_stopping = || self.replica.progress.fencing.is_stopping();
         let is_leased = self.replica.progress.has_lease(moment);
         let acks = if acks == Acks::Leader && (!is_leased || is_stopping()) { Acks::All } else { acks };
@@ -194,10 +196,11 @@ impl Appender {
             return Err(AppendError::Other(ErrorCode::NOT_ENOUGH_REPLICAS));
         }
 
-        // A mirror's copy refuses every batch of another producer, and says why.
+        // A mirror's destination topic refuses other producers' batches with an error that says why.
         let is_fenced = config.offsets_given() && !header.has_given_offset();
         if let Some(order) = order {
-            // The turn keeps truncations out, so no gap can open between this check and the append.
+            // The `turn` lock excludes truncations, so no sequence gap can open between this check and the
+            // append.
             let refusal = if is_fenced { AppendError::Fenced } else { AppendError::Other };
             self.check_order(order, &header, epoch).map_err(refusal)?;
         }
@@ -222,8 +225,9 @@ impl Appender {
             replication.appended(appended.end, clock::moment());
             has_followers = replication.role().replicas.len() > 1;
 
-            // A handover waits for the records that were acknowledged alone, so later ones wait for their
-            // commit. This is decided under the lock under which the handover looks for those records.
+            // A leadership handover waits for the replication of records that only the leader has
+            // acknowledged, so later records wait for their commit. The choice is made under the same lock
+            // under which the handover looks for such records.
             match acks {
                 Acks::None => None,
                 Acks::All => Some(Goal::Committed),

@@ -1,5 +1,6 @@
-//! Transactions at a partition's leader: transactional batches, which pass `admission`, and markers. Both are
-//! appended under the lock of the parked batches, so that no marker comes between a check and its append.
+//! Appends transactional batches, which `admission` verifies first, and transaction markers on the leader.
+//! Both are appended under the lock of the parked batches, so that no marker comes between a batch's check
+//! and its append.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::log::{MarkerSource, ProducerState};
 use crate::partition::ProducerOrder;
 use crate::partition::admission::Guard;
 
-/// How long a batch waits for the transaction coordinator.
+/// How long a batch waits for verification by the transaction coordinator.
 const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The error after which every client sends its batch again; Kafka uses it for an unavailable coordinator
 /// too.
@@ -32,15 +33,15 @@ pub struct TransactionalBatch {
     pub acks: Acks,
     /// Whether the producer numbers each transaction's records from 0, as in transaction version 2.
     pub restarts_sequence: bool,
-    /// Called if the batch opens its transaction in this partition.
+    /// Called if the batch is the first of its transaction in this partition.
     pub verify: Verify,
-    /// The refused batches of the connection that sent this one.
+    /// Tracks the refused batches of the connection that sent this batch.
     pub order: Arc<ProducerOrder>,
-    /// The topic partition, as that connection names it.
+    /// The topic partition, as the client's request identifies it.
     pub target: Target,
 }
 
-/// A transactional batch on its way through admission.
+/// A transactional batch that waits for its verification, or behind an earlier batch of its producer.
 pub(super) struct Pending {
     request: TransactionalBatch,
     deadline: Instant,
@@ -53,8 +54,9 @@ enum Attempt {
 }
 
 impl Appender {
-    /// Appends a transactional batch, at once if its transaction is open here. A producer's batches keep the
-    /// order of the calls. The result is that of [`Appender::append`], or the error of the verification.
+    /// Appends a transactional batch, at once if its transaction is already open in this partition. A
+    /// producer's batches are appended in the order of the calls. Yields the result of [`Appender::append`],
+    /// or the error of the verification.
     pub fn append_transactional(
         self: &Arc<Self>,
         request: TransactionalBatch,
@@ -77,7 +79,8 @@ impl Appender {
         result
     }
 
-    /// Admits `first` and the batches parked after it. Those of a rejected transaction get the same error.
+    /// Verifies and appends `first`, and then the producer's parked batches. After a rejection, the following
+    /// batches of the same producer epoch get the same error.
     async fn admit_in_order(self: Arc<Self>, first: Pending) {
         let mut next = Some(first);
         let mut rejected = None;
@@ -95,7 +98,8 @@ impl Appender {
                 }
             };
 
-            // This precedes the response, so that a retry is not parked as a successor of the rejected batch.
+            // The queue advances before the response is sent, so that a retry is not parked behind the
+            // rejected batch.
             next = self.parked().next(header.producer_id);
             let _ = reply.send(result);
         }
@@ -136,7 +140,8 @@ impl Appender {
             return Attempt::Verify(Guard::new(epoch, self.log.log_end(), now));
         }
 
-        // The log takes any first sequence of a producer that it doesn't know, but this one must begin at 0.
+        // The log accepts any first sequence from an unknown producer, but a producer in transaction version
+        // 2 must begin at 0.
         let skips = request.restarts_sequence
             && !state.is_some_and(ProducerState::has_sequence)
             && header.base_sequence != Sequence::new(0);
@@ -151,15 +156,15 @@ impl Appender {
         })
     }
 
-    /// Keeps the producer's later batches from overtaking this one's retry.
+    /// Records a batch's rejection, so that the producer's later batches don't overtake the retry.
     fn reject(&self, request: &TransactionalBatch, code: ErrorCode) -> ErrorCode {
         let (_, leader_epoch) = self.replica.leader();
         request.order.of(&request.target).refused(&request.batch.header, code, leader_epoch);
         code
     }
 
-    /// Appends a marker, unless it is there already. The ticket completes when the high watermark has passed
-    /// it.
+    /// Appends a transaction marker, unless the log has the marker already. The result completes when the
+    /// high watermark has passed the marker.
     pub fn append_marker(
         &self,
         marker: &Marker,
@@ -171,7 +176,8 @@ impl Appender {
         self.write_marker(marker, source, now)
     }
 
-    /// Ends a transaction that no coordinator will end, provided that its producer is still in `state`.
+    /// Ends a hanging transaction, which no coordinator will end, provided that the producer's state still
+    /// equals `state`.
     ///
     /// # Errors
     /// `INVALID_TXN_STATE` if the producer's state has changed, and as [`Appender::append_marker`].
