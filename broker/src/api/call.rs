@@ -1,4 +1,4 @@
-//! What surrounds every handler: quotas, decoding, authorization, auditing and encoding.
+//! The steps that surround every request handler: quotas, decoding, authorization, auditing and encoding.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,25 +23,27 @@ use crate::partition::Partition;
 use crate::security::audit::{Event, EventKind, Transitions};
 use crate::security::{Access, Enforcement, Principal, Throttle};
 
-/// The keys that get a response before a required login: a denial, except for ApiVersions.
+/// The API keys that get a response even though a required login is missing. ApiVersions is served, and the
+/// others get an authorization error. Any other key closes the connection.
 const BEFORE_LOGIN: [ApiKey; 4] =
     [ApiKey::ApiVersions, ApiKey::Metadata, ApiKey::FindCoordinator, ApiKey::InitProducerId];
 
-/// The second phase of a request.
+/// The second phase of a request: a future that waits, for example for the disk, and yields the response.
 pub type PendingOutcome = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
-/// The result of a request's first phase.
+/// What a handler returns from a request's first phase: a finished response, or a future of the response.
 pub enum Progress {
     Complete(Outcome),
     Pending(PendingOutcome),
 }
 
+/// What the connection does to answer a request.
 #[derive(Debug)]
 pub enum Outcome {
     Frame(Bytes),
-    /// A frame with records from files.
+    /// Send a Fetch response whose records are slices of segment files.
     Reply(Vec<Part<LogSlice>>),
-    /// A frame with many messages for an older consumer.
+    /// Send a large Fetch response that is down-converted for an old consumer while it is being sent.
     Converted(Box<ConvertedResponse>),
     /// Send nothing, as with `acks=0`.
     NoResponse,
@@ -63,7 +65,7 @@ impl Progress {
         Self::Pending(Box::pin(work))
     }
 
-    /// Keeps `room` in the budget during the second phase.
+    /// Holds `room`, a share of the request memory budget, until the response is ready.
     #[inline]
     pub(crate) fn holding(self, room: Option<Lease>) -> Self {
         match (self, room) {
@@ -73,9 +75,9 @@ impl Progress {
     }
 }
 
-/// Runs the first phase of a request. A connection must call this in the order of its requests. It waits only
-/// if the client is throttled, for a leader change, a check of records or room for very many entries, or to
-/// refresh the ACLs before a denial.
+/// Runs the first phase of a request. A connection must call this in the order of its requests. The call
+/// waits only for a client quota, a leader change, a check of records, memory for a request with very many
+/// entries, or a refresh of the ACLs before a denial.
 pub async fn begin(
     broker: &Arc<Context>,
     connection: &Arc<Connection>,
@@ -90,14 +92,15 @@ pub async fn begin(
     let access = Access::new(security, identity, address, header.client_id.clone());
     broker.facts.clients.count(&connection.client, connection.peer.ip(), header);
 
-    // A request gets at most two attempts, apart from waits for a move or for room. Fresh ACLs can't help a
-    // client without a login, so it gets one.
+    // A request gets at most two attempts, not counting retries after a move between log directories or after
+    // its entry limit was raised. Fresh ACLs can't help a client without a login, so its first attempt is
+    // final.
     let mut is_final = access.lacks_login();
     if is_final && !BEFORE_LOGIN.contains(&header.key()) {
         return Progress::Complete(Outcome::Close("the client has not logged in".to_owned()));
     }
 
-    // Clients that are about to log in send ApiVersions too.
+    // ApiVersions is exempt, because clients send it before they log in.
     let mut throttle = Throttle::default();
     if header.key() != ApiKey::ApiVersions {
         access.report_if_insecure();
@@ -147,35 +150,38 @@ pub async fn begin(
     }
 }
 
-/// Why a request doesn't reach its handler.
+/// Why an attempt to dispatch a request ended without a result from its handler.
 pub(super) enum EarlyExit {
-    /// Something was denied, so retry with fresh ACLs.
+    /// An operation was denied, perhaps by stale ACLs, so refresh the ACLs and retry.
     RefreshAcls,
-    /// This broker may just have been elected for these partitions, so retry once that is known.
+    /// This broker may just have been elected leader of these partitions, so wait for the metadata and retry.
     MayLead(Vec<Arc<Partition>>),
-    /// This partition switches to another log directory, so retry afterwards.
+    /// This partition is switching to another log directory, so retry after the switch.
     Moving(PartitionKey),
-    /// It exceeds its [`EntryLimit`], so retry with a higher one if there is any.
+    /// The request exceeds its [`EntryLimit`], so retry with a higher limit if the client may have one.
     TooManyEntries,
-    /// The rest of a Produce request's first phase, for which the connection's later requests wait.
+    /// A Produce request must wait before it appends. The future finishes the first phase, and the
+    /// connection's later requests wait for it.
     Paused(Pin<Box<dyn Future<Output = Progress> + Send>>),
     Complete(Outcome),
 }
 
-/// A request, whose body a handler gets only through [`Call::admit`].
+/// One attempt to handle a request. A handler gets the body only through [`Call::admit`], which authorizes
+/// it.
 pub(super) struct Call<'a> {
     pub context: &'a RequestContext,
     request: &'a Request,
-    /// The most partitions or other entries that it may have in this attempt.
+    /// The most partitions or other entries that the request may have in this attempt.
     pub entries_max: usize,
     /// Whether this is the last attempt, whose denial or error goes to the client.
     pub is_final: bool,
 }
 
 impl<'a> Call<'a> {
-    /// Decodes the body, and returns the part of it that is authorized.
+    /// Decodes the body, and returns it without the entries that the client is not authorized for.
     ///
-    /// This is compiled once per key, so whatever doesn't depend on `T` belongs in another function.
+    /// This function is compiled once per API key, so code that doesn't depend on `T` belongs in another
+    /// function.
     pub(super) fn admit<T: Handled>(&self) -> Result<(T, Responder<T>), EarlyExit> {
         let mut body: T =
             self.request.decode_within(self.entries_max).map_err(|error| self.unreadable(error))?;
@@ -205,8 +211,8 @@ impl<'a> Call<'a> {
         Ok((body, responder))
     }
 
-    /// As [`Call::admit`], for a handler that reads the body itself. `read` gets a check unless all is
-    /// allowed, and must have no effect, because it runs again after a denial.
+    /// Like [`Call::admit`], for a handler that parses the body itself. `read` gets a [`Check`] unless
+    /// authorization is off. `read` must have no side effects, because it runs again after a denial.
     pub(super) fn admit_in_place<T>(
         &self,
         read: impl FnOnce(&Request, Option<&mut Check<'_>>) -> Result<T, WireError>,
@@ -231,7 +237,8 @@ impl<'a> Call<'a> {
         RequestContext { transitions, ..self.context.clone() }
     }
 
-    /// Markers from brokers end ordinary transactions, and are not audited.
+    /// Whether a change made by this request goes to the audit log. WriteTxnMarkers from a broker doesn't,
+    /// because that is how every ordinary transaction ends.
     pub(super) fn audits_change(&self) -> bool {
         let is_routine = self.context.header.key() == ApiKey::WriteTxnMarkers
             && *self.context.access.principal() == Principal::Server;
@@ -248,7 +255,8 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Reports the decisions, unless the request will be retried. Returns the reasons of the grants.
+    /// Logs the authorization decisions, unless the request will be retried with fresh ACLs. Returns the
+    /// reasons why its operations were allowed.
     fn report(&self, Check { denials, grants, .. }: Check<'_>) -> Result<Vec<String>, EarlyExit> {
         if !denials.is_empty() && !self.is_final && self.context.access.enforcement() == Enforcement::On {
             return Err(EarlyExit::RefreshAcls);
@@ -287,7 +295,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The audit event of a change in progress. It is recorded on drop, so a disconnect can't avoid it.
+/// The audit event of a change in progress. The event is recorded on drop, so a client can't evade the audit
+/// log by disconnecting.
 pub(super) struct PendingChange {
     access: Access,
     event: Event,
@@ -295,7 +304,7 @@ pub(super) struct PendingChange {
 }
 
 impl PendingChange {
-    /// Records the change, with what has failed of it.
+    /// Records the change in the audit log, with the errors of the parts that failed.
     pub(super) fn finish(mut self, errors: Vec<String>) {
         self.event.errors = errors;
     }
@@ -307,7 +316,8 @@ impl Drop for PendingChange {
     }
 }
 
-/// Completes and encodes a handler's response.
+/// Finishes a handler's response: audits the change, adds the denied entries and the throttle time, and
+/// encodes.
 pub(super) struct Responder<T: Handled> {
     amendment: Option<Amendment<T::Response>>,
     change: Option<Box<PendingChange>>,

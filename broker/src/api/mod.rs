@@ -1,9 +1,10 @@
-//! Kafka's API: the table of served keys, and one file per key with its guard and its handler.
+//! The Kafka API: the table of served API keys, and for each key a module with its guard, which authorizes
+//! the request, and its handler.
 //!
-//! A request runs in two phases. The first runs at once, in the order of the connection's requests: it
-//! decodes and authorizes, and Produce appends. The second is a future that waits for the disk, the registry
-//! or more records while later requests begin. It starts when all earlier requests have their responses, or
-//! sooner if `request_order` allows.
+//! A request runs in two phases. The first phase runs immediately, in the order of the connection's requests:
+//! it decodes and authorizes, and for Produce it appends. The second phase is a future that waits for the
+//! disk, the registry or more records while later requests begin. That future starts when all earlier
+//! requests have their responses, or sooner if `request_order` allows.
 
 mod acls;
 mod add_offsets_to_txn;

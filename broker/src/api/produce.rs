@@ -1,5 +1,5 @@
-//! Produce: validates and appends each partition's batch at once. The response waits for the flushes that
-//! `acks` requires. Walk 1 of docs/ARCHITECTURE.md.
+//! Produce: validates each partition's batch and appends it in request order. The response is sent later,
+//! after the flushes that `acks` requires. See walk 1 of docs/ARCHITECTURE.md.
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,14 +29,15 @@ use crate::partition::{Acks, Partition};
 
 /// The upper bound on `timeout_ms`.
 const MAX_WAIT: Duration = Duration::from_secs(120);
-/// The most partitions that are appended to while other tasks wait for the thread.
+/// A request with more partitions than this runs as blocking work, so that it doesn't delay the other tasks
+/// of the network thread.
 const INLINE_PARTITIONS: usize = 256;
 
-/// What all batches of a request have in common.
+/// The parameters of a Produce request, which apply to all of its batches.
 struct Terms {
     acks: Acks,
     timeout: Duration,
-    /// The request's transaction if it names one, or the error for all batches.
+    /// The transaction, if the request has a transactional id. An error here fails every batch.
     transaction: Result<Option<Transaction>, ErrorCode>,
 }
 
@@ -63,7 +64,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     Err(EarlyExit::Paused(Box::pin(check_and_append(context.clone(), terms, checks))))
 }
 
-/// The rest of the first phase, for a request that has to wait.
+/// Finishes checking and appending for a request that must wait for slow checks or a backlogged disk.
 async fn check_and_append(context: RequestContext, terms: Terms, mut checks: Checks) -> Progress {
     if checks.quick.has_decompressed_much() {
         tokio::task::yield_now().await;
@@ -71,7 +72,8 @@ async fn check_and_append(context: RequestContext, terms: Terms, mut checks: Che
 
     let mut _expansion_turn = None;
     if checks.may_expand() {
-        // The turns are few, so they shouldn't go to the requests for a slow disk.
+        // Few requests may recompress at a time, so a request must not hold that permit while it waits for a
+        // slow disk.
         wait_for_disks(&context, &mut checks).await;
         _expansion_turn = Some(context.validation.expansion_turn().await);
     }
@@ -84,7 +86,7 @@ async fn check_and_append(context: RequestContext, terms: Terms, mut checks: Che
     }
 
     wait_for_disks(&context, &mut checks).await;
-    // A move may have reached its switch during these waits.
+    // During these waits, a move between log directories may have paused a partition's producers.
     if let Some(partition) = paused_partition(&context, &checks.batches) {
         context.table.producer_pauses.wait(partition).await;
     }
@@ -93,7 +95,7 @@ async fn check_and_append(context: RequestContext, terms: Terms, mut checks: Che
     append_all(&context, &terms, checks)
 }
 
-/// A partition of the request that is switching to another log directory.
+/// A partition of the request whose producers are paused while its replica switches to another log directory.
 fn paused_partition(context: &RequestContext, batches: &[Requested]) -> Option<PartitionKey> {
     if !context.table.dirs().are_several() {
         return None;
@@ -116,7 +118,8 @@ fn is_delayed_by(dir: &Directory, checks: &Checks) -> bool {
 
     let mut logs = checks.candidates().map(|batch| batch.partition.log()).filter(|log| dir.owns(log));
     if dir.has_journal_capacity() {
-        // Only the syncs lag. A small append goes to the journal, whose own capacity bounds its memory.
+        // Only the segments' syncs lag. Small appends need not wait for those: they go to the journal, which
+        // bounds their memory by its own capacity.
         let bytes = checks.record_bytes();
         logs.any(|log| !log.is_small_append(bytes))
     } else {
@@ -124,7 +127,8 @@ fn is_delayed_by(dir: &Directory, checks: &Checks) -> bool {
     }
 }
 
-/// Waits for the request's own log directories, and rejects the batches of those that don't admit it.
+/// Waits until the log directories that the request writes to have capacity. Batches for a directory that
+/// refuses the request fail with `KAFKA_STORAGE_ERROR`.
 async fn wait_for_disks(context: &RequestContext, checks: &mut Checks) {
     let bytes = checks.record_bytes();
     for dir in &context.table.dirs().open {
@@ -139,7 +143,8 @@ async fn wait_for_disks(context: &RequestContext, checks: &mut Checks) {
     }
 }
 
-/// The request's batches in their order, each with its replica if the client may write to it.
+/// Parses and authorizes the request. Returns its parameters, and its batches in order, each with the local
+/// replica if the client may write to the topic.
 fn read(
     context: &RequestContext,
     reader: ProduceReader<'_>,
@@ -198,10 +203,11 @@ fn deny(check: &mut Check<'_>, topic: Topic<&str>) -> Option<ErrorCode> {
 
 fn append_all(context: &RequestContext, terms: &Terms, checks: Checks) -> Progress {
     let appender = Appender { context, terms, now: checks.now };
-    // The records are freed once they are written, and not only with the response.
+    // Appending consumes the batches, so their records are freed without waiting for the response.
     let mut appended = Vec::with_capacity(checks.batches.len());
-    // Each append may open or create a file, and thousands of them must not delay other connections. With
-    // several directories each append would leave the thread by itself, which costs more than doing so once.
+    // Each append may open or create a file, and thousands of appends must not delay other connections. With
+    // several log directories, every append would switch to blocking mode separately, which costs more than
+    // switching once for the request.
     blocking_if(checks.batches.len() > INLINE_PARTITIONS || context.table.dirs().are_several(), || {
         appended.extend(checks.batches.into_iter().map(|one| appender.take(one)))
     });
@@ -284,7 +290,7 @@ impl Appender<'_> {
         }
     }
 
-    /// Keeps the producer's later batches from overtaking this one's retry.
+    /// Records that a batch was refused, so that the producer's later batches can't overtake its retry.
     fn note_refusal(&self, target: &Target, records: &[u8], code: ErrorCode, partition: Option<&Partition>) {
         let Ok(header) = BatchHeader::decode(records) else { return };
         let leader_epoch = partition.map_or(LeaderEpoch::NONE, |partition| partition.replica.leader().1);

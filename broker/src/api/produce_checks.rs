@@ -1,7 +1,7 @@
 //! Checks all batches of a Produce request before any is appended. Slow checks run on a bounded pool, because
 //! the network threads serve other connections too.
 //!
-//! The connection begins no other request meanwhile, so no check reorders batches.
+//! The connection begins no other request during the checks, so slow checks can't reorder batches.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -23,16 +23,18 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pool has a thread for each processor, within these bounds.
 const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 16;
-/// After so long, a request's next batch queues behind the other requests.
+/// After this time on the pool, a request's remaining batches queue behind other requests.
 const TIME_SLICE: Duration = Duration::from_millis(20);
-/// Once a change of codec has added so many bytes to a request's batches, the others must come again.
+/// Once recompression has added this many bytes to a request, its remaining batches that could grow get a
+/// retriable error.
 const GROWTH_BYTES_MAX: usize = 32 << 20;
 
-/// The pool, and the broker's validator once it has one.
+/// The thread pool for slow record checks, and the schema validator once the broker has been given one.
 pub(crate) struct Validation {
     pub validator: OnceLock<Arc<dyn SchemaValidator>>,
     threads: Arc<Semaphore>,
-    /// One for each request whose batches may be larger than the request budget knows.
+    /// Limits the requests that recompress at the same time, because the request memory budget doesn't count
+    /// the bytes by which their batches grow.
     expansions: Semaphore,
 }
 
@@ -49,12 +51,13 @@ impl Default for Validation {
 }
 
 impl Validation {
-    /// The turn of a request that [may expand](Checks::may_expand). It must last until the append.
+    /// Waits for the permit that a request needs if its batches [may expand](Checks::may_expand). The caller
+    /// must hold the permit until the append.
     pub(super) async fn expansion_turn(&self) -> SemaphorePermit<'_> {
         self.expansions.acquire().await.expect("nothing closes the semaphore")
     }
 
-    /// Runs `work` on the pool. `None` if its thread was lost.
+    /// Runs `work` on the pool. Returns `None` if the work panicked or was cancelled.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -68,20 +71,22 @@ impl Validation {
     }
 }
 
-/// One partition of a request.
+/// The records that a Produce request carries for one partition, and the local replica that they are for.
 pub(super) struct Requested {
     pub target: Target,
     pub records: Bytes,
     pub candidate: Result<Candidate, Unserved>,
 }
 
+/// Why a partition of a Produce request has no replica to append to.
 pub(super) enum Unserved {
     Denied(ErrorCode),
     /// This broker has no such replica.
     Absent(ErrorCode),
 }
 
-/// A batch for a replica on this broker.
+/// The local replica that a batch is for, with the topic's append policy and the progress of the batch's
+/// checks.
 pub(super) struct Candidate {
     pub partition: Arc<Partition>,
     pub policy: AppendPolicy,
@@ -90,7 +95,7 @@ pub(super) struct Candidate {
 
 pub(super) enum CheckStage {
     Unchecked,
-    /// The batch is valid, except that its schemas aren't checked.
+    /// The batch has passed all checks except schema validation, which is still to do.
     AwaitsSchemas(Batch),
     ViolatesSchemas(Batch, Box<Rejection>),
     Checked(Checked),
@@ -104,7 +109,7 @@ impl CheckStage {
         }
     }
 
-    /// The batch, if it is to be appended to `partition`.
+    /// The batch to append to `partition`, or the reason why it is rejected.
     pub(super) fn into_batch(self, partition: &Partition) -> Checked {
         match self {
             Self::Checked(checked) => checked,
@@ -125,15 +130,15 @@ impl CheckStage {
     }
 }
 
-/// The checks of one request.
+/// The state of validating all batches of one Produce request.
 pub(super) struct Checks {
     /// In the order of the request, which may name a partition twice.
     pub batches: Vec<Requested>,
     pub now: Timestamp,
-    /// How many more invalid records the response may name.
+    /// How many more invalid records the response may list in its record errors.
     nameable: usize,
     pub quick: QuickAllowance,
-    /// The bytes by which its batches have grown in their topics' codecs.
+    /// The bytes by which the request's batches have grown through recompression with their topics' codecs.
     growth_bytes: usize,
     schemas: schema_validation::Pass,
 }
@@ -154,7 +159,7 @@ impl Checks {
         self.batches.iter().flat_map(|batch| &batch.candidate)
     }
 
-    /// The bytes that are to be appended, as far as the checks know them.
+    /// The bytes that the request will append, including the growth from recompression so far.
     pub(super) fn record_bytes(&self) -> usize {
         self.growth_bytes + self.batches.iter().map(|batch| batch.records.len()).sum::<usize>()
     }
@@ -168,7 +173,7 @@ impl Checks {
         })
     }
 
-    /// Checks the batches for which that is quick, except for their schemas.
+    /// Runs the checks that are cheap enough for the network thread. Schemas are validated later.
     pub(super) fn begin(&mut self) {
         for Requested { records: bytes, candidate, .. } in &mut self.batches {
             if let Ok(Candidate { policy, state, .. }) = candidate
@@ -186,8 +191,9 @@ impl Checks {
             .any(|one| matches!(one.state, CheckStage::Unchecked | CheckStage::AwaitsSchemas(_)))
     }
 
-    /// Checks the batches that `begin` has left, and those with unknown schemas once more after a catch-up.
-    /// `None` if a thread of the pool was lost.
+    /// Checks the batches that `begin` has left unchecked. If a batch names an unknown schema, lets the
+    /// validator catch up and checks that batch again. Returns `None` if work on the pool panicked or was
+    /// cancelled.
     pub(super) async fn finish(mut self, context: &RequestContext) -> Option<Self> {
         self = self.pass(context).await?;
 
@@ -222,7 +228,7 @@ impl Checks {
         Some(self)
     }
 
-    /// Checks batches for a time slice, and returns the index of the next.
+    /// Checks batches from index `first` for one time slice. Returns the index of the next batch to check.
     fn check_from(&mut self, first: usize, validation: &Validation) -> usize {
         let began = Instant::now();
         for (index, Requested { records: bytes, candidate, .. }) in
@@ -262,7 +268,8 @@ impl Checks {
     }
 }
 
-/// A retry makes progress, because the first batch of a request is never refused in this way.
+/// The error for a batch beyond `GROWTH_BYTES_MAX`. A retry makes progress, because the first batch of a
+/// request never gets this error.
 fn outgrown() -> Rejection {
     let message =
         format!("the request has grown by over {} MiB in its topics' codecs", GROWTH_BYTES_MAX >> 20);

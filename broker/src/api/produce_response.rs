@@ -16,17 +16,19 @@ use super::{Outcome, PendingOutcome, RequestContext, leader_hints, throttling};
 use crate::partition::append_policy::Rejection;
 use crate::partition::{Partition, RETRY_BATCH, Ticket};
 
-/// A batch that was not rejected at once.
+/// A batch that was not rejected immediately, and awaits its acknowledgement.
 pub(super) enum Accepted {
     Plain(Ticket),
-    /// It may be waiting for the transaction coordinator.
+    /// A transactional batch, which may wait for the transaction coordinator's verification before it is
+    /// appended.
     Transactional(oneshot::Receiver<Result<Ticket, ErrorCode>>),
 }
 
+/// The result so far of the append to one partition of a Produce request.
 pub(super) struct Appended {
     pub target: Target,
     pub result: Result<Accepted, Rejection>,
-    /// The replica, from which an error takes its leader hint.
+    /// The local replica, which supplies the leader hint of an error.
     pub partition: Option<Arc<Partition>>,
 }
 
@@ -39,7 +41,7 @@ pub(super) fn respond(
 ) -> PendingOutcome {
     Box::pin(async move {
         for Appended { result, .. } in &mut appended {
-            // Admission has its own deadline.
+            // The wait for the transaction coordinator's verification has its own deadline.
             if let Ok(Accepted::Transactional(admission)) = result {
                 let admitted = admission.await.unwrap_or(Err(RETRY_BATCH));
                 *result = admitted
@@ -65,7 +67,7 @@ pub(super) fn respond(
     })
 }
 
-/// Every batch that is still accepted has been acknowledged.
+/// Encodes the response. The caller has awaited every batch, so a batch without an error is acknowledged.
 fn encode(context: &RequestContext, appended: Vec<Appended>) -> Outcome {
     let mut results = Vec::<PartitionResult>::with_capacity(appended.len());
     let mut leaders = Vec::new();

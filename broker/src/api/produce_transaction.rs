@@ -27,7 +27,7 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    /// The request's transaction, or the error for all of its partitions.
+    /// The request's transaction. Fails if the transactional batches have different producer ids.
     pub(super) fn of(id: &str, batches: &[Requested], version: i16) -> Result<Self, ErrorCode> {
         let headers = batches.iter().filter_map(|batch| BatchHeader::decode(&batch.records).ok());
         let mut producers = headers.filter(BatchHeader::is_transactional).map(|header| header.producer_id);
@@ -80,7 +80,8 @@ impl Transaction {
         let participant = Participant::Partition(partition.topic().clone(), partition.id());
         let mode = if version >= ADDS_PARTITIONS { Enlist::Add } else { Enlist::Verify };
 
-        // The batch may wait for the coordinator after its request has returned its permit.
+        // The batch may still wait for the transaction coordinator after the request has released its memory
+        // permit, so the batch is charged to the budget separately.
         let bytes = header.total_len();
         let permit = (bytes > SMALL_BYTES).then(|| Budget::of_process().charge(Lane::Produce, bytes));
 
@@ -95,7 +96,7 @@ impl Transaction {
     }
 }
 
-/// The code by which clients of `version` understand an error of the transaction coordinator.
+/// Maps an error of the transaction coordinator to a code that producers of Produce `version` understand.
 const fn produce_code(code: ErrorCode, version: i16) -> ErrorCode {
     match code {
         ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH => ErrorCode::INVALID_PRODUCER_EPOCH,

@@ -1,4 +1,4 @@
-//! Serves one connection: the TLS handshake if its first byte starts one, then its requests, until the client
+//! Serves one connection: a TLS handshake if the first byte starts one, and then requests, until the client
 //! disconnects, the broker stops, or the client's credentials are revoked.
 
 use std::net::SocketAddr;
@@ -25,11 +25,13 @@ use crate::authentication::{Authenticator, Grant};
 use crate::rejection_log::{self, Kind, Reason};
 use crate::security::Principal;
 
-/// The idle time after which the kernel probes the peer.
+/// The idle time after which the kernel sends TCP keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// The timeout of each step before a required login: the first byte, the wait for a handshake, the login.
+/// Where a login is required, the timeout of each step up to it: the first byte, the wait for a TLS handshake
+/// permit, and the login itself.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(30);
-/// The time to open, and then to log in, for a connection over a limit. It stays only if it is a server's.
+/// How long a connection that exceeds a connection limit may take to open, and again to log in. The
+/// connection is kept only if it authenticates as a server of the cluster.
 const PROBATION_DEADLINE: Duration = Duration::from_secs(2);
 
 /// What the connections of one listener share.
@@ -45,7 +47,7 @@ impl Port {
     pub async fn serve(self: Arc<Self>, accepted: Accepted, slot: Slot) {
         let Accepted { tcp, peer: address, local } = accepted;
         let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
-        // Neither option is worth rejecting a connection for.
+        // Failing to set a socket option is no reason to reject the connection.
         let _ = tcp.set_nodelay(true);
         let _ = socket2::SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
 
@@ -66,7 +68,8 @@ impl Port {
         };
         let mut gate = Gate::new(client, slot, certificate);
 
-        // In this set the supervisor is polled only when it is woken itself, and not with every request.
+        // `FuturesUnordered` polls the supervisor only when the supervisor itself is woken, not on every
+        // request.
         let mut supervisor = FuturesUnordered::from_iter([self.supervise(
             gate.grants(),
             gate.excess().cloned(),
@@ -79,7 +82,7 @@ impl Port {
             served = pipeline::run(stream, &mut gate, context, connection) => served.err(),
         };
 
-        // A handler that runs on another thread may keep the state alive.
+        // A handler on another thread may outlive this task, and must learn that the client is gone.
         connection.hang_up();
         match end {
             None => tracing::trace!(peer = %address, "connection closed"),
@@ -88,7 +91,8 @@ impl Port {
         }
     }
 
-    /// The stream, and what the client's certificate grants.
+    /// Does the TLS handshake, if the client starts one. Returns the stream, and the identity that the
+    /// client's certificate grants. Returns `None` if the connection must be closed.
     async fn open(
         &self,
         tcp: TcpStream,
@@ -134,7 +138,8 @@ impl Port {
 
     /// Waits for a reason to close the connection, whatever its requests are doing.
     ///
-    /// `admission` is the certificate that a listener requires besides the login. Either can be withdrawn.
+    /// `admission` comes from the client certificate, if the listener requires one besides the login.
+    /// Revoking either the certificate or the login closes the connection.
     async fn supervise(
         &self,
         mut grants: watch::Receiver<Option<Grant>>,
@@ -181,7 +186,7 @@ async fn login_overdue(excess: Option<Reason>) -> Reason {
 
 fn withdrawal(grant: &Grant, why: &str) -> End {
     match &grant.principal {
-        // A broker reconnects with its current certificate.
+        // This is routine for a broker, which reconnects with its current certificate.
         Principal::Server => End::Quiet(why.to_owned()),
         principal => {
             let what = format!("{} is disconnected, as {why}", principal.to_string().escape_debug());

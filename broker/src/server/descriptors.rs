@@ -6,10 +6,12 @@ use crate::options::BrokerOptions;
 
 /// The most open segment files, however many the system allows.
 const SEGMENTS_MAX: usize = 128 << 10;
-/// For journals, indexes, the coordinator's files and peers, HTTP, brokers and connections on probation.
+/// The most descriptors reserved for everything else: journals, indexes, the coordinator's files and peers,
+/// HTTP, connections of brokers, and connections on probation.
 const RESERVE_MAX: usize = 1024;
 
-/// The process's limit of open files, less those of its coordination server's clients.
+/// The broker's budget of file descriptors: the process's limit, less the descriptors for the clients of a
+/// coordinator in the same process.
 #[derive(Clone, Copy)]
 pub(crate) struct Descriptors(usize);
 

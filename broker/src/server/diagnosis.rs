@@ -1,4 +1,5 @@
-//! Explains why a client's bytes aren't Kafka's protocol, or not a served version. It only produces messages.
+//! Builds the messages that explain why a connection was rejected: another protocol than Kafka's, an
+//! unsupported version, an oversized frame or a failed login.
 
 use bytes::{Bytes, BytesMut};
 use loggos_protocol::error::WireError;
@@ -83,9 +84,10 @@ pub(super) fn frame_before_login(error: &FrameError) -> Reason {
     Reason::new(Kind::Size, format_args!("before a login, {error}"), remedy)
 }
 
-/// The response to a first request without TLS: an error code and an empty list. It makes clients report a
-/// failed authentication instead of reconnecting silently. Some read a failed ApiVersions as version 0 and
-/// some in the requested version, and the zeros suit both.
+/// The response to a first request in plaintext where TLS is required: an error code and an empty list. The
+/// response makes clients report a failed authentication instead of reconnecting silently. Some clients parse
+/// a failed ApiVersions as version 0 and others in the requested version; the trailing zeros are valid in
+/// both.
 pub(super) fn tls_required(header: &RequestHeader) -> Option<Bytes> {
     let mut response = BytesMut::new();
     let zeros = match (header.key(), header.version) {
@@ -115,7 +117,7 @@ pub(super) fn is_zookeeper(frame: &[u8]) -> bool {
     (44..=45).contains(&frame.len()) && frame[..4] == [0; 4] && frame[24..28] == [0, 0, 0, 16]
 }
 
-/// The `client.id` of a request whose header isn't decoded.
+/// Reads the `client.id` from a raw frame, without decoding the request header.
 pub(super) fn client_id(frame: &[u8]) -> Option<&str> {
     let length = i16::from_be_bytes(*frame.get(8..)?.first_chunk()?);
     std::str::from_utf8(frame.get(10..)?.get(..usize::try_from(length).ok()?)?).ok()

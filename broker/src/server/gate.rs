@@ -1,4 +1,5 @@
-//! Stands between a connection's frames and the API: serves SASL, sets the identity, and passes requests on.
+//! Authenticates a connection: serves the SASL requests, sets the connection's identity, and decides which
+//! other requests reach the API.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -31,21 +32,22 @@ loggos_metrics::declare! {
         "Kafka clients that authenticated, by listener and mechanism";
 }
 
-/// Before a login, only a SASL message may be larger, and it waits for a turn.
+/// The largest ordinary frame before a login. Only a SASL message may be larger, and needs a handshake
+/// permit.
 const SMALL_FRAME: usize = 16 << 10;
 /// The least time between two logins on a connection.
 const RELOGIN_PAUSE: Duration = Duration::from_millis(500);
 
-/// What becomes of a frame.
+/// What the connection does with a frame, given the state of its authentication.
 pub(super) enum Verdict {
-    /// It goes to the API.
+    /// Pass the request to the API.
     Pass,
     Reply(Bytes),
     /// Close the connection, after this response if there is one. The reason is already logged.
     Close(Option<Bytes>),
 }
 
-/// The properties of a connection that never change.
+/// The properties of a client's connection that are fixed before authentication begins.
 #[derive(Clone, Copy)]
 pub(super) struct Client<'a> {
     pub context: &'a Context,
@@ -55,16 +57,17 @@ pub(super) struct Client<'a> {
     pub is_encrypted: bool,
 }
 
+/// The authentication state of one connection, which decides whether its requests reach the API.
 pub(super) struct Gate<'a> {
     client: Client<'a>,
-    /// The `client.id` of its first request.
+    /// The `client.id` of the connection's first request.
     pub client_id: Option<StrBytes>,
     login: Login,
     logged_in_at: Option<Instant>,
-    /// `None` until the client is accepted.
+    /// The client's authenticated identity; `None` until the client is accepted.
     grant: watch::Sender<Option<Grant>>,
     is_accepted: bool,
-    /// `None` for a server of the cluster.
+    /// The connection's share of the connection limits; `None` for a server of the cluster, which is exempt.
     slot: Option<Slot>,
     turn: Option<Turn>,
 }
@@ -99,7 +102,7 @@ impl<'a> Gate<'a> {
             self.slot = None;
         }
 
-        // Only a server, which has just given up its slot, is accepted over a connection limit.
+        // A connection that exceeds a limit is accepted only from a server, whose slot was released above.
         let grant = if self.excess().is_none() { grant } else { None };
         let principal = grant.as_ref().map_or(Principal::Unauthenticated, |grant| grant.principal.clone());
         let Client { connection, listener, is_encrypted, .. } = self.client;
@@ -130,13 +133,14 @@ impl<'a> Gate<'a> {
         self.slot.as_ref()?.excess.as_ref()
     }
 
-    /// Whether it is accepted, and is no server of the cluster. Only such a client uses the request budget:
-    /// requests that hold it may wait for a server's, and a login has its own limits.
+    /// Whether the peer is an accepted client, as opposed to a server of the cluster. Only such clients use
+    /// the request memory budget: their requests may hold the budget while waiting for a server's requests,
+    /// and logins have their own limits.
     pub const fn is_accepted_client(&self) -> bool {
         self.is_accepted && self.slot.is_some()
     }
 
-    /// The largest frame, while the client is not accepted.
+    /// The size limit of frames before the client is accepted; `None` afterwards.
     pub fn frame_limit(&self) -> Option<usize> {
         if self.is_accepted {
             return None;
@@ -146,7 +150,8 @@ impl<'a> Gate<'a> {
         if self.login.mechanism().is_some() { Some(limit) } else { Some(limit.min(SMALL_FRAME)) }
     }
 
-    /// Waits until this many bytes of the client may be buffered.
+    /// Waits until a frame of `bytes` may be buffered. Before a login, a large frame needs a handshake
+    /// permit.
     pub async fn reserve(&mut self, bytes: usize) {
         let needs_turn = !self.is_accepted && bytes > SMALL_FRAME && self.turn.is_none();
         if needs_turn && let Some(slot) = &self.slot {
@@ -188,7 +193,8 @@ impl<'a> Gate<'a> {
             (ApiKey::ApiVersions, _) => Ok(Verdict::Pass),
             (_, Err(failure)) => Ok(self.fail(&failure, None).await),
             (_, Ok(())) => {
-                // The API denies all its requests, with errors that its library displays.
+                // The API denies every request of this client, with errors that client libraries show to the
+                // user.
                 self.log_mismatch(Kind::Sasl, "it has not logged in");
                 Ok(Verdict::Pass)
             }
@@ -241,7 +247,7 @@ impl<'a> Gate<'a> {
         }
     }
 
-    /// Handles a SASL message without a header, as they follow SaslHandshake version 0.
+    /// Handles a bare SASL message without a Kafka header, as clients send after SaslHandshake version 0.
     pub async fn raw_message(&mut self, message: &[u8]) -> Verdict {
         match self.exchange(message).await {
             Ok((reply, _)) => {
@@ -253,7 +259,8 @@ impl<'a> Gate<'a> {
         }
     }
 
-    /// Runs the state machine until it has a response. The final response comes with the session's expiry.
+    /// Feeds a SASL message to the login state machine and performs its actions until there is a reply. The
+    /// final reply comes with the session's expiry.
     async fn exchange(&mut self, message: &[u8]) -> Result<(Vec<u8>, Option<Instant>), Failure> {
         let listener = self.client.listener;
         if message.len() > listener.settings.frame_limit {
@@ -323,7 +330,8 @@ impl<'a> Gate<'a> {
         Verdict::Close(reply)
     }
 
-    /// Passwords and tokens cross a network unencrypted only where the listener is configured so.
+    /// The SASL mechanisms offered to this client. PLAIN and OAUTHBEARER send secrets, so without TLS they
+    /// are offered only in local mode or on a listener with an explicitly configured protocol.
     fn offered(&self) -> Vec<Mechanism> {
         let settings = &self.client.listener.settings;
         let takes_secrets =

@@ -14,11 +14,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::rejection_log::{Kind, Reason};
 
-/// Connections on probation, in total and per address.
+/// The most connections on probation, in total and per IP address.
 const PROBATION: Bound = Bound { total: 256, per_address: 16 };
-/// Concurrent TLS handshakes and large frames before a login, in total and per address. Others wait.
+/// The most concurrent TLS handshakes and large frames before a login, in total and per IP address. Further
+/// connections wait.
 const HANDSHAKES: Bound = Bound { total: 512, per_address: 32 };
-/// The burst that a rate allows, and the longest that a connection waits for its address's rate.
+/// A rate limit allows a burst of this duration. This is also the longest that a connection is delayed by its
+/// IP address's rate limit.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 struct Bound {
@@ -33,11 +35,11 @@ pub(super) struct Allowance {
     pub descriptors: usize,
     pub of_listener: usize,
     pub of_address: usize,
-    /// New connections per second from its address.
+    /// The most new connections per second from the client's IP address.
     pub address_rate: Option<f64>,
 }
 
-/// A rate that may change at any time.
+/// A token bucket for new connections, whose configured rate may change at any time.
 #[derive(Default)]
 pub(super) struct Rate(Option<TokenBucket>);
 
@@ -62,25 +64,25 @@ struct Counts {
     by_listener: BTreeMap<usize, usize>,
     by_address: HashMap<IpAddr, Address>,
     on_probation: usize,
-    /// Idle addresses are evicted at this number of entries.
+    /// When `by_address` reaches this many entries, idle addresses are evicted.
     sweep_at: usize,
 }
 
-/// The open connections of all listeners.
+/// Counts the open connections of all listeners, to enforce the connection limits.
 pub(super) struct Limits {
     counts: Mutex<Counts>,
     handshakes: Arc<Semaphore>,
 }
 
-/// Counts one connection against the limits until it is dropped.
+/// Counts one connection against the connection limits until this value is dropped.
 pub(super) struct Slot {
     limits: Arc<Limits>,
     listener: usize,
     address: IpAddr,
     handshakes: Arc<Semaphore>,
-    /// The limit that it exceeds, if it is on probation.
+    /// The limit that the connection exceeds, if the connection is on probation.
     pub excess: Option<Reason>,
-    /// How long it waits for its address's rate.
+    /// How long the connection must wait because of its IP address's connection rate limit.
     pub delay: Duration,
 }
 
@@ -173,7 +175,8 @@ impl Address {
             return Ok(delay);
         }
 
-        // A rejected connection costs nothing, or a client that retries would never get in.
+        // Refund the token of a rejected connection. Otherwise a client that keeps retrying would never get
+        // in.
         self.rate.take(-1.0, per_second, now);
         let what = format_args!("it opens more than {per_second} connections a second");
         Err(Reason::new(Kind::Limit, what, "let it keep them, or raise its connection_creation_rate"))
@@ -184,7 +187,8 @@ impl Address {
 pub(super) type Turn = [Option<OwnedSemaphorePermit>; 2];
 
 impl Slot {
-    /// Waits for a turn. The address's bound comes first, so that one stalling host can't hold up the others.
+    /// Waits for the permits for a TLS handshake or a large login frame. The per-address permit is taken
+    /// first, so that a stalling host can't use up the broker-wide permits.
     pub async fn turn(&self) -> Turn {
         let of_address = Arc::clone(&self.handshakes).acquire_owned().await.ok();
         let of_broker = Arc::clone(&self.limits.handshakes).acquire_owned().await.ok();
@@ -251,7 +255,7 @@ mod tests {
             Allowance { total: 9, descriptors: 9, of_listener: 9, of_address: 9, address_rate: Some(5.0) };
         let admit =
             |ms| limits.admit(0, [10, 0, 0, 1].into(), &allowed, start + Duration::from_millis(ms)).unwrap();
-        // Ten seconds, the burst, and those that wait.
+        // Ten seconds at five per second, a burst of five, and five connections that are delayed.
         assert_eq!((0..10_100).filter(|ms| admit(*ms).excess.is_none()).count(), 50 + 5 + 5);
     }
 }

@@ -27,18 +27,18 @@ loggos_metrics::declare! {
     CONNECTIONS: Gauge(Count) = "loggos_connections", "Connected Kafka clients";
 }
 
-/// Pause after an accept that failed, as when there are no descriptors left.
+/// The pause after a failed accept, for example when no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long open connections may take to send their last responses.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Sockets that are bound but not listening yet. A client that connected before the broker can respond would
-/// wait, while one that can't connect tries another broker or retries.
+/// Sockets that are bound but not listening yet. Listening starts late because a client that connects before
+/// the broker is ready would hang, while a refused client tries another broker or retries.
 pub(crate) struct Listeners(Vec<Bound>);
 
 impl Listeners {
-    /// Binds, and replaces each port 0 by the free one that it took.
+    /// Binds the listeners' addresses, and replaces each port 0 in `specs` by the port that the kernel chose.
     pub fn bind(specs: &mut [ListenerSpec]) -> Result<Self, BrokerError> {
         let mut listeners = Vec::new();
         for spec in specs {
@@ -109,7 +109,7 @@ fn failed(spec: &ListenerSpec, source: std::io::Error) -> BrokerError {
     }
 }
 
-/// Warns where the configs and the cluster's mode protect less together than either suggests.
+/// Warns if the listener configs and the cluster's security mode together leave a port unprotected.
 fn warn_of_gaps(context: &Context, authentication: &Authentication) {
     if context.trust.mode() == Mode::Required {
         for spec in context.listeners.iter().filter(|spec| spec.protocol.is_some_and(|one| !one.has_tls())) {
@@ -155,7 +155,8 @@ impl Acceptor {
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 },
-                // A connection that has panicked ends alone, so that no client can end the server.
+                // A panic in a connection's task is not propagated, so that no client can bring the server
+                // down.
                 Some(_) = self.connections.join_next() => open.decrement(1),
                 () = port.stopped() => break,
             }
@@ -171,7 +172,7 @@ impl Acceptor {
         .await;
     }
 
-    /// Starts to serve a connection, unless a limit closes it.
+    /// Starts to serve a connection, unless a connection limit rejects it. Returns whether it is served.
     async fn admit(&mut self, accepted: Accepted) -> bool {
         let peer = accepted.peer;
         let configs = self.port.context.table.configs();
@@ -198,7 +199,8 @@ impl Acceptor {
         }
     }
 
-    /// Waits for the broker's and the listener's connection rate. Later clients wait in the backlog.
+    /// Waits as long as the broker's and the listener's connection rate limits require. Meanwhile, later
+    /// clients wait in the accept backlog.
     async fn wait_for_rate(&mut self, configs: &BrokerConfig) {
         let now = Instant::now();
         let shared = self

@@ -1,5 +1,5 @@
-//! One connection's SASL exchange and session, as a state machine. `gate` performs its actions and passes the
-//! results back as events. Pure.
+//! One connection's SASL exchange and session, as a state machine without I/O. The caller performs the
+//! machine's actions and passes the results back as events.
 
 use std::time::Instant;
 
@@ -10,6 +10,7 @@ use loggos_trust::sasl::{Mechanism, bearer, plain};
 
 use crate::authentication::{Failure, Grant};
 
+/// An input of the SASL state machine.
 pub(super) enum Event<'a> {
     /// The client sent a SASL message.
     Message(&'a [u8]),
@@ -19,6 +20,7 @@ pub(super) enum Event<'a> {
     Checked(Result<Grant, Failure>),
 }
 
+/// What the SASL state machine asks its caller to do next.
 pub(super) enum Action {
     LookUp {
         user: String,
@@ -29,9 +31,9 @@ pub(super) enum Action {
         password: Password,
     },
     CheckToken(Password),
-    /// Send this, and wait for the next message.
+    /// Send this challenge, and wait for the client's next message.
     Challenge(Vec<u8>),
-    /// Send this; the client is logged in.
+    /// Send this final message; the client is logged in.
     Succeed(Vec<u8>, Grant),
     /// Send the error and close.
     Fail(Failure),
@@ -48,21 +50,22 @@ enum Stage {
     CheckingToken {
         claimed: Option<String>,
     },
-    /// The client has yet to acknowledge that its token is rejected.
+    /// The OAUTHBEARER token was rejected, and the client has yet to acknowledge the error.
     Rejected(Failure),
 }
 
+/// The SASL state machine of one connection, and the session that it has established.
 #[derive(Default)]
 pub(super) struct Login {
     stage: Stage,
-    /// Chosen once: re-authentication keeps the mechanism and the user.
+    /// The mechanism of the first handshake. Re-authentication must use the same mechanism and user.
     mechanism: Option<Mechanism>,
     grant: Option<Grant>,
     is_raw: bool,
 }
 
 impl Login {
-    /// Handles a SaslHandshake. After one of version 0, messages are raw frames without headers.
+    /// Handles a SaslHandshake. After version 0, the SASL messages are raw frames without Kafka headers.
     pub fn handshake(&mut self, name: &str, version: i16, offered: &[Mechanism]) -> Result<(), Failure> {
         if !matches!(self.stage, Stage::Idle) {
             return Err(out_of_order());
@@ -112,7 +115,8 @@ impl Login {
                 let (server, outcome) = *pending;
                 let signature =
                     server.verify(message).map_err(|error| Failure::from(error).of(server.user()));
-                // A decoy's outcome is an error whatever the proof, which is verified only to take as long.
+                // For an unknown user, `outcome` is always an error. The proof is still verified, against a
+                // decoy, so that the timing doesn't reveal whether the user exists.
                 self.succeed(outcome?, signature?)
             }
             (Stage::CheckingPassword, Event::Checked(outcome)) => self.succeed(outcome?, Vec::new()),
@@ -146,9 +150,11 @@ impl Login {
         grant.expires
     }
 
-    /// Whether requests other than SASL's may follow. `now` is called only for a session that expires.
+    /// Checks that the client may send requests other than SASL's. `now` is called only if the session has an
+    /// expiry.
     ///
-    /// A client that has begun no login passes here. The gate decides which identity it has.
+    /// A client that has not begun a login passes this check. The caller decides which identity such a client
+    /// has.
     pub fn permits(&self, now: impl FnOnce() -> Instant) -> Result<(), Failure> {
         match (&self.grant, self.mechanism) {
             (None, Some(_)) => Err(out_of_order()),
@@ -225,7 +231,8 @@ mod tests {
         login.step(event)
     }
 
-    /// How many sequences of five inputs end logged in, even if failures did not close the connection.
+    /// Counts the sequences of five inputs that end in a login, assuming that a failure doesn't close the
+    /// connection.
     fn sequences_that_log_in(secret: &str) -> usize {
         let credential = Credential::from_password(HASH, "right", b"abc", 4096);
         let mut client = scram::Client::new(HASH, "ann", secret, "c");

@@ -1,4 +1,5 @@
-//! Sockets: connections are accepted, frames are read, and responses are sent in request order.
+//! The broker's network layer: accepts connections, reads request frames, and sends responses in request
+//! order.
 //!
 //! | file | job |
 //! |---|---|

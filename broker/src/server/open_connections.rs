@@ -1,5 +1,5 @@
-//! The open connections of all listeners, so that a thread outside the runtime can close them. Their own
-//! tasks may be blocked on the disk.
+//! The open connections of all listeners, so that a thread outside the async runtime can close them even
+//! while the connections' own tasks are blocked on the disk.
 
 use std::collections::HashMap;
 use std::net::Shutdown;
@@ -8,11 +8,11 @@ use std::sync::Arc;
 use loggos_trust::stream::Stream;
 use parking_lot::Mutex;
 
-/// The streams by their addresses in memory.
+/// The streams of all open connections, keyed by their addresses in memory.
 #[derive(Default)]
 pub(crate) struct OpenConnections(Mutex<HashMap<usize, Arc<Stream>>>);
 
-/// Keeps a stream in the set until it is dropped.
+/// Keeps a stream in [`OpenConnections`] until this value is dropped.
 pub(super) struct Registered<'a> {
     pub stream: Arc<Stream>,
     all: &'a OpenConnections,

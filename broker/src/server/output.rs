@@ -1,5 +1,5 @@
-//! A connection's finished responses, which are sent as soon as no further one is ready. Small ones share a
-//! reused buffer, and a send that needs no future.
+//! Buffers a connection's finished responses, and sends them as soon as no further response is ready. Small
+//! responses share a reused buffer, which is usually sent without allocating a future.
 
 use std::io;
 use std::task::Poll;
@@ -14,9 +14,11 @@ use crate::log::LogSlice;
 
 /// Responses that are ready together share a send, up to about this size.
 pub(super) const JOINED_BYTES: usize = 16 << 10;
-/// The buffer that an idle connection keeps.
+/// The buffer capacity that an idle connection keeps, and the largest response that is copied into the
+/// buffer.
 const KEPT_BYTES: usize = 512;
 
+/// The finished responses of a connection that have not been sent yet.
 pub(super) struct Output<'a> {
     sender: Sender<'a>,
     /// Small responses, which are sent before `parts`.
@@ -54,7 +56,7 @@ impl<'a> Output<'a> {
         bytes
     }
 
-    /// Sends the earlier responses and then this one, and returns its size.
+    /// Sends the buffered responses and then the down-converted `response`. Returns the size of `response`.
     pub(super) async fn send_converted(&mut self, mut response: ConvertedResponse) -> io::Result<usize> {
         self.flush().await?;
 
@@ -72,15 +74,15 @@ impl<'a> Output<'a> {
         self.bytes >= JOINED_BYTES
     }
 
-    /// Awaits `next`, and sends first unless it is ready at once.
+    /// Awaits `next`. If `next` isn't ready immediately, sends the buffered responses meanwhile.
     pub(super) async fn wait_for<T>(&mut self, mut next: impl Future<Output = T> + Unpin) -> io::Result<T> {
         if self.bytes > 0 {
             if let Poll::Ready(ready) = futures::poll!(&mut next) {
                 return Ok(ready);
             }
             if !self.try_flush()? {
-                // A started request may hold what others wait for, so a client that doesn't read must not
-                // stall it.
+                // Keep polling `next` during the send: a started request may hold resources that other
+                // requests wait for, so a client that doesn't read must not stall it.
                 return tokio::try_join!(biased; self.flush(), async { Ok(next.await) })
                     .map(|((), ready)| ready);
             }
@@ -89,7 +91,7 @@ impl<'a> Output<'a> {
         Ok(next.await)
     }
 
-    /// Returns whether all is sent.
+    /// Sends the buffered responses as far as that needs no waiting. Returns whether everything was sent.
     fn try_flush(&mut self) -> io::Result<bool> {
         if !self.parts.is_empty() {
             return Ok(false);
@@ -105,7 +107,7 @@ impl<'a> Output<'a> {
         Ok(true)
     }
 
-    /// Boxed, so that the other futures don't carry its state.
+    /// Sends all buffered responses. The future is boxed to keep the callers' futures small.
     pub(super) fn flush(&mut self) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             self.sender.send_bytes(&self.frames, !self.parts.is_empty()).await?;

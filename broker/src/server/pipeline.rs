@@ -1,6 +1,6 @@
-//! A connection's requests. The reader begins requests in order, and the writer awaits their responses in
-//! that order and sends them. The queue between them is bounded, so a client that doesn't read its responses
-//! is not read from either.
+//! Pipelines a connection's requests. The reader begins requests in order, and the writer awaits their
+//! responses in that order and sends them. The queue between the two is bounded, so the broker stops reading
+//! from a client that doesn't read its responses.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,18 +25,20 @@ use super::{diagnosis, request_metrics};
 use crate::api::{self, Connection, Context, Lease, Outcome, Progress, Source};
 use crate::rejection_log::{Kind, Reason};
 
-/// How long a rejected client has to close first. kafka-python drops a response that comes with the close.
+/// How long the broker waits for a rejected client to close first. kafka-python drops a response that arrives
+/// together with the close.
 const LINGER: Duration = Duration::from_millis(500);
 /// How long a client has to read its last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request of at least this size keeps its permit until its response, as a [`Lease`].
+/// A request of at least this size keeps its memory permit, as a [`Lease`], until its response is ready.
 const HELD_BYTES: usize = 16 << 10;
-/// After so many requests, the reader lets the writer and the thread's other connections run.
+/// After this many requests, the reader yields to the writer and to the thread's other connections.
 const REQUESTS_PER_TURN: usize = 64;
 
 struct InFlight {
     progress: Progress,
-    /// The request's API key, size and arrival time; `None` if it didn't reach the API.
+    /// The request's API key, size and arrival time, for the metrics; `None` if the request didn't reach the
+    /// API.
     stats: Option<(ApiKey, usize, Instant)>,
 }
 
@@ -66,9 +68,9 @@ pub(super) async fn run(
     let idle = context.table.configs().connections_max_idle;
     let mut writing = std::pin::pin!(write(Sender { stream, timeout: idle }, window));
 
-    // The end of the requests lets the remaining responses go out, but a failed send ends both halves.
+    // When the reader ends, the remaining responses are still sent. A failed send ends both halves.
     tokio::select! {
-        // The window relies on this order.
+        // The reader must be polled first, because `Window` doesn't wake the writer.
         biased;
         reason = reader.read(stream, idle) => {
             connection.hang_up();
@@ -86,8 +88,8 @@ pub(super) async fn run(
     }
 }
 
-/// Ends the responses, and discards requests until the client closes too. Unread ones would turn the close
-/// into a reset, which can destroy responses that the client has yet to read.
+/// Shuts down the sending side, and discards requests until the client closes too. Unread requests would turn
+/// the close into a TCP reset, which can destroy responses that the client has yet to read.
 async fn drain(tcp: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(tcp).shutdown(std::net::Shutdown::Write)?;
     let mut discarded = vec![0; JOINED_BYTES];
@@ -95,7 +97,8 @@ async fn drain(tcp: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// The reading half. Its steps return whether the connection stays open.
+/// The half of a connection that reads and begins requests. Its methods return whether the connection stays
+/// open.
 struct Reader<'a, 'client> {
     gate: &'a mut Gate<'client>,
     context: &'a Arc<Context>,
@@ -156,15 +159,16 @@ impl Reader<'_, '_> {
         }
     }
 
-    /// Reads and begins the request whose head has arrived. What only this client has to wait for comes
-    /// before the permit, so that it delays no other.
+    /// Reads and begins the request whose first bytes have arrived. Waits that concern only this client, such
+    /// as its quota, come before the shared memory permit is taken, so that they delay no other client.
     async fn receive(
         &mut self,
         stream: &Stream,
         received: &mut FrameReader,
         len: usize,
     ) -> Result<bool, End> {
-        // The caller watches for a hang-up during this yield, so abandoned commits are still dropped.
+        // The caller watches for a hang-up during this yield, so the offset commits of a client that has
+        // disconnected are still dropped.
         if self.requests_in_turn == REQUESTS_PER_TURN {
             self.requests_in_turn = 0;
             tokio::task::yield_now().await;
@@ -194,7 +198,8 @@ impl Reader<'_, '_> {
         self.take(frame, slot, permit).await
     }
 
-    /// The gate's futures are boxed, so that a connection's task doesn't carry their state.
+    /// Decodes a frame, checks the client's authentication, and begins the request. The futures of
+    /// authentication are boxed to keep every connection's task small.
     async fn take(&mut self, frame: Bytes, slot: Slot, mut permit: Option<Permit>) -> Result<bool, End> {
         if self.gate.expects_raw() {
             let verdict = Box::pin(self.gate.raw_message(&frame)).await;
@@ -254,13 +259,15 @@ impl Reader<'_, '_> {
 
     /// Responds to a request that can't be decoded, if the protocol has a response for it.
     fn reject(&self, frame: &Bytes, error: &WireError, slot: Slot) -> Result<bool, End> {
-        // Newer clients learn from this response which ApiVersions version to use, so it is routine.
+        // An ApiVersions request that is too new is routine: this response tells the client which version to
+        // use.
         if let Some(response) = refuse(frame, error) {
             return Ok(self.follow(Verdict::Reply(response), slot));
         }
 
         let reason = diagnosis::request(frame, error);
-        // Whoever can't log in must not raise findings, or evict those about real clients.
+        // Only accepted clients are recorded. Otherwise anyone could raise `loggos doctor` findings, or evict
+        // the findings about real clients.
         if reason.kind == Kind::Version && self.gate.is_accepted_client() {
             let client_id = diagnosis::client_id(frame).unwrap_or_default();
             self.context.facts.refused.note(
@@ -293,8 +300,9 @@ fn unfinished(error: io::Error) -> End {
     End::Rejected(Reason::new(Kind::Limit, error, "check its network, or raise queued.max.request.bytes"))
 }
 
-/// Keeps a request's permit during its second phase. Appended records count as the disk's backlog instead,
-/// and a request that waits for other clients must not keep them out.
+/// Keeps a request's memory permit until its response is ready. Produce is exempt because appended records
+/// count as the disk's backlog instead. Fetches and JoinGroup are exempt because they wait for other clients,
+/// whose requests need the memory.
 fn holding(key: ApiKey, progress: Progress, permit: Permit) -> Progress {
     match (key, progress) {
         (ApiKey::Produce | ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::JoinGroup, progress)
@@ -303,7 +311,8 @@ fn holding(key: ApiKey, progress: Progress, permit: Permit) -> Progress {
     }
 }
 
-/// Detects the client's close despite unread requests, so that its stale commits rewind no group.
+/// Detects that the client has disconnected even while requests are unread, so that its stale offset commits
+/// are dropped and can't rewind a group.
 async fn report_hang_up(stream: &Stream, connection: &Connection) -> Infallible {
     if loggos_platform::socket::wait_for_hang_up(stream.tcp()).await.is_ok() {
         connection.hang_up();
@@ -311,10 +320,10 @@ async fn report_hang_up(stream: &Stream, connection: &Connection) -> Infallible 
     std::future::pending().await
 }
 
-/// Decodes the header of a request that isn't a current one, and has failed with `error`.
+/// Decodes a frame as a request in an old protocol version, after the normal decoder has failed with `error`.
 #[cold]
 fn decode_older(frame: &Bytes, error: WireError) -> Result<Request, WireError> {
-    // ZooKeeper's first request would pass for an empty Produce 0.
+    // ZooKeeper's connect request would be mistaken for an empty Produce of version 0.
     if diagnosis::is_zookeeper(frame) { Err(error) } else { older::decode_request(frame.clone()) }
 }
 

@@ -17,10 +17,10 @@ loggos_metrics::declare! {
         "From a request's arrival to its response; fetches, which wait for records, aren't in it";
 }
 
-/// More than Kafka has keys.
+/// An upper bound on Kafka's API key numbers.
 const KEYS_MAX: usize = 128;
 
-/// The metrics of one key, looked up once.
+/// The metric handles of one API key, cached so that a request needs no look-up.
 struct KeyMetrics {
     requests: Counter,
     bytes_in: Counter,

@@ -2,8 +2,9 @@
 //! through this process (decision 0003). With TLS, slices are read and encrypted in steps that fit the
 //! CPU's cache. A slice that was read by direct I/O is sent from its memory.
 //!
-//! A network thread touches only bytes that are known to be cached. Where the file system can't tell, the
-//! whole response is sent as blocking work: in one step, and one more each time that the socket was full.
+//! A network thread reads only bytes that are known to be in the page cache. Where the file system can't
+//! tell, the whole response is sent as blocking work, which resumes each time that a full socket becomes
+//! writable.
 
 use std::future::poll_fn;
 use std::io;
@@ -20,18 +21,19 @@ use tokio::io::Interest;
 use crate::blocking::blocking_if;
 use crate::log::LogSlice;
 
-/// Slices up to this size are read and sent together with the bytes around them: one call instead of two.
+/// Slices up to this size are copied and sent with the bytes around them, which saves a system call.
 const COPY_BYTES: usize = 16 << 10;
 /// Copied parts are sent once they reach this size.
 const GATHER_BYTES: usize = 64 << 10;
-/// The most that one sendfile moves, or one read of the disk.
+/// The most bytes in one `sendfile` call or one read of the disk.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A client's socket.
+/// Sends responses on a client's socket.
 #[derive(Clone, Copy)]
 pub(super) struct Sender<'a> {
     pub stream: &'a Stream,
-    /// How long the client may read nothing. Its response keeps the space of deleted segments in use.
+    /// How long a send may wait for a client that doesn't read. The wait is bounded because an unsent
+    /// response keeps deleted segment files open, and so their disk space in use.
     pub timeout: Duration,
 }
 
@@ -39,14 +41,15 @@ impl Sender<'_> {
     /// Sends all parts.
     ///
     /// # Errors
-    /// The socket's; `TimedOut`; `UnexpectedEof` when a file is shorter than its slice. Each is final.
+    /// An error of the socket, `TimedOut`, or `UnexpectedEof` if a file is shorter than its slice. After any
+    /// error, the connection must be closed.
     pub(super) async fn send(self, parts: Vec<Part<LogSlice>>) -> io::Result<()> {
         if let [Part::Bytes(bytes)] = parts.as_slice() {
             // A response in one part needs no copy.
             return self.send_bytes(bytes, false).await;
         }
 
-        // Each read would otherwise change threads by itself.
+        // Switch to blocking mode once for the whole response, instead of once for each read.
         let may_block =
             parts.iter().any(|part| matches!(part, Part::Records(slice) if slice.is_cache_unknown()));
         let mut sending = pin!(self.send_parts(parts));
@@ -79,7 +82,8 @@ impl Sender<'_> {
         self.send_bytes(&gathered, false).await
     }
 
-    /// Sends what a plain socket takes at once, and returns how much that is.
+    /// Sends as much as a plaintext socket accepts without waiting, and returns that length. Sends nothing
+    /// with TLS.
     pub(super) fn try_send(self, bytes: &[u8]) -> io::Result<usize> {
         if self.stream.is_tls() {
             return Ok(0);
@@ -91,7 +95,7 @@ impl Sender<'_> {
         }
     }
 
-    /// Sends bytes. With `more`, the kernel waits for what follows.
+    /// Sends all of `bytes`. `more` tells the kernel that more data follows, so that it can fill its packets.
     pub(super) async fn send_bytes(self, bytes: &[u8], more: bool) -> io::Result<()> {
         if self.stream.is_tls() {
             for step in bytes.chunks(GATHER_BYTES) {
@@ -132,7 +136,8 @@ impl Sender<'_> {
             offset += if is_cached(&slice, offset, count) || load(&slice, offset, count).await {
                 self.send_file(&slice, offset, count).await?
             } else {
-                // The bytes may be unwritten or uncached, and a network thread must not block.
+                // The bytes may not be in the page cache, or not yet written to the file. Read them on
+                // another thread, because a network thread must not block.
                 let slice_for_thread = slice.clone();
                 let read = move || {
                     let mut bytes = vec![0; count];
@@ -146,8 +151,8 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Sends a slice of which any read may wait for the disk: by `sendfile` as far as that works, and the
-    /// rest through a small buffer.
+    /// Sends a slice that may not be in the page cache, so any read may block. Uses `sendfile` as far as that
+    /// works, and copies the rest through a small buffer.
     async fn send_blocking(self, slice: &LogSlice) -> io::Result<()> {
         let mut offset = slice.position();
         let end = slice.position() + slice.len() as u64;
@@ -172,9 +177,9 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Sends up to `count` bytes of the file from `offset` on, and returns how many were sent. `None` if
-    /// `sendfile` fails: a read and a send then tell whether the disk, the socket or only that call is at
-    /// fault.
+    /// Sends up to `count` bytes of the file from `offset` on, and returns how many were sent. Returns `None`
+    /// if `sendfile` fails. The caller's separate read and send then show whether the disk, the socket or
+    /// only `sendfile` is at fault.
     async fn try_send_file_blocking(
         self,
         slice: &LogSlice,
@@ -224,7 +229,7 @@ impl Sender<'_> {
         Ok(count as u64)
     }
 
-    /// Awaits one write. Only a write that has to wait gets a timer.
+    /// Awaits one write, with the send timeout. A timer is set only if the write can't finish immediately.
     async fn in_time<T>(self, write: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let mut write = pin!(write);
         if let Poll::Ready(written) = futures::poll!(&mut write) {
@@ -236,7 +241,7 @@ impl Sender<'_> {
     }
 }
 
-/// Appends a small slice to `gathered`, and returns whether it did. It doesn't after a miss or an error.
+/// Appends a small slice to `gathered`. Returns `false` after a page cache miss or a read error.
 fn copy(slice: &LogSlice, gathered: &mut Vec<u8>) -> bool {
     if slice.is_cache_unknown() { slice.copy(gathered) } else { slice.copy_if_cached(gathered) }
 }

@@ -1,4 +1,5 @@
-//! The sockets of a listener: the configured one, and one on `::1` where that completes `localhost`.
+//! The sockets of a listener: the configured socket, and a second socket on `::1` if the first accepts
+//! connections to `127.0.0.1`.
 //!
 //! On most machines `localhost` is both `127.0.0.1` and `::1`. librdkafka picks one at random, and takes a
 //! refusal to mean that the broker is down. Only this machine reaches `::1`, so the second socket opens the
@@ -10,7 +11,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 
-/// The accept backlog, capped by `net.core.somaxconn`. A client beyond it waits a second to retry.
+/// The accept backlog, which `net.core.somaxconn` caps. When the backlog is full, a client's connect is
+/// retried only after a second.
 const BACKLOG: i32 = 16 << 10;
 
 /// A listener's sockets, before they listen.
@@ -26,11 +28,12 @@ pub(super) struct Listening {
     ipv6_loopback: Option<TcpListener>,
 }
 
-/// A new connection, with the addresses that count for ACLs, limits and the advertised address.
+/// A newly accepted connection, with the addresses that are used for ACLs, connection limits and the
+/// advertised address.
 pub(super) struct Accepted {
     pub tcp: TcpStream,
     pub peer: SocketAddr,
-    /// `None` if the socket doesn't report it.
+    /// The broker's end of the connection; `None` if the socket doesn't report it.
     pub local: Option<SocketAddr>,
 }
 
@@ -41,12 +44,13 @@ impl Bound {
         Ok(Self { configured, address, ipv6_loopback: None })
     }
 
-    /// The configured address, with the free port that it took in place of 0.
+    /// The configured address, with port 0 replaced by the port that the kernel chose.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Also binds the port on `::1`, if this listener has `127.0.0.1` and none of `listeners` has that.
+    /// Also binds the port on `::1`, if this listener covers `127.0.0.1` and none of `listeners` covers `::1`
+    /// on the same port.
     pub fn complete_localhost(&mut self, listeners: &[SocketAddr]) {
         if lacks_ipv6_loopback(self.address, listeners) {
             let port = self.address.port();
@@ -56,7 +60,7 @@ impl Bound {
 
     pub fn listen(self) -> io::Result<Listening> {
         let configured = listen(self.configured)?;
-        // Another program may have begun to listen there since the bind.
+        // Another program may have begun to listen on that port of `::1` since the bind.
         let port = self.address.port();
         let ipv6_loopback = self.ipv6_loopback.and_then(|socket| optional(listen(socket), port));
         Ok(Listening { configured, ipv6_loopback })
@@ -75,8 +79,9 @@ impl Listening {
 }
 
 impl Accepted {
-    /// The connection as if the client had picked the other address of `localhost`. That grants nothing,
-    /// since whoever reaches `::1` also reaches `127.0.0.1`. Rules for that address keep all their clients.
+    /// Presents a connection to `::1` as a connection to `127.0.0.1`, so that ACLs and limits for `127.0.0.1`
+    /// apply to all clients of `localhost`. This grants nothing new, since whoever reaches `::1` also reaches
+    /// `127.0.0.1`.
     fn into_ipv4_loopback(self) -> Self {
         let mapped = |address: SocketAddr| SocketAddr::from((Ipv4Addr::LOCALHOST, address.port()));
         Self { tcp: self.tcp, peer: mapped(self.peer), local: self.local.map(mapped) }
@@ -92,7 +97,7 @@ fn lacks_ipv6_loopback(address: SocketAddr, listeners: &[SocketAddr]) -> bool {
     has_ipv4_loopback && !listeners.iter().any(has_ipv6_loopback)
 }
 
-/// The socket on `::1`, without which the broker still starts.
+/// Logs and ignores an error of the socket on `::1`, because the broker can start without that socket.
 fn optional<T>(socket: io::Result<T>, port: u16) -> Option<T> {
     match socket {
         Ok(socket) => return Some(socket),

@@ -1,6 +1,6 @@
-//! The bounded queue between a connection's reader and its writer. Both are in one task, which polls the
-//! reader first, so the writer needs no waker: a task that wakes itself is queued again, and wakes a second
-//! thread.
+//! The bounded queue of in-flight requests between a connection's reader and its writer. Both run in one
+//! task, which polls the reader first, so the writer needs no waker. That saves work: a task that wakes
+//! itself is queued again, and wakes a second thread.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -8,20 +8,21 @@ use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 
-/// A request begins only while fewer than so many are in flight, because its response may be large.
+/// A request begins only while fewer than this many are in flight, because each response may be large.
 pub(super) const REQUESTS_MAX: usize = 64;
-/// A Produce request begins while fewer than so many requests are in flight. librdkafka sends one for each
-/// partition, and all of them should share a flush.
+/// The higher limit of requests in flight that applies to Produce. librdkafka sends a request for each
+/// partition, and all of those requests should share a flush.
 pub(super) const PRODUCE_REQUESTS_MAX: usize = 1024;
 
+/// The requests in flight on one connection, in order, bounded by count and by size.
 pub(super) struct Window<T>(Mutex<Occupancy<T>>);
 
 struct Occupancy<T> {
     queue: VecDeque<(T, Slot)>,
-    /// The slots that are taken, and their KiB.
+    /// The number of requests in flight; `kib` is their total size.
     requests: usize,
     kib: usize,
-    /// The reader, if it waits for a slot.
+    /// The reader's waker, if the reader waits for a slot.
     reader: Option<Waker>,
     is_closed: bool,
 }
@@ -43,9 +44,9 @@ impl<T> Window<T> {
         }))
     }
 
-    /// Waits until fewer than `requests_max` requests are in flight, and no more bytes than `bytes_max` or
-    /// the request's own `bytes`, so that a large one is received while the last is written. A request below
-    /// a KiB needs only a free slot.
+    /// Waits for a slot for a request of size `bytes`. Fewer than `requests_max` requests must be in flight,
+    /// and their size must be at most `bytes_max` or `bytes`, whichever is larger, so that a large request
+    /// can be received while the previous one is written. A request below 1 KiB is limited only by the count.
     pub(super) fn reserve(
         &self,
         bytes: usize,
@@ -71,7 +72,7 @@ impl<T> Window<T> {
         self.0.lock().queue.push_back((request, slot));
     }
 
-    /// The oldest request; `None` once the window is closed and has no more.
+    /// Takes the oldest request. Returns `None` once the window is closed and empty.
     pub(super) fn next(&self) -> impl Future<Output = Option<(T, Slot)>> + Unpin {
         poll_fn(|_| {
             let mut state = self.0.lock();
