@@ -1,5 +1,5 @@
-//! This broker's cache of a group's committed offsets: those in the registry, and the commits in flight.
-//! Requests share it with the committer, which doesn't take the group's lock.
+//! This broker's cache of a group's committed offsets: the offsets in the registry, and the commits in
+//! flight. Request handlers share the cache with the committer task, which doesn't take the group's lock.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,19 +16,20 @@ use crate::group::TopicNamePartition;
 use crate::group::holdings::{Holding, User};
 use crate::metadata::View;
 
-/// An unchanged offset is written again only if the stored one is older than this.
+/// A commit that repeats the stored offset is written only if the stored record is older than this age.
 pub(crate) const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 
 pub type Offsets = BTreeMap<TopicNamePartition, OffsetRecord>;
 
-/// Whether the offset's topic exists and was not recreated.
+/// Whether the offset's topic exists, and has not been recreated since the commit.
 pub(crate) fn is_current(view: &View, partition: &TopicNamePartition, record: &OffsetRecord) -> bool {
     view.topics.get(&partition.0).is_some_and(|topic| record.is_of(topic.id))
 }
 
 #[derive(Debug)]
 pub struct Committed {
-    /// The version of the group's node that commits are conditional on.
+    /// The version of the group's registry node. Offset writes require this version, which fences a replaced
+    /// group coordinator.
     pub fence: GroupFence,
     /// Locked while this broker changes the group's node, because `fence` then lags the registry for a
     /// moment.
@@ -42,10 +43,10 @@ pub struct Committed {
 #[derive(Debug, Default)]
 struct Cache {
     offsets: Offsets,
-    /// Counts `offsets` among those of all loaded groups of this broker.
+    /// Counts `offsets` towards this broker's limit of committed offsets.
     holding: Holding,
-    /// When each offset last moved. A record's own time is also renewed when the same offset is written
-    /// again.
+    /// When each offset last changed, and how fast it advances. A record's own timestamp can't tell, because
+    /// a repeated commit of the same offset renews the timestamp.
     progress: BTreeMap<TopicNamePartition, (Commit, Pace)>,
     topics: BTreeSet<TopicName>,
     /// The latest accepted changes that aren't written yet; `None` for a deletion.
@@ -72,7 +73,7 @@ impl Cache {
             .map_or(Commit::new(record.offset, record.timestamp), |(commit, _)| *commit)
     }
 
-    /// Returns whether it is the partition's first record.
+    /// Caches a durable offset record. Returns whether the partition had no record before.
     fn store(&mut self, partition: &TopicNamePartition, new: OffsetRecord) -> bool {
         let offset = new.offset;
         let timestamp = new.timestamp;
@@ -131,24 +132,24 @@ impl Committed {
         }
     }
 
-    /// Counts the offsets as this user's.
+    /// Attributes the group's offsets to `user`, for the limit of committed offsets.
     pub(crate) fn set_creator(&self, user: &User) {
         self.cache.lock().holding.set_user(user);
     }
 
-    /// All durable records.
+    /// The offset records that are durable in the registry.
     pub fn offsets(&self) -> Offsets {
         self.cache.lock().offsets.clone()
     }
 
-    /// Visits all durable records.
+    /// Visits each offset record that is durable in the registry.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&TopicNamePartition, &OffsetRecord)) {
         for (partition, record) in &self.cache.lock().offsets {
             visit(partition, record);
         }
     }
 
-    /// The committed offsets that pass `filter`, with their progress.
+    /// The committed offsets that pass `filter`, each with the time when the offset last changed.
     pub fn commits(
         &self,
         filter: impl Fn(&TopicNamePartition, &OffsetRecord) -> bool,
@@ -161,32 +162,33 @@ impl Committed {
         offsets.map(|(partition, record)| (partition.clone(), cache.commit(partition, record))).collect()
     }
 
-    /// How the offsets have moved since the group was loaded.
+    /// How fast each partition's committed offset has advanced since the group was loaded.
     pub fn paces(&self) -> Vec<(TopicNamePartition, Pace)> {
         self.cache.lock().progress.iter().map(|(partition, (_, pace))| (partition.clone(), *pace)).collect()
     }
 
-    /// The number of durable records.
+    /// The number of offset records that are durable in the registry.
     pub fn len(&self) -> usize {
         self.cache.lock().offsets.len()
     }
 
-    /// A partition's durable record.
+    /// A partition's offset record as the registry has it, without the commits in flight.
     pub fn get(&self, partition: &TopicNamePartition) -> Option<OffsetRecord> {
         self.cache.lock().offsets.get(partition).cloned()
     }
 
-    /// Whether a partition has a node.
+    /// Whether the registry has an offset node for this partition.
     pub fn contains(&self, partition: &TopicNamePartition) -> bool {
         self.cache.lock().offsets.contains_key(partition)
     }
 
-    /// Whether a topic has a node for its offsets.
+    /// Whether the registry has the topic's node, which is the parent of the group's offset nodes in that
+    /// topic.
     pub(crate) fn has_topic(&self, topic: &TopicName) -> bool {
         self.cache.lock().topics.contains(topic)
     }
 
-    /// Records that a commit or a deletion was accepted.
+    /// Records a commit, or with `None` a deletion, that is queued but not written yet.
     pub fn accept(&self, partition: &TopicNamePartition, value: Option<&OffsetRecord>) {
         self.cache.lock().accepted.insert(partition.clone(), value.cloned());
     }
@@ -216,7 +218,7 @@ impl Committed {
         records.flat_map(OffsetRecord::pending).map(|one| one.transactional_id.clone()).collect()
     }
 
-    /// The records of these partitions once all accepted changes are written.
+    /// The offset records that these partitions will have once all accepted changes are written.
     pub(crate) fn latest_of<'a>(&self, partitions: impl Iterator<Item = &'a TopicNamePartition>) -> Offsets {
         let cache = self.cache.lock();
         partitions
@@ -233,7 +235,7 @@ impl Committed {
             .is_some_and(|record| record.pending().iter().any(|one| one.key == key))
     }
 
-    /// Whether any of these is lower than the offset accepted last.
+    /// Whether any of `offsets` is lower than the last accepted offset of its partition.
     pub(crate) fn would_rewind(&self, offsets: &Offsets) -> bool {
         let cache = self.cache.lock();
         offsets.iter().any(|(partition, record)| {
@@ -241,7 +243,7 @@ impl Committed {
         })
     }
 
-    /// Records a durable commit or deletion. Returns whether it deleted the topic's last offset.
+    /// Records that a commit or deletion is durable. Returns whether the topic's last offset was deleted.
     pub fn written(&self, partition: &TopicNamePartition, value: Option<OffsetRecord>) -> bool {
         let mut cache = self.cache.lock();
         // An accepted value that differs is a later change, which is still to be written.
@@ -271,7 +273,7 @@ impl Committed {
         }
     }
 
-    /// Records that a topic's node was deleted.
+    /// Records that the registry node for a topic's offsets was deleted.
     pub(crate) fn dropped(&self, topic: &TopicName) {
         self.cache.lock().topics.remove(topic);
     }

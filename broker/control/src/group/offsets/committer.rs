@@ -1,6 +1,8 @@
-//! Writes commits to the registry in rounds: while one is in flight, the next accumulates. A round is one
-//! `multi` for all its groups, fenced by each group's node; a group that fails doesn't affect the others.
-//! Callers have validated the commits.
+//! The task that writes offset commits to the registry. Commits are batched in rounds: while one round is in
+//! flight, the next accumulates.
+//!
+//! A round is one ZooKeeper `multi` for all its groups, conditional on the version of each group's node. A
+//! group whose write fails doesn't affect the other groups. Callers have validated the commits.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -33,7 +35,7 @@ pub(crate) struct Committer {
     responders: Mutex<HashMap<Ticket, oneshot::Sender<Result<(), ErrorCode>>>>,
     next: AtomicU64,
     wake: Notify,
-    /// The number of parts that were written or have failed.
+    /// The number of queued offsets that have been written or have failed.
     finished: watch::Sender<u64>,
 }
 
@@ -66,11 +68,11 @@ impl Committer {
 
         let ticket = Ticket(self.next.fetch_add(1, Ordering::Relaxed));
         let mut commits = self.commits.lock();
-        // Lazy, so that the cache accepts nothing if the queue is full.
+        // The iterator is lazy, so that the cache accepts no change if the queue is full.
         let changes =
             changes.into_iter().inspect(|(partition, value)| committed.accept(partition, value.as_ref()));
         commits.submit(ticket, group, &InFlightGuard::new(committed), changes)?;
-        // Under the queue's lock, so that no round completes the ticket before it has a responder.
+        // Insert under the queue's lock, so that no round completes the commit before its responder exists.
         self.responders.lock().insert(ticket, sender);
         drop(commits);
 
@@ -81,13 +83,13 @@ impl Committer {
     /// Waits until everything submitted so far is written or has failed.
     pub(crate) async fn barrier(&self) {
         let queued = self.commits.lock().queued();
-        // The sender lives as long as `self`.
+        // The wait can't fail, because the channel's sender lives as long as `self`.
         let _ = self.finished.subscribe().wait_for(|finished| *finished >= queued).await;
     }
 
     /// Waits until `condition` holds, checking it after each round.
     pub async fn wait_for(&self, condition: impl Fn() -> bool) {
-        // The sender lives as long as `self`.
+        // The wait can't fail, because the channel's sender lives as long as `self`.
         let _ = self.finished.subscribe().wait_for(|_| condition()).await;
     }
 
@@ -111,11 +113,11 @@ impl Committer {
         }
     }
 
-    /// Writes a round; where a part of it fails, the rest is written without it.
+    /// Writes a round of offsets. If some offsets fail, the others are written without them.
     ///
-    /// An offset is acknowledged only after the registry has written it, on the condition that its group's
-    /// node has our version. Another broker's claim raises that version, so it loads every acknowledged
-    /// offset.
+    /// An offset is acknowledged only after the registry has written it, on the condition that the group's
+    /// node has the version that this broker knows. A broker that takes the group over raises that version
+    /// before it reads, and so loads every acknowledged offset.
     async fn write(&self, round: Vec<InFlight>) {
         let mut work = vec![round];
         let mut frozen = BTreeMap::new();
@@ -124,7 +126,8 @@ impl Committer {
             if parts.is_empty() {
                 continue;
             }
-            // The write would wait until the session expires, while another broker may have the groups.
+            // Fail at once: the write would block until the registry session expires, while another broker
+            // may already coordinate the groups.
             if !self.store.session().is_connected() {
                 self.fail(parts, ErrorCode::COORDINATOR_NOT_AVAILABLE);
                 continue;
@@ -135,8 +138,8 @@ impl Committer {
                 Ok(()) => self.on_written(parts).await,
                 Err(RoundFailure::Fenced(group)) => {
                     let version = written.iter().find(|part| part.group == group).map(|part| part.version);
-                    // Our own rebalance may have moved the version. Wait for its response, and hold the next
-                    // back until the retry is done.
+                    // This broker's own rebalance may have raised the node's version. Wait for the
+                    // rebalance's write, and block further changes of the node until the retry is done.
                     if !frozen.contains_key(&group)
                         && let Some(part) = parts.iter().find(|part| part.group == group)
                     {
@@ -169,7 +172,7 @@ impl Committer {
         }
     }
 
-    /// Fails the parts of groups that this broker no longer coordinates.
+    /// Fails the offsets of groups that this broker no longer coordinates.
     fn drop_invalid(&self, parts: &mut Vec<InFlight>) {
         let is_valid =
             |part: &InFlight| !part.committed.is_invalid() && part.committed.fence.version().is_some();
@@ -199,12 +202,13 @@ impl Committer {
             written.extend(tickets);
         }
 
-        // Only now, so that a client's next request doesn't find its group busy.
+        // Respond only after the loop has dropped the in-flight guards, so that a client's next request
+        // doesn't find its group busy.
         self.respond(&written, Ok(()));
     }
 
-    /// Also has each part's group reloaded: its cache has accepted a change that the registry may or may not
-    /// have.
+    /// Fails the commits of `parts`, and forces a reload of their groups: each group's cache has accepted a
+    /// change that the registry may or may not have.
     fn fail(&self, parts: Vec<InFlight>, code: ErrorCode) {
         for part in parts {
             part.committed.invalidate();
@@ -217,23 +221,25 @@ impl Committer {
         let mut responders = self.responders.lock();
         for ticket in completed {
             if let Some(sender) = responders.remove(&ticket) {
-                // The receiver may be gone.
+                // The request that waited for the commit may have been cancelled.
                 let _ = sender.send(outcome);
             }
         }
     }
 }
 
-/// The parts in the registry's form, each with whether its nodes exist.
+/// Converts a round's offsets to registry writes. Each write says whether its nodes exist already.
 fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
     let mut created_topics = BTreeSet::new();
-    // One version for each group, though it may move meanwhile.
+    // Read each group's node version once, so that all its writes agree even if the version changes
+    // meanwhile.
     let mut versions: BTreeMap<&GroupId, i32> = BTreeMap::new();
     let wire = parts.iter().map(|part| {
         let group = &part.group;
         let topic = &part.partition.0;
         let committed = &part.committed;
-        // `drop_invalid` has seen a version, and a group with commits in flight is not deleted.
+        // The version exists: `drop_invalid` has checked it, and a group with commits in flight is not
+        // deleted.
         let version = *versions.entry(group).or_insert_with(|| committed.fence.version().unwrap_or_default());
         let exists = committed.contains(&part.partition);
         let first_of_topic =

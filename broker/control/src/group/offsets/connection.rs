@@ -1,6 +1,7 @@
-//! Whether a client still waits for its response. A client whose request times out closes the connection and
-//! retries on another. The abandoned request may arrive seconds later, and only the close after it shows that
-//! it is late.
+//! Detects offset commits that their client has abandoned.
+//!
+//! A client whose request times out closes the connection and retries on a new connection. The abandoned
+//! request may arrive seconds later, and only the close that follows shows that the request is stale.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use crate::group::holdings::User;
 
-/// The sender of a commit.
+/// The user and the connection that sent an offset commit.
 #[derive(Clone, Debug, Default)]
 pub struct Client {
     pub user: User,
@@ -27,15 +28,15 @@ impl PartialEq for ClientConnection {
 }
 
 impl ClientConnection {
-    /// How long a request that may be late is held. The close can follow it by a round trip of a distant
-    /// client.
+    /// How long a possibly abandoned request is held, to see whether its connection closes. The close can
+    /// arrive one round trip of a distant client after the request.
     pub const HOLD: Duration = Duration::from_millis(100);
 
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
     }
 
-    /// Whether no close has arrived yet.
+    /// Whether the broker has not yet seen the connection close.
     pub fn is_open(&self) -> bool {
         !self.is_closed.load(Ordering::Relaxed)
     }

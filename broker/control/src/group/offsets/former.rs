@@ -1,5 +1,5 @@
-//! Logs the offsets that are reset, deleted or expired, in the form that `loggos group reset-offsets
-//! --from-file` reads.
+//! Logs the former values of offsets that are reset, deleted or expired, so that an operator can restore them
+//! with `loggos group reset-offsets --from-file`.
 
 use loggos_protocol::ids::{GroupId, Offset};
 use loggos_protocol::registry::group::OffsetRecord;
@@ -8,14 +8,14 @@ use loggos_registry::clock;
 
 use crate::group::TopicNamePartition;
 
-/// Keeps a line short enough for journald and for most collectors of logs.
+/// Limits the offsets per log line, so that journald and most log collectors accept the line.
 const ENTRIES_PER_LINE: usize = 200;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cause {
     Reset,
-    /// A commit without a member and without the mark of a reset: of Kafka's tools, or of a consumer that
-    /// assigns partitions itself.
+    /// A commit that names no member and is not marked as a reset. Kafka's tools and standalone consumers
+    /// send such commits.
     OutsideCommit,
     Deletion,
     Expiry,
@@ -31,7 +31,7 @@ pub(crate) fn log_records(
     log_offsets(group, cause, committed.map(|(partition, record)| (partition, record.offset)));
 }
 
-/// The lines of one call have the same `at`.
+/// Logs a group's former offsets. All lines of one call have the same `at` field.
 pub(crate) fn log_offsets(
     group: &GroupId,
     cause: Cause,

@@ -1,9 +1,9 @@
-//! The defences against late transactional offset commits. Pure.
+//! Protects against transactional offset commits that arrive after their transaction has ended. Pure.
 //!
 //! A commit takes a verification guard (KIP-890), verifies its transaction, and is stored only if no marker
-//! of its producer has arrived meanwhile. In protocol version 1 that is not enough, because an earlier
-//! transaction's request verifies as well. So each producer's connection is remembered too
-//! (decision 0031).
+//! of its producer has arrived meanwhile. In transaction protocol version 1 the guard is not enough, because
+//! a request of an earlier transaction passes the verification too. So each producer's connection is
+//! remembered as well (decision 0031).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -13,20 +13,20 @@ use loggos_protocol::registry::transaction::Outcome;
 
 use super::connection::ClientConnection;
 
-/// Held by a commit while its transaction is being verified.
+/// The verification guard that a TxnOffsetCommit holds while its transaction is being verified.
 #[derive(Clone, Debug)]
 pub struct CommitGuard(Arc<ProducerId>);
 
-/// The valid guards of one group. A group that is loaded again has none.
+/// The valid verification guards of one group. Reloading the group invalidates them all.
 #[derive(Debug, Default)]
 pub struct CommitGuards {
     guards: BTreeMap<ProducerId, Weak<ProducerId>>,
-    /// The connection of each producer's latest commit, unless it has aborted since.
+    /// The connection of each producer's latest offset commit, unless the producer has aborted since.
     connections: BTreeMap<ProducerId, ClientConnection>,
 }
 
 impl CommitGuards {
-    /// A guard that is valid until the producer's next marker.
+    /// Returns a guard that is valid until the producer's next transaction marker.
     pub fn take(&mut self, producer: ProducerId) -> CommitGuard {
         self.guards.retain(|_, guard| guard.strong_count() > 0);
         let guard = self.guards.get(&producer).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(producer));
@@ -34,7 +34,7 @@ impl CommitGuards {
         CommitGuard(guard)
     }
 
-    /// Takes a producer's marker, which invalidates its guards.
+    /// Handles a producer's transaction marker, which invalidates the producer's guards.
     pub fn cancel(&mut self, producer: ProducerId, outcome: Outcome) {
         self.guards.remove(&producer);
         if outcome == Outcome::Abort {
@@ -42,12 +42,12 @@ impl CommitGuards {
         }
     }
 
-    /// Whether this guard was taken here and not cancelled.
+    /// Whether `guard` was issued by this instance, and no marker has cancelled it.
     pub fn is_valid(&self, guard: &CommitGuard) -> bool {
         self.guards.get(&*guard.0).is_some_and(|valid| valid.ptr_eq(&Arc::downgrade(&guard.0)))
     }
 
-    /// Whether a commit may be one that its client has abandoned. Such a client has either retried on another
+    /// Whether a commit's client may have abandoned the request. Such a client has either retried on another
     /// connection or aborted. With `epoch_per_transaction`, a commit of an aborted transaction is fenced
     /// anyway.
     pub fn may_be_late(

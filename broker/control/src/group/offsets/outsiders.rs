@@ -1,5 +1,6 @@
-//! The clients that commit for a group without members: consumers that assign partitions themselves, and
-//! other projects' tools. Their requests are alike, but a tool commits once and disconnects.
+//! Tracks the clients that commit offsets for a group without members: standalone consumers, which assign
+//! partitions themselves, and other projects' tools. Both send the same requests, but a tool commits once and
+//! disconnects.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,8 @@ use super::connection::ClientConnection;
 
 const CONNECTIONS_MAX: usize = 64;
 
-/// Kept in memory only, and cleared when a member joins.
+/// The connections that have committed for a group without being members. Kept in memory only, and cleared
+/// when a member joins.
 #[derive(Debug, Default)]
 pub(crate) struct Outsiders {
     connections: Vec<ClientConnection>,
@@ -15,7 +17,7 @@ pub(crate) struct Outsiders {
 }
 
 impl Outsiders {
-    /// Notes a commit. Returns whether it is known to be the first of its connection.
+    /// Records a commit. Returns whether the commit is known to be the first on its connection.
     pub(crate) fn note_commit(&mut self, connection: &ClientConnection, now: Instant) -> bool {
         self.last_commit = Some(now);
         if self.connections.contains(connection) {
@@ -30,7 +32,7 @@ impl Outsiders {
         true
     }
 
-    /// Whether one is still connected, and the last commit is younger than `window`.
+    /// Whether a standalone consumer is still connected, and the last commit is younger than `window`.
     pub(crate) fn are_running(&self, now: Instant, window: Duration) -> bool {
         self.last_commit.is_some_and(|at| now.duration_since(at) < window) && self.is_any_connected()
     }

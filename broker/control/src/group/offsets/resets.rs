@@ -1,8 +1,10 @@
-//! The partitions that were reset under a pause, and the commits that would undo that (decision 0085). Pure.
+//! Protects offsets that were reset while their group was paused from commits that would undo the reset
+//! (decision 0085). Pure.
 //!
-//! Applications keep positions from before a pause, and commit them during it and after it. An error would
-//! end many of them, so such a commit is acknowledged and dropped. That is safe because the stored offset
-//! stays: each record before it was committed by the partition's owner, or was named by the reset.
+//! Applications keep their positions from before a pause, and commit them during and after the pause. An
+//! error would crash many applications, so such a commit is acknowledged and dropped. Dropping is safe
+//! because the stored offset stays: each record before that offset was committed by the partition's owner, or
+//! was skipped by the reset.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -12,25 +14,29 @@ use loggos_protocol::kafka::group_pause::UPTAKE_TIMEOUT;
 
 use crate::group::TopicNamePartition;
 
-/// The old positions that a partition remembers. Each member of a group may repeat another.
+/// How many positions from before a reset are remembered per partition. Each member of a group may repeat a
+/// different position.
 const OLD_POSITIONS_MAX: usize = 8;
 
-/// Kept in memory only. A coordinator that takes a paused group over assumes a reset of every partition.
+/// A group's partitions whose offsets were reset during a pause. Kept in memory only, so a group coordinator
+/// that takes a paused group over assumes that every partition was reset.
 #[derive(Debug, Default)]
 pub(crate) struct Resets(BTreeMap<TopicNamePartition, PartitionReset>);
 
-/// Whether the partition's next owner has taken up the new offset.
+/// Whether the partition's next owner has fetched the offset that the reset has set.
 #[derive(Debug, PartialEq, Eq)]
 enum Uptake {
     /// No owner has fetched the offset yet.
     Awaited {
-        /// When a commit of an owner was first dropped. A member that is slow to poll owns the partition long
-        /// before that, and fetches soon after. A later owner gets no time of its own, or a job that joins
-        /// for each run would never have a commit stored.
+        /// When a commit of an owner was first dropped. The timeout starts here and not at the assignment,
+        /// because a member that is slow to poll owns the partition long before it commits or fetches. A
+        /// later owner doesn't restart the timeout, or a job that rejoins for each run would never have a
+        /// commit stored.
         first_dropped_at: Option<Instant>,
     },
     Fetched,
-    /// An owner has committed after [`UPTAKE_TIMEOUT`] without a fetch, so it keeps its own positions.
+    /// An owner has committed after [`UPTAKE_TIMEOUT`] without an OffsetFetch, so the application evidently
+    /// stores its positions itself.
     Ignored,
 }
 
@@ -43,7 +49,7 @@ struct PartitionReset {
     old_positions: VecDeque<OldPosition>,
     /// The last dropped commit above the stored offset, unless the owner has fetched since.
     dropped_advance: Option<Offset>,
-    /// The stored offset at the last dropped commit.
+    /// The offset that was stored when a commit was last dropped.
     protected: Option<Offset>,
 }
 
@@ -54,17 +60,17 @@ struct OldPosition {
     dropped_commits: u8,
 }
 
-/// What a committing member is to the partition.
+/// How the member that sends a commit relates to the partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sender {
-    /// The member still has the empty assignment of a pause.
+    /// The member still has the empty assignment that a pause gave it.
     Withheld,
     Owner,
-    /// The member has its assignment again, and the partition is not in it.
+    /// The member has a real assignment again, which doesn't include the partition.
     OtherMember,
 }
 
-/// A member's plain commit in one partition, which has a committed offset.
+/// A member's non-transactional commit for one partition that already has a committed offset.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberCommit {
     /// `Owner` and `OtherMember` differ only while the partition [awaits a fetch](Resets::awaits_fetch).
@@ -79,7 +85,8 @@ impl PartitionReset {
         self.former == Some(offset) || self.old_positions.iter().any(|old| old.offset == offset)
     }
 
-    /// Whether commits of `offset` were dropped more than once, as those of a loop that commits a whole map.
+    /// Whether commits of `offset` were dropped more than once. An application that commits its whole map of
+    /// positions in a loop causes such repeats.
     fn is_repeated(&self, offset: Offset) -> bool {
         self.old_positions.iter().any(|old| old.offset == offset && old.dropped_commits > 1)
     }
@@ -110,7 +117,8 @@ impl PartitionReset {
         }
     }
 
-    /// The group has moved on, so a later commit of an old position is the application's own choice.
+    /// Called once the stored offset has moved: a later commit of an old position is then the application's
+    /// own choice.
     fn forget_old_positions(&mut self) {
         self.former = None;
         self.old_positions.clear();
@@ -141,13 +149,14 @@ impl PartitionReset {
 
         let is_advance = commit.offset > commit.stored;
         match self.uptake {
-            // After a rewind, an old position may also be the end of the replay, which must be stored. But a
-            // loop that repeats it would skip the replay at its next restart. Dropping the true end of such
-            // a loop's replay only leaves lag until the next record.
+            // After a rewind, an old position may also be the end of the replay, which must be stored. But
+            // storing a position that the application repeats in a loop would skip the replay at the next
+            // restart. If the repeated position is the replay's true end, dropping it only leaves lag until
+            // the next record.
             Uptake::Fetched if is_advance => self.is_repeated(commit.offset),
-            // After a skip, an application repeats its old position until it gets a record.
+            // After a reset forwards, an application repeats its old position until it receives a record.
             Uptake::Fetched => self.is_outdated(commit.offset),
-            // An owner with its own positions has read on, so its dropped commits are no old positions.
+            // An owner that stores its own positions has kept reading, so its dropped commits are not stale.
             Uptake::Awaited { .. } | Uptake::Ignored => !is_advance && self.former == Some(commit.offset),
         }
     }
@@ -158,7 +167,7 @@ impl Resets {
         self.0.is_empty()
     }
 
-    /// Notes a reset, and the offset that it replaces if that is known.
+    /// Records a partition's reset. `former` is the offset that the reset replaces, if known.
     pub(crate) fn note_reset(&mut self, partition: TopicNamePartition, former: Option<Offset>) {
         let uptake = Uptake::Awaited { first_dropped_at: None };
         let mut reset = PartitionReset {
@@ -196,7 +205,8 @@ impl Resets {
     pub(crate) fn drops(&mut self, partition: &TopicNamePartition, commit: MemberCommit) -> bool {
         let Some(reset) = self.0.get_mut(partition) else { return false };
 
-        // Transactions, commits without a member and resets of a stopped group move an offset unseen.
+        // Transactions, commits without a member and resets of a stopped group change the stored offset
+        // without passing through here.
         if reset.protected.is_some_and(|protected| protected != commit.stored) {
             reset.forget_old_positions();
         }
@@ -221,7 +231,8 @@ impl Resets {
         self.0.get(partition).is_some_and(|reset| reset.is_outdated(offset))
     }
 
-    /// Forgets a reset that guards against nothing any more. No member may have a pause's empty assignment.
+    /// Forgets a partition's reset once no commit can undo it. Call only when no member still has a pause's
+    /// empty assignment.
     pub(crate) fn forget_if_settled(&mut self, partition: &TopicNamePartition) {
         let is_settled = |reset: &PartitionReset| {
             reset.uptake == Uptake::Fetched && reset.former.is_none() && reset.old_positions.is_empty()
@@ -231,13 +242,14 @@ impl Resets {
         }
     }
 
-    /// Forgets the resets that their owners have overridden. These stay until the next pause begins, because
-    /// the command that has made them warns of every [unfetched](Self::unfetched) one.
+    /// Forgets the resets that the partitions' owners have overridden. Such resets are kept until the next
+    /// pause begins, because the reset command warns of every [unfetched](Self::unfetched) reset.
     pub(crate) fn forget_overridden(&mut self) {
         self.0.retain(|_, reset| reset.uptake != Uptake::Ignored || reset.former.is_some());
     }
 
-    /// The partitions that stand still because their commits are dropped, each with the last such offset.
+    /// The partitions whose committed offsets don't advance because commits are dropped, each with the last
+    /// dropped offset.
     pub(crate) fn dropped_advances(
         &self,
         stored_offset: impl Fn(&TopicNamePartition) -> Option<Offset>,
@@ -264,7 +276,7 @@ mod tests {
     use super::Sender::{OtherMember, Owner, Withheld};
     use super::*;
 
-    /// One partition, with its stored offset.
+    /// A test fixture: one partition's resets and stored offset.
     struct Partition {
         resets: Resets,
         stored: i64,
@@ -300,7 +312,7 @@ mod tests {
             self.now += Duration::from_secs(seconds);
         }
 
-        /// Returns the stored offset afterwards.
+        /// Sends a commit, and returns the stored offset afterwards.
         fn commit(&mut self, sender: Sender, offset: i64) -> i64 {
             let stored = Offset::new(self.stored);
             let commit = MemberCommit { sender, offset: Offset::new(offset), stored, at: self.now };

@@ -1,7 +1,9 @@
-//! Coalesces commits into bounded rounds, with the latest offset of each partition. A commit completes once:
-//! when all its offsets, or later ones that replaced them, are durable, or when one of them fails. Each
-//! offset keeps the cache that accepted it, so that a commit from before the group was claimed again can't
-//! pass for a newer one. Pure.
+//! The queue of offset commits, which coalesces them into bounded rounds with the latest offset of each
+//! partition. Pure.
+//!
+//! A commit completes once: when all its offsets, or later offsets that replaced them, are durable, or when
+//! one offset fails. Each offset refers to the cache that accepted it, so that a commit from before the group
+//! was reloaded is never mistaken for a newer commit.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,20 +13,20 @@ use loggos_protocol::registry::group::OffsetRecord;
 
 use crate::group::TopicNamePartition;
 
-/// Offsets in one round at most.
+/// The most offsets in one round.
 pub const ROUND_PARTS: usize = 1024;
-/// Bytes in one round at most, roughly: what the coordinator proposes for one slot.
+/// Roughly the most bytes in one round: the amount that the coordinator proposes for one Paxos slot.
 pub const ROUND_BYTES: usize = 256 << 10;
-/// The size of an offset's path and numbers, without its metadata.
+/// The estimated size of an offset's registry path and numeric fields, without the client's metadata.
 const PART_BYTES: usize = 200;
 /// The most offsets that wait for a round; further commits get a retriable error.
 pub const WAITING_PARTS: usize = 64 << 10;
 
-/// Identifies a commit that waits for its result.
+/// Identifies an offset commit that waits for its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// One offset of a round.
+/// One partition's offset in a round of registry writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part<S> {
     pub group: GroupId,
@@ -32,20 +34,20 @@ pub struct Part<S> {
     /// The offset; `None` to delete it.
     pub value: Option<OffsetRecord>,
     pub committed: S,
-    /// The commits that wait for it.
+    /// The commits that wait for this offset to be written.
     pub tickets: Vec<Ticket>,
 }
 
-/// Commits that wait.
+/// The queue of offset commits that are not durable yet.
 #[derive(Debug)]
 pub struct Commits<S> {
-    /// Oldest first.
+    /// The offsets that wait for a round, oldest first.
     waiting: VecDeque<Part<S>>,
-    /// The position of each waiting part among all that were ever queued.
+    /// The sequence number of each waiting offset, counted over all offsets that were ever queued.
     positions: BTreeMap<(GroupId, TopicNamePartition), u64>,
     /// How many offsets of a commit aren't durable yet.
     remaining: BTreeMap<Ticket, usize>,
-    /// The number of parts that rounds have taken.
+    /// The number of offsets that have left the queue for a round.
     taken: u64,
 }
 
@@ -68,7 +70,7 @@ impl<S: Clone> Commits<S> {
         changes: impl ExactSizeIterator<Item = (TopicNamePartition, Option<OffsetRecord>)>,
     ) -> Result<(), ErrorCode> {
         assert!(changes.len() > 0, "the caller completes an empty commit");
-        // An empty queue takes a commit of any size, which could otherwise never succeed.
+        // An empty queue accepts a commit of any size, or a very large commit could never succeed.
         if self.waiting.len() + changes.len() > WAITING_PARTS.max(changes.len()) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
@@ -95,13 +97,13 @@ impl<S: Clone> Commits<S> {
         Ok(())
     }
 
-    /// The number of parts ever queued. Once rounds have taken so many, they have covered all commits
+    /// The number of offsets ever queued. Once rounds have taken that many, they have covered all commits
     /// submitted until now.
     pub fn queued(&self) -> u64 {
         self.taken + self.waiting.len() as u64
     }
 
-    /// The next round; empty when nothing waits.
+    /// Removes the next round of offsets from the queue. The round is empty if no offset waits.
     pub fn take_round(&mut self) -> Vec<Part<S>> {
         let mut bytes = 0;
         let fits = |part: &&Part<S>| {
@@ -126,7 +128,7 @@ impl<S: Clone> Commits<S> {
         round
     }
 
-    /// Records a part's outcome, and returns the commits that it completes.
+    /// Records the outcome of one offset's write, and returns the commits that are now complete.
     pub fn complete(&mut self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) -> Vec<Ticket> {
         let mut completed = Vec::new();
         for ticket in tickets {
@@ -178,7 +180,8 @@ mod tests {
     fn a_commit_accepted_before_a_new_claim_keeps_its_claim() {
         let mut commits = Commits::default();
         let group = GroupId::new("g");
-        // Between the two, another broker coordinated the group and accepted a later commit of partition 0.
+        // Between the old and the new claim, another broker coordinated the group and accepted a later commit
+        // of partition 0.
         for (ticket, claim, index) in [(1, "old", 0), (2, "old", 1), (3, "new", 1), (4, "new", 2)] {
             let changes = [(partition(index), at(10))].into_iter();
             commits.submit(Ticket(ticket), &group, &claim, changes).expect("queued");

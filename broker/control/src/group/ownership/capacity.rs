@@ -1,5 +1,6 @@
-//! The limits of offsets and of share partitions. Every coordination server holds the registry in memory, so
-//! each broker has a bounded share of them. A limit refuses what is new, and removes nothing (decision 0057).
+//! Limits the number of committed offsets and of share partitions. Every coordination server holds the
+//! registry in memory, so each broker may store only a bounded share. A limit rejects new entries, and never
+//! removes existing entries (decision 0057).
 
 use loggos_config::offsets_limit::{BrokerLimits, CoordinatorMemory};
 use loggos_protocol::ids::GroupId;
@@ -15,13 +16,14 @@ loggos_metrics::declare! {
         "Offset commits that were rejected at loggos.group.offsets.max";
 }
 
-/// A mirror works without its records of what it has copied, so they get only this part of the limit.
+/// The mirror stores its progress as group offsets but works without them, so these offsets may fill only
+/// this percentage of the limit.
 const MIRROR_RECORDS_PERCENT: usize = 80;
 
-/// Who requests room beyond a limit.
+/// The group that wants to add offsets or share partitions beyond the limit.
 #[derive(Clone, Copy, Debug)]
 enum Applicant<'a> {
-    /// A group that has offsets already, and so would be left with only some of its positions.
+    /// A group that has offsets already, and that a rejection would leave with only some of its positions.
     GroupWithOffsets,
     GroupOf(&'a User),
 }
@@ -29,7 +31,8 @@ enum Applicant<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RoomError {
     Full,
-    /// The groups that a takeover has yet to count could show that another user holds most.
+    /// This broker is still loading groups that it has taken over, so the user with the most entries is not
+    /// known yet.
     NotYetCounted,
 }
 
@@ -42,8 +45,9 @@ impl RoomError {
     }
 }
 
-/// Decides on `added` offsets or share partitions that exceed the limit. A tenth more is kept for all but the
-/// new groups of the user who holds most, so a loop of such groups stops nobody else.
+/// Decides whether `added` offsets or share partitions may exceed the limit. A reserve of a tenth is open to
+/// all groups except new groups of the user with the most entries. So a user who creates groups in a loop
+/// blocks nobody else.
 fn admit_beyond_limit(
     held: &Holdings,
     are_all_counted: bool,
@@ -76,7 +80,7 @@ impl Groups {
         self.set_gauges();
     }
 
-    /// The offsets of this broker's groups, and its share of the limit.
+    /// The number of committed offsets in this broker's groups, and this broker's share of the limit.
     pub fn offset_usage(&self) -> (usize, usize) {
         let limit = self.limits().offsets;
 
@@ -118,7 +122,8 @@ impl Groups {
 
         let (count, limit) = self.offset_usage();
         if id.as_str().starts_with(COPIED_PREFIX) {
-            // The mirror warns by itself, and no consumer's position is at stake, so this raises no alert.
+            // The mirror logs its own warning, and no consumer's position is at stake, so don't count the
+            // rejection in the metric that raises an alert.
             let fits = count + added <= limit.saturating_mul(MIRROR_RECORDS_PERCENT) / 100;
             return if fits { Ok(()) } else { Err(full) };
         }

@@ -1,5 +1,5 @@
-//! The facts about the groups that this broker has claimed. They come from memory, without a read of the
-//! registry.
+//! Statistics for the console about the groups that this broker coordinates. They are served from memory,
+//! without a read of the registry.
 
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ use super::table::Groups;
 use crate::group::offsets::committed::is_current;
 
 impl Groups {
-    /// A group's offsets and recent activity; `None` if it isn't claimed here.
+    /// A group's offsets and recent activity; `None` if this broker hasn't claimed the group.
     #[boxed]
     pub async fn facts(&self, id: &GroupId) -> Option<GroupFacts> {
         if let Some(facts) = self.with_summary(id, |summary| self.summary_facts(summary)) {
@@ -52,7 +52,8 @@ impl Groups {
         facts
     }
 
-    /// How a group has been committing; `None` if it isn't claimed here.
+    /// How fast each of a group's committed offsets advances; `None` if the group isn't loaded on this
+    /// broker.
     #[boxed]
     pub async fn paces(&self, id: &GroupId) -> Option<Vec<(TopicPartition, Pace)>> {
         let slot = self.slots.lock().get(id).cloned()?;
@@ -60,8 +61,8 @@ impl Groups {
         Some(paces.map(|((topic, partition), pace)| (TopicPartition::new(topic, partition), pace)).collect())
     }
 
-    /// Whether a client that has committed without being a member is still connected, for a group that is
-    /// claimed here. A consumer that assigns partitions itself commits nothing while they are quiet.
+    /// Whether a loaded group without members has a standalone consumer that is still connected. The
+    /// connection is checked because a consumer commits nothing while its partitions are idle.
     #[boxed]
     pub async fn has_connected_outsider(&self, id: &GroupId) -> bool {
         let Some(slot) = self.slots.lock().get(id).cloned() else { return false };

@@ -1,5 +1,5 @@
-//! The groups without members: a summary of each that is unloaded, and the order in which they expire and
-//! were last used. Pure.
+//! An index of the groups without members: a summary of each unloaded group, and the order in which the
+//! groups expire and were last used. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use crate::deadlines::Deadlines;
 use crate::group::holdings::{Holdings, User};
 use crate::group::record::{HeadRecord, Kind};
 
-/// The committed offsets of one topic, with their times.
+/// The committed offsets of one topic, each with its commit time.
 pub(super) type TopicCommits = Box<[(PartitionId, Offset, Timestamp)]>;
 
-/// Enough of an unloaded group to list it and to show its lag.
+/// What stays in memory of an unloaded group: enough to list the group and to show its lag.
 #[derive(Debug)]
 pub(super) struct Summary {
     pub kind: Kind,
@@ -20,12 +20,12 @@ pub(super) struct Summary {
     pub generation: Generation,
     pub protocol_type: Box<str>,
     pub empty_since: Timestamp,
-    /// The version of the group's node, which our claim gave it.
+    /// The version of the group's registry node when the group was unloaded.
     pub version: i32,
-    /// The registry session and connection of that claim.
+    /// The registry session and connection in which this broker claimed the group.
     pub session: u64,
     pub connection: u64,
-    /// Its offsets or share partitions.
+    /// The number of the group's committed offsets, or of its share partitions.
     pub offsets: usize,
     pub topics: Box<[(TopicName, TopicCommits)]>,
 }
@@ -37,7 +37,8 @@ impl Summary {
         head
     }
 
-    /// When the retention of its oldest offset began. A group without offsets expires at once.
+    /// When the retention of the group's oldest offset began; `None` for a share group. A group without
+    /// offsets expires at once.
     fn retained_since(&self) -> Option<Timestamp> {
         if self.kind == Kind::Share {
             return None;
@@ -50,15 +51,15 @@ impl Summary {
 
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
-    /// All empty groups, also the loaded ones, by when they last had a member or a commit.
+    /// All empty groups, including loaded groups, ordered by when they last had a member or a commit.
     by_last_use: Deadlines<GroupId, Timestamp>,
-    /// Whether it has all groups that the live brokers leave to this one.
+    /// Whether this broker has read every group that it coordinates since the set of brokers last changed.
     pub is_complete: bool,
     unloaded: BTreeMap<GroupId, Box<Summary>>,
     by_retention: BTreeSet<(Timestamp, GroupId)>,
-    /// The number of summaries with each topic.
+    /// For each topic, the number of summaries that mention the topic.
     topics: BTreeMap<TopicName, usize>,
-    /// The committed offsets of the unloaded groups, and their share partitions.
+    /// The numbers of committed offsets and of share partitions in the unloaded groups, by user.
     pub offsets: Holdings,
     pub share_partitions: Holdings,
     /// The unloaded share groups.
@@ -84,7 +85,7 @@ impl Inventory {
         self.by_last_use.iter().rev().map(|(_, id)| id)
     }
 
-    /// Ranks an empty group, or with `None` takes a group out of the order.
+    /// Sets when an empty group was last used. `None` removes the group from the order of last use.
     pub fn set_last_use(&mut self, id: &GroupId, last_use: Option<Timestamp>) {
         self.by_last_use.set(id, last_use);
     }
@@ -92,7 +93,7 @@ impl Inventory {
     pub fn insert(&mut self, id: &GroupId, mut summary: Summary) {
         for (topic, _) in &mut summary.topics {
             let entry = self.topics.entry(topic.clone());
-            // All summaries share one copy of the name.
+            // All summaries share one allocation of the topic's name.
             topic.clone_from(entry.key());
             *entry.or_default() += 1;
         }
@@ -128,13 +129,13 @@ impl Inventory {
         Some(*summary)
     }
 
-    /// Forgets a group that was deleted or has moved.
+    /// Forgets a group that was deleted or has moved to another broker.
     pub fn remove(&mut self, id: &GroupId) {
         self.take(id);
         self.set_last_use(id, None);
     }
 
-    /// The unloaded groups with an offset that has been unused since `oldest`, or with none at all.
+    /// The unloaded groups that have an offset unused since `oldest`, or have no offsets at all.
     pub fn expired(&self, oldest: Timestamp) -> Vec<GroupId> {
         self.by_retention.iter().take_while(|(since, _)| *since <= oldest).map(|(_, id)| id.clone()).collect()
     }

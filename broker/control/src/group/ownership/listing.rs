@@ -1,4 +1,5 @@
-//! Lists and describes groups. An unloaded group is served from its summary, so that tools load none.
+//! Serves ListGroups and DescribeGroups. An unloaded group is answered from its summary, so that admin tools
+//! don't cause every group to be loaded.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,13 +16,15 @@ use crate::group::record::Kind;
 
 /// How many of the most recently used empty groups have their lag sampled.
 const SAMPLED_EMPTY_MAX: usize = 1000;
-/// How many of those may be unloaded streams groups, which each sample reads from the registry.
+/// How many of the sampled empty groups may be unloaded streams groups. Each sample must read such a group
+/// from the registry.
 const SAMPLED_STREAMS_MAX: usize = 32;
-/// With more unloaded groups, the registry is listed for member-run groups only this often.
+/// With more than [`SAMPLED_EMPTY_MAX`] unloaded groups, the lag sampler lists the registry's groups only at
+/// this interval. The listing is needed to find member-run groups.
 const LIST_INTERVAL: Duration = Duration::from_secs(300);
 
 pub struct GroupSnapshot {
-    /// Whether it has ever been used.
+    /// Whether the group has ever been used.
     pub exists: bool,
     pub machine: Machine,
 }
@@ -52,7 +55,7 @@ impl Groups {
 
         let group = match self.lock_group(id).await {
             Ok(group) => group,
-            // This code stands for a member-run group, which no broker claims.
+            // This error code means that the group is member-run, and no broker claims such a group.
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
                 let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
                 return Ok(GroupSnapshot {
@@ -68,7 +71,7 @@ impl Groups {
         })
     }
 
-    /// `None` if the group doesn't exist or has moved.
+    /// A group's entry for ListGroups; `None` if the group doesn't exist or has moved to another broker.
     #[boxed]
     pub async fn listing(&self, id: &GroupId) -> Option<GroupListing> {
         if let Some(head) = self.with_summary(id, |summary| summary.head()) {
@@ -94,7 +97,7 @@ impl Groups {
         Ok(all.into_iter().filter(|id| self.coordinates(id)).collect())
     }
 
-    /// The groups whose lag is sampled: all but the empty ones that have been unused longest.
+    /// The groups whose lag is sampled: all groups except the least recently used empty groups.
     #[boxed]
     pub async fn sampled_ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
         let listed_at = self.listed.lock().0;

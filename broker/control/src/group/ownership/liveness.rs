@@ -1,9 +1,11 @@
-//! Whether this broker may still act as a group coordinator. It may have been replaced if the ensemble no
-//! longer hears it, or after a pause. Its connection proves nothing: a coordination server that is
-//! partitioned from the others keeps responding to a broker on its side for seconds.
+//! Checks that this broker may still act as a group coordinator.
 //!
-//! Writes are safe without this check, because they are conditional on the version of the group's node. It
-//! protects the responses that write nothing.
+//! The broker may have been replaced if the ensemble no longer hears from it, or after its process was
+//! paused. An open connection proves nothing: a coordination server that is partitioned from the others keeps
+//! responding to a broker on its side for seconds.
+//!
+//! Writes are safe without this check, because they are conditional on the version of the group's node. The
+//! check protects the responses that write nothing.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +14,10 @@ use loggos_registry::GroupStore;
 
 /// How long a request waits for the lease to be renewed.
 const MAX_WAIT: Duration = Duration::from_secs(2);
-/// The interval at which the lease is checked meanwhile.
+/// How often a waiting request checks the lease.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Returns whether the broker's lease is valid, so that it can't have been replaced.
+/// Returns whether the broker's lease is valid, which proves that no other broker has replaced it.
 pub type HasLease = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The state of this broker's session and lease.
@@ -29,7 +31,7 @@ impl Liveness {
         Self { store, has_lease }
     }
 
-    /// Succeeds once the lease is valid.
+    /// Waits briefly for a valid lease. Fails if the registry is disconnected, or the wait times out.
     pub(crate) async fn ensure(&self) -> Result<(), ErrorCode> {
         let deadline = Instant::now() + MAX_WAIT;
         while !(self.has_lease)() {

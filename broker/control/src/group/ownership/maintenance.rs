@@ -34,14 +34,14 @@ impl Groups {
     /// Runs the background work until the task is cancelled.
     #[boxed]
     pub async fn run(self: Arc<Self>) {
-        // Prometheus sees a short burst of dropped or refused commits only in a series that exists before.
+        // Create both series at zero: Prometheus misses a short burst in a counter that didn't exist before.
         GROUP_COMMITS_DROPPED_TOTAL.increment(0);
         GROUP_COMMITS_REFUSED_TOTAL.increment(0);
 
         futures::join!(Arc::clone(&self.committer).run(), self.run_timer(), self.follow(), self.expire());
     }
 
-    /// Follows the brokers and the topics in the view.
+    /// Watches the metadata view, and updates the groups when brokers or topics change.
     async fn follow(&self) {
         let mut views = self.metadata.changes();
         let mut last_brokers = None;
@@ -50,7 +50,8 @@ impl Groups {
             let view = Arc::clone(&views.borrow_and_update());
             let epochs = Vec::from_iter(view.brokers.iter().map(|(id, broker)| (*id, broker.epoch)));
             let coordinators = Vec::from_iter(view.group_coordinators());
-            // A new session outdates the summaries.
+            // A new registry session invalidates the summaries of unloaded groups, so it counts as a change
+            // too.
             let brokers = Some((epochs, coordinators, self.session()));
             if brokers != last_brokers {
                 last_brokers = if self.adopt().await { brokers } else { None };
@@ -72,10 +73,12 @@ impl Groups {
         }
     }
 
-    /// Loads the groups that moved here and drops those that moved away. Returns false if it must be retried.
+    /// Loads the groups that have moved to this broker, and drops the groups that have moved away. Returns
+    /// false if the caller must retry.
     async fn adopt(&self) -> bool {
         for (id, slot) in self.slots.lock().iter().filter(|(id, _)| !self.coordinates(id)) {
-            // Its offsets stop counting now; the timer removes the slot, or waits for its lock.
+            // Drop the group now, so that its offsets stop counting towards the limit. The timer removes the
+            // slot later, and also handles a group that is locked now.
             let unloaded = slot.try_lock().map(|mut group| group.take());
             drop(unloaded);
             self.timers.schedule(id, Duration::ZERO);
@@ -97,8 +100,8 @@ impl Groups {
         is_complete
     }
 
-    /// The groups that a change of topics affects: the loaded ones whose partitions the broker assigns, and
-    /// all with offsets in a deleted or created topic.
+    /// The groups that a change of topics affects: the loaded groups with server-side assignment, and all
+    /// groups with offsets in a deleted or created topic.
     fn affected(&self, now: &Topics, before: &Topics) -> Vec<GroupId> {
         let topics = &now.created_or_deleted_since(before);
         let is_spared = |group: &Group| {
@@ -107,20 +110,20 @@ impl Groups {
                 && !topics.iter().any(|topic| group.committed.has_topic(topic))
         };
 
-        // Under this lock, no group is missed while it is loaded or unloaded.
+        // Hold the lock of `slots`, so that no group is missed while it is being loaded or unloaded.
         let slots = self.slots.lock();
         let loaded = slots
             .iter()
             .filter(|(_, slot)| !slot.try_lock().is_ok_and(|group| group.as_ref().is_some_and(is_spared)));
 
         let inventory = self.inventory.lock();
-        // A share group also follows a topic that has grown.
+        // A share group must also be updated when a topic gets more partitions.
         let mut share_groups = inventory.readers(&(&now.changed_since(before) - topics));
         share_groups.retain(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Share));
         loaded.map(|(id, _)| id.clone()).chain(inventory.readers(topics)).chain(share_groups).collect()
     }
 
-    /// Loads groups and brings them in line with the topics. Returns false if it must be retried.
+    /// Loads groups and applies the current topics to them. Returns false if the caller must retry.
     async fn refresh(&self, ids: Vec<GroupId>) -> bool {
         let loads = ids.into_iter().map(|id| async move {
             self.quarantine.catch_async(self.refresh_group(&id)).await.unwrap_or(false)
@@ -143,8 +146,9 @@ impl Groups {
         }
     }
 
-    /// Removes the offsets of topics whose deletion is proven. Those of a topic that the view merely lacks
-    /// stay until they expire, and count again if it returns. Returns false if it must be retried.
+    /// Removes the offsets of topics whose deletion the registry has recorded. Offsets of a topic that is
+    /// merely missing from the view stay until they expire, and are valid again if the topic returns. Returns
+    /// false if the caller must retry.
     async fn purge(&self, id: &GroupId, group: &LockedGroup, view: &View) -> bool {
         let offsets = group.committed.offsets();
         let committed = Arc::clone(&group.committed);
@@ -176,7 +180,8 @@ impl Groups {
         self.remove_offsets(id, &committed, obsolete).await.is_ok()
     }
 
-    /// The time since which an offset must be unused to expire; `None` while the clock is unconfirmed.
+    /// The expiry cutoff: offsets unused since this time expire. `None` while this broker's clock is
+    /// unconfirmed.
     pub fn retention_start(&self) -> Option<Timestamp> {
         let retention = (self.configs)().offsets_retention_minutes.saturating_mul(60_000);
         Some(Timestamp::new(clock::confirmed()?.raw().saturating_sub(retention)))
@@ -208,7 +213,7 @@ impl Groups {
             return;
         }
 
-        // Whether a share group expires depends on its lag, which the broker measures.
+        // A share group's expiry depends on its lag, so the broker crate, which measures the lag, decides.
         if group.machine.kind() == Kind::Share {
             return;
         }
@@ -219,13 +224,13 @@ impl Groups {
             tracing::info!(group = %id, offsets = obsolete.len(), "removing expired committed offsets");
             former::log_records(id, Cause::Expiry, group.committed.latest_of(obsolete.iter()));
             GROUP_OFFSETS_EXPIRED_TOTAL.increment(obsolete.len() as u64);
-            // Under the lock, or this could delete a commit that was accepted meanwhile.
+            // Keep the group's lock, or the removal could delete a commit that was accepted meanwhile.
             if self.remove_offsets(id, &group.committed, obsolete).await.is_err() {
                 return;
             }
         }
 
-        // The group's first commit may be in flight, so `remove` waits for it and checks again.
+        // The group's first commit may be in flight, so `remove` waits for the write and checks again.
         let has_no_offsets = |committed: &Committed| committed.len() == 0;
         let is_unused = group.head.empty_since.is_some() && has_no_offsets(&group.committed);
         drop(group);

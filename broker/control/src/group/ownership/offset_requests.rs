@@ -1,4 +1,4 @@
-//! OffsetCommit, OffsetFetch, OffsetDelete and DeleteGroups, and the expiry of offsets.
+//! Serves OffsetCommit, OffsetFetch, OffsetDelete and DeleteGroups, and finds expired offsets.
 //!
 //! `lock_group` fails with `INCONSISTENT_GROUP_PROTOCOL` for a member-run group. No broker claims such a
 //! group, so its requests go straight to the registry.
@@ -30,18 +30,18 @@ use crate::group::record::{CONSUMER, Change, Kind};
 /// How long a request waits for the commits in flight.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The partitions of a commit that were left out, each with its error.
+/// The partitions of an offset commit that were rejected, each with its error.
 pub type Rejected = BTreeMap<TopicNamePartition, ErrorCode>;
 
-/// A commit that no later one can overtake.
+/// An offset commit that is validated and queued, so that no later commit can overtake it.
 pub struct AcceptedCommit {
     rejected: Rejected,
-    /// `None` if there is nothing to write.
+    /// Receives the result of the registry write; `None` if there is nothing to write.
     written: Option<oneshot::Receiver<Result<(), ErrorCode>>>,
 }
 
 impl AcceptedCommit {
-    /// Waits for the write, and returns as [`Groups::commit`].
+    /// Waits until the commit is durable. The result is that of [`Groups::commit`].
     #[boxed]
     pub async fn durable(self) -> Result<Rejected, ErrorCode> {
         if let Some(written) = self.written {
@@ -73,7 +73,7 @@ impl Groups {
         self.accept_commit(id, caller, false, client, offsets).await?.durable().await
     }
 
-    /// The first half of [`Groups::commit`]: validates the commit and queues it.
+    /// The first half of [`Groups::commit`]: validates and queues the commit, without waiting for the write.
     #[boxed]
     pub async fn accept_commit(
         &self,
@@ -137,7 +137,8 @@ impl Groups {
             code => code.ok()?,
         }
 
-        // A first commit may be the only one of a job with a random group id.
+        // Don't keep a group loaded for its first commit: a job with a random group id may never commit
+        // again.
         if group.machine.is_empty() && group.nodes.exist() {
             group.mark_in_use();
         }
@@ -165,7 +166,8 @@ impl Groups {
         offsets: Offsets,
     ) -> Result<AcceptedCommit, ErrorCode> {
         let Client { user, connection } = client;
-        // A reset that its client has abandoned could undo that client's next one, in either direction.
+        // A reset that its client has abandoned could undo the client's next reset, whether forwards or
+        // backwards.
         if !connection.stays_open().await {
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
@@ -196,12 +198,13 @@ impl Groups {
             }
         }
 
-        // Unchanged offsets are written too, because only a write shows that the group is still ours.
+        // Unchanged offsets are written too, because only a write proves that this broker still coordinates
+        // the group.
         self.queue_commit(id, group, &user, offsets, Rejected::new()).await
     }
 
-    /// Queues the offsets of those partitions that have none, or a lower one. So it never replaces a member's
-    /// later position, nor one that a transaction is about to commit.
+    /// Queues offsets only for partitions that have no committed offset or a lower offset. So a member's
+    /// later position is never replaced, nor an offset that a transaction is about to commit.
     async fn raise_offsets(
         &self,
         id: &GroupId,
@@ -217,7 +220,7 @@ impl Groups {
         self.queue_commit(id, group, user, offsets, Rejected::new()).await
     }
 
-    /// Queues validated offsets, except new ones at the limit of offsets.
+    /// Queues validated offsets for the committer. At the limit of offsets, new partitions are rejected.
     async fn queue_commit(
         &self,
         id: &GroupId,
@@ -260,7 +263,8 @@ impl Groups {
         written.map_err(|error| member_run_code(&error, ErrorCode::UNKNOWN_MEMBER_ID))
     }
 
-    /// Logs those offsets of a member-run group that are about to be replaced. One with members keeps them.
+    /// Logs the offsets of a member-run group that are about to be replaced. Logs nothing if the group has
+    /// members, since the change will then be rejected.
     async fn log_member_run(
         &self,
         id: &GroupId,
@@ -275,7 +279,8 @@ impl Groups {
         Ok(())
     }
 
-    /// A group of standalone consumers has no generations, so its first commit creates its node.
+    /// Creates the group's registry node if it is missing. A group of standalone consumers never rebalances,
+    /// so its first commit must create the node.
     pub(super) async fn ensure_node(&self, group: &mut LockedGroup) -> Result<(), ErrorCode> {
         if group.nodes.exist() {
             return Ok(());
@@ -309,7 +314,7 @@ impl Groups {
         let group = match self.lock_group(id).await {
             Ok(group) => group,
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.is_none() => {
-                // A member-run group has no coordinator's cache, so read the registry.
+                // No broker caches a member-run group's offsets, so read them from the registry.
                 let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
                 let offsets = member_run::offsets(&stored).into_iter();
                 return Ok(offsets
@@ -331,7 +336,8 @@ impl Groups {
         Ok(offsets.into_iter().filter(|(partition, record)| is_current(&view, partition, record)).collect())
     }
 
-    /// Waits for the commits accepted so far, but not for later ones: a busy group always has some in flight.
+    /// Waits for the commits accepted so far, but not for later commits: a busy group always has some in
+    /// flight.
     async fn await_accepted(&self, committed: &Committed) -> Result<(), ErrorCode> {
         if committed.is_idle() {
             return Ok(());
@@ -340,8 +346,9 @@ impl Groups {
         barrier.await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
     }
 
-    /// Verifies that no other broker has claimed the group since: it may have accepted newer commits, even if
-    /// our view still names us. Nothing else fences a response that writes nothing.
+    /// Verifies that no other broker has claimed the group since this broker loaded it. The other broker may
+    /// have accepted newer commits, even if the local view still names this broker as the group coordinator.
+    /// Nothing else fences a response that writes nothing.
     pub(super) async fn verify_claim(
         &self,
         id: &GroupId,
@@ -355,12 +362,13 @@ impl Groups {
             return Ok(());
         }
 
-        // Our own rebalances may have raised the version meanwhile.
+        // This broker's own rebalances may have raised the node's version meanwhile.
         if !committed.is_invalid() && stored >= before && stored <= committed.fence.version() {
             return Ok(());
         }
 
-        // Or one of their writes is in flight; it has completed once the group's lock is free.
+        // A write of this broker's own rebalance may also be in flight. It has completed once the group's
+        // lock is free.
         let group = self.lock_group(id).await?;
         let is_same = Arc::ptr_eq(&group.committed, committed);
         if is_same && stored >= before && stored <= committed.fence.version() {
@@ -402,7 +410,7 @@ impl Groups {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
         let Some(subscribed) = group.machine.subscribed_topics() else {
-            // Consumers whose subscriptions can't be read may have any topic.
+            // Consumers whose subscriptions can't be parsed may subscribe to any topic.
             return match group.machine.protocol_type() {
                 Some(CONSUMER) => Ok(vec![Err(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC); partitions.len()]),
                 _ => Err(ErrorCode::NON_EMPTY_GROUP),
@@ -486,8 +494,8 @@ impl Groups {
     }
 }
 
-/// Offsets that have been unused since `oldest`: those of an empty group, and in a stable one those of topics
-/// that no member subscribes to.
+/// The partitions whose offsets have been unused since `oldest`. In an empty group any offset can expire, and
+/// in a stable group only offsets of topics that no member subscribes to.
 pub(crate) fn expired(group: &LockedGroup, oldest: Timestamp) -> BTreeSet<TopicNamePartition> {
     let is_due = if group.machine.is_empty() {
         group.head.empty_since.is_some_and(|since| since <= oldest)
@@ -510,7 +518,7 @@ pub(crate) fn expired(group: &LockedGroup, oldest: Timestamp) -> BTreeSet<TopicN
         .collect()
 }
 
-/// Logs the former offsets of all partitions in `new`, if any of them moves.
+/// Logs the former offsets of all partitions in `new`, if any of these offsets changes.
 fn log_replaced(id: &GroupId, cause: Cause, committed: &Committed, new: &Offsets) {
     let before = committed.latest_of(new.keys());
     if before.iter().any(|(partition, record)| new[partition].offset != record.offset) {
@@ -518,7 +526,7 @@ fn log_replaced(id: &GroupId, cause: Cause, committed: &Committed, new: &Offsets
     }
 }
 
-/// The errors that depend on whether the request's version has the member epochs of KIP-848.
+/// Checks the caller against the request's API version, which may or may not carry KIP-848 member epochs.
 fn check_version(
     group: LockedGroup,
     caller: &Caller,
@@ -542,7 +550,7 @@ fn member_run_code(error: &RegistryError, has_members: ErrorCode) -> ErrorCode {
     if matches!(error.root(), RegistryError::NotEmpty) { has_members } else { code_of(error) }
 }
 
-/// The offsets that aren't committed already.
+/// Filters out the offsets that are already stored and need no refresh of their timestamp.
 fn without_unchanged(committed: &Committed, mut offsets: Offsets) -> Offsets {
     let is_changed = |partition: &TopicNamePartition, record: &OffsetRecord| {
         committed.get(partition).is_none_or(|stored| {

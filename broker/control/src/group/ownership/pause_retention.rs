@@ -1,8 +1,8 @@
-//! The retention of a group's offsets counts from the end of its last pause, since consumers that are stopped
-//! for a pause must find their offsets afterwards.
+//! Keeps a paused group's offsets from expiring. Their retention counts from the end of the last pause, since
+//! consumers that are stopped for a pause must find their offsets afterwards.
 //!
-//! Resuming deletes the pause's config, and leaves no time. So each check for expired offsets stores in the
-//! group's record what it sees of the pause.
+//! Resuming a group deletes the pause's config, and records no time. So each check for expired offsets stores
+//! the pause's end, as far as it is known, in the group's record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +14,10 @@ use crate::group::classic::state::Phase;
 use crate::group::pause::Obstacle;
 use crate::group::record::Change;
 
-/// When a group's last pause has ended, or is to end. `stored` is the last result, and `configured` the value
-/// of `loggos.group.paused.until`.
+/// When a group's last pause has ended, or is to end. `stored` is this function's previous result, and
+/// `configured` the value of `loggos.group.paused.until`.
 fn pause_end(stored: Option<Timestamp>, configured: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
-    // A stored end that lies ahead, and is no longer configured, was cut short at some time before `now`.
+    // If the stored end is in the future but no longer configured, the group was resumed early, before `now`.
     let stored = stored.map(|end| end.min(now));
     stored.max(configured)
 }
@@ -38,13 +38,14 @@ impl Groups {
     /// Stores the end of the group's pause if that has changed, so that the next coordinator knows it too.
     pub(super) async fn store_pause_end(&self, id: &GroupId, group: &mut Group) -> Result<(), RegistryError> {
         let end = self.pause_end(id, group);
-        // In a rebalance, the machine's record is ahead of the stored members.
+        // During a rebalance, the state machine's record is newer than the stored members, so it must not be
+        // written.
         let is_settled = group.machine.is_empty() || group.machine.phase() == Phase::Stable.name();
         if end == group.head.pause_end || !is_settled || !group.nodes.exist() {
             return Ok(());
         }
 
-        // If the write fails, the group is loaded again, with the end that is stored.
+        // If the write fails, the group is reloaded, which restores the stored end of the pause.
         group.head.pause_end = end;
         let change = Change { head: group.machine.head(), members: BTreeMap::new() };
         Box::pin(self.persist(group, change)).await
@@ -53,7 +54,7 @@ impl Groups {
     fn pause_end(&self, id: &GroupId, group: &Group) -> Option<Timestamp> {
         let configured = match Obstacle::of(&group.head) {
             Some(_) => None,
-            // Also an end that has passed.
+            // Pass time zero, so that a configured end in the past is returned too.
             None => self.metadata.view().group_paused_until(id, || Timestamp::new(0)),
         };
         pause_end(group.head.pause_end, configured, clock::now())

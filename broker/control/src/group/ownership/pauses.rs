@@ -1,4 +1,5 @@
-//! Pauses at the coordinator (decision 0085): their status, and the commits and resets that they admit.
+//! How the group coordinator handles a paused group (decision 0085): reports the pause's status, and decides
+//! which commits and resets are allowed.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -25,7 +26,7 @@ loggos_metrics::declare! {
         "Offsets that were acknowledged and not stored after a pause, because they could undo a reset";
 }
 
-/// The most members, and the most transactions, that a status names.
+/// The most members, and the most transactions, that a pause's status lists as blocking the pause.
 const HOLDERS_MAX: usize = 100;
 
 impl Groups {
@@ -43,7 +44,8 @@ impl Groups {
             return Ok(self.status_of(id, &group));
         }
 
-        // No heartbeat may have begun the pause yet, and none comes from static members that are away.
+        // Tick the group to begin the pause: no heartbeat may have arrived yet, and absent static members
+        // send none.
         self.quarantine.catch_async(self.perform(id, group, Event::Tick)).await?;
         let group = self.lock_group(id).await?;
         Ok(self.status_of(id, &group))
@@ -76,8 +78,8 @@ impl Groups {
         names_no_member && self.pause_in_force(id, group).is_some() && group.machine.has_released()
     }
 
-    /// Removes the offsets that would undo a reset from a member's plain commit. They are acknowledged all
-    /// the same; `offsets::resets` says why that is safe.
+    /// Removes the offsets that would undo a reset from a member's non-transactional commit. The removed
+    /// offsets are still acknowledged; `offsets::resets` says why that is safe.
     pub(super) fn drop_outdated(&self, group: &mut Group, caller: &Caller, offsets: &mut Offsets) {
         if group.resets.is_empty() || caller.generation.raw() < 0 {
             return;
@@ -85,7 +87,8 @@ impl Groups {
 
         let member = &caller.member;
         let is_withheld = group.machine.is_withheld(member);
-        // Finding the owners parses the assignments of a classic group, so only a guarded commit pays for it.
+        // Finding the owners means parsing a classic group's assignments, so do it only if a reset awaits a
+        // fetch.
         let is_guarded = offsets.keys().any(|partition| group.resets.awaits_fetch(partition));
         let owned =
             if is_guarded { group.machine.owners_among([member].into_iter()) } else { BTreeMap::new() };
@@ -115,9 +118,9 @@ impl Groups {
         });
     }
 
-    /// Whether a commit with a stale epoch is acknowledged and left out, because it only repeats a position
-    /// from before a pause. The pause and its end each change a member's epoch, and a commit that races with
-    /// that needs no error if it has no effect.
+    /// Whether a commit with a stale epoch is acknowledged but not stored, because it only repeats a position
+    /// from before a pause. Pausing and resuming each bump a member's epoch, and a commit that races with the
+    /// bump needs no error if it has no effect.
     pub(super) fn drops_repeat_in_pause(
         &self,
         group: &Group,
@@ -133,8 +136,9 @@ impl Groups {
         is_outdated || (is_stored && group.machine.may_withhold())
     }
 
-    /// Notes that an OffsetFetch has named these partitions. Only a fetch by a partition's owner counts. The
-    /// classic protocol names no member, so there the `client.id` tells an owner from a lag monitor.
+    /// Notes that an OffsetFetch has named these partitions. Only a fetch by a partition's owner counts. In
+    /// the classic protocol the request names no member, so the `client.id` tells an owner from a lag
+    /// monitor.
     #[boxed]
     pub async fn note_fetch(
         &self,
@@ -166,8 +170,8 @@ impl Groups {
         is_valid.then_some(record.offset)
     }
 
-    /// Admits a reset only in the state for which it was planned. So one that was delayed can't move a group
-    /// that has run since, in a later pause.
+    /// Allows a reset only in the state of the group for which the reset was planned. So a delayed reset
+    /// can't take effect in a later pause, after the group has run again.
     pub(super) fn check_reset(&self, id: &GroupId, group: &Group, reset: Reset) -> Result<(), ErrorCode> {
         let in_force = self.pause_in_force(id, group);
         match reset.pause {
@@ -178,8 +182,8 @@ impl Groups {
         }
     }
 
-    /// The end of the group's pause. A group with an obstacle ignores the config, which may be older than its
-    /// members.
+    /// When the group's current pause ends; `None` if the group isn't paused. A group that can't be paused
+    /// ignores the config, which may have been set before its members joined.
     fn pause_in_force(&self, id: &GroupId, group: &Group) -> Option<Timestamp> {
         let until = self.metadata.view().group_paused_until(id, clock::now)?;
         if Obstacle::of(&group.machine.head()).is_some() {

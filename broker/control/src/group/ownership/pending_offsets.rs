@@ -1,10 +1,10 @@
-//! Pending offsets: those of a transaction that has not ended. They are stored in the partition's offset
-//! node, beside the committed offset, and written by the same committer.
+//! Serves TxnOffsetCommit. The offsets of a transaction that has not ended are *pending*. They are stored in
+//! the partition's offset node, beside the committed offset, and written by the same committer.
 //!
 //! A TxnOffsetCommit has three steps: `guard_commit` takes a guard, the caller verifies in the registry that
 //! the transaction is open, and `commit_pending` stores the offsets. The transaction's marker arrives in
 //! `end_transaction`, and cancels the guard. So a marker either finds the offsets or makes their commit fail,
-//! and none stay pending for ever.
+//! and no offset stays pending for ever.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,10 +24,10 @@ use crate::group::offsets::connection::Client;
 use crate::group::offsets::guards::CommitGuard;
 use crate::group::record::Kind;
 
-/// The most bytes of pending offsets for one partition: those of a few hundred transactions.
+/// The most bytes of pending offsets for one partition: enough for a few hundred transactions.
 const PENDING_BYTES_MAX: usize = 128 << 10;
 
-/// The offsets of a verified transaction.
+/// A TxnOffsetCommit whose transaction has been verified.
 pub(crate) struct PendingCommit {
     pub guard: CommitGuard,
     pub caller: Caller,
@@ -35,7 +35,7 @@ pub(crate) struct PendingCommit {
     pub key: TransactionKey,
     pub offsets: Offsets,
     pub client: Client,
-    /// Whether the producer follows protocol version 2.
+    /// Whether the producer uses transaction protocol version 2, which bumps the epoch with each transaction.
     pub epoch_per_transaction: bool,
 }
 
@@ -60,7 +60,7 @@ impl Groups {
         // A marker at another broker would not cancel this guard. Once the group has a node in the registry,
         // that broker must first take the group over, which fences this broker's writes.
         self.ensure_node(&mut group).await?;
-        // The guards exist only while the group is loaded.
+        // Keep the group loaded, because unloading would invalidate the guard.
         group.mark_in_use();
         Ok(group.guards.take(producer))
     }
@@ -94,13 +94,13 @@ impl Groups {
         }
 
         // A marker or a reload since the verification may have ended the transaction, so the client must
-        // retry. From here to `submit`, the group's lock keeps markers out.
+        // retry. From here to `submit`, the group's lock blocks transaction markers.
         if !group.guards.is_valid(&guard) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
         check_member(&mut group, &caller, &offsets)?;
-        // Offsets that could undo a reset can't be dropped here, since the transaction's records would stay.
-        // Producers abort their transaction after this code.
+        // Unlike a plain commit, offsets that could undo a reset can't be dropped silently, since the
+        // transaction's records would still commit. This error code makes the producer abort.
         if group.machine.is_withheld(&caller.member) || self.is_outsider_in_pause(id, &group, &caller) {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
@@ -113,7 +113,7 @@ impl Groups {
         for (partition, offset) in offsets {
             let latest = group.committed.latest(&partition);
             if latest.as_ref().is_some_and(|record| record.pending_bytes() > PENDING_BYTES_MAX) {
-                // Clients retry after this code, and transactions that end make room.
+                // Clients retry after this error code, and room is freed as transactions end.
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
             let pending = PendingOffset { transactional_id: transactional_id.clone(), key, offset };
@@ -126,7 +126,7 @@ impl Groups {
         written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
     }
 
-    /// Commits or discards a transaction's pending offsets, and returns when that is durable. Repeating it
+    /// Commits or discards a transaction's pending offsets, and returns when that is durable. A repeated call
     /// changes nothing.
     pub(crate) async fn end_transaction(
         &self,
@@ -144,7 +144,8 @@ impl Groups {
         let committed = Arc::clone(&group.committed);
         let partitions = committed.pending_of(key);
         if partitions.is_empty() {
-            // No write fences this response, and a newer coordinator may have pending offsets.
+            // Verify the claim: no write fences this response, and a newer group coordinator may have pending
+            // offsets.
             drop(group);
             return self.verify_claim(id, &committed).await;
         }
@@ -167,14 +168,14 @@ impl Groups {
     ) -> Result<(), ErrorCode> {
         let committed = Arc::clone(&self.lock_group(id).await?.committed);
         let have_ended = || pending.iter().all(|(partition, key)| !committed.is_pending(partition, *key));
-        // The caller finds out what is still pending.
+        // A timeout is no error: the caller checks which offsets are still pending.
         let _ = tokio::time::timeout(max_wait, self.committer.wait_for(have_ended)).await;
         Ok(())
     }
 }
 
-/// Unlike a plain commit, a transactional one is accepted during a rebalance, and from a producer that names
-/// no member.
+/// Validates the member of a TxnOffsetCommit. Unlike a plain commit, a transactional commit is accepted
+/// during a rebalance, and from a producer that names no member.
 fn check_member(group: &mut LockedGroup, caller: &Caller, offsets: &Offsets) -> Result<(), ErrorCode> {
     if caller.generation.raw() < 0 && caller.member.as_str().is_empty() && caller.instance.is_none() {
         return Ok(());

@@ -15,12 +15,12 @@ use crate::group::offsets::committed::Committed;
 use crate::group::offsets::outsiders::Outsiders;
 use crate::group::record::{Change, Kind, PauseStage};
 
-/// How long a group that has run for longer than [`IN_USE`] stays loaded without members, so that findings
-/// still have its departures when the members restart.
+/// How long a group that has run for longer than [`IN_USE`] stays loaded after its last member has left.
+/// Inspections can then still report why the members left when they restart.
 const RESTART_GRACE: Duration = Duration::from_secs(600);
 
-/// A change that is being written. If that fails, or its request is cancelled, the group is reloaded from the
-/// registry.
+/// A guard for a registry write in flight. If the write fails or its request is cancelled, dropping the guard
+/// forces a reload of the group from the registry.
 struct Unconfirmed<'a>(Option<&'a Committed>);
 
 impl Unconfirmed<'_> {
@@ -38,13 +38,15 @@ impl Drop for Unconfirmed<'_> {
 }
 
 impl Groups {
-    /// Writes a change: the group's head, its members and the partitions' owners.
+    /// Writes a change to the registry: the group's own record (its head), its members and the partitions'
+    /// owners.
     pub(crate) async fn persist(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
         let is_empty = group.machine.is_empty();
         change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
         change.head.pause_end = group.head.pause_end;
         change.head.creator = group.head.creator.clone();
-        // A rebalancing group has no assignments yet. Its owners are written together with them.
+        // A rebalancing group has no assignments yet. The partitions' owners are written later, with the
+        // assignments.
         let owners = if change.head.rebalancing { BTreeMap::new() } else { new_owners(group, &change) };
         let members =
             change.members.into_iter().map(|(id, record)| (id, record.map(|record| record.to_bytes())));
@@ -62,7 +64,7 @@ impl Groups {
         let committed = Arc::clone(&group.committed);
         let unconfirmed = Unconfirmed(Some(&committed));
         // The write raises the version that offset commits require. With this lock the committer waits for
-        // the new version, and doesn't take it for another broker's claim.
+        // the new version, and doesn't mistake it for another broker's claim.
         let _changing = committed.changing.lock().await;
         self.store.keep_group(&mut group.nodes, &change_of_nodes).await?;
         unconfirmed.confirm();
@@ -86,8 +88,8 @@ impl Groups {
     }
 }
 
-/// The changes of partition ownership. In a consumer group only the changed members are examined: there may
-/// be thousands, each with a change of its own.
+/// The partitions whose owner changes. In a KIP-848 group only the changed members are examined, since there
+/// may be thousands of members, each persisted separately.
 fn new_owners(group: &Group, change: &Change) -> BTreeMap<TopicNamePartition, Option<MemberId>> {
     let mut owners: BTreeMap<TopicNamePartition, Option<MemberId>> = BTreeMap::new();
     let stays_consumer = change.head.kind == Kind::Consumer && group.head.kind == Kind::Consumer;

@@ -1,6 +1,6 @@
-//! Which broker coordinates a group. It follows from the view's coordinators and the group id alone, so
-//! all brokers agree. With rendezvous hashing (Thaler and Ravishankar 1998), only a lost broker's
-//! groups move, evenly to the others, and only those return with it. Pure.
+//! Chooses the broker that coordinates a group. The choice depends only on the view's eligible brokers and
+//! the group id, so all brokers agree. With rendezvous hashing (Thaler and Ravishankar 1998), only a lost
+//! broker's groups move, evenly to the other brokers, and only those groups move back when it returns. Pure.
 
 use loggos_protocol::ids::BrokerId;
 
@@ -10,14 +10,14 @@ pub fn coordinator_of(brokers: impl Iterator<Item = BrokerId>, group: &str) -> O
     brokers.max_by_key(|id| (mix(seed ^ mix(u64::from(id.raw().cast_unsigned()) + 1)), *id))
 }
 
-/// FNV-1a: the same on every machine and in every release.
+/// The FNV-1a hash, which is the same on every machine and in every release.
 fn fnv(text: &str) -> u64 {
     text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
 }
 
-/// The finalizer of SplitMix64: spreads what FNV leaves close together.
+/// The finalizer of SplitMix64, which spreads FNV hashes that lie close together.
 fn mix(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

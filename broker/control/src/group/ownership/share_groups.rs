@@ -11,13 +11,15 @@ use crate::group::machine::Machine;
 use crate::group::record::Kind;
 
 impl Groups {
-    /// Share partitions have a budget of their own, so that they can't keep consumer groups from committing.
+    /// The number of share partitions in this broker's groups. They have a limit separate from that of
+    /// offsets, so that they can't keep consumer groups from committing.
     pub fn share_partition_count(&self) -> usize {
         let inventory = self.inventory.lock();
         inventory.share_partitions.total() + self.loaded_shares.lock().total()
     }
 
-    /// All share groups that this broker coordinates, and those whose kind it can't tell without waiting.
+    /// All share groups that this broker coordinates. Also includes groups whose kind can't be read without
+    /// waiting.
     #[boxed]
     pub async fn share_group_ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
         self.liveness.ensure().await?;
@@ -27,10 +29,11 @@ impl Groups {
         }
     }
 
-    /// `None` until the groups that have moved here are loaded.
+    /// The share groups as known in memory; `None` until the groups that have moved to this broker are
+    /// loaded.
     fn indexed_share_groups(&self) -> Option<Vec<GroupId>> {
         let is_other = |group: &Group| group.machine.kind() != Kind::Share;
-        // Under this lock, no group is missed while it is loaded or unloaded.
+        // Hold the lock of `slots`, so that no group is missed while it is being loaded or unloaded.
         let slots = self.slots.lock();
         let loaded = slots
             .iter()
@@ -42,7 +45,7 @@ impl Groups {
         inventory.is_complete.then(|| Vec::from_iter(ids))
     }
 
-    /// The share groups whose assignments depend on their backlogs.
+    /// The loaded share groups in which a partition's backlog can change the assignment.
     pub fn lending_share_groups(&self) -> Vec<GroupId> {
         if self.loaded_shares.lock().total() == 0 {
             return Vec::new();
@@ -61,7 +64,7 @@ impl Groups {
         ids
     }
 
-    /// Leaves out the groups that are locked.
+    /// The loaded groups for which `is_selected` holds. Groups that are locked right now are skipped.
     fn select_loaded(&self, is_selected: &dyn Fn(&Group) -> bool) -> Vec<GroupId> {
         let slots = self.slots.lock();
         let selected = slots

@@ -1,5 +1,6 @@
-//! The lock of one group. A panic while it is held drops the group from memory and counts towards its
-//! [quarantine](crate::quarantine), whichever task holds it. So nobody sees or stores a half-changed group.
+//! The lock of one group. If any task panics while it holds the lock, the group is dropped from memory, and
+//! the panic counts towards the group's [quarantine](crate::quarantine). So nobody sees or stores a
+//! half-changed group.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -10,8 +11,9 @@ use tokio::sync::{Mutex, OwnedMutexGuard, TryLockError};
 
 use crate::quarantine::{Quarantine, Subject};
 
-/// A group's slot: empty until the group is claimed, and again once it is unloaded. It stays in the table
-/// while any task holds it, so a broker never claims a group twice at a time.
+/// The lockable table entry of a group: empty until the group is claimed, and again once the group is
+/// unloaded. The slot stays in the table while any task holds it, so a broker never claims a group twice at a
+/// time.
 pub(super) struct Slot<G>(Arc<Mutex<Contents<G>>>);
 
 impl<G> Clone for Slot<G> {
@@ -68,7 +70,7 @@ impl<G> Drop for SlotGuard<G> {
         if std::thread::panicking() {
             let Contents { id, group, quarantine } = &mut *self.0;
             quarantine.record_panic(&Subject::Group(id.clone()), Instant::now());
-            // This fails the group's waiting requests and unwritten commits, with retriable errors.
+            // Dropping the group fails its waiting requests and unwritten commits, with retriable errors.
             *group = None;
         }
     }

@@ -1,13 +1,13 @@
-//! The groups that this broker coordinates. A group is claimed in the registry and loaded from it, and each
-//! change is persisted there before any client sees it.
+//! The group coordinator. A broker claims each of its groups in the registry and loads the group's state.
+//! Each change is persisted in the registry before any client sees it.
 //!
-//! Each group has its own lock, held while its machine steps and the change is written, so no group waits for
-//! another.
+//! Each group has its own lock, held while its state machine handles an event and the change is written, so
+//! no group waits for another.
 //!
-//! Two brokers whose views differ may both take a group for theirs. A claim raises the version of the group's
-//! node before it reads the members and offsets, and writes require that version. So the earlier coordinator
-//! can persist nothing more, and the later one loads all that it has persisted. The claim of a new group
-//! writes nothing: only one broker can create its node.
+//! Two brokers whose views differ may both believe that they coordinate a group. A claim raises the version
+//! of the group's node before it reads the members and offsets, and writes require that version. So the
+//! earlier coordinator can persist nothing more, and the later coordinator loads everything that was
+//! persisted. The claim of a new group writes nothing: only one broker can create its node.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -52,12 +52,12 @@ pub use crate::group::errors::code_of;
 
 /// The longest wait for a response: the longest rebalance timeout that a client may request.
 const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
-/// How long after a request the timer visits its group. The requests in that time share one visit.
+/// How long after a request the timer checks the request's group. All requests in that time share one check.
 pub(super) const VISIT_DELAY: Duration = Duration::from_millis(50);
 /// How long a standalone consumer counts as running after a commit.
 pub(super) const IN_USE: Duration = Duration::from_secs(60);
-/// Kafka's limit for a string. The id is part of a path, and the registry disconnects a broker whose request
-/// is too large.
+/// The longest group id, in bytes: Kafka's limit for a string. The id is part of a registry path, and the
+/// registry disconnects a broker whose request is too large.
 pub const GROUP_ID_MAX: usize = i16::MAX as usize;
 
 pub type CurrentConfigs = Box<dyn Fn() -> Arc<BrokerConfig> + Send + Sync>;
@@ -75,29 +75,30 @@ pub struct Group {
     pub(crate) head: HeadRecord,
     /// Whether `head.empty_since` is only the time of the claim, as after an import or a restore.
     pub(super) is_empty_since_assumed: bool,
-    /// When the members that delay a rebalance are logged next.
+    /// When to log the next warning about members that delay a rebalance.
     pub report_at: Option<Instant>,
     pub(crate) activity: Activity,
     /// The nodes of a share group's partitions, once they are loaded.
     pub(crate) shares: Option<ShareNodes>,
-    /// Until then it is not unloaded, even without members.
+    /// The group stays loaded until this time, even without members.
     pub(super) in_use_until: Instant,
-    /// Whether the timer is set for a request.
+    /// Whether a request has already scheduled the timer's next check of this group.
     pub(super) is_visit_due: bool,
-    /// The registry connection and session of the claim.
+    /// The registry connection and session in which this broker claimed the group.
     pub(super) connection: u64,
     pub(super) session: u64,
     pub(super) loaded_at: Instant,
 }
 
 impl Group {
-    /// Whether a request waits for it, or a member is about to join.
+    /// Whether a request still uses the group, or a member is about to join.
     pub(super) fn is_busy(&self) -> bool {
-        // A request that waits for the registry holds only the offsets, and would fail without their group.
+        // A request that waits for the registry holds only the offset cache, and would fail if the group were
+        // unloaded.
         Arc::strong_count(&self.committed) > 1 || self.machine.next_deadline().is_some()
     }
 
-    /// When the group last had a member or a commit, if it is stored and empty.
+    /// When the group last had a member or a commit; `None` unless the group is stored and empty.
     pub(super) fn last_use(&self) -> Option<Timestamp> {
         let since = self.head.empty_since?;
         if !self.nodes.exist() || !self.machine.is_empty() {
@@ -109,12 +110,12 @@ impl Group {
         Some(last_use.unwrap_or(since))
     }
 
-    /// Notes a commit of a consumer that isn't a member.
+    /// Keeps the group loaded for a while, after a commit by a consumer that isn't a member.
     pub(crate) fn mark_in_use(&mut self) {
         self.in_use_until = self.in_use_until.max(Instant::now() + IN_USE);
     }
 
-    /// Whether it has no members, and a connected client has lately committed for it.
+    /// Whether the group has no members, and a client that is still connected has recently committed for it.
     pub(super) fn has_standalone_consumer(&self) -> bool {
         self.machine.is_empty() && self.outsiders.are_running(Instant::now(), IN_USE)
     }
@@ -132,14 +133,14 @@ impl Group {
         }
     }
 
-    /// Whether it has no state at all.
+    /// Whether the group has no state at all, in memory or in the registry.
     pub(crate) fn is_unused(&self) -> bool {
         !self.nodes.exist() && self.responders.is_empty() && self.machine.is_untouched()
     }
 }
 
 impl Drop for Group {
-    /// Fails accepted commits that aren't written yet: the next broker to claim the group, even this one,
+    /// Fails accepted commits that aren't written yet: the next broker to claim the group, even this broker,
     /// continues from the registry.
     fn drop(&mut self) {
         self.committed.invalidate();
@@ -166,7 +167,7 @@ impl std::ops::DerefMut for LockedGroup {
 }
 
 impl LockedGroup {
-    /// Unloads the group, because the registry may differ from it.
+    /// Unloads the group, because its state in memory may differ from the registry.
     pub(crate) fn unload(mut self) {
         *self.guard = None;
     }
@@ -177,20 +178,21 @@ pub struct Groups {
     pub store: GroupStore,
     pub metadata: Metadata,
     pub configs: CurrentConfigs,
-    /// Shared with the transaction coordinator and the delivery to share groups.
+    /// The quarantine after panics, shared with the transaction coordinator and the delivery to share groups.
     pub quarantine: Arc<Quarantine>,
-    /// The loaded groups. It is locked before `inventory`.
+    /// The loaded groups. Lock order: `slots` before `inventory`.
     pub(super) slots: Mutex<HashMap<GroupId, Slot<Group>>>,
     pub(super) inventory: Mutex<Inventory>,
     /// When the registry was last listed for the lag sampler, and the groups that had no summary.
     pub(super) listed: Mutex<(Instant, Vec<GroupId>)>,
-    /// The topics for the machines, with the view that they are from.
+    /// The cached topics for the groups' state machines, with the metadata view that they were built from.
     topics: Mutex<(Arc<View>, Arc<Topics>)>,
     pub(crate) committer: Arc<Committer>,
     pub(crate) liveness: Liveness,
     sessions: watch::Receiver<u64>,
     pub(super) timers: Timers<GroupId>,
-    /// The stored offsets of the loaded groups, and their share partitions. They are locked last.
+    /// The numbers of committed offsets and of share partitions in the loaded groups, by user. Lock order:
+    /// last.
     pub(super) loaded_offsets: Arc<Mutex<Holdings>>,
     pub(crate) loaded_shares: Arc<Mutex<Holdings>>,
     pub(super) coordinator_memory: Mutex<CoordinatorMemory>,
@@ -198,7 +200,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// A coordinator that has loaded no group yet.
+    /// Creates a group coordinator that has loaded no group yet.
     pub fn new(
         me: BrokerId,
         store: GroupStore,
@@ -242,13 +244,13 @@ impl Groups {
         self.metadata.view().group_config(id, &(self.configs)())
     }
 
-    /// The current configs and topics, for a group's machine.
+    /// The current configs and topics, as input to a group's state machine.
     pub fn config(&self, id: &GroupId) -> GroupConfig {
         let is_paused = self.metadata.view().group_paused_until(id, clock::now).is_some();
         config_of(&(self.configs)(), &self.group_config(id), self.topics(), is_paused)
     }
 
-    /// The current topics. The pointer changes only with their ids and partition counts.
+    /// The current topics. The `Arc` is replaced only when a topic's id or partition count changes.
     pub(super) fn topics(&self) -> Arc<Topics> {
         let (known, topics) = &mut *self.topics.lock();
         let view = self.metadata.view();
@@ -266,7 +268,7 @@ impl Groups {
         Arc::clone(topics)
     }
 
-    /// Reads the summary of an unloaded group, unless it is from an earlier session.
+    /// Reads the summary of an unloaded group, unless the summary is from an earlier registry session.
     pub(super) fn with_summary<T>(&self, id: &GroupId, read: impl FnOnce(&Summary) -> T) -> Option<T> {
         let session = self.session();
         self.inventory.lock().get(id).filter(|summary| summary.session == session).map(read)
@@ -294,7 +296,7 @@ impl Groups {
     }
 
     /// Locks the group, loading it if necessary. Fails as [`Groups::check_coordinator`], and with
-    /// `COORDINATOR_LOAD_IN_PROGRESS` while it is quarantined.
+    /// `COORDINATOR_LOAD_IN_PROGRESS` while the group is quarantined.
     pub(crate) async fn lock_group(&self, id: &GroupId) -> Result<LockedGroup, ErrorCode> {
         self.check_coordinator(id).await?;
         let guard = self.slot(id).lock().await;
@@ -321,16 +323,17 @@ impl Groups {
             }
 
             let connection = self.store.session().connection();
-            // Boxed, so that the future of every request doesn't carry its state.
+            // Box the claim's large future, so that it doesn't enlarge the future of every request.
             *guard = Some(Box::pin(self.claim(id, session, connection)).await?);
             if self.store.session().connection() != connection {
-                // The last read may predate our claim.
+                // After a reconnection, the claim's reads may have come from a server that hadn't applied the
+                // claim yet.
                 *guard = None;
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
             }
         }
 
-        // The group may have moved while we waited.
+        // The group may have moved to another broker while this request waited.
         if !self.coordinates(id) {
             *guard = None;
             return Err(ErrorCode::NOT_COORDINATOR);
@@ -340,7 +343,8 @@ impl Groups {
 
     /// Fences the previous coordinator and loads the group.
     async fn claim(&self, id: &GroupId, session: u64, connection: u64) -> Result<Group, ErrorCode> {
-        // Resuming only reads, and the server of another connection may lack our own last writes.
+        // Resuming an earlier claim only reads, so it needs the same connection: another coordination server
+        // may lack this broker's last writes.
         let claim = match self.with_summary(id, |summary| (summary.version, summary.connection)) {
             Some((version, known)) if known == connection => self.store.resume_group(id, version).await,
             _ => self.store.claim_group(id).await,
@@ -371,7 +375,8 @@ impl Groups {
 
         let mut is_empty_since_assumed = false;
         let (machine, head) = if let Some(mut head) = head {
-            // An imported group has no such time, and its members need one retention period to return.
+            // An imported group has no `empty_since`. Assume the present, so that its members have one
+            // retention period to return.
             if nodes.members().is_empty() {
                 is_empty_since_assumed = head.empty_since.is_none();
                 head.empty_since
@@ -407,7 +412,7 @@ impl Groups {
         })
     }
 
-    /// The state machine that a group's nodes store.
+    /// Rebuilds a group's state machine from the group's registry nodes.
     async fn restore(
         &self,
         id: &GroupId,
@@ -458,8 +463,9 @@ impl Groups {
         }
     }
 
-    /// Steps a group's machine and performs its actions in order. If a write fails, all waiting requests fail
-    /// and the group is reloaded, so no member has an assignment that the next coordinator doesn't know.
+    /// Passes an event to a group's state machine, and performs the resulting actions in order. If a write
+    /// fails, all waiting requests fail and the group is reloaded, so no member has an assignment that the
+    /// next coordinator doesn't know.
     pub(crate) async fn perform(&self, id: &GroupId, mut group: LockedGroup, event: Event) {
         let mut actions = Vec::new();
         let config = self.config(id);
@@ -488,7 +494,7 @@ impl Groups {
                 }
                 Action::Reply(request, reply) => {
                     if let Some(sender) = group.responders.remove(&request) {
-                        // The receiver may be gone.
+                        // The waiting request may have been cancelled.
                         let _ = sender.send(Ok(reply));
                     }
                 }
@@ -498,7 +504,7 @@ impl Groups {
 
     /// Deletes a group that has neither members nor commits in flight.
     pub(crate) async fn delete_locked(&self, id: &GroupId, mut group: LockedGroup) -> Result<(), ErrorCode> {
-        // Beforehand, because the request may be cancelled.
+        // Invalidate the cache before the deletion, because the request may be cancelled during the write.
         group.committed.invalidate();
         let deleted = self.store.delete_group(&mut group.nodes).await;
         self.inventory.lock().remove(id);
@@ -506,11 +512,12 @@ impl Groups {
         deleted.map_err(|error| code_of(&error))
     }
 
-    /// Deletes a group if it is quarantined, without loading it, and returns whether it did. It may have
-    /// members: they can neither leave nor expire, so the group would never become empty.
+    /// Deletes a group if it is quarantined, without loading it. Returns whether the group was deleted.
+    /// Members don't prevent the deletion: they can neither leave nor expire, so the group would never become
+    /// empty.
     pub(crate) async fn delete_if_quarantined(&self, id: &GroupId) -> Result<bool, ErrorCode> {
         self.check_coordinator(id).await?;
-        // Held to the end, so that the group isn't loaded if its quarantine ends meanwhile.
+        // Hold the lock to the end, so that the group isn't loaded if its quarantine ends meanwhile.
         let _guard = self.slot(id).lock().await;
         let subject = Subject::Group(id.clone());
         if !self.quarantine.contains(&subject, Instant::now()) {
@@ -536,7 +543,8 @@ impl Groups {
     }
 }
 
-/// The resets that the previous coordinator may have accepted under a pause: one for each stored offset.
+/// Resets are not persisted, so after taking over a paused group, assume that the previous group coordinator
+/// has reset every stored offset.
 fn assumed_resets(machine: &Machine, committed: &Committed, is_paused: bool) -> Resets {
     let mut resets = Resets::default();
     let may_be_reset = machine.may_withhold() || (is_paused && machine.is_empty());

@@ -1,5 +1,5 @@
-//! The timer of the loaded groups. It visits one shortly after each use and at its next deadline: to expire
-//! members, to load it again after a failure, or to unload it.
+//! The timer of the loaded groups. It visits a group shortly after each use and at the group's next deadline:
+//! to expire members, to reload the group after a failure, or to unload the group.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -28,20 +28,22 @@ loggos_metrics::declare! {
     GROUPS_LOADED: Gauge(Count) = "loggos_groups_loaded", "Consumer groups that this broker holds whole in memory";
 }
 
-/// Groups that are loaded or written at the same time.
+/// How many groups background work loads or writes concurrently.
 pub(super) const CONCURRENT_GROUPS: usize = 16;
 /// The backoff after a failed load.
 pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
-/// While no more groups are loaded, an empty one stays for [`KEEP_LOADED`], with its last departures.
+/// While at most this many groups are loaded, an empty group stays loaded for [`KEEP_LOADED`], which
+/// preserves the record of its last departed members.
 const FEW_GROUPS: usize = 256;
 const KEEP_LOADED: Duration = Duration::from_secs(3600);
 
-/// A rebalance that has waited this long is logged. Members learn of it by a heartbeat, every 3 s by default.
+/// A rebalance that has waited this long is logged. Members learn of a rebalance through a heartbeat, every 3
+/// s by default.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
-/// The interval at which that is repeated.
+/// How often the warning about a delayed rebalance is repeated.
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 
-/// What a visit leaves to do.
+/// What the timer must do after visiting a group.
 enum Next {
     /// Visit again after this time. With `None`, the next use of the group schedules a visit.
     Wait(Option<Duration>),
@@ -90,7 +92,8 @@ impl Groups {
         let Some(locked) = self.slots.lock().get(id).map(Slot::try_lock) else { return Next::Wait(None) };
         let Ok(mut guard) = locked else { return Next::Wait(Some(VISIT_DELAY)) };
         if !self.coordinates(id) {
-            // This fails its waiting requests, whose clients then look for the coordinator again.
+            // Dropping the group fails its waiting requests, whose clients then look for the coordinator
+            // again.
             *guard = None;
             return Next::Wait(self.release(id, &mut guard));
         }
@@ -105,7 +108,7 @@ impl Groups {
             return Next::Tick;
         }
         if !group.committed.is_idle() {
-            // The write may fail, and it changes the gauges.
+            // Visit again soon: the commit in flight may fail, and it changes the gauges.
             return Next::Wait(Some(deadline.map_or(VISIT_DELAY, |at| VISIT_DELAY.min(at - now))));
         }
 
@@ -133,7 +136,7 @@ impl Groups {
         match self.lock_group(id).await {
             Ok(group) if lacks_shares(&group) => {
                 if self.follow_topics(id, group).await == Err(ErrorCode::UNKNOWN_SERVER_ERROR) {
-                    // Otherwise a corrupt node would be claimed again and again.
+                    // Release the group, or a group with a corrupt node would be claimed again and again.
                     return self.release_failed(id);
                 }
             }
@@ -144,7 +147,8 @@ impl Groups {
             Err(ErrorCode::COORDINATOR_NOT_AVAILABLE | ErrorCode::NOT_COORDINATOR) => {
                 return Some(RETRY_BACKOFF);
             }
-            // It is quarantined. Its members and offsets expire only if it is loaded again afterwards.
+            // The group is quarantined. Keep retrying, since its members and offsets expire only once it is
+            // loaded again.
             Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) => return Some(RETRY_BACKOFF),
             Err(_) => return self.release_failed(id),
         }
@@ -161,11 +165,12 @@ impl Groups {
         if guard.is_none() { self.release(id, &mut guard) } else { Some(VISIT_DELAY) }
     }
 
-    /// Removes a locked slot from the table, and keeps a summary of its group if that is stored. Returns when
-    /// to try again if a request still uses it.
+    /// Unloads a group: removes its locked slot from the table, and keeps a summary if the group is stored.
+    /// If a request still uses the group, returns when to try again.
     fn release(&self, id: &GroupId, group: &mut SlotGuard<Group>) -> Option<Duration> {
         let summary = group.as_ref().and_then(summarize);
-        // Requests get their slots from the table, so none can get this one between the check and removal.
+        // Requests get their slots from the table, so under its lock none can get this slot between check and
+        // removal.
         let mut slots = self.slots.lock();
         if group.is_contended() || group.as_ref().is_some_and(Group::is_busy) {
             return Some(VISIT_DELAY);
@@ -173,7 +178,8 @@ impl Groups {
 
         slots.remove(id);
         let mut inventory = self.inventory.lock();
-        // Under the inventory's lock, so that the group's offsets count once at all times.
+        // Drop the group under the inventory's lock, so that its offsets are counted exactly once at all
+        // times.
         **group = None;
         match summary {
             Some(summary) => inventory.insert(id, summary),
@@ -183,7 +189,7 @@ impl Groups {
     }
 }
 
-/// Whether it is a share group whose partitions aren't counted yet.
+/// Whether the group is a share group whose share partitions aren't loaded yet.
 fn lacks_shares(group: &Group) -> bool {
     group.machine.kind() == Kind::Share && group.shares.is_none()
 }
