@@ -1,4 +1,4 @@
-//! Routes each action of the engine to its owner, and applies chosen values to the replica.
+//! Carries out the actions of the Paxos engine, and applies chosen values to this server's tree.
 
 use std::time::Instant;
 
@@ -20,7 +20,8 @@ impl Driver {
         let replica = &self.replica;
         match action {
             Action::Persist(write) => {
-                // Proposals leave first, so that the peers write in parallel.
+                // Proposals are sent before the local write, so that the peers write to their disks in
+                // parallel.
                 self.links.flush();
                 self.storage.persist(write);
             }
@@ -69,7 +70,8 @@ impl Driver {
         }
     }
 
-    /// A witness applies nothing. It takes the membership from its engine, and stores it for the next start.
+    /// A witness has no tree and applies no slots, so it takes the membership from its engine, and stores the
+    /// membership for the next start.
     fn update_witness_membership(&mut self) {
         let replica = &mut self.replica;
         if self.storage.is_stateless() && replica.config() != replica.engine.configs().latest().1 {
@@ -119,7 +121,8 @@ impl Driver {
                 self.clients.finish_reconfigs(replica);
                 self.check_removal();
             }
-            // A membership that a new leader re-proposed inside the window of another has no effect.
+            // A membership change that a new leader re-proposed before the previous change took effect is
+            // ignored, like a no-op.
             Value::Noop | Value::Config { .. } => {}
             Value::Batch(batch) => {
                 for bytes in &batch.entries {
@@ -143,7 +146,7 @@ impl Driver {
             }
         };
 
-        // First, while the tree still has the session that the entry may expire.
+        // The lock-delay must be read before the entry is applied, because an expiry removes the session.
         self.lock_delays.before_apply(&self.replica.tree, &entry.command, || self.replica.uptime());
         let applied = self.replica.tree.apply(&entry);
         self.sessions.on_applied(&self.replica, &entry.command, &applied);

@@ -1,5 +1,5 @@
-//! The ensemble's time, from surveys of the voters' wall clocks (decision 0055). Every server keeps it,
-//! so that a new leader has it at once.
+//! Keeps the ensemble's agreed time by polling the voters' wall clocks (decision 0055). Every server polls,
+//! so that a new leader knows the time at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,10 +20,11 @@ use crate::tree::Command;
 #[derive(Default)]
 pub(super) struct ClockSurvey {
     agreement: Agreement,
-    /// The membership of the latest survey.
+    /// The membership whose clocks were last polled.
     config: Arc<Config>,
     requests: JoinSet<Option<(ServerId, i64)>>,
-    /// The servers that have responded to it, which shows that their version applies [`Command::Rewind`].
+    /// The servers that responded to the last poll. A response shows that the server's version can apply
+    /// [`Command::Rewind`].
     responders: BTreeSet<ServerId>,
 }
 
@@ -42,7 +43,7 @@ impl ClockSurvey {
         self.agreement.reference().timestamp(reading(now))
     }
 
-    /// Takes the responses, and begins a survey if one is due.
+    /// Collects the peers' clock readings, and starts the next poll if it is due.
     pub fn tick(&mut self, replica: &Replica, now: Now) {
         let now = reading(now);
         let identity = replica.identity;

@@ -1,8 +1,9 @@
-//! The tree's fingerprint after each slot that is still in the log. Pure.
+//! Detects a peer with a diverged history, by keeping a fingerprint of the tree after each slot that is still
+//! in the log. Pure.
 //!
 //! A fingerprint covers the zxid, the leader's ballot, and the leader's time in milliseconds. Two histories
-//! differ in those from the slot at which they part. Every snapshot holds them, so a restart loses nothing.
-//! Equal histories that lead to different trees are left to the digests.
+//! differ in these values from the slot at which they diverge. Every snapshot holds the values, so a restart
+//! loses nothing. Equal histories that lead to different trees are detected by the digests instead.
 
 use std::collections::VecDeque;
 
@@ -27,7 +28,8 @@ impl Fingerprints {
         self.values.push_back(fingerprint(tree));
     }
 
-    /// A peer below the log's floor gets a snapshot, which replaces whatever history it had.
+    /// Drops the fingerprints of slots that have left the log. A peer that is so far behind gets a snapshot,
+    /// which replaces whatever history the peer had.
     pub fn release_below(&mut self, floor: Slot) {
         while self.first_slot < floor.raw() && self.values.len() > 1 {
             self.values.pop_front();
@@ -40,7 +42,7 @@ impl Fingerprints {
         Position { slot: self.first_slot + last as u64, fingerprint: self.values[last] }
     }
 
-    /// Whether this server is known to have had another tree at that position.
+    /// Whether this server's fingerprint for the slot of `position` is known, and differs.
     pub fn contradicts(&self, position: Position) -> bool {
         let index = position.slot.checked_sub(self.first_slot).and_then(|index| usize::try_from(index).ok());
         index.and_then(|index| self.values.get(index)).is_some_and(|own| *own != position.fingerprint)

@@ -1,4 +1,5 @@
-//! The leader's report on its members: sent by the leader, and kept by the others for health checks.
+//! The leader's periodic report on the members' health. The other servers keep the latest report for their
+//! health checks.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use crate::peer::notice::Notice;
 
 /// The interval between the leader's reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
-/// An older report says nothing about the present.
+/// A report older than this is ignored.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
 struct Received {
@@ -23,7 +24,8 @@ struct Received {
 pub(super) struct HealthReports {
     sent_at: Option<Instant>,
     received: Option<Received>,
-    /// The current leader's ballot, and its commit index when this server began to follow it.
+    /// The current leader's ballot, and the leader's commit index when this server began to follow it. This
+    /// server is in sync only after reaching that slot.
     goal: (Ballot, Slot),
 }
 
@@ -48,7 +50,8 @@ impl HealthReports {
         }
     }
 
-    /// The current leader's view, if it is known. The times include the report's age.
+    /// The members' health as the current leader sees it, if known. The report's age is added to the
+    /// durations.
     pub fn current(&self, replica: &Replica) -> Option<EnsembleHealth> {
         if replica.view.leading {
             return Some(measure(replica));
@@ -68,8 +71,8 @@ impl HealthReports {
         Some(health)
     }
 
-    /// Whether this server has caught up with a leader. Its own progress counts too, because an older version
-    /// sends no report, and the first one may be about this server's previous process.
+    /// Whether this server has caught up with a leader. The leader's report alone is not enough: an older
+    /// version sends no report, and the first report may describe this server's previous process.
     pub fn is_in_sync(&self, replica: &Replica) -> bool {
         let has_reached_goal = replica.engine.status().chosen_upto >= self.goal_slot(replica);
         // A distant learner always trails the voters, and no quorum waits for it.
@@ -85,7 +88,8 @@ impl HealthReports {
     }
 }
 
-/// The event with which the engine can continue a leader's count of silences.
+/// The event that tells the engine how long each member has been silent according to the leader, so that this
+/// server can continue the count if it becomes leader.
 pub(super) fn silences(ballot: Ballot, health: &EnsembleHealth) -> Event {
     let silence =
         |member: &MemberHealth| (ServerId::new(member.server), Duration::from_millis(member.silent_ms));

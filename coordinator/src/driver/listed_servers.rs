@@ -1,5 +1,6 @@
-//! Compares the intended ensemble, `--servers`, with the real one. A member needs that list only to find its
-//! name, so nothing else would show that a listed server has founded an ensemble of its own, or never came.
+//! Compares the intended ensemble, `--servers`, with the actual membership. A member uses that list only to
+//! find its own name, so without this check nothing would show that a listed server has founded a separate
+//! ensemble, or has never joined.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,20 +16,21 @@ use crate::peer::exchange::{Announcement, announcement_of};
 use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::send_request;
 
-/// The interval between probes of the listed servers that are no members, or silent ones.
+/// The interval between probes of listed servers that are not members, or are silent members.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// A former member that doesn't respond is probed in one round of so many. It may stay listed for years.
+/// A former member that doesn't respond is probed only once in this many rounds, because it may stay in
+/// `--servers` for years.
 const FORMER_MEMBER_ROUNDS: u64 = 30;
-/// A member that is silent for less may only be restarting.
+/// A member is probed once it has been silent for this long. A shorter silence may only be a restart.
 const SILENT_MS: u64 = 5000;
 
-/// What a probe has found at a listed name.
+/// What a probe has found at an address in `--servers`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
-    /// A server of this ensemble. It reports no id while it starts.
+    /// A server of this ensemble. A server that is still starting reports no id.
     Own(ServerId),
     OtherEnsemble,
-    /// A member that doesn't describe itself, and shares no cluster secret with this server.
+    /// A server that doesn't answer `Info` requests, and shares no cluster secret with this server.
     OtherSecret,
     /// No response, or a server that is yet to join.
     Nobody,
@@ -40,7 +42,7 @@ impl Found {
             return Self::Own(info.server);
         }
 
-        // Servers that a recovery has left behind join the new ensemble by themselves.
+        // After a recovery, the servers of the old ensemble join the new ensemble automatically.
         let is_related = own.succeeds(info.ensemble) || info.ensemble.succeeds(own);
         if info.ensemble == EnsembleId::NONE || is_related { Self::Nobody } else { Self::OtherEnsemble }
     }
@@ -59,8 +61,8 @@ impl Found {
 #[derive(Default)]
 struct Results {
     found: BTreeMap<String, Found>,
-    /// The names under which this process has known a server of this ensemble. A list may spell them unlike
-    /// the membership.
+    /// The listed names at which this process has seen a server of this ensemble. `--servers` may spell a
+    /// name differently from the membership.
     aliases: BTreeMap<String, ServerId>,
     /// The names of the founders, which have joined even if they were retired since.
     founders: BTreeSet<String>,
@@ -105,7 +107,7 @@ impl Results {
     }
 }
 
-/// Probes the listed servers. While all are members that respond, it sends nothing.
+/// Probes the servers in `--servers`. Nothing is sent while all of them are members that respond.
 pub(super) struct ListedServers {
     results: Results,
     probes: JoinSet<(String, Found)>,
@@ -136,7 +138,7 @@ impl ListedServers {
         listed.filter(|name| self.results.has_not_joined(name, replica.config())).cloned().collect()
     }
 
-    /// Takes the responses, and probes again if that is due.
+    /// Collects the probes' results, and starts the next round of probes if it is due.
     pub fn tick(&mut self, replica: &Replica, health: &HealthReports) {
         while let Some(outcome) = self.probes.try_join_next() {
             let Ok((name, found)) = outcome else { continue };

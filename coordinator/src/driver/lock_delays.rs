@@ -1,8 +1,9 @@
-//! Times lock-delays by the monotonic clock. Every server does, so that a new leader continues them. Pure.
+//! Times lock-delays by the monotonic clock. Every server runs the timers, so that a new leader can continue
+//! them. Pure.
 //!
-//! A session with a *lock-delay* leaves its ephemeral nodes *lingering* for that long after its expiry, so
-//! that its requests in flight end before another client gets its locks (Burrows 2006 §2.4). The tree knows
-//! only the wall-clock time of its entries, and a jump of that clock must not shorten the delay.
+//! When a session with a *lock-delay* expires, its ephemeral nodes *linger* for that long, so that the
+//! session's requests in flight end before another client gets its locks (Burrows 2006 §2.4). The tree knows
+//! only the wall-clock time of its entries, and a jump of the wall clock must not shorten the delay.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +36,7 @@ impl LockDelays {
 
     /// Starts the delay of a session that `command` is about to expire.
     pub fn before_apply(&mut self, tree: &Tree, command: &Command, now: impl FnOnce() -> Duration) {
-        // The tree ignores an expiry of another epoch.
+        // The tree ignores an expiry that an earlier leader proposed.
         if let Command::Expire { session, epoch } = *command
             && epoch == tree.epoch()
             && let Some((delay, paths)) = tree.lock_delay(session)
@@ -61,7 +62,7 @@ impl LockDelays {
         due.into_iter().map(|(_, path)| Command::Remove { path: path.to_string() }.encode()).collect()
     }
 
-    /// The time that the last sweep's entries must carry for the tree to accept them.
+    /// The earliest timestamp with which the tree accepts all `Remove` entries of the last sweep.
     pub const fn earliest_ms(&self) -> Option<i64> {
         self.earliest_ms
     }

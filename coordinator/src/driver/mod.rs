@@ -1,5 +1,6 @@
-//! The task that runs a server: it feeds events to the Paxos engine and routes the engine's actions to four
-//! owners. Each owner has private state, reads the [`Replica`], and names no other owner.
+//! The main loop of a coordination server. The driver feeds events to the Paxos engine, and routes the
+//! engine's actions to four components, the *owners*. Each owner has private state, reads the [`Replica`],
+//! and doesn't refer to the other owners. One iteration of the loop is a *turn*.
 //!
 //! | file | job |
 //! |---|---|
@@ -14,16 +15,16 @@
 //! | `health` | the leader's report on its members |
 //! | `listed_servers` | compares `--servers` with the members |
 //! | `network_reports` | every member's closed ports and slow lookups |
-//! | `roster`, `fingerprints` | each server's introduction, and the history that it is compared with |
+//! | `roster`, `fingerprints` | detect peers with an old copy of a directory, or a diverged history |
 //! | `peer_events` | handles what other servers send |
 //! | `actions` | routes the engine's actions, and applies chosen values |
 //! | `report`, `status` | figures for four-letter words and for operators |
 //!
-//! Nothing is applied before a majority has it on disk, and reads see applied state only, so every response
-//! survives any crash. Fed by `server` and `peer` through bounded channels.
+//! No entry is applied before a majority has it on disk, and reads see applied state only, so every response
+//! survives any crash. The modules `server` and `peer` feed the driver through bounded channels.
 //!
-//! Brokers' requests and all pings have a channel of their own, which is served first. Other clients' work
-//! gets [`TURN_TIME`] in a turn, so that no amount of it costs a session.
+//! Brokers' requests and all pings have a channel of their own, which is served first. Other clients get at
+//! most [`TURN_TIME`] per turn, so that their load can't make a session expire.
 
 mod actions;
 mod clients;
@@ -95,15 +96,15 @@ pub(crate) const PEER_EVENTS_MAX: usize = 1024;
 pub(crate) const PEER_REQUESTS_MAX: usize = 64;
 /// Capacity of the channels for the results of background work.
 const RESULTS_MAX: usize = 64;
-/// Inputs handled in one turn, before replies go out.
+/// The most client inputs that one turn of the loop handles before replies are sent.
 const TURN_INPUTS: usize = 512;
-/// After this long, a turn begins no more work for clients other than brokers.
+/// After this long, a turn of the loop starts no more work for clients other than brokers.
 const TURN_TIME: Duration = Duration::from_millis(2);
 /// Peer events handled in one turn.
 const TURN_PEER_EVENTS: usize = 256;
 /// The longest sleep of the engine's timer.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// The period of the timer whose delay measures stalls.
+/// The period of the timer that detects pauses of the process: the timer's lateness is the pause's length.
 const STALL_PROBE: Duration = Duration::from_millis(50);
 /// The period at which gauges are set and logins are checked.
 const GAUGES: Duration = Duration::from_secs(1);
@@ -122,7 +123,8 @@ pub(crate) enum Input {
     },
     /// A later frame.
     Request { connection: ConnectionId, arrival: Arrival },
-    /// A frame waits for the budget, and so do the pings behind it.
+    /// A client's request waits for the memory budget, and blocks the pings behind it, so the session must be
+    /// touched.
     Queued { connection: ConnectionId },
     /// The socket is closed.
     Closed { connection: ConnectionId },
@@ -142,10 +144,12 @@ pub(crate) struct Start {
     pub links: Links,
     pub introduction: Introduction,
     pub calls: Arc<Calls>,
-    /// Until when a lone server counts as newly founded.
+    /// Until when a lone server counts as newly founded, and so stops if a server of another ensemble
+    /// contacts it.
     pub new_until: Instant,
     pub policy_feed: PolicyFeed,
-    /// A witness's identity file. It stores the membership there, because it has no snapshots.
+    /// The identity file, if this server is a witness. A witness has no snapshots, so it stores the
+    /// membership in that file.
     pub stateless: Option<IdentityFile>,
     pub client_log: ClientLog,
 }
@@ -211,8 +215,8 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
                 stopping = Some(Instant::now());
                 driver.feed(Event::Transfer(None));
             }
-            // The engine learns of a stall before its timers fire, or it would suspect peers that it couldn't
-            // hear.
+            // The engine must learn of a process pause before its timers fire. Otherwise it would suspect
+            // peers only because it couldn't receive their messages.
             _ = stall_probes.tick() => driver.probe_stall(),
             _ = persisted.changed() => {
                 let newest = persisted.borrow_and_update().clone();
@@ -262,7 +266,7 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
         let is_behind = driver.serve_backlog(&mut backlog);
         driver.end_turn();
         if is_behind {
-            // The tasks that read the sockets may share this thread.
+            // Yield, because the tasks that read the sockets may share this thread.
             tokio::task::yield_now().await;
         }
 
@@ -322,7 +326,8 @@ impl Driver {
         self.route_client_outputs();
     }
 
-    /// One step of the engine. Steps never nest: all actions of one are performed before the next begins.
+    /// Runs one step of the engine. Steps never nest: all actions of a step are performed before the next
+    /// step begins.
     fn step(&mut self, event: Option<Event>) {
         let Some(event) = event else { return };
         if self.membership.is_retired() {
@@ -332,7 +337,8 @@ impl Driver {
         let mut actions = Actions::new();
         let mut now = clocks();
         let time_ms = self.clock_survey.timestamp_ms(now);
-        // Lock-delays end by the monotonic clock, but the tree judges a removal by its entry's time.
+        // Lock-delays end by the monotonic clock, but the tree checks a `Remove` against the entry's
+        // timestamp, so the timestamp must not precede the delay's end.
         now.wall = Timestamp::new(time_ms.max(self.lock_delays.earliest_ms().unwrap_or(time_ms)));
 
         self.replica.engine.step(now, event, &mut actions);
@@ -355,7 +361,7 @@ impl Driver {
         }
     }
 
-    /// Serves ordinary clients for the rest of the turn's time. Returns whether the time ran out.
+    /// Serves clients other than brokers for the rest of this turn's time. Returns whether the time ran out.
     fn serve_backlog(&mut self, backlog: &mut VecDeque<Input>) -> bool {
         while self.clients.has_deferred() || (self.clients.has_capacity() && !backlog.is_empty()) {
             if !self.clients.has_time() {
@@ -403,7 +409,8 @@ impl Driver {
         }
     }
 
-    /// A late timer means that the process was suspended, or waited for a processor.
+    /// Detects a pause of the process. A late timer means that the process was suspended, or waited for a
+    /// CPU.
     fn probe_stall(&mut self) {
         let late = self.stall_probed.elapsed().saturating_sub(STALL_PROBE);
         self.stall_probed = Instant::now();
@@ -465,9 +472,9 @@ impl Driver {
     }
 
     fn expire_sessions(&mut self) {
-        // While the sockets aren't read, a session's silence proves nothing.
+        // While the client sockets aren't read, a silent session may still be alive, so nothing expires.
         if self.clients.has_capacity() {
-            // Proposed at once: a later ping must be ordered after these entries.
+            // Propose the expiries at once, because a later ping must be ordered after these entries.
             let expiries = self.sessions.expire(&self.replica);
             self.feed(expiries);
         }

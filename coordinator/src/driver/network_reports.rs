@@ -16,15 +16,15 @@ use crate::peer::Links;
 use crate::peer::notice::Notice;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A server is up if it was heard this recently. An older report is dropped.
+/// A server counts as up if it was heard within this time. Older network reports are dropped.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
-/// A problem is reported once it has lasted this long while the other server was up. That is longer than
-/// [`HEARD_WITHIN`], so a server that stops or starts causes none.
+/// A problem is reported once it has lasted this long while the other server was up. This is longer than
+/// [`HEARD_WITHIN`], so that a peer's stop or start is not reported as a problem.
 const LASTING: Duration = Duration::from_secs(5);
 /// The most problems in one report.
 const PROBLEMS_MAX: usize = 8;
 
-/// A problem that is being observed.
+/// A network problem that exists now, and may not have lasted long enough to be reported.
 struct Observed {
     since: Instant,
     is_reported: bool,
@@ -35,7 +35,7 @@ pub(super) struct NetworkReports {
     sent_at: Option<Instant>,
     /// This server's problems, by kind and address.
     observed: BTreeMap<(NetworkProblemKind, String), Observed>,
-    /// Those among them that have lasted.
+    /// The problems in `observed` that have lasted long enough to be reported.
     own: Vec<NetworkProblem>,
     /// The other servers' reports, each with the time of its arrival.
     received: BTreeMap<ServerId, (Instant, Vec<NetworkProblem>)>,
@@ -52,7 +52,8 @@ impl NetworkReports {
         self.sent_at = Some(now);
         self.received.retain(|_, (at, _)| now.duration_since(*at) < HEARD_WITHIN);
 
-        // Nobody reaches a server that is down, and a container's name goes with it.
+        // A server that is down is no network problem: its ports are closed, and a stopped container's name
+        // no longer resolves.
         let is_up = |server: ServerId| {
             let member = health.and_then(|health| health.member(server.raw()));
             self.received.contains_key(&server)
@@ -67,7 +68,7 @@ impl NetworkReports {
         links.broadcast_on_both_channels(&Notice::Network { problems: self.own.clone() });
     }
 
-    /// Takes the problems that exist now, and logs each once when it has lasted.
+    /// Records the current problems, and logs each problem once, when it has lasted for `LASTING`.
     fn observe(&mut self, problems: Vec<NetworkProblem>, now: Instant) {
         let mut before = std::mem::take(&mut self.observed);
         self.own.clear();
@@ -75,7 +76,7 @@ impl NetworkReports {
         for problem in problems {
             let key = (problem.kind, problem.address.clone());
             if self.observed.contains_key(&key) {
-                // Both channels use the same port.
+                // Both channels to a peer use the same port, so the problem would be listed twice.
                 continue;
             }
 
@@ -99,7 +100,7 @@ impl NetworkReports {
         self.received.insert(from, (Instant::now(), problems));
     }
 
-    /// The problems of all servers that have any, by the id of the one that reports. `own` is this server.
+    /// The network problems of all servers, by the id of the reporting server. `own` is this server's id.
     pub fn all(&self, own: ServerId) -> BTreeMap<u16, Vec<NetworkProblem>> {
         let others = self.received.iter().map(|(server, (_, problems))| (*server, problems));
         let reports = others.chain([(own, &self.own)]).filter(|(_, problems)| !problems.is_empty());

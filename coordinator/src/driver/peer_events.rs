@@ -1,12 +1,12 @@
-//! Handles what other servers send, and ends a member that proves unusable (decision 0071).
+//! Handles what other servers send, and stops this server if its data proves unusable (decision 0071).
 //!
-//! Each connection begins with an introduction, from which the roster finds two conflicts: an *old copy* of a
-//! directory may have forgotten its votes, and a *diverged* server has applied another history. Their
-//! messages are dropped, which Paxos always allows, and a *refusal* tells them why. It names one process by
-//! its random `boot` number.
+//! Each connection begins with an introduction, from which the roster detects two conflicts: a server on an
+//! *old copy* of a directory may have forgotten its votes, and a *diverged* server has applied another
+//! history. The messages of such a server are dropped, which Paxos always allows, and a *refusal* tells the
+//! server why. A refusal names one process by its random `boot` number.
 //!
-//! Ending as unusable deletes nothing. The server joins under a new id, and sets its files aside only after
-//! that, when its admission has shown that a majority lives without it.
+//! Stopping as unusable deletes nothing. The server joins again under a new id, and sets its old files aside
+//! only afterwards, when its admission has shown that a majority runs without it.
 
 use std::time::Instant;
 
@@ -79,11 +79,13 @@ impl Driver {
 
     fn on_refusal(&mut self, from: ServerId, boot: u64, conflict: Conflict) {
         if boot != self.membership.boot() {
-            // The sender has met a copy of this server, and must learn that the original still runs.
+            // The refusal is for another process, a copy of this server. Tell the sender that the original
+            // still runs.
             self.links.introduce_again(from);
             return;
         }
-        // If the sender is an old copy, this server may be the last one with acknowledged writes.
+        // Ignore a refusal from a server on an old copy: this server may be the last with acknowledged
+        // writes.
         if self.roster.conflict_with(from) == Some(Conflict::OldCopy) {
             return;
         }
@@ -91,7 +93,8 @@ impl Driver {
         let has_other_leader = self.replica.leaderless.is_none() && self.replica.view.leader != from;
         match conflict {
             Conflict::OldCopy => self.fail_as_unusable(UnusableCause::OldCopy),
-            // The sender may be a former leader whose clock stood still, and not the majority's.
+            // The sender may be a deposed leader whose clock stood still, and so may not speak for the
+            // majority.
             Conflict::Diverged if has_other_leader => {}
             Conflict::Diverged => self.fail_as_unusable(UnusableCause::Diverged),
         }
@@ -127,7 +130,8 @@ impl Driver {
         }
     }
 
-    /// Refuses the members that are in conflict with this one, and has outdated records changed.
+    /// Sends refusals to the members that are in conflict with this server. On the leader, also proposes
+    /// updates of outdated member records.
     pub(super) fn tick_roster(&mut self) {
         self.fingerprints.release_below(self.replica.engine.status().floor);
         self.publish_position();
@@ -136,13 +140,14 @@ impl Driver {
 
         let replica = &self.replica;
         for (server, (process, conflict)) in self.roster.conflicts() {
-            // A copy must not take the link from its running original.
+            // Switch to the conflicting process's address only if the original process is no longer
+            // connected.
             if !self.links.is_connected(server) && replica.config().member(server).is_some() {
                 self.links.on_address(server, process.address.clone());
             }
 
             let may_refuse = match conflict {
-                // Of two histories, only a majority can say which one holds.
+                // Only the leader of a majority can say which of two histories is right.
                 Conflict::Diverged => replica.leads_majority(),
                 Conflict::OldCopy => replica.leaderless.is_none() && replica.view.leader != server,
             };
@@ -175,7 +180,7 @@ impl Driver {
         self.roster.compare(&self.fingerprints, highest);
     }
 
-    /// Ends a sole voter whose callers show that its real ensemble runs elsewhere.
+    /// Stops a sole voter if incoming peer connections show that its real ensemble runs elsewhere.
     pub(super) fn check_calls(&mut self) {
         // Only a leader is sure to have applied every membership that it has voted for.
         if !self.replica.view.leading {
@@ -185,8 +190,9 @@ impl Driver {
         for call in self.calls.take() {
             let own = self.replica.identity;
 
-            // A member that has lost its disk may have founded an ensemble by mistake. Only a new one stops
-            // for another ensemble's call, so that no stray caller ends an established server.
+            // A member that has lost its disk may have founded a new ensemble by mistake. Only a newly
+            // founded server stops when another ensemble connects, so that a misdirected peer can't stop an
+            // established server.
             let is_new = self.replica.config().was_always_alone() && Instant::now() < self.new_until;
             if is_new && call.hello.ensemble != own.ensemble {
                 tracing::error!(caller = %call.from.ip(), cell = %call.hello.ensemble, "a server of another coordinator calls");

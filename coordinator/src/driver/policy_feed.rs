@@ -9,7 +9,7 @@ use super::replica::Replica;
 use crate::paxos::membership::Config;
 use crate::peer::exchange::{SecretExchange, ServerList};
 
-/// Holds what was last passed to the exchange.
+/// Remembers the membership and the policy version that were last passed to the secret exchange.
 pub(crate) struct PolicyFeed {
     exchange: Arc<SecretExchange>,
     config: Arc<Config>,
@@ -24,7 +24,7 @@ impl PolicyFeed {
     }
 
     pub fn tick(&mut self, replica: &Replica) {
-        // Before the log is replayed, a server that others have joined seems to be alone.
+        // Until the log is replayed, a founder that others have joined still seems to be the only member.
         let is_known = replica.config().members.len() > 1 || replica.view.leading;
         if is_known && !Arc::ptr_eq(&self.config, replica.config()) {
             self.config = Arc::clone(replica.config());

@@ -19,7 +19,7 @@ const ISOLATED_AFTER: Duration = Duration::from_secs(3);
 /// A client's `reconfig` is abandoned after this long, with an unknown outcome.
 pub(super) const RECONFIG_DEADLINE: Duration = Duration::from_secs(40);
 
-/// The state that all owners read.
+/// This server's Paxos engine, tree and membership: the state that all components of the driver read.
 pub(crate) struct Replica {
     pub options: CoordinatorOptions,
     pub trust: Trust,
@@ -35,7 +35,7 @@ pub(crate) struct Replica {
     started: Instant,
 }
 
-/// The state machines as a start has restored them.
+/// The tree and the membership history, as restored from a snapshot at startup.
 pub(crate) struct Restored {
     pub tree: Tree,
     pub applied: Slot,
@@ -75,7 +75,7 @@ impl Replica {
         self.configs.latest().1
     }
 
-    /// The version by which clients know the membership.
+    /// The membership's version as ZooKeeper clients see it: the mzxid of `/zookeeper/config`.
     pub fn config_version(&self) -> Zxid {
         self.tree.stat(CONFIG).map_or_else(|| Zxid::new(0), |stat| stat.mzxid)
     }
@@ -84,21 +84,22 @@ impl Replica {
         self.config().member(self.view.leader)
     }
 
-    /// Whether this server leads and hears a majority, without which a session's silence proves nothing. On a
-    /// slow link the lease ends before it is confirmed, hence the round trip.
+    /// Whether this server leads and still hears from a majority. Without a majority, a silent session may
+    /// still be alive. On a slow link a lease ends before its renewal is confirmed, so a round trip is added.
     pub fn leads_majority(&self) -> bool {
         let until = self.engine.lease_until().map(|until| until.after(self.engine.round_trip()));
         self.view.leading && until.is_some_and(|until| until > clocks().at)
     }
 
-    /// The timeout that a session has declared, or else the negotiated one; `None` if the session is gone.
+    /// The session's effective timeout: the value that the client has declared in the tree, or else the
+    /// negotiated value. `None` if the session has ended.
     pub fn session_timeout(&self, session: SessionId) -> Option<Duration> {
         let negotiated = Duration::from_millis(self.tree.session_timeout_ms(session)?.into());
         let declared = self.tree.declared_timeout_ms(session).map(Duration::from_millis);
         Some(declared.map_or(negotiated, |declared| declared.max(self.options.session_min).min(negotiated)))
     }
 
-    /// The rest of the lease; `None` unless this server leads.
+    /// The remaining time of the leader's lease; `None` unless this server leads.
     pub fn lease_left(&self) -> Option<Duration> {
         self.engine.lease_until().map(|until| until.since(clocks().at))
     }

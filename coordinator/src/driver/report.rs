@@ -1,4 +1,4 @@
-//! Collects the figures for four-letter words and gauges from the replica and the owners.
+//! Collects the figures for four-letter words and gauges from the replica and the driver's components.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -161,7 +161,8 @@ fn settings(replica: &Replica) -> Vec<(&'static str, String)> {
     if let Some(own) = own
         && replica.config().members.len() > 1
     {
-        // The lease is how long followers wait for a leader, and a leader for them.
+        // ZooKeeper's `initLimit` and `syncLimit` correspond to the lease: how long followers and their
+        // leader wait for each other.
         let limit = options.lease.as_millis().div_ceil(tick.as_millis()).to_string();
         let port = address::split(&own.peer).map(|(_, port)| port.to_string());
         settings.extend([

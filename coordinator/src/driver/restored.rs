@@ -23,8 +23,8 @@ impl Restored {
     ) -> Result<Self, LedgerError> {
         let Some(snapshot) = snapshot else {
             let mut tree = Tree::default();
-            // Every server replays the log from the same first tree, so even one that joined later begins
-            // with the founders' membership there.
+            // Every server must replay the log from the same initial tree, so even a server that joined later
+            // starts with the founders' membership in `/zookeeper/config`.
             if identity.entry.role(identity.server).is_none_or(Role::holds_state) {
                 tree.set_initial_config(config_text(&identity.founding, Zxid::new(0)));
             }

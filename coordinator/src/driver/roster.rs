@@ -1,8 +1,8 @@
-//! What each server has said of itself, and what follows from it: whether its messages may reach the engine,
-//! and whether its record in the membership is outdated. Pure.
+//! Tracks the introduction that each server sends when it connects. From the introductions follows whether a
+//! server's messages may reach the engine, and whether its record in the membership is outdated. Pure.
 //!
 //! Two servers in [`Conflict`] drop each other's messages, which Paxos always allows. So only servers with
-//! one history can form a majority, whose leader then refuses the rest.
+//! the same history can form a majority, whose leader then refuses the other servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,21 +13,24 @@ use crate::peer::notice::{Conflict, Introduction};
 
 #[derive(Default)]
 struct Entry {
-    /// The latest process that was no old copy.
+    /// The introduction of the server's latest process that did not run on an old copy of its directory.
     introduction: Introduction,
-    /// The longest prefix that it has reported as stored.
+    /// The highest slot up to which the server has reported its log as stored.
     stored_slot: u64,
-    /// A later process that runs on an old copy. The original may still run beside it.
+    /// The introduction of a later process that runs on an old copy of the directory. The original process
+    /// may still be running too.
     old_copy: Option<Introduction>,
-    /// Whether this server has had another tree at its position.
+    /// Whether the server's fingerprint differs from this server's at the same slot.
     differs: bool,
-    /// Whether its position is beyond all that this leader has proposed. That counts only during the lease.
+    /// Whether the server claims a slot beyond all that this leader has proposed. Only set while this leader
+    /// holds its lease.
     is_ahead: bool,
 }
 
 impl Entry {
-    /// A directory counts its starts, and never stores less than it has reported. Restarts raise the count of
-    /// an old copy too, so after one was seen only a longer prefix proves another directory.
+    /// Whether `new` comes from an old copy of the directory. A genuine directory's incarnation rises with
+    /// each start, and its stored prefix never shrinks. Restarts raise an old copy's incarnation too, so once
+    /// a copy was seen, only a longer stored prefix than the copy's proves a different directory.
     fn is_old_copy(&self, new: &Introduction) -> bool {
         new.incarnation <= self.introduction.incarnation
             || new.stored_slot.is_some_and(|slot| slot < self.stored_slot)
@@ -38,7 +41,7 @@ impl Entry {
         self.differs || self.is_ahead
     }
 
-    /// The process that is in conflict with this server, and why.
+    /// The server's process that is in conflict with this server, if any, and the kind of conflict.
     fn conflict(&self) -> Option<(&Introduction, Conflict)> {
         match &self.old_copy {
             Some(copy) => Some((copy, Conflict::OldCopy)),
@@ -47,7 +50,7 @@ impl Entry {
     }
 }
 
-/// The introductions of this server and its peers. Released versions send none.
+/// The introductions of this server and its peers. Peers of older versions send none.
 #[derive(Default)]
 pub(super) struct Roster {
     entries: BTreeMap<ServerId, Entry>,
@@ -56,8 +59,8 @@ pub(super) struct Roster {
 impl Roster {
     pub fn introduce(&mut self, server: ServerId, introduction: Introduction) {
         let entry = self.entries.entry(server).or_default();
-        // `boot` identifies a process. The original still runs, so a copy seen meanwhile must not shut it
-        // out.
+        // An equal `boot` means that the original process still runs, so forget any copy that was seen
+        // meanwhile.
         if entry.introduction.boot == introduction.boot {
             entry.old_copy = None;
             entry.introduction = introduction;
@@ -114,28 +117,30 @@ impl Roster {
         self.entries.iter().filter_map(|(server, entry)| Some((*server, entry.conflict()?)))
     }
 
-    /// Drops the entries of removed servers, except those that must stay shut out.
+    /// Drops the entries of removed servers, except for servers in conflict, whose messages must still be
+    /// dropped.
     pub fn forget_removed(&mut self, config: &Config) {
         self.entries.retain(|server, entry| !config.has_removed(*server) || entry.conflict().is_some());
     }
 
-    /// The change with which a leader brings the membership up to date. The members in `responding` have
-    /// received its heartbeats, which proves that their addresses work.
+    /// The next change that a leader should propose to bring the membership up to date. The members in
+    /// `responding` have acknowledged the leader's heartbeats, which proves that their addresses work.
     pub fn due_change(&self, config: &Config, responding: &BTreeSet<ServerId>) -> Option<Change> {
         config.members.iter().find_map(|member| {
             let mut namesakes = config.members.iter().filter(|other| other.peer == member.peer);
             if !responding.contains(&member.id) {
-                // It has no vote to lose, and its name now leads to a later server.
+                // A silent non-voter can be removed safely once a newer member has taken over its address.
                 let is_succeeded = !member.role.votes() && namesakes.any(|other| other.id > member.id);
                 return is_succeeded.then(|| Change::Remove([member.id].into()));
             }
 
-            // A replacement keeps its predecessor's name until that is gone.
+            // A replacement stays registered under its predecessor's name until the predecessor is removed.
             if !member.role.votes() && namesakes.any(|other| other.id < member.id) {
                 return None;
             }
             let current = self.entries.get(&member.id)?.introduction.applied_to(member)?;
-            // Peers learn the bulk port from each handshake, so it alone is not worth a change.
+            // Peers learn the bulk port from each handshake, so a new bulk port alone needs no membership
+            // change.
             let is_outdated = Member { bulk_port: member.bulk_port, ..current.clone() } != *member;
             is_outdated.then_some(Change::Update { member: current })
         })

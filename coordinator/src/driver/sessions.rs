@@ -1,11 +1,12 @@
-//! Keep-alives ("touches"), and the expiry of sessions and nodes.
+//! Keeps sessions alive by *touches*, and expires sessions, containers and TTL nodes.
 //!
-//! Only the leader expires a session, and only while it hears a majority. Other servers collect the sessions
-//! that they hear from and report them in batches. A ping gets its response when the leader has registered
-//! its batch, on the leader too, so a response guarantees the session a full timeout.
+//! Only the leader expires a session, and only while it hears from a majority. The other servers collect the
+//! sessions that they hear from, and report them to the leader in batches. A ping gets its response only when
+//! the leader has registered the ping's batch, also for the leader's own clients. So a response guarantees
+//! the session a full timeout.
 //!
-//! Sessions that are due together expire in small batches, one after the other, so that writes get in
-//! between.
+//! Sessions that are due together expire in small batches, one after the other, so that clients' writes get
+//! in between.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ use crate::session_expiry::SessionExpiry;
 use crate::tree::{Applied, Command};
 use crate::watches::ConnectionId;
 
-/// The shortest time between two batches. It bounds the cost of many idle sessions.
+/// The shortest time between two batches of touches. This bounds the cost of many idle sessions.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// An expiry that isn't applied within this time is proposed again.
 const EXPIRE_AGAIN: Duration = Duration::from_secs(1);
@@ -33,22 +34,24 @@ const OUTAGE_GRACE_MAX: Duration = Duration::from_secs(3);
 /// The most nodes that one sweep removes.
 const SWEEP_NODES: usize = 10_000;
 
-/// A ping that waits for the leader to register its batch.
+/// A ping whose response waits until the leader has registered batch number `batch` of the touches.
 pub(super) struct Ping {
     batch: u64,
     pub connection: ConnectionId,
     pub at: Instant,
 }
 
-/// The owner of session liveness.
+/// Tracks which sessions are alive: sends touches to the leader, and expires sessions while this server
+/// leads.
 #[derive(Default)]
 pub(super) struct Sessions {
-    /// Deadlines; empty unless this server leads.
+    /// The sessions' deadlines; empty unless this server leads.
     expiry: SessionExpiry,
-    /// In mode `required`, the sessions that were last extended by a move, which needs no login. That counts
-    /// only once.
+    /// In mode `required`, the sessions whose last extension came from a reconnect. A reconnect needs no
+    /// login, so it extends a session only once until the next touch.
     moved: BTreeSet<SessionId>,
-    /// The last session of the latest batch of expiries.
+    /// The last session in the latest batch of expiries. Once that session has ended, the whole batch is
+    /// applied.
     last_expiring: Option<SessionId>,
     batches: TouchBatches,
     batch_sent: Option<Instant>,
@@ -57,12 +60,13 @@ pub(super) struct Sessions {
     former_leader: ServerId,
     /// The length of the last period without a leader.
     outage: Duration,
-    /// The uptime at the last search for unused nodes.
+    /// The uptime at the last search for unused containers and TTL nodes.
     swept: Duration,
 }
 
 impl Sessions {
-    /// A client of this server sent a request.
+    /// Extends a session whose client has sent a request: directly on the leader, otherwise with the next
+    /// batch.
     pub fn touch(&mut self, replica: &Replica, session: SessionId) {
         if replica.view.leading {
             self.moved.remove(&session);
@@ -72,13 +76,14 @@ impl Sessions {
         }
     }
 
-    /// A ping waits for the next batch, even if its session was in the last one.
+    /// Queues a ping until the leader has registered the next batch, even if the session was in the last
+    /// batch.
     pub fn ping(&mut self, connection: ConnectionId, session: SessionId, at: Instant) {
         let batch = self.batches.touch([session]);
         self.pings.push_back(Ping { batch, connection, at });
     }
 
-    /// The time until the next batch is due.
+    /// The time until the next batch of touches is due.
     pub fn touches_due(&self) -> Duration {
         match self.batch_sent {
             _ if !self.batches.is_due() => Duration::MAX,
@@ -87,7 +92,7 @@ impl Sessions {
         }
     }
 
-    /// The next batch, if it is due.
+    /// The event that sends the next batch of touches to the leader, if a batch is due.
     pub fn take_touches(&mut self) -> Option<Event> {
         if !self.touches_due().is_zero() {
             return None;
@@ -108,7 +113,7 @@ impl Sessions {
         std::iter::from_fn(move || self.pings.pop_front_if(|ping| ping.batch <= batch))
     }
 
-    /// This server leads, and has received a batch.
+    /// On the leader, extends the sessions in a received batch of touches.
     pub fn on_touched(&mut self, replica: &Replica, mut payload: &[u8]) {
         let now = replica.uptime();
         while let Ok(session) = payload.try_get_i64() {
@@ -117,7 +122,7 @@ impl Sessions {
         }
     }
 
-    /// Follows the sessions that a command has created, moved or ended.
+    /// Updates the deadlines of the sessions that a command has created, moved or ended.
     pub fn on_applied(&mut self, replica: &Replica, command: &Command, applied: &Applied) {
         if replica.view.leading
             && !applied.skipped
@@ -163,13 +168,14 @@ impl Sessions {
         self.former_leader = server;
     }
 
-    /// A new leader gives every session a full timeout, because it couldn't hear them before. It adds the
-    /// time that their touches travel, and more after an outage, from which links and clients return one by
-    /// one.
+    /// Gives every session a full timeout, because a new leader hasn't seen the earlier touches. Two round
+    /// trips are added for the touches to arrive, and more after an outage, from which links and clients
+    /// return gradually.
     ///
-    /// A client inside the process of a former leader that fell silent gets less. Its last `sync` needed a
-    /// majority, and the majority that elected this server hasn't responded to that leader for a whole lease.
-    /// The client relies on a `sync` for three quarters of its timeout only (see `tree/setting`).
+    /// A client inside the process of a former leader that fell silent gets less time. That is safe: the
+    /// client's last `sync` needed a majority, and the majority that elected this server hasn't responded to
+    /// the former leader for a whole lease. The client relies on a `sync` for only three quarters of its
+    /// timeout (see `tree/setting`).
     pub fn on_elected(&mut self, replica: &Replica) {
         self.expiry = SessionExpiry::default();
         let now = replica.uptime();
@@ -189,7 +195,8 @@ impl Sessions {
         }
     }
 
-    /// The next leader must hear of all sessions that are connected here.
+    /// Drops the deadlines, and touches all sessions that are connected here, so that the next leader hears
+    /// of them.
     pub fn on_step_down(&mut self, connected: impl Iterator<Item = SessionId>) {
         self.expiry = SessionExpiry::default();
         self.moved.clear();
@@ -201,10 +208,11 @@ impl Sessions {
         self.last_expiring.is_some_and(|session| replica.tree.session_timeout_ms(session).is_none())
     }
 
-    /// The proposal that ends the next batch of sessions whose deadlines have passed.
+    /// The proposal that expires the next batch of sessions whose deadlines have passed.
     ///
-    /// An expiry deletes ephemeral nodes, so each entry names this leader's epoch. If it is chosen after the
-    /// `LeaderStart` of a successor, which gives the session a new timeout, the tree ignores it.
+    /// An expiry deletes ephemeral nodes, so each entry names this leader's epoch. The tree ignores an entry
+    /// that is chosen after the `LeaderStart` of a successor, because the successor gives the session a new
+    /// timeout.
     pub fn expire(&mut self, replica: &Replica) -> Option<Event> {
         self.last_expiring = None;
         if !replica.leads_majority() {
@@ -229,9 +237,10 @@ impl Sessions {
         (!entries.is_empty()).then_some(Event::Propose(entries))
     }
 
-    /// Entries that remove unused containers and TTL nodes. Without an agreed time, none goes for its age.
+    /// Entries that remove unused containers and TTL nodes. Without an agreed `time_ms`, no node is removed
+    /// because of its age.
     ///
-    /// The tree checks each node again when it applies the entry, so one that is used meanwhile stays.
+    /// The tree checks each node again when it applies the entry, so a node that is used meanwhile stays.
     pub fn sweep(&mut self, replica: &Replica, time_ms: Option<i64>) -> Vec<Bytes> {
         if !replica.leads_majority()
             || replica.uptime().saturating_sub(self.swept) < replica.options.unused_check

@@ -24,9 +24,10 @@ pub struct MemberStatus {
     pub client: String,
     /// The member's zone, or empty.
     pub zone: String,
-    /// The id of the broker that last ran under its name.
+    /// The id of the broker that last ran under this member's peer address.
     pub broker: Option<i32>,
-    /// Whether an operator has removed its former id, so that it gets no vote by itself.
+    /// Whether an operator has removed this server under a former id, so that it isn't promoted
+    /// automatically.
     pub dismissed: bool,
 }
 
@@ -53,7 +54,7 @@ pub struct EnsembleStatus {
     pub leader_client: String,
     /// The leader's ballot, as round and owner.
     pub ballot: String,
-    /// The rest of this server's lease; 0 if it doesn't lead.
+    /// The remaining time of this server's leader lease; 0 if this server doesn't lead.
     pub lease_left_ms: u64,
     /// The round trip by which this server stretches its timeouts; 0 on a fast network.
     pub round_trip_ms: u64,
@@ -65,27 +66,28 @@ pub struct EnsembleStatus {
     pub zxid: i64,
     /// Whether votes may have been lost on this disk, and are not yet restored from the other servers.
     pub uncertain: bool,
-    /// The votes held for open slots. A witness accumulates them while a full voter is away.
+    /// The number of votes held for slots that aren't released yet. A witness accumulates votes while a full
+    /// voter is down.
     pub votes_kept: usize,
     pub connections: usize,
     /// Sessions of the whole ensemble.
     pub sessions: usize,
     /// All members, ordered by id.
     pub members: Vec<MemberStatus>,
-    /// Whether a change of members is in progress, so that the previous voters' majority is still needed. A
-    /// witness can't tell.
+    /// Whether a membership change is in progress, so that a majority of the previous voters is still needed.
+    /// A witness doesn't know this.
     pub reconfiguring: bool,
     /// Whether this server has a leader, and has caught up with it.
     pub in_sync: bool,
-    /// The leader's view of the members; `None` without a leader, or under one of an older version.
+    /// The leader's view of the members; `None` without a leader, or if the leader's version sends no report.
     pub health: Option<EnsembleHealth>,
     /// The entries of this server's `--servers` that belong to another ensemble.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub in_other_ensembles: Vec<String>,
-    /// The other entries that have not joined.
+    /// The entries of `--servers` that have not joined any ensemble.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_joined: Vec<String>,
-    /// The closed ports and slow lookups that members report, by the id of the one that reports.
+    /// The closed ports and slow DNS lookups that members report, by the id of the reporting member.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub network_problems: BTreeMap<u16, Vec<NetworkProblem>>,
 }
@@ -142,7 +144,7 @@ impl Driver {
             connections: self.clients.count(),
             sessions: replica.tree.session_count(),
             members: replica.config().members.iter().map(member).collect(),
-            // Only its retirement shows a removed server that the others have a leader without it.
+            // For a removed server, the change is complete only once a peer has shown a leader without it.
             reconfiguring: !self.membership.is_retired()
                 && (self.membership.is_removed()
                     || (!self.storage.is_stateless() && replica.engine.is_changing())),

@@ -35,14 +35,15 @@ const SCRUB_BYTES_PER_SECOND: u64 = 4 << 20;
 /// Trees with more nodes than this are digested less often than configured, so that the work per slot is
 /// constant.
 const DIGEST_NODES: usize = 1 << 16;
-/// How often the ledger's reserve is looked at, while votes are written or it is not whole.
+/// How often the ledger's reserved disk space is checked, while votes are being written or the reserve is
+/// incomplete.
 const RESERVE_INTERVAL: Duration = Duration::from_secs(2);
-/// About what a snapshot takes for a node beside its data.
+/// The approximate size of a node in a snapshot, excluding its path and data.
 const NODE_BYTES: usize = 128;
-/// How long a full disk's ledger is left alone after a snapshot has failed.
+/// After a snapshot has failed, a full disk's ledger isn't rewritten for this long.
 const REWRITE_BACKOFF: Duration = Duration::from_secs(5);
 
-/// How long an unusable member waits for its background work, and the interval at which it looks.
+/// How long an unusable member waits for its background writes to end, and how often it checks.
 const WRITERS_DEADLINE: Duration = Duration::from_secs(60);
 const WRITERS_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -54,41 +55,42 @@ pub(super) enum Completion {
     Chunk(Envelope),
     /// A peer's snapshot is complete.
     Received(Slot, Snapshot),
-    /// Promise and snapshots were scrubbed, with these errors.
+    /// The promise file and the snapshots were scrubbed, with these errors.
     Scrubbed(Vec<LedgerError>),
     /// A part of the votes was scrubbed.
     VotesScrubbed(Result<VotesScrubbed, LedgerError>),
     Digest(Digest),
-    /// The reserve was refilled as far as the disk allows.
+    /// The ledger's reserved disk space was refilled as far as the disk allows.
     ReserveKept {
         is_whole: bool,
     },
     LastMembershipStored,
-    /// The driver continues the panic, because it would wait for the result for ever.
+    /// The work panicked. The driver resumes the panic, since it would otherwise wait forever for the result.
     Panicked(Box<dyn Any + Send>),
 }
 
 /// The progress of a scrub over the votes.
 enum Scrub {
     Idle,
-    /// The time and the start of the next read.
+    /// When the next read is due, and the journal position at which it starts.
     Waiting(Instant, Option<JournalPosition>),
     Reading,
 }
 
-/// The engine writes its state again from memory, so that all older votes can be deleted.
+/// A rewrite of the ledger: the engine writes its state again from memory, so that all older votes can be
+/// deleted.
 #[derive(Clone, Copy)]
 struct Rewrite {
-    /// The end of the votes when it began.
+    /// The end of the vote journal when the rewrite began.
     before: JournalPosition,
-    /// Whether it repairs corruption. Otherwise it lets a full disk's files of votes be reused.
+    /// Whether the rewrite repairs corruption. Otherwise it frees a full disk's vote files for reuse.
     repairs: bool,
 }
 
 /// Publishes the newest durable ticket, which covers all earlier ones. A failure is final.
 type Durable = watch::Sender<Result<Ticket, LedgerError>>;
 
-/// The owner of the data directory.
+/// Performs the driver's I/O on the data directory.
 pub(super) struct Storage {
     ledger: Arc<Ledger>,
     /// The file in which a witness stores the membership; `None` on a full server.
@@ -96,22 +98,22 @@ pub(super) struct Storage {
     durable: Durable,
     metrics: metrics::Groups,
     completions: mpsc::Sender<Completion>,
-    /// A received snapshot, until the engine has it installed.
+    /// A snapshot received from a peer, kept until the engine asks for its installation.
     received: Option<(Slot, ConfigHistory, Tree)>,
     scrub: Scrub,
     scrub_started: Instant,
     rewrite: Option<Rewrite>,
     snapshot_failed_at: Option<Instant>,
-    /// When the reserve is next looked at; `None` while that runs.
+    /// When the reserved disk space is next checked; `None` while a check runs.
     reserve_due: Option<Instant>,
-    /// The end of the votes when the reserve was last found whole.
+    /// The end of the vote journal when the reserved disk space was last found complete.
     reserve_whole_at: Option<JournalPosition>,
-    /// What was last handed to the file `members`, and whether that write is still running.
+    /// The membership that was last written to the file `members`, and whether that write is still running.
     last_membership: Arc<Config>,
     stores_last_membership: bool,
     digesting: bool,
-    /// The newest state that waits for a digest. It replaces older ones, so that all servers reach the same
-    /// slot.
+    /// The newest tree that waits for a digest. A newer tree replaces a waiting tree, so that all servers end
+    /// up digesting the same slot.
     to_digest: Option<(Slot, Tree)>,
 }
 
@@ -186,7 +188,7 @@ impl Storage {
         });
     }
 
-    /// Keeps the file current by which this server finds its ensemble if its ledger becomes unusable.
+    /// Updates the file `members`, by which this server finds its ensemble if its ledger becomes unusable.
     pub fn store_last_membership(&mut self, replica: &Replica) {
         let own = replica.identity;
         let is_new = !Arc::ptr_eq(&self.last_membership, replica.config());
@@ -259,13 +261,14 @@ impl Storage {
         self.received.take_if(|received| received.0 == slot).map(|(_, configs, tree)| (configs, tree))
     }
 
-    /// Starts the upkeep that is due, and returns the event that the engine needs for it.
+    /// Starts the scrubbing and disk maintenance that is due. Returns the event to feed to the engine, if
+    /// any.
     pub fn tick(&mut self, replica: &Replica) -> Option<Event> {
         self.scrub_if_due(replica);
         self.keep_reserve_if_due(&replica.tree);
 
-        // Ordinary snapshots release votes only after many files, and a full disk has no space for those. A
-        // witness releases its votes all the time.
+        // On a full disk, rewrite the ledger now: ordinary snapshots release votes only after many more
+        // files. A witness needs no rewrite, because it releases its votes continuously.
         let backs_off = self.snapshot_failed_at.is_some_and(|at| at.elapsed() < REWRITE_BACKOFF);
         if self.rewrite.is_none() && !backs_off && !self.is_stateless() && self.ledger.take_lack_of_space() {
             return Some(self.start_rewrite(false));
@@ -331,8 +334,8 @@ impl Storage {
 
     /// Digests the tree if the servers compare their states at the slot just applied.
     pub fn digest_if_due(&mut self, replica: &Replica) {
-        // Equal trees choose equal slots. As a power of two, the factor leaves unequal trees common slots
-        // too.
+        // Larger trees are digested less often. The factor is a power of two, so that even servers whose
+        // trees differ in size digest some common slots.
         let rarer = (replica.tree.node_count() / DIGEST_NODES + 1).next_power_of_two() as u64;
         if replica.applied.raw().is_multiple_of(replica.options.digest_slots.saturating_mul(rarer)) {
             self.to_digest = Some((replica.applied, replica.tree.clone()));
@@ -340,7 +343,7 @@ impl Storage {
         }
     }
 
-    /// Handles a result, and returns the event that the engine needs for it.
+    /// Handles the result of background work. Returns the event to feed to the engine, if any.
     pub fn on_completion(
         &mut self,
         replica: &Replica,
@@ -350,7 +353,8 @@ impl Storage {
         match completion {
             Completion::Event(event) => {
                 if matches!(event, Event::SnapshotNotStored { .. }) {
-                    // The next lack of space starts over. A repair ends with the next ordinary snapshot.
+                    // A rewrite for disk space is abandoned, and restarts when space runs out again. A repair
+                    // stays pending, and ends with the next ordinary snapshot.
                     self.rewrite.take_if(|rewrite| !rewrite.repairs);
                     self.snapshot_failed_at = Some(Instant::now());
                 }
@@ -456,8 +460,8 @@ impl Storage {
         Some(self.start_rewrite(true))
     }
 
-    /// The caller feeds the event at once. That restarts a rewrite in progress, whose end would otherwise
-    /// delete votes that it has not rewritten.
+    /// Starts a rewrite of the ledger. The caller must feed the event at once: the event restarts any rewrite
+    /// in progress, whose completion would otherwise delete votes that it has not rewritten.
     fn start_rewrite(&mut self, repairs: bool) -> Event {
         self.rewrite = Some(Rewrite { before: self.ledger.durable_end(), repairs });
         Event::CorruptionFound

@@ -1,7 +1,7 @@
-//! The sessions that this server has heard from, in numbered batches for the leader. Pure.
+//! Collects the sessions that this server has heard from, in numbered batches for the leader. Pure.
 //!
-//! A batch replaces the one before it, so it repeats all that is not registered. A registration waits for
-//! earlier writes, which may take longer than a session's timeout.
+//! Each batch replaces the previous batch, so it repeats all sessions that the leader hasn't registered yet.
+//! A registration waits for earlier writes, which may take longer than a session's timeout.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use loggos_protocol::ids::SessionId;
 
 #[derive(Default)]
 pub(super) struct TouchBatches {
-    /// For each session, the first batch after its last touch.
+    /// For each session that the leader hasn't registered, the number of the first batch after its last
+    /// touch.
     unregistered: BTreeMap<SessionId, u64>,
     last: u64,
     is_due: bool,
@@ -35,9 +36,9 @@ impl TouchBatches {
         (self.last, self.unregistered.keys().copied())
     }
 
-    /// The leader has registered the batches up to `batch`.
+    /// Drops the sessions in the batches up to `batch`, which the leader has registered.
     ///
-    /// A session that was touched again since then has a higher number, and stays.
+    /// A session that was touched again since then has a higher batch number, and stays.
     pub fn registered(&mut self, batch: u64) {
         self.unregistered.retain(|_, first| *first > batch);
     }

@@ -1,9 +1,9 @@
-//! The connection limit of the client port, which keeps clients from taking the descriptors of logs, peers or
-//! brokers.
+//! The connection limit of the client port, which keeps clients from using up the file descriptors that logs,
+//! peers and brokers need.
 //!
-//! Ordinary sessions have a limit. Extra capacity beyond it is for brokers, four-letter words, and
-//! connections that have not sent their first frame. When all capacity is taken, the oldest of the last kind
-//! is evicted for a new one.
+//! Ordinary sessions have a limit. Extra capacity beyond that limit is for brokers, four-letter words, and
+//! connections that have not sent their first frame. When all capacity is taken, a new connection evicts the
+//! oldest connection that has not sent its first frame.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const EXTRA_MIN: usize = 8;
 /// How long an evicted connection's task may take to end.
 const EVICTION_DEADLINE: Duration = Duration::from_millis(100);
 
-/// The limits of the client port.
+/// How many connections the client port accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Capacity {
     ordinary: usize,
@@ -46,16 +46,16 @@ impl Capacity {
     }
 }
 
-/// The listener's count of connections.
+/// Counts the client port's connections, and admits or evicts them.
 pub(super) struct Admission {
     capacity: Capacity,
     all: Arc<Semaphore>,
     ordinary: Arc<Semaphore>,
-    /// Connections that may not have sent their first frame, oldest first.
+    /// The eviction signals of connections that may not have sent their first frame yet, oldest first.
     opening: VecDeque<oneshot::Sender<()>>,
 }
 
-/// One connection's share.
+/// One connection's share of the client port's connection limit.
 pub(super) struct Permit {
     capacity: Capacity,
     ordinary: Arc<Semaphore>,
@@ -70,7 +70,8 @@ impl Admission {
         Self { capacity, all, ordinary, opening: VecDeque::new() }
     }
 
-    /// Admits a connection that was just accepted, evicting a silent one if necessary.
+    /// Admits a connection that was just accepted. If the port is full, evicts a connection that has sent
+    /// nothing.
     pub async fn admit(&mut self) -> Result<Permit, Reason> {
         if self.opening.len() >= self.capacity.total() * 2 {
             self.opening.retain(|evict| !evict.is_closed());

@@ -1,8 +1,9 @@
-//! One client's socket. It reads a four-letter word, or a connect request and then requests, and writes the
-//! outbox.
+//! Serves one client's socket: reads a four-letter word, or a connect request and then requests, and writes
+//! the frames in the client's outbox.
 //!
-//! Requests go to the driver in the order of their arrival, through its bounded channel. The socket isn't
-//! read while that is full, while the client has too much outstanding, or while the request budget is full.
+//! Requests go to the driver in the order of their arrival, through a bounded channel. The socket isn't read
+//! while that channel is full, while the client has too many outstanding requests or unsent bytes, or while
+//! the request memory budget is full.
 
 use std::io;
 use std::mem::DropGuard;
@@ -36,13 +37,13 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
 /// The sender of a four-letter word has this long to read the response and close.
 const WORD_DEADLINE: Duration = Duration::from_secs(2);
-/// A client may pause for so long in the middle of a request.
+/// How long a client may pause in the middle of sending a request.
 const READ_DEADLINE: Duration = Duration::from_secs(60);
-/// Frames up to this length, such as pings, need no permit however many are outstanding.
+/// Frames up to this length, such as pings, never need a permit from the memory budget.
 const TINY_BYTES: usize = 128;
-/// How often a request that waits for the budget renews its session.
+/// How often a session is touched while its client's request waits for the memory budget.
 const QUEUED_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A client's small frames need no permit while it has fewer requests outstanding.
+/// While a client has fewer requests outstanding than this, its small frames need no memory permit.
 const SMALL_OUTSTANDING: usize = 8;
 
 /// The driver's two channels for clients.
@@ -66,7 +67,7 @@ pub(crate) struct Limits {
 }
 
 enum End {
-    /// It broke, or the client closed it.
+    /// The connection broke, or the client closed it.
     Closed(io::Error),
     Rejected(Reason),
 }
@@ -78,7 +79,7 @@ impl From<io::Error> for End {
     }
 }
 
-/// Serves the client until either side ends it.
+/// Serves the client until either side closes the connection.
 pub(super) async fn serve(
     stream: TcpStream,
     peer: SocketAddr,
@@ -113,7 +114,7 @@ pub(super) async fn serve(
             respond_to_word(word, &stream, trust, &lanes.urgent).await;
             return;
         }
-        // This server's own broker tries TLS until the ensemble has its secret.
+        // Not worth logging: this server's own broker tries TLS before the ensemble has its cluster secret.
         Ok(Err(End::Rejected(Reason::Tls))) if trust.mode() == Mode::Open && peer.ip().is_loopback() => {
             return;
         }
@@ -204,7 +205,8 @@ fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust, connect: &Connect
 
 impl Socket for Stream {
     fn try_send(&self, frames: &[u8]) -> usize {
-        // Encryption stays out of the driver's task. The sending task gets the same error again.
+        // The driver's task does no encryption, so TLS is left to the sending task. An error is ignored here,
+        // because the sending task gets the same error again.
         if self.is_tls() { 0 } else { self.try_write(frames).unwrap_or(0) }
     }
 
@@ -262,13 +264,15 @@ struct RequestReader<'a> {
     outbox: &'a Outbox,
     driver: &'a mpsc::Sender<Input>,
     pings: &'a mpsc::Sender<Input>,
-    /// Requests that hold the budget may wait for a broker's, so those need no permit.
+    /// A broker's requests need no memory permit, because the requests that hold the budget may be waiting
+    /// for a broker.
     is_broker: bool,
 }
 
 impl RequestReader<'_> {
-    /// Runs until the driver ends. While others wait, a sender that stalls is disconnected, so this keeps no
-    /// dead client's session for long.
+    /// Keeps the session alive while its request waits for the memory budget. Runs until the driver ends. A
+    /// stalled sender is disconnected while other requests wait, so a dead client's session isn't kept for
+    /// long.
     async fn report_queued(&self) {
         loop {
             tokio::time::sleep(QUEUED_REPORT_INTERVAL).await;
@@ -332,13 +336,13 @@ async fn send(stream: Arc<Stream>, outbox: Arc<Outbox>) {
             }
         }
     }
-    // Even if this fails, the reader learns of the end through the outbox.
+    // Even if the shutdown fails, the reading task learns through the outbox that the connection has ended.
     let _ = timeout(WORD_DEADLINE, (&*stream).shutdown()).await;
     outbox.abort();
 }
 
 async fn respond_to_word(word: Word, stream: &Stream, trust: &Trust, driver: &mpsc::Sender<Input>) {
-    // Probes need these two. The others show paths, sessions and addresses.
+    // Health probes need `ruok` and `isro`. The other words show paths, sessions and addresses.
     let is_public = trust.mode() != Mode::Required || matches!(word, Word::Ruok | Word::Isro);
     if !is_public && tls::subject(stream, trust.credentials()) != Some(Subject::Server) {
         send_text(stream, WORD_REFUSED).await;

@@ -1,5 +1,5 @@
-//! Clients that connect before the server belongs to an ensemble or has read its ledger. That can take as
-//! long as another machine takes to start.
+//! Holds the clients that connect before the server has joined an ensemble or read its ledger. Joining can
+//! take as long as another machine takes to start.
 //!
 //! Four-letter words get their response at once, as in ZooKeeper. Otherwise an orchestrator's health check
 //! would kill the server, and the ensemble would never form. All other clients wait until the server is
@@ -27,8 +27,8 @@ pub(crate) struct EarlyClients {
 }
 
 impl EarlyClients {
-    /// Accepts clients for as long as it is polled. At `most` that many wait here, and more in the kernel's
-    /// backlog.
+    /// Accepts clients for as long as the future is polled. Up to `most` clients wait here, and further
+    /// clients in the kernel's backlog.
     pub async fn accept(&mut self, listener: &TcpListener, most: usize) -> Infallible {
         let mut polls = tokio::time::interval(POLL_INTERVAL);
         loop {

@@ -23,7 +23,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// At shutdown, connections have this long to send what is queued.
 const DRAIN_DEADLINE: Duration = Duration::from_millis(500);
 
-/// Listens on `address`, which `option` names in an error.
+/// Listens on `address`. An error names the command-line `option` that set the address.
 pub(crate) fn bind(option: &'static str, address: SocketAddr) -> Result<TcpListener, CoordinatorError> {
     let listen = || -> io::Result<TcpListener> {
         loggos_platform::socket::check_not_listening(address)?;

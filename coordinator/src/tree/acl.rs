@@ -9,14 +9,14 @@ use base64::engine::general_purpose::STANDARD;
 use loggos_protocol::zookeeper::{Acl, Id};
 use sha1::{Digest as _, Sha1};
 
-/// An ACL as nodes share it: a thin pointer, as there is one in every node.
+/// An ACL shared between nodes. `Arc<Vec<_>>` is a thin pointer, which saves memory in every node.
 pub(super) type SharedAcl = Arc<Vec<Acl>>;
 
 /// A pseudo-identity that marks a write whose ACLs may use `sasl` and `x509`. An older version rejects these
-/// schemes, so a server adds it only when no such version can be in its ensemble. Entries without it apply as
-/// they always did.
+/// schemes, so a server adds the mark only when no such version can be in its ensemble. Entries without the
+/// mark are applied as in older versions.
 pub(crate) fn login_schemes_mark() -> Id {
-    // The mark grants nothing: it is no address, and `auth` leaves out the scheme `ip`.
+    // The mark grants nothing: its id is not an IP address, and the scheme `auth` ignores `ip` identities.
     Id { scheme: "ip".to_owned(), id: "level-1".to_owned() }
 }
 
@@ -96,7 +96,7 @@ fn is_network(text: &str) -> bool {
     bits.parse::<u8>().is_ok_and(|bits| bits <= all)
 }
 
-/// Whether it is `user:hash`. Trailing colons are ignored, as by Java's `split`.
+/// Whether `text` has the form `user:hash`. Trailing colons are ignored, as by Java's `split`.
 fn is_digest(text: &str) -> bool {
     text.trim_end_matches(':').split(':').count() == 2
 }
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn what_can_be_an_id() {
-        // As ZooKeeper 3.8 responded.
+        // ZooKeeper 3.8 accepts and rejects the same values.
         for good in ["10.0.0.0/32", "10.0.0.0", "::1/128", "::1"] {
             assert!(is_network(good), "{good}");
         }

@@ -18,7 +18,7 @@ const ROOTS: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];
 /// The node that shows the membership.
 pub const CONFIG: &str = "/zookeeper/config";
 
-/// The author of a change.
+/// The session that makes a write, and its identities.
 struct Caller<'a> {
     session: SessionId,
     ids: &'a [Id],
@@ -172,7 +172,8 @@ impl Tree {
 
     /// Applies all parts or none. Each sees the effects of those before it.
     fn multi(&mut self, caller: &Caller<'_>, parts: &[Write], events: &mut Vec<NodeEvent>) -> Vec<Part> {
-        // A clone shares its structure, but while it lives each change copies its branch.
+        // The clone for a rollback shares the tree's structure, but makes each change copy its branch, so the
+        // clone is avoided where possible.
         let before = self.may_need_rollback(caller, parts).then(|| self.clone());
         let mut done = Vec::with_capacity(parts.len());
         for (at, part) in parts.iter().enumerate() {
@@ -198,7 +199,8 @@ impl Tree {
         done
     }
 
-    /// False for checks followed by sets that must succeed, which is how offsets are committed.
+    /// Whether a multi could fail after it has changed the tree. False for checks followed by unconditional
+    /// sets, which is how offsets are committed.
     fn may_need_rollback(&self, caller: &Caller<'_>, parts: &[Write]) -> bool {
         let must_succeed = |part: &Write| {
             matches!(part, Write::SetData { path, version: -1, .. }
@@ -465,7 +467,7 @@ const fn check_version(expected: i32, found: i32) -> Result<(), ErrorCode> {
     if expected == -1 || expected == found { Ok(()) } else { Err(ErrorCode::BAD_VERSION) }
 }
 
-/// -1 means "any" in requests: no node ever has it (ZOOKEEPER-4743).
+/// The next node version, skipping -1, which means "any version" in requests (ZOOKEEPER-4743).
 const fn next_version(version: i32) -> i32 {
     match version.wrapping_add(1) {
         -1 => 0,

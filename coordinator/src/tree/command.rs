@@ -1,4 +1,5 @@
-//! The entries of the log: a request, which is evaluated when it is applied, and its proposer's timestamp.
+//! The commands in the replicated log, and their encoding. An entry is a command and its proposer's
+//! timestamp. A command is evaluated only when it is applied.
 //!
 //! The encoding is a version, the kind, and then fixed-width numbers and length-prefixed strings, big-endian.
 
@@ -10,7 +11,7 @@ use loggos_protocol::zookeeper::{Acl, ErrorCode, Id};
 use super::{Fence, Stamp, TreeError};
 
 const VERSION: u8 = 2;
-/// Multis don't nest.
+/// The deepest nesting of writes: a multi and its parts. Multis don't nest.
 const DEPTH_MAX: usize = 2;
 
 /// ZooKeeper's create mode.
@@ -24,7 +25,7 @@ pub enum CreateKind {
     PersistentSequential,
     /// Ephemeral, with the parent's next sequence number appended to its name.
     EphemeralSequential,
-    /// Deleted when its last child is.
+    /// Deleted after its last child is deleted.
     Container,
     /// Deleted after this many milliseconds without changes or children.
     Ttl(i64),
@@ -56,7 +57,7 @@ impl CreateKind {
         matches!(self, Self::PersistentSequential | Self::EphemeralSequential | Self::TtlSequential(_))
     }
 
-    /// Whether it is deleted when its session ends.
+    /// Whether the node is deleted when its session ends.
     pub const fn is_ephemeral(self) -> bool {
         matches!(self, Self::Ephemeral | Self::EphemeralSequential)
     }
@@ -107,14 +108,14 @@ pub enum Write {
         /// The expected version, or -1.
         version: i32,
     },
-    /// A request that was found invalid before it was logged. It fails in its turn, which keeps the order of
-    /// replies.
+    /// A request that was found invalid before it was logged. The request still goes through the log and
+    /// fails there, which keeps the replies in order.
     Rejected(ErrorCode),
     /// Applies all parts or none.
     Multi(Vec<Self>),
 }
 
-/// A command of the state machine.
+/// A replicated command that changes the tree or its sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Creates a session, whose id derives from the zxid.
@@ -124,7 +125,7 @@ pub enum Command {
         /// The password with which the client resumes the session. Two entries with one password create one
         /// session.
         password: [u8; 16],
-        /// The fence of its first connection.
+        /// The fence of the session's first connection.
         fence: Fence,
     },
     /// Moves a session to a new connection, whose client has shown the password.
@@ -137,19 +138,19 @@ pub enum Command {
     /// Closes a session at its client's request.
     Close {
         session: SessionId,
-        /// The entry's position among those of the session.
+        /// The connection's fence and the entry's sequence number, which make duplicates harmless.
         stamp: Stamp,
     },
     /// Expires a session.
     Expire {
         session: SessionId,
-        /// The ballot of the leader that has timed it out.
+        /// The ballot of the leader that timed the session out.
         epoch: u64,
     },
     /// A client's write.
     Write {
         session: SessionId,
-        /// The entry's position among those of the session.
+        /// The connection's fence and the entry's sequence number, which make duplicates harmless.
         stamp: Stamp,
         /// The client's authenticated identities.
         ids: Vec<Id>,
@@ -160,11 +161,11 @@ pub enum Command {
         path: String,
     },
     Noop,
-    /// Sets the tree's time back to the entry's. Version 0.2.0 would skip it and diverge.
+    /// Sets the tree's time back to the entry's timestamp. Version 0.2.0 would skip this command and diverge.
     Rewind,
 }
 
-/// A command with its time.
+/// A log entry of the tree: a command and its proposer's timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The proposer's clock, in milliseconds since 1970; only `Rewind` lets the tree's time go back.
@@ -213,7 +214,7 @@ impl Command {
             Self::Rewind => out.put_u8(8),
         }
 
-        // The log keeps it in memory until the next snapshot.
+        // Drop the spare capacity, because the log keeps the entry in memory until the next snapshot.
         out.into_boxed_slice().into()
     }
 

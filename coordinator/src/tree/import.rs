@@ -11,16 +11,17 @@ use super::node::{Node, Owner};
 use super::sessions::{Fence, Session};
 use super::{CONFIG, Tree, path};
 
-/// A session id is a zxid below a tag of one byte. Half of that range stays free for new entries.
+/// Imported zxids must be below this limit. A session id is a one-byte tag followed by a 56-bit zxid, and
+/// half of that range stays free for new entries.
 const ZXID_LIMIT: i64 = 1 << 55;
 
-/// What deletes an imported node automatically.
+/// The kind of an imported node, which decides when the node is deleted automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifetime {
     Persistent,
     Ephemeral(SessionId),
     Container,
-    /// In milliseconds.
+    /// A TTL node, with its time to live in milliseconds.
     Ttl(i64),
 }
 
@@ -42,7 +43,7 @@ pub struct ImportedNode {
 }
 
 impl ImportedNode {
-    /// An open node that was created at `zxid`.
+    /// A persistent node with an open ACL, created at `zxid`.
     pub fn persistent(data: &[u8], zxid: Zxid) -> Self {
         Self {
             data: Some(data.into()),
@@ -68,7 +69,7 @@ pub struct ImportedSession {
     pub password: [u8; 16],
 }
 
-/// Why nodes and sessions make no tree.
+/// Why imported nodes and sessions don't form a valid tree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
     #[error("the zxid {0:#x} is out of range")]
@@ -95,8 +96,8 @@ impl Tree {
 
         let mut tree = Self { zxid, ..Self::empty() };
         for ImportedSession { id, timeout_ms, password } in sessions {
-            // A fence names the connection that a session is attached to. There is none yet, and the client's
-            // reconnect replaces this placeholder.
+            // A fence identifies the connection that a session is attached to. An imported session has no
+            // connection yet, and the client's reconnect replaces this placeholder.
             let fence = Fence(1);
             let ephemerals = OrdSet::new();
             let session =

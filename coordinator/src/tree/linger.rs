@@ -13,13 +13,14 @@ use super::Tree;
 use super::node::Owner;
 
 impl Tree {
-    /// The lock-delay of a live session that has one, and its nodes.
+    /// A live session's lock-delay and the paths of its ephemeral nodes; `None` if the session has no
+    /// lock-delay.
     pub(crate) fn lock_delay(&self, session: SessionId) -> Option<(Duration, Vec<Arc<str>>)> {
         let session = self.sessions.get(&session).filter(|session| session.linger_ms > 0)?;
         Some((Duration::from_millis(session.linger_ms.into()), session.ephemerals.iter().cloned().collect()))
     }
 
-    /// The lingering nodes, with what was left of their delay at the last entry.
+    /// The lingering nodes, each with its session and the rest of its delay as of the last applied entry.
     pub(crate) fn lingering(&self) -> impl Iterator<Item = (SessionId, Arc<str>, Duration)> {
         self.lingering.iter().filter_map(|(until_ms, path)| {
             let left = until_ms.saturating_sub(self.time_ms).max(0).unsigned_abs();
@@ -27,7 +28,7 @@ impl Tree {
         })
     }
 
-    /// The time from which `Remove` deletes a node that `holder` has left.
+    /// The tree time from which `Remove` may delete a lingering node of the expired session `holder`.
     pub(crate) fn lingers_until(&self, path: &str, holder: SessionId) -> Option<i64> {
         match self.find(path)?.owner {
             Owner::Lingering { session, until_ms } if session == holder => Some(until_ms),

@@ -1,21 +1,21 @@
-//! ZooKeeper's tree as a state machine: commands are applied in the order of the log, and every check happens
-//! then, never earlier (decision 0001). Pure. No clock, no connection, no disk, no ballot.
+//! ZooKeeper's tree as a state machine. Commands are applied in the order of the log, and every check happens
+//! when a command is applied, never earlier (decision 0001). Pure: no clock, connection or disk.
 //!
 //! | file | job |
 //! |---|---|
 //! | `command` | log entries and their encoding |
-//! | `apply` | one operation → its outcome and its events |
+//! | `apply` | applies one entry, and returns its outcome and watch events |
 //! | `acl`, `path`, `node` | access control, valid paths, one node |
-//! | `import` | a tree out of another system's nodes and sessions |
+//! | `import` | builds a tree from another system's nodes and sessions |
 //! | `linger` | ephemeral nodes that outlive their session for a while |
 //! | `quota` | how much a subtree may hold |
 //! | `recovery` | offline changes after the loss of a majority |
 //! | `rewind` | sets back a time that a wrong clock has put ahead |
-//! | `sessions` | to which connection a session is attached, and which of its entries is the next |
-//! | `snapshot` | all of it as bytes, and the digest that compares two trees |
+//! | `sessions` | each session's current connection and next sequence number |
+//! | `snapshot` | the whole tree as bytes, and the digest that compares two trees |
 //! | `setting` | per-session settings |
 //!
-//! A clone shares its structure, so that a snapshot is written while the tree goes on.
+//! A clone of the tree shares its structure, so a snapshot can be written while further commands are applied.
 
 mod acl;
 mod apply;
@@ -62,9 +62,11 @@ use sessions::Session;
 const SESSION_TAG: i64 = 0x4c;
 /// The size of the cache of shared ACLs.
 const SHARED_ACLS: usize = 1024;
-/// Nodes below a child that are stepped over one by one before the child's subtree is skipped as a whole.
+/// When children are listed, at most this many deeper descendants are stepped over before a new range lookup
+/// skips the child's subtree.
 const STEPS: usize = 8;
-/// The character after the slash. A child's path followed by it sorts right after all its descendants.
+/// The character after the slash in ASCII. A child's path followed by this character sorts right after all
+/// the child's descendants.
 const AFTER_SLASH: char = '0';
 /// A container that never had children is kept for this many milliseconds.
 const UNUSED_CONTAINER_MS: i64 = 300_000;
@@ -80,7 +82,7 @@ pub enum TreeError {
     Corrupt,
 }
 
-/// The result of a command.
+/// The result of a successful tree command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// A session was created or moved.
@@ -109,8 +111,8 @@ pub enum Part {
     Deleted,
     /// A version check has passed.
     Checked,
-    /// The multi failed: OK for the parts before the failed one, its code, and RUNTIME_INCONSISTENCY for
-    /// those after it.
+    /// The multi failed. The code is OK for the parts before the failed part, the real error for that part,
+    /// and RUNTIME_INCONSISTENCY for the parts after it.
     Failed(ErrorCode),
 }
 
@@ -137,11 +139,11 @@ pub struct Applied {
     pub outcome: Result<Outcome, ErrorCode>,
     /// The watch events, in order.
     pub events: Vec<NodeEvent>,
-    /// Sessions that ended with it.
+    /// The sessions that the entry has ended.
     pub ended: Vec<SessionId>,
-    /// The entry is a duplicate or stale: nothing has changed, and no reply is due.
+    /// Whether the entry is a duplicate or stale, so that nothing has changed and no reply is due.
     pub skipped: bool,
-    /// A node whose unenforced quota the entry exceeds.
+    /// The path of a node whose unenforced quota the entry exceeds, for logging.
     pub over_quota: Option<String>,
 }
 
@@ -173,7 +175,7 @@ pub struct Tree {
     zxid: Zxid,
     time_ms: i64,
     data_bytes: usize,
-    /// The quota that the current entry exceeds.
+    /// The path of the node whose quota the entry being applied exceeds.
     over_quota: Option<String>,
 }
 
@@ -205,7 +207,7 @@ impl Default for Tree {
         insert("/", made(&anyone, 1));
         insert("/zookeeper", made(&anyone, 2));
         insert("/zookeeper/quota", made(&anyone, 0));
-        // Its aversion is -1, as in ZooKeeper.
+        // The config node's aversion is -1, as in ZooKeeper.
         let config = Node { aversion: -1, ..made(&readers, 0) };
         insert("/zookeeper/config", config);
 
@@ -254,7 +256,7 @@ impl Tree {
 
     /// About how much memory the nodes take.
     pub fn memory_bytes(&self) -> u64 {
-        /// A node's stat, and its entries in the tree and among its parent's children.
+        /// The bytes for a node's stat, and for the node's entries in the tree's indexes.
         const NODE_OVERHEAD: usize = 256;
         (self.data_bytes + NODE_OVERHEAD * self.nodes.len()) as u64
     }
@@ -300,12 +302,12 @@ impl Tree {
         self.find(CONFIG).map_or_else(Default::default, |node| (node.bytes(), node.stat()))
     }
 
-    /// A node's stat, for the server's own use.
+    /// A node's stat, without an ACL check.
     pub fn stat(&self, path: &str) -> Option<Stat> {
         self.find(path).map(|node| node.stat())
     }
 
-    /// A node's data, for the server's own use.
+    /// A node's data, without an ACL check.
     pub fn data(&self, path: &str) -> Option<Bytes> {
         self.find(path)?.bytes()
     }
@@ -321,14 +323,14 @@ impl Tree {
         Ok((self.names_below(path, node), node.stat()))
     }
 
-    /// The names of a node's children. Nodes hold no list of them: they are found in the sorted map, skipping
-    /// their descendants.
+    /// The names of a node's children. Nodes hold no list of children, so the names are found by scanning the
+    /// sorted map of paths and skipping deeper descendants.
     fn names_below(&self, path: &str, node: &Node) -> Vec<String> {
         let count = usize::try_from(node.children).unwrap_or(0);
         let mut names = Vec::with_capacity(count);
         let prefix = path::join(if path.is_empty() { "/" } else { path }, "");
 
-        // The root begins with its own prefix.
+        // The bound is exclusive because the root's path, `/`, equals its children's prefix.
         let mut from = Bound::Excluded(prefix.clone());
         while names.len() < count {
             let mut steps = 0;
@@ -402,8 +404,9 @@ impl Tree {
         self.expirable.iter().filter(unused).take(limit).map(|path| path.to_string()).collect()
     }
 
-    /// Whether a container that never had children holds data, or may soon. `Remove` entries don't check
-    /// this, because those logged by earlier versions must replay with the same outcome.
+    /// Whether a container that never had children must be kept, because it holds data or was written
+    /// recently. Applying a `Remove` doesn't check this, because entries logged by earlier versions must
+    /// replay with the same outcome.
     fn is_data(&self, path: &str, now_ms: i64) -> bool {
         self.nodes.get(path).is_some_and(|node| {
             node.owner == Owner::Container
@@ -440,7 +443,7 @@ impl Tree {
             return Arc::clone(known);
         }
 
-        // Clearing bounds the cache when every ACL is new. Frequent ones return to it.
+        // Clearing bounds the cache when every ACL is new. Frequently used ACLs are soon cached again.
         if self.acls.len() >= SHARED_ACLS {
             self.acls.clear();
         }

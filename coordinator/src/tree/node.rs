@@ -11,26 +11,26 @@ use super::acl::SharedAcl;
 /// Data of at least this length is shared with replies, not copied.
 const COPIED: usize = 1024;
 
-/// What deletes a node automatically.
+/// The kind of a node, which decides when the node is deleted automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
     None,
-    /// The end of its session.
+    /// Deleted when its session ends.
     Ephemeral(SessionId),
-    /// The deletion of its last child.
+    /// Deleted after its last child is deleted.
     Container,
-    /// This many milliseconds without children or changes.
+    /// Deleted after this many milliseconds without children or changes.
     Ttl(i64),
-    /// The end of the lock-delay of its expired session.
+    /// An ephemeral node of an expired session, deleted when the session's lock-delay ends.
     Lingering {
         session: SessionId,
-        /// The tree's time from which it may be deleted.
+        /// The tree time from which the node may be deleted.
         until_ms: i64,
     },
 }
 
 impl Owner {
-    /// Whether it is or was owned by a session, and so can have no children.
+    /// Whether the node is or was owned by a session, and so can have no children.
     pub const fn is_ephemeral(self) -> bool {
         matches!(self, Self::Ephemeral(_) | Self::Lingering { .. })
     }
@@ -38,7 +38,7 @@ impl Owner {
 
 #[derive(Clone, Debug)]
 pub(super) struct Node {
-    /// Null differs from empty.
+    /// The node's data. As in ZooKeeper, null data differs from empty data.
     pub data: Option<Arc<[u8]>>,
     pub acl: SharedAcl,
     pub czxid: Zxid,

@@ -23,8 +23,8 @@ const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
 
 /// A pseudo-identity that marks a write on which quotas are not enforced. The entry format has no field for
-/// that, and older entries, which were all enforced, must replay alike. It is no valid address, so it grants
-/// nothing.
+/// this, and entries of older versions, which always enforced quotas, must replay with the same outcome. The
+/// id is not a valid IP address, so it grants nothing.
 const UNBOUND: (&str, &str) = ("ip", "unbound");
 
 /// The identities of a write, marked if hard quotas are not enforced on it.
@@ -90,8 +90,8 @@ fn quota_path(limited: &str, name: &str) -> String {
 }
 
 impl Tree {
-    /// Checks a change against the quota over `path`, before it is made. A quantity that it doesn't change
-    /// isn't checked.
+    /// Checks a change against the quota that covers `path`, before the change is made. The node count and
+    /// the byte count are each checked only if the change affects them.
     pub(super) fn check_quota(&mut self, ids: &[Id], path: &str, change: Usage) -> Result<(), ErrorCode> {
         let Some(limited) = self.limited(path) else { return Ok(()) };
         let limits = self.nodes.get(quota_path(limited, LIMITS).as_str()).and_then(|node| node.data.clone());
@@ -128,7 +128,8 @@ impl Tree {
         self.write_stats(&limited, held);
     }
 
-    /// Counts the existing usage if the node just created begins a quota.
+    /// Counts a subtree's existing usage if the node just created at `path` is a quota's limits or stats
+    /// node.
     pub(super) fn begin_quota(&mut self, path: &str) {
         let below = path.strip_prefix(QUOTAS).and_then(path::split);
         let Some((limited, LIMITS | STATS)) = below else { return };
@@ -150,8 +151,8 @@ impl Tree {
         self.nodes.get(QUOTAS).is_some_and(|node| node.children != 0)
     }
 
-    /// The nearest of `path` and its ancestors that has limits. The root has none, nor has ZooKeeper's own
-    /// subtree, so that a quota can always be changed.
+    /// The nearest node with limits, among `path` and its ancestors. The root and `/zookeeper` are never
+    /// limited, so that a quota can always be changed.
     fn limited<'a>(&self, path: &'a str) -> Option<&'a str> {
         if !self.has_quotas() || path == "/zookeeper" || path.starts_with("/zookeeper/") {
             return None;
@@ -167,7 +168,7 @@ impl Tree {
         Some(self.stated(limited).unwrap_or_else(|| self.counted(limited)))
     }
 
-    /// The usage that the stats node holds; `None` if that is missing or malformed.
+    /// The usage recorded in the stats node; `None` if that node is missing or malformed.
     fn stated(&self, limited: &str) -> Option<Usage> {
         Usage::parse(self.nodes.get(quota_path(limited, STATS).as_str())?.data.as_deref()?)
     }

@@ -29,7 +29,7 @@ impl Tree {
         self.nodes.keys().map(|path| &**path)
     }
 
-    /// Replaces a node's data as if it had been written so many times.
+    /// Replaces a node's data, and raises its version by `writes`.
     pub(crate) fn overwrite(&mut self, path: &str, data: &[u8], writes: i32) {
         let Some(node) = Self::node_mut(&mut self.nodes, path) else { return };
         self.data_bytes = self.data_bytes + data.len() - node.data_len();

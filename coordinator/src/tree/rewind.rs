@@ -1,5 +1,6 @@
-//! Sets the tree's time back after a wrong clock has put it ahead, together with the ends of lock-delays.
-//! Nodes keep their times, as in ZooKeeper: if the earlier time is the wrong one, no TTL ends early.
+//! Sets the tree's time back after a wrong clock has put it ahead, and moves the ends of lock-delays back by
+//! as much. Nodes keep their timestamps, as in ZooKeeper, so no TTL ends early if the earlier time turns out
+//! to be wrong.
 
 use super::Tree;
 use super::node::Owner;

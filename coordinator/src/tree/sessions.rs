@@ -14,16 +14,17 @@ use loggos_protocol::zookeeper::broker_session::declared_path;
 use super::node::Owner;
 use super::{NodeEvent, Outcome, SESSION_TAG, Tree};
 
-/// Names one attachment of a session to a connection: drawn at random, never 0.
+/// Identifies the connection that a session is attached to, so that the tree can reject entries from earlier
+/// connections. Drawn at random, never 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fence(pub u64);
 
-/// An entry's position among those of its session.
+/// The fence and sequence number of a session's entry, by which the tree drops duplicate and stale entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
-    /// The attachment that it was sent in.
+    /// The fence of the connection on which the request was sent.
     pub fence: Fence,
-    /// The entry's number in that attachment, from 1 on, without gaps.
+    /// The entry's sequence number on that connection, from 1 on, without gaps.
     pub number: u64,
 }
 
@@ -33,24 +34,25 @@ pub(super) struct Session {
     pub timeout_ms: u32,
     pub password: [u8; 16],
     pub fence: Fence,
-    /// The number of the next entry of this attachment.
+    /// The sequence number that the next entry from the current connection must have.
     pub next_number: u64,
-    /// How long its ephemeral nodes stay when it expires.
+    /// The lock-delay: how long the session's ephemeral nodes stay after the session has expired.
     pub linger_ms: u32,
-    /// The id of the server in whose process its client runs, or 0.
+    /// The id of the server in whose process the session's client runs, or 0.
     pub beside: u16,
-    /// Paths of its ephemeral nodes.
+    /// The paths of the session's ephemeral nodes.
     pub ephemerals: OrdSet<Arc<str>>,
 }
 
 impl Tree {
-    /// The attachment of a session, and the number of its next entry.
+    /// The fence of a session's current connection, and the sequence number of its next entry.
     pub fn attachment(&self, session: SessionId) -> Option<Stamp> {
         let session = self.sessions.get(&session)?;
         Some(Stamp { fence: session.fence, number: session.next_number })
     }
 
-    /// The timeout in the session's own node. A node that another session has created declares nothing.
+    /// The timeout that a session has declared by writing its own ephemeral node. A node that another session
+    /// has created is ignored.
     pub(crate) fn declared_timeout_ms(&self, session: SessionId) -> Option<u64> {
         let node =
             self.find(&declared_path(session)).filter(|node| node.owner == Owner::Ephemeral(session))?;
@@ -77,7 +79,7 @@ impl Tree {
         Outcome::Session(id)
     }
 
-    /// Moves a session from the attachment `before` to the attachment `fence`.
+    /// Moves a session from the connection with the fence `before` to the connection with `fence`.
     pub(super) fn attach(
         &mut self,
         id: SessionId,

@@ -13,11 +13,13 @@ const LINGER_MAX_MS: u32 = 60_000;
 /// Something that a session can set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// The lock-delay: its ephemeral nodes stay for this many milliseconds when it expires (see `linger`).
+    /// The lock-delay: the session's ephemeral nodes stay for this many milliseconds after the session
+    /// expires (see `linger`).
     Linger,
-    /// The id of the server in whose process it runs, as a combined server's broker does, or 0. Client and
-    /// server fail together, so the successor of a silent leader may expire such a session sooner. The client
-    /// promises to rely on a `sync` for at most three quarters of its timeout from when it was sent.
+    /// The id of the server in whose process the client runs, as a combined server's broker does, or 0.
+    /// Client and server fail together, so the successor of a silent leader may expire such a session sooner.
+    /// The client promises to rely on a `sync` for at most three quarters of the session timeout, counted
+    /// from when the `sync` was sent.
     Beside,
 }
 

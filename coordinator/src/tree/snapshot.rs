@@ -24,7 +24,7 @@ const VERSION: u8 = 4;
 const WITHOUT_BESIDE: u8 = 3;
 /// glibc returns a freed buffer of this capacity to the system, but may keep a smaller one resident.
 const MAPPED_BYTES: usize = 32 << 20;
-/// Below this size, that doesn't matter.
+/// A snapshot below this size gets a buffer of its own size, because keeping so little resident is harmless.
 const SMALL_BYTES: usize = 2 << 20;
 
 impl Tree {
@@ -94,7 +94,7 @@ impl Tree {
         Ok(tree)
     }
 
-    /// Nodes come sorted by path, parents before their children.
+    /// Inserts a node from a snapshot or an import. Parents must be inserted before their children.
     pub(super) fn restore_node(&mut self, path: String, node: Node) -> Result<(), TreeError> {
         let key: Arc<str> = path.as_str().into();
         if let Some((parent, _)) = path::split(&path) {
@@ -139,7 +139,8 @@ impl Tree {
     }
 }
 
-/// Eight bytes of a SHA-1, because two CRCs with one polynomial would detect no more than one.
+/// The first eight bytes of a SHA-1. Two CRC-32s with the same polynomial would detect no more than a single
+/// CRC.
 fn hash(bytes: &[u8]) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = <[u8; 20]>::from(Sha1::digest(bytes));
     u64::from_be_bytes([a, b, c, d, e, f, g, h])

@@ -395,7 +395,7 @@ fn ephemeral_nodes_linger_when_their_session_expires_with_a_lock_delay() {
     assert_eq!(bench.create("/a/x", CreateKind::Persistent), Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS));
     assert_eq!(bench.create("/a", CreateKind::Ephemeral), Err(ErrorCode::NODE_EXISTS));
     bench.tree = Tree::restore(&bench.tree.snapshot()).expect("a snapshot");
-    // A client with permission to delete it need not wait.
+    // A client with the delete permission can delete a lingering node before the lock-delay ends.
     bench.write(Write::Delete { path: "/b".to_owned(), version: -1 }).expect("gone");
     assert_eq!(["/a", "/b"].map(|path| bench.tree.lingers_until(path, dead)), [Some(ends), None]);
     let early = bench.apply(Command::Remove { path: "/a".to_owned() });

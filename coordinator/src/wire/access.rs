@@ -34,12 +34,12 @@ pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
         | Request::WhoAmI => true,
         _ if user.is_none() => false,
 
-        // These show only the session's own nodes and watches, or nothing at all.
+        // These requests show only the session's own nodes and watches, or nothing at all.
         Request::Sync { .. }
         | Request::GetEphemerals { .. }
         | Request::CheckWatches { .. }
         | Request::RemoveWatches { .. } => true,
-        // A number is appended to the name, so only the parent's path is known.
+        // A sequential node gets a number appended to its name, so only the parent's path can be checked.
         Request::Create(create)
             if CreateKind::from_flags(create.flags, create.ttl_ms).is_none_or(CreateKind::is_sequential) =>
         {

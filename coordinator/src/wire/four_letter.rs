@@ -39,7 +39,7 @@ pub(crate) enum Word {
     Wchp,
     Hash,
     Gtmk,
-    /// With the mask that follows it.
+    /// Sets the trace mask to the number that follows the word.
     Stmk(i64),
 }
 
@@ -73,7 +73,7 @@ impl Word {
     }
 }
 
-/// The figures for all words. Lists are filled only for the words that show them.
+/// The figures that the four-letter words show. Lists are filled only for the words that need them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
     pub mode: ServerMode,
@@ -103,7 +103,7 @@ pub(crate) struct Report {
     pub session_ids: Vec<(i64, Duration)>,
     /// Each watched path with its watchers' sessions.
     pub watched: Vec<(String, Vec<i64>)>,
-    /// Key and value of `conf`.
+    /// The keys and values that `conf` shows.
     pub settings: Vec<(&'static str, String)>,
     /// The servers of an ensemble, a line each, and the version.
     pub membership: String,
@@ -113,45 +113,47 @@ pub(crate) struct Report {
     pub replies: Sizes,
     /// Bytes of the files of snapshots, and of those of votes.
     pub file_bytes: (u64, u64),
-    /// About what the tree takes of this server's memory, and how much that has; 0 if it is unknown.
+    /// The tree's approximate memory use, and the memory that this server has (0 if unknown).
     pub tree_bytes: u64,
     pub memory_bytes: u64,
     /// The leader's ballot.
     pub ballot: String,
-    /// The chosen prefix as known here. The slots after `applied` are still being fetched.
+    /// The highest slot up to which this server knows that all values are chosen. The slots after `applied`
+    /// are still being fetched.
     pub chosen_upto: u64,
     pub applied: u64,
-    /// The rest of a leader's lease.
+    /// The remaining time of the lease, on a leader.
     pub lease_left: Option<Duration>,
     pub voters: usize,
     /// The leader's view of the members.
     pub members: Vec<MemberHealth>,
-    /// The members that have a zone, each with its name.
+    /// The id and zone of each member that has a zone.
     pub zones: Vec<(u16, String)>,
     /// The entries of `--servers` that belong to another ensemble, and the others that have not joined.
     pub in_other_ensembles: Vec<String>,
     pub not_joined: Vec<String>,
     /// The members that report closed ports or slow lookups, each with its list as JSON.
     pub network_problems: Vec<(u16, String)>,
-    /// Only on a leader.
+    /// Figures about the followers; `None` unless this server leads.
     pub following: Option<Following>,
 }
 
 /// A leader's figures about the other members.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Following {
-    /// How long it has led.
+    /// How long this server has been the leader.
     pub since: Duration,
-    /// The members that respond. The `synced` ones have nearly caught up.
+    /// The number of other members that respond. The `synced_` fields count the members that have nearly
+    /// caught up.
     pub learners: usize,
     pub synced_followers: usize,
     pub synced_observers: usize,
     pub pending_syncs: usize,
-    /// Bytes of what it proposed.
+    /// The sizes of the entries that this leader has proposed.
     pub proposals: Sizes,
 }
 
-/// The last of many sizes in bytes, and the extremes; -1 before there is one.
+/// The last, smallest and largest of a series of sizes, in bytes; -1 until the first is recorded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
     pub last: i64,
@@ -173,7 +175,7 @@ impl Sizes {
     }
 }
 
-/// One connected client.
+/// One connected client, as `cons`, `stat` and `dump` show it.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub peer: SocketAddr,
@@ -188,7 +190,7 @@ pub(crate) struct Client {
     pub last: Last,
 }
 
-/// The last reply to a client, and how long all of them took.
+/// The last operation of a client, and the latencies of all its operations, as `cons` shows them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Last {
     /// ZooKeeper's abbreviation of the operation.
@@ -270,7 +272,8 @@ const fn operation(code: i32) -> &'static str {
     }
 }
 
-/// The response to `word`. A server that can't serve clients says only that, which health checks rely on.
+/// The response to `word`. A server that can't serve clients answers most words with `NOT_SERVING`, which
+/// health checks rely on.
 pub(crate) fn respond(word: Word, report: &Report) -> String {
     let always = matches!(word, Word::Ruok | Word::Isro | Word::Envi | Word::Gtmk | Word::Stmk(_));
     if !always && !report.serves() { NOT_SERVING.to_owned() } else { render(word, report) }
@@ -416,7 +419,7 @@ fn monitor(report: &Report) -> String {
         pairs.push(("loggos_lease_left_ms", left.as_millis().to_string()));
     }
 
-    // A standalone ZooKeeper has none of these.
+    // A standalone ZooKeeper reports none of the following keys.
     if report.mode != ServerMode::Standalone {
         pairs.push(("quorum_size", report.voters.to_string()));
         let standing = match report.mode {

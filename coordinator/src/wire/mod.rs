@@ -1,4 +1,5 @@
-//! The client protocol without its sockets. Both `server` and `driver` use it; it names neither.
+//! The ZooKeeper client protocol, without sockets. Both `server` and `driver` use this module, which imports
+//! neither.
 //!
 //! | file | job |
 //! |---|---|

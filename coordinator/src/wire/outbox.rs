@@ -1,8 +1,9 @@
 //! The frames that wait to be sent to one client, in the order in which the driver queued them.
 //!
-//! The driver never waits for a client. A client that reads slowly is not read from
-//! ([`Outbox::wait_for_capacity`]). It is disconnected, and its session survives, when its backlog exceeds
-//! [`BYTES_MAX`], or when it is large and all backlogs together exceed [`BYTES_ALL`].
+//! The driver never waits for a client. Instead, the server stops reading the requests of a client that reads
+//! slowly ([`Outbox::wait_for_capacity`]). The client is disconnected when its backlog exceeds [`BYTES_MAX`],
+//! or when its backlog is large and all backlogs together exceed [`BYTES_ALL`]. The session survives the
+//! disconnect.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -57,7 +58,7 @@ struct QueuedFrames {
     closing: bool,
     /// The connection has ended.
     ended: bool,
-    /// It has ended because the client didn't read.
+    /// Whether the connection was ended because the client didn't read its replies.
     unread: bool,
 }
 
@@ -108,7 +109,7 @@ impl Outbox {
         self.sender.notify_one();
     }
 
-    /// As [`Outbox::flush`], but writes a few bytes itself if the sending task has none.
+    /// As [`Outbox::flush`], but writes a small backlog directly to the socket if the sending task is idle.
     pub fn flush_directly(&self) {
         let mut state = self.state.lock();
         let is_direct =
@@ -246,7 +247,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes two bytes at a time.
+    /// A socket that accepts two bytes per write.
     #[derive(Default)]
     struct NarrowSocket(Mutex<Vec<u8>>);
 

@@ -1,5 +1,5 @@
-//! Classifies requests, turns writes into commands of the tree, and evaluates reads. Pure. The driver decides
-//! when.
+//! Classifies requests, turns writes into commands of the tree, and evaluates reads. Pure: the driver decides
+//! when each request is processed.
 //!
 //! Source: ZooKeeper 3.9's `FinalRequestProcessor`.
 
@@ -29,21 +29,21 @@ const MODE_PERSISTENT: i32 = 0;
 const MODE_RECURSIVE: i32 = 1;
 /// The most identities of one connection.
 const IDENTITIES_MAX: usize = 64;
-/// The most bytes of a connection's identities. All go into each of its writes, and a small request must not
-/// become a large entry.
+/// The most bytes of a connection's identities. The identities are copied into each of the connection's
+/// writes, and a small request must not become a large entry.
 const IDENTITIES_BYTES_MAX: usize = 4 << 10;
 /// The most bytes of data and names in the reply to a multiRead. ZooKeeper has no limit, but its Java client
 /// never accepted more by default, and a short request can name a large node thousands of times.
 const MULTI_READ_BYTES_MAX: usize = 4 << 20;
 
-/// What the connection shows about its client.
+/// What the socket and its TLS handshake reveal about a client.
 #[derive(Debug)]
 pub(crate) struct Transport {
     pub peer: SocketAddr,
     pub is_tls: bool,
-    /// Whether it is served before other clients.
+    /// Whether the client is a broker, and so is served before other clients.
     pub is_broker: bool,
-    /// The holder of its certificate.
+    /// The holder of the client's certificate.
     pub subject: Option<Subject>,
     /// That certificate's subject as Java writes it, or empty.
     pub distinguished_name: String,
@@ -52,9 +52,9 @@ pub(crate) struct Transport {
 /// The server's settings that travel with a write, so that all replicas apply it alike.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteRules {
-    /// Whether hard quotas are enforced on it.
+    /// Whether hard quotas are enforced on the write.
     pub quotas_bind: bool,
-    /// Whether its ACLs may use the schemes `sasl` and `x509`.
+    /// Whether the write's ACLs may use the schemes `sasl` and `x509`.
     pub login_schemes: bool,
     /// The longest entry that the ledger takes.
     pub entry_bytes_max: usize,
@@ -70,9 +70,9 @@ pub(crate) struct Arrival {
     pub permit: Option<Permit>,
 }
 
-/// The way a request is handled.
+/// A client's request, classified by how the server handles it.
 pub(crate) enum Classified {
-    /// Bypasses the order of requests.
+    /// A ping, which bypasses the order of requests.
     Ping,
     /// A command, as an entry to be proposed; `last` ends the connection.
     Command { entry: Bytes, shape: Shape, last: bool },
@@ -82,7 +82,7 @@ pub(crate) enum Classified {
     Sasl(Bytes),
     /// A membership change.
     Reconfig(ReconfigRequest),
-    /// Evaluated on the local tree.
+    /// A read, which is evaluated on the local tree.
     Read(Request),
     /// The connection ends without a response.
     Malformed,
@@ -114,7 +114,8 @@ pub(crate) fn classify(
         Err(_) if code == op::CHECK => return unimplemented,
         // A malformed authentication ends the connection.
         Err(_) if matches!(code, op::AUTH | op::SASL) => return Classified::Malformed,
-        // ZooKeeper orders a multi before it decodes it.
+        // ZooKeeper gives a multi its place in the write order before decoding it, so a malformed multi goes
+        // through the log too.
         Err(_) if code == op::MULTI => {
             let write = Write::Rejected(ErrorCode::MARSHALLING_ERROR);
             let entry = Command::Write { session, stamp, ids: ids.to_vec(), write }.encode();
@@ -368,14 +369,14 @@ impl Reader<'_> {
         }
     }
 
-    /// A reply that is too long fails as a whole: an error in one part would look as if its node were
-    /// unreadable.
+    /// Evaluates a multiRead. A reply that is too long fails as a whole, because an error in one part would
+    /// look as if that part's node were unreadable.
     fn read_parts(&mut self, parts: Vec<Request>) -> Result<Reply, ErrorCode> {
         let mut bytes = 0;
         let mut replies = Vec::with_capacity(parts.len());
         for part in parts {
             let reply = self.read_part(part);
-            // The other parts of a reply are proportional to the request.
+            // Only data and names are counted, since the rest of a reply is proportional to the request.
             bytes += match &reply {
                 PartReply::Data(Some(data), _) => data.len(),
                 PartReply::Names(names) => names.iter().map(String::len).sum(),

@@ -27,20 +27,21 @@ pub(super) struct Client {
     pub session: SessionId,
     pub timeout: Duration,
     pub stage: Stage,
-    /// The fence of this connection, and the number of its next entry.
+    /// The stamp for this connection's next log entry: the connection's fence and a sequence number.
     pub stamp: Stamp,
     pub login: Login,
     /// Requests without a response, oldest first; empty unless a write or a barrier is in progress.
     pub pending: VecDeque<Pending>,
-    /// When the pings arrived that wait for its login; bounded by its limit on outstanding requests.
+    /// Arrival times of the pings whose response waits until the client has logged in. Bounded by the
+    /// connection's limit on outstanding requests.
     pub early_pings: Vec<Instant>,
-    /// Whether the client's reads wait for another turn.
+    /// Whether the client's reads were postponed to a later turn of the driver's loop.
     pub is_deferred: bool,
-    /// A broker is served before other clients.
+    /// Whether the client is a broker. Brokers are served before other clients.
     pub is_broker: bool,
     /// Proposed entries that aren't applied, oldest first.
     pub unapplied: VecDeque<Bytes>,
-    /// The last time that an entry of `unapplied` was applied, or all were proposed.
+    /// When an entry of `unapplied` was last applied, or all were last proposed. Retries are timed from here.
     pub progress: Instant,
     pub received: u64,
     pub sent: u64,
@@ -54,9 +55,9 @@ pub(super) enum Stage {
     /// The client's session is being created or moved here.
     Opening(Handshake),
     Open,
-    /// It waits for a `reconfig`; later requests are held back.
+    /// The client waits for the outcome of a `reconfig`; its later requests are held back.
     Reconfiguring,
-    /// It reads the local tree while there is no leader.
+    /// The client is in ZooKeeper's read-only mode: it reads the local tree while there is no leader.
     ReadOnly,
     /// Further requests are ignored.
     Closing,
@@ -68,13 +69,14 @@ pub(super) struct Handshake {
     pub session: SessionId,
     pub password: Bytes,
     pub at: Instant,
-    /// A read barrier has passed, so a session that is unknown here doesn't exist.
+    /// Whether a read barrier has passed. After the barrier, a session that this server doesn't know doesn't
+    /// exist.
     pub synced: bool,
     /// Requests that the client sent without waiting for the response.
     pub early: Vec<Arrival>,
 }
 
-/// The parts of a request that its reply needs.
+/// The header of a client's request, and its arrival time: what is needed to send the reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Call {
     pub xid: i32,
@@ -82,11 +84,11 @@ pub(super) struct Call {
     pub at: Instant,
 }
 
-/// A request that waits for its response.
+/// A client's request that waits for its response.
 pub(super) struct Pending {
     pub call: Call,
     pub state: Progress,
-    /// The connection closes after the reply.
+    /// Whether the connection closes after the reply.
     pub last: bool,
     pub _permit: Option<Permit>,
 }
@@ -100,14 +102,14 @@ pub(super) enum Progress {
         path: String,
         reached: bool,
     },
-    /// A read, which is evaluated when its turn comes.
+    /// A read, which is evaluated once all earlier requests of the client have their responses.
     Read(Request),
     /// A result that doesn't depend on the tree.
     Decided(Outcome),
 }
 
 impl Pending {
-    /// Whether it waits for earlier requests only.
+    /// Whether the response can be sent as soon as the client's earlier requests have theirs.
     pub const fn is_ready(&self) -> bool {
         !matches!(self.state, Progress::Proposed(_) | Progress::Sync { reached: false, .. })
     }

@@ -1,7 +1,7 @@
-//! Reports failed logins, and delays what follows them.
+//! Logs and audits failed logins, and delays their responses to slow down password guessing.
 //!
-//! ZooKeeper accepts any digest, so only the next request shows whether a password was right. All later
-//! requests of the connection therefore wait with the response.
+//! ZooKeeper's `addauth` accepts any digest, so only the next request shows whether a password was right. All
+//! later requests of the connection are therefore delayed together with the response.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ const FIRST_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct Delayed {
     until: Instant,
     response: Pending,
-    /// Bounded by the connection's limit on outstanding requests.
+    /// Requests that arrived during the delay. Bounded by the connection's limit on outstanding requests.
     pub later: Vec<Arrival>,
 }
 

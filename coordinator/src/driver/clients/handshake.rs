@@ -1,8 +1,9 @@
-//! The handshake, which creates a session or moves one to this connection.
+//! The session handshake, which creates a session or moves an existing session to a new connection.
 //!
-//! A session moves by an entry of the log. Once that is applied, everything sent on earlier connections has
-//! taken effect or never will. This server may lag: a client that has seen a newer zxid waits for a third of
-//! its timeout, and a session is rejected as unknown, or as another ensemble's, only after a read barrier.
+//! A session is moved by an entry of the log. Once that entry is applied, every request sent on earlier
+//! connections has taken effect or never will. This server may lag behind the leader. So a client that has
+//! seen a newer zxid waits for up to a third of its timeout, and a session is rejected as unknown, or as
+//! another ensemble's, only after a read barrier.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +21,8 @@ use crate::watches::ConnectionId;
 use crate::wire::outbox::Outbox;
 use crate::wire::request::Transport;
 
-/// The session id of every read-only client that came without one. It is valid for one connection.
+/// The session id of every read-only client that connected without a session. The id is valid for one
+/// connection only.
 const READ_ONLY_SESSION: SessionId = SessionId::new(i64::MAX >> 1);
 /// The most sessions of other ensembles that a lone server remembers.
 const FOREIGN_MAX: usize = 16 << 10;
@@ -80,8 +82,9 @@ impl Clients {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let Stage::Opening(Handshake { session, .. }) = client.stage else { return };
 
-        // A lone server may be a wiped member that was started without its list, while its ensemble lives on.
-        // A client of that ensemble finds another server within its timeout, or has expired there too.
+        // A lone server may be a wiped member that was started without `--servers`, while its ensemble still
+        // runs. So the session is not rejected before its timeout has passed: by then the client has found
+        // another server of that ensemble, or the session has expired there too.
         if replica.config().members.len() == 1 {
             match self.foreign.iter().find(|known| (known.0, known.1) == (session, seen)) {
                 Some((.., since)) if since.elapsed() >= client.timeout => {}
@@ -121,14 +124,15 @@ impl Clients {
             let timeout_ms = u32::try_from(client.timeout.as_millis()).unwrap_or(u32::MAX);
             Command::CreateSession { timeout_ms, password: rand::random(), fence }
         } else if replica.tree.session_password(session).is_some_and(|known| known == handshake.password[..])
-            // A restored backup knows the session too, and its zxids catch up with those of the lost history.
+            // Never resume a session that was found to be another ensemble's. A server restored from a backup
+            // may know the session, and its zxid eventually catches up with the client's.
             && !self.foreign.iter().any(|(foreign, ..)| *foreign == session)
         {
             if client.login.keeps_session_alive(replica) {
                 self.outputs.push_back(Output::Touch(session));
             }
-            // The tree moves the session only from this fence, so a late copy of the entry can't take it back
-            // from a newer connection.
+            // The tree moves the session only if its fence is still `before`, so a delayed duplicate of the
+            // entry can't take the session back from a newer connection.
             let before = replica.tree.attachment(session).unwrap_or_default().fence;
             Command::Attach { session, before, fence }
         } else if handshake.synced {
@@ -143,7 +147,7 @@ impl Clients {
         self.propose(connection, command.encode());
     }
 
-    /// The entry of a handshake, here or on another server, is applied.
+    /// Handles an applied `CreateSession` or `Attach` entry, whichever server proposed it.
     pub(super) fn on_handshake_applied(&mut self, replica: &Replica, fence: Fence, applied: &Applied) {
         // The session has left its earlier connection, unless this is a skipped duplicate of its creation.
         if !applied.skipped
@@ -158,7 +162,7 @@ impl Clients {
         self.pop_applied(connection);
         match applied.session() {
             Some(session) => self.open(replica, connection, session),
-            // Another move came first: try again from the session's new fence.
+            // Another connection moved the session first: try again from the session's new fence.
             None if applied.outcome == Err(ErrorCode::SESSION_MOVED) => {
                 self.propose_handshake(replica, connection)
             }
@@ -193,7 +197,8 @@ impl Clients {
         }
     }
 
-    /// A known session keeps its password, which the client needs when it finds a server that can write.
+    /// Accepts a read-only client. A known session keeps its password, which the client needs when it finds a
+    /// server that can write.
     fn open_read_only(&mut self, replica: &Replica, connection: ConnectionId, connect: &ConnectRequest) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let session = connect.session;

@@ -1,5 +1,5 @@
-//! Who a client is: a server by its certificate, or a registry user by digest, SASL DIGEST-MD5 or
-//! certificate.
+//! Authenticates and authorizes a client: a server by its certificate, or a registry user by digest, SASL
+//! DIGEST-MD5 or certificate.
 
 use std::time::{Duration, Instant};
 
@@ -16,11 +16,12 @@ use crate::driver::replica::Replica;
 use crate::wire::access;
 use crate::wire::request::{self, Transport};
 
-/// In mode `required`, a client has this long to log in.
+/// In security mode `required`, a client has this long to log in.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(10);
-/// The seconds by which the clocks and steps of one command that creates a user may differ.
+/// The tolerance, in seconds, between a user's creation and the issue time of its certificate. The command
+/// that does both takes time, and the clocks may differ.
 const CREATION_SLACK: i64 = 5;
-/// Characters of a claimed name that are kept.
+/// The most characters of a failed login's user name that are kept for the logs.
 const NAME_MAX: usize = 400;
 
 /// An attempt to log in that has failed.
@@ -35,20 +36,22 @@ impl Failure {
     }
 }
 
-/// The identities of one connection.
+/// The authentication state of one client connection.
 pub(super) struct Login {
-    /// For the nodes' ACLs: its address, and the identities that it has proved.
+    /// The identities that the nodes' ACLs are checked against: the client's IP address, and those that the
+    /// client has proved.
     pub ids: Vec<Id>,
     is_tls: bool,
     user: Option<User>,
     /// The nonce of a pending SASL challenge.
     nonce: Option<String>,
     since: Instant,
-    /// Whether all its requests, and so all its watches, were checked.
+    /// Whether every request so far was authorized under mode `required`. If not, the client may hold watches
+    /// on forbidden nodes.
     always_checked: bool,
-    /// Whether it has resumed a session, which may hold another login's locks.
+    /// Whether the client has resumed an existing session, which may hold the locks of another login.
     has_resumed: bool,
-    /// The last attempt, if it has failed and is not reported yet.
+    /// The last login attempt, if it has failed and is not reported yet.
     pub failure: Option<Failure>,
 }
 
@@ -83,18 +86,18 @@ impl Login {
         Self { ids, is_tls, user, nonce: None, since, always_checked: true, has_resumed, failure }
     }
 
-    /// Whether it is a server, or has proved `--super-digest`.
+    /// Whether the client is a server of this cluster, or has proved `--super-digest`.
     pub fn is_super(&self) -> bool {
         self.ids.iter().any(|id| id.scheme == "super")
     }
 
-    /// Whether mode `required` would serve it.
+    /// Whether the client uses TLS and has logged in, as security mode `required` demands.
     pub fn is_authenticated(&self) -> bool {
         self.is_tls && (self.user.is_some() || self.is_super())
     }
 
-    /// Whether its requests keep its session alive. Without this, a revoked user would hold its locks by
-    /// reconnecting.
+    /// Whether this connection's requests extend its session. Without this check, a revoked user could keep
+    /// its locks by reconnecting.
     pub fn keeps_session_alive(&self, replica: &Replica) -> bool {
         !self.has_resumed || replica.trust.mode() != Mode::Required || self.is_authenticated()
     }
@@ -120,7 +123,7 @@ impl Login {
                 let is_permitted = access::permits(Some(&user.record), request);
                 if is_permitted { Ok(()) } else { Err(Reason::Forbidden { user: user.name.clone() }) }
             }
-            // It is rejected as malformed.
+            // The caller rejects the request as malformed.
             (Some(_), Err(_)) => Ok(()),
         }
     }
@@ -179,10 +182,11 @@ impl Login {
         Some(reply)
     }
 
-    /// Why the connection must end, if it must.
+    /// Why the connection must be closed, or `None` if its login is still valid.
     ///
-    /// A login holds a copy of its user's record, so any change of that node ends it. A client that was
-    /// served before mode `required` may have watches that it is not permitted, and has to set them anew.
+    /// A login holds a copy of the user's record, so any change of the user's node ends the login. A client
+    /// that was served before mode `required` began may hold forbidden watches, so the client must reconnect
+    /// and set its watches again.
     pub fn revocation(&self, replica: &Replica) -> Option<Reason> {
         let is_changed =
             |user: &User| replica.tree.stat(&user.path).is_none_or(|stat| stat.mzxid != user.modified);
@@ -208,15 +212,17 @@ fn holder(replica: &Replica, subject: &Subject) -> Option<User> {
         Subject::RegistryUser { name, issued_at } => {
             find_user(replica, name).filter(|user| user.record.not_before <= *issued_at)
         }
-        // An earlier version's certificate doesn't say whether it is for a Kafka user or a registry user.
-        // It must date from this user's creation, when no Kafka user of that name could have been given it.
+        // A certificate from an earlier version doesn't say whether its holder is a Kafka user or a registry
+        // user. Accept the certificate only if it was issued at this registry user's creation, and no Kafka
+        // user of that name existed by then.
         Subject::UnmarkedUser { name, issued_at } => {
             let user = find_user(replica, name)?;
             let since = user.record.unmarked_since()?;
             let stored = replica.tree.stat(&user.path)?.mtime_ms / 1000;
             let is_own = (since..=since.max(stored).saturating_add(CREATION_SLACK)).contains(issued_at);
 
-            // The node of a Kafka user's configs outlives that user.
+            // The config node of a Kafka user outlives the user, so its ctime shows when the name was first
+            // used.
             let namesake = replica.tree.stat(&entity_path(&ClientEntity::user(name)));
             let is_ambiguous =
                 namesake.is_some_and(|node| node.ctime_ms / 1000 - CREATION_SLACK <= *issued_at);

@@ -1,21 +1,22 @@
-//! The connected clients, their watches, and their commands until these are applied.
+//! The connected ZooKeeper clients: their requests, their watches, and their proposed commands.
 //!
 //! | file | job |
 //! |---|---|
 //! | `client` | the state of one connection |
 //! | `handshake` | creating sessions, and moving them to this server |
 //! | `login` | who a client is, and whether it may send a request |
-//! | `failed_logins` | their audit and their delay |
+//! | `failed_logins` | auditing and delaying failed logins |
 //! | `requests` | each client's requests and replies, in order |
-//! | `reconfig` | a client's `reconfig` in that order |
+//! | `reconfig` | a client's `reconfig`, in order with its other requests |
 //! | `statistics` | counters for four-letter words |
 //!
 //! A command is kept until it is applied, and is proposed again after a change of leader or a timeout. The
-//! session's fence and the command's number make duplicates harmless.
+//! session's fence and the command's sequence number make duplicates harmless.
 //!
-//! A *fence* is a random number that identifies a session's connection, and the tree stores the current one.
-//! It applies a command only with that fence and the connection's next number, and marks any other as
-//! `skipped`. So each command takes effect at most once, in order, and never after its session has moved.
+//! A *fence* is a random number that identifies a session's connection. The tree stores each session's
+//! current fence, applies a command only if it has that fence and the next sequence number, and marks any
+//! other command as `skipped`. So each command takes effect at most once, in order, and never after its
+//! session has moved.
 
 mod client;
 mod failed_logins;
@@ -52,35 +53,38 @@ use statistics::Statistics;
 const UNAPPLIED_MAX: usize = 32 << 10;
 /// A client's commands are proposed again after this long without progress: they may have been lost.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The timeout for large commands while the link to the leader loses nothing. They most likely wait in a
-/// queue, which copies would only lengthen.
+/// Replaces `RETRY_AFTER` for large commands while the link to the leader has lost nothing. Such commands
+/// most likely wait in a send queue, which duplicates would only lengthen.
 const RETRY_LARGE_AFTER: Duration = Duration::from_secs(15);
-/// The driver itself writes to at most this many sockets in a turn. A larger fan-out goes to the connections'
-/// tasks.
+/// The most sockets that the driver itself writes to in one turn of its loop. The remaining replies are
+/// written by the connections' tasks.
 const DIRECT_WRITES_MAX: usize = 64;
 
-/// Work for the engine or another owner, which the driver routes.
+/// Work that the clients need from the engine, the session tracker or the membership. The driver routes it.
 pub(super) enum Output {
-    /// A session was active.
+    /// A client sent a request, so its session's deadline must be extended.
     Touch(SessionId),
-    /// Completed by [`Clients::respond_to_ping`].
+    /// A ping that the leader must register. Completed by [`Clients::respond_to_ping`].
     Ping { connection: ConnectionId, session: SessionId, at: Instant },
-    /// Completed by [`Clients::on_barrier_reached`] or [`Clients::on_barrier_rejected`].
+    /// A request for a read barrier. Completed by [`Clients::on_barrier_reached`] or
+    /// [`Clients::on_barrier_rejected`].
     Barrier(ReadId),
-    /// Completed by [`Clients::on_reconfig_response`].
+    /// A `reconfig` to send to the leader. Completed by [`Clients::on_reconfig_response`].
     Reconfig { connection: ConnectionId, leader: String, request: Box<ReconfigRequest> },
 }
 
-/// The owner of all client connections.
+/// All ZooKeeper client connections of this server, with their watches and pending requests.
 #[derive(Default)]
 pub(super) struct Clients {
     connections: BTreeMap<ConnectionId, Client>,
     by_session: BTreeMap<SessionId, ConnectionId>,
     /// Connections whose handshake entry is proposed.
     opening: BTreeMap<Fence, ConnectionId>,
-    /// Connections that have seen a zxid that isn't applied here, with the end of their wait.
+    /// Connections whose client has seen a zxid that this server hasn't applied yet, with that zxid and the
+    /// deadline of the wait.
     ahead: Vec<(ConnectionId, Zxid, Instant)>,
-    /// Sessions of another ensemble with their last zxid, and when they first came here; oldest first.
+    /// Sessions that seem to belong to another ensemble, each with its client's last zxid and the time of its
+    /// first connect to this server; oldest first.
     foreign: VecDeque<(SessionId, Zxid, Instant)>,
     reconfigs: BTreeMap<ConnectionId, Reconfig>,
     /// Connections that wait after a failed login.
@@ -94,20 +98,20 @@ pub(super) struct Clients {
     last_barrier: ReadId,
     /// The number of unapplied commands of all connections.
     unapplied: usize,
-    /// Entries to be proposed at the end of this turn.
+    /// Entries to be proposed at the end of this turn of the driver's loop.
     proposals: Vec<Bytes>,
     outputs: VecDeque<Output>,
-    /// Connections whose next read is ready, but had no time in its turn.
+    /// Connections whose next read is ready, but was postponed because the turn's time ran out.
     deferred: VecDeque<ConnectionId>,
-    /// When the ordinary clients' time in this turn ends; `None` before it has begun.
+    /// Until when clients other than brokers are served in this turn; `None` until the first is served.
     turn_ends: Option<Instant>,
     /// Connections whose outbox has grown in this turn.
     dirty: BTreeSet<ConnectionId>,
     /// Connections that have sent a request in this turn.
     heard: BTreeSet<ConnectionId>,
-    /// This server was removed from its ensemble.
+    /// Whether this server was removed from its ensemble, and so rejects all clients.
     stopped: bool,
-    /// The last period without a leader that was logged.
+    /// The start of the last leaderless period that was logged, so that each period is logged once.
     logged_leaderless: Option<Instant>,
     statistics: Statistics,
     log: ClientLog,
@@ -135,13 +139,14 @@ impl Clients {
         self.unapplied < UNAPPLIED_MAX
     }
 
-    /// Whether ordinary clients have time left in this turn. The first call starts it.
+    /// Whether this turn has time left for clients other than brokers. The first call in a turn starts the
+    /// timer.
     pub fn has_time(&mut self) -> bool {
         let now = Instant::now();
         now < *self.turn_ends.get_or_insert(now + TURN_TIME)
     }
 
-    /// Whether reads wait for another turn.
+    /// Whether any client's reads were postponed to a later turn.
     pub fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
@@ -217,7 +222,8 @@ impl Clients {
         }
     }
 
-    /// Queues an entry's watch events. They must precede every reply that reflects the entry.
+    /// Queues the watch events of an applied entry. ZooKeeper guarantees that a client gets them before any
+    /// reply that reflects the entry.
     pub fn notify_watchers(&mut self, applied: &Applied) {
         for event in &applied.events {
             let mut count = 0;
@@ -233,7 +239,8 @@ impl Clients {
         }
     }
 
-    /// All writes that were acknowledged before the barrier was requested are applied here.
+    /// Continues the `sync` or handshake that waited for a read barrier. This server has now applied all
+    /// writes that were acknowledged before the barrier was requested.
     pub fn on_barrier_reached(&mut self, replica: &Replica, id: ReadId) {
         let Some(connection) = self.barriers.remove(&id) else { return };
         let Some(client) = self.connections.get_mut(&connection) else { return };
@@ -250,7 +257,7 @@ impl Clients {
         self.rejected_barriers.push(id);
     }
 
-    /// Handles timeouts and retries. The link to the leader has lost no command for `lossless_for`.
+    /// Handles timeouts and retries. `lossless_for` is how long the link to the leader has lost no command.
     pub fn tick(&mut self, replica: &Replica, lossless_for: Duration) {
         if replica.is_isolated() {
             let clients = self.disconnect_if(|client| !client.is_read_only());
@@ -273,7 +280,7 @@ impl Clients {
         }
     }
 
-    /// A new leader may have none of the unapplied commands.
+    /// Proposes all unapplied commands again, because a new leader may have none of them.
     pub fn propose_all_again(&mut self) {
         self.propose_again(|_| true);
     }
@@ -288,7 +295,8 @@ impl Clients {
         });
     }
 
-    /// The clients that mode `required` would reject. A combined server's broker changes to TLS by itself.
+    /// The addresses of the clients that mode `required` would reject. A combined server's broker is left
+    /// out, because it switches to TLS automatically.
     pub fn unauthenticated(&self, replica: &Replica) -> BTreeSet<IpAddr> {
         let is_unauthenticated = |client: &&Client| {
             !client.login.is_authenticated() && replica.tree.server_beside(client.session) == 0
@@ -309,7 +317,8 @@ impl Clients {
         self.disconnect_if(Client::is_read_only);
     }
 
-    /// Disconnects and rejects all clients. One with a pending `reconfig` gets its reply first.
+    /// Disconnects all clients, and rejects new ones. A client with a pending `reconfig` gets its reply
+    /// first.
     pub fn stop_serving(&mut self) {
         if !self.stopped {
             self.stopped = true;
@@ -385,7 +394,7 @@ impl Clients {
         }
     }
 
-    /// Ends a connection at once. Its session may live on.
+    /// Closes a connection without sending its queued frames. The client may resume its session.
     fn disconnect(&mut self, connection: ConnectionId) {
         self.release(connection);
         if let Some(client) = self.connections.get_mut(&connection) {
@@ -394,7 +403,7 @@ impl Clients {
         }
     }
 
-    /// Returns the number of connections that it ended.
+    /// Disconnects the clients that match, and returns how many there were.
     fn disconnect_if(&mut self, matches: impl Fn(&Client) -> bool) -> usize {
         let ids: Vec<_> =
             self.connections.iter().filter(|(_, client)| matches(client)).map(|(id, _)| *id).collect();

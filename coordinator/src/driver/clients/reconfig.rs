@@ -1,8 +1,8 @@
-//! A client's `reconfig` in the order of its requests.
+//! Runs a client's `reconfig` in order with the client's other requests.
 //!
-//! As in ZooKeeper, earlier requests complete first and later ones wait, except for pings. If the outcome is
-//! unknown, because a leader or a link was lost, the client is disconnected: to it, connection loss means
-//! just that.
+//! As in ZooKeeper, earlier requests complete first and later requests wait, except for pings. If the outcome
+//! is unknown, because a leader or a link was lost, the client is disconnected: ZooKeeper clients treat
+//! connection loss as an unknown outcome.
 
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::zookeeper::{ErrorCode, Reply};
@@ -19,15 +19,15 @@ pub(super) struct Reconfig {
     call: Call,
     request: ReconfigRequest,
     state: ReconfigStage,
-    /// The client's later requests.
+    /// The client's later requests, which wait until the `reconfig` has completed.
     held: Vec<Arrival>,
 }
 
 enum ReconfigStage {
-    /// It waits for earlier requests, or for a leader.
+    /// Not yet sent: the client's earlier requests are in progress, or no leader is known.
     Waiting,
     Submitted,
-    /// The leader has made the change; this server must apply it, up to this version.
+    /// The leader has made the change. The reply waits until this server has applied this config version.
     Chosen(Zxid),
 }
 
@@ -46,7 +46,7 @@ impl Clients {
                 self.finish_reconfigs(replica);
             }
             Some(PeerResponse::Failed(code)) => self.finish(replica, connection, Err(ErrorCode::new(code))),
-            // Nothing was changed. The next tick sends it to the new leader.
+            // Nothing was changed. The next tick sends the `reconfig` to the new leader.
             Some(PeerResponse::Redirect(_)) => reconfig.state = ReconfigStage::Waiting,
             _ => self.disconnect(connection),
         }
@@ -86,7 +86,7 @@ impl Clients {
         }
     }
 
-    /// Submits a waiting `reconfig` if its turn has come and a leader is known.
+    /// Sends a waiting `reconfig` to the leader, once the client's earlier requests have completed.
     pub(super) fn submit_reconfig(&mut self, replica: &Replica, connection: ConnectionId) {
         if let Some(reconfig) = self.reconfigs.get_mut(&connection)
             && matches!(reconfig.state, ReconfigStage::Waiting)

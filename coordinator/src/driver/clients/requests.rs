@@ -1,5 +1,5 @@
-//! Each client's requests, with responses in the order of arrival. A read waits for the earlier writes of the
-//! same client, and for no others. Pings bypass the order.
+//! Processes each client's requests, and responds in the order of arrival. A read waits for the earlier
+//! writes of the same client, but not for other clients' writes. Pings bypass the order.
 
 use std::time::Instant;
 
@@ -21,11 +21,13 @@ use crate::tree::Applied;
 use crate::watches::ConnectionId;
 use crate::wire::request::{self, Arrival, Classified, Reader, WriteRules};
 
-/// From this many on, TCP's acknowledgement of a ping waits for the response, which saves a packet.
+/// With at least this many connections, a ping gets no immediate TCP ACK. The ACK travels with the ping's
+/// response, which saves a packet.
 const MANY_CLIENTS: usize = 1000;
 
 impl Clients {
-    /// Keeps the session of a client from which this server isn't reading.
+    /// Touches the session of a client whose socket isn't being read because the request memory budget is
+    /// full.
     pub fn on_queued(&mut self, replica: &Replica, connection: ConnectionId) {
         let Some(client) = self.connections.get(&connection) else { return };
         self.heard.insert(connection);
@@ -113,7 +115,7 @@ impl Clients {
             }
             Classified::Command { entry, shape, last } => {
                 client.stamp.number += 1;
-                // Deferred reads must not see this write.
+                // Serve the client's postponed reads first, because they must not see this later write.
                 if client.is_deferred {
                     while self.respond_to_next(replica, connection) {}
                 }
@@ -121,7 +123,7 @@ impl Clients {
                 (Progress::Proposed(shape), last)
             }
             Classified::Reconfig(_) if !replica.options.reconfig => reject(ErrorCode::RECONFIG_DISABLED),
-            // As in a standalone ZooKeeper.
+            // A standalone ZooKeeper returns the same error.
             Classified::Reconfig(_) if replica.config().members.len() <= 1 => {
                 reject(ErrorCode::UNIMPLEMENTED)
             }
@@ -169,7 +171,8 @@ impl Clients {
         } else if client.login.keeps_session_alive(replica) {
             self.outputs.push_back(Output::Ping { connection, session: client.session, at: call.at });
         } else {
-            // A response promises the session a full timeout, and a ping can overtake the login.
+            // The ping may have overtaken the login. Its response promises the session a full timeout, so the
+            // response waits until the client has logged in.
             client.early_pings.push(call.at);
         }
     }
@@ -207,10 +210,12 @@ impl Clients {
         self.respond(replica, connection, Pending { call, state, last: false, _permit: None });
     }
 
-    /// A client's oldest write is applied. Its reply may still have to wait for an earlier `sync`.
+    /// Completes a client's oldest write, which was just applied. The reply may still have to wait for an
+    /// earlier `sync`.
     ///
-    /// The write may be acknowledged: only chosen entries are applied, and a majority has those on disk. The
-    /// outcome belongs to the first proposed request, as the tree admits a connection's entries in order.
+    /// Acknowledging the write is safe: only chosen entries are applied, and a majority has those on disk.
+    /// The outcome belongs to the first proposed request, because the tree applies a connection's entries in
+    /// order.
     pub(super) fn on_write_applied(&mut self, replica: &Replica, connection: ConnectionId, applied: Applied) {
         self.pop_applied(connection);
         let Some(client) = self.connections.get_mut(&connection) else { return };
@@ -227,12 +232,14 @@ impl Clients {
         }
     }
 
-    /// Responds to a client's requests up to the first that must wait, or for which the turn has no time.
+    /// Responds to a client's pending requests in order, until a request isn't ready or this turn's time is
+    /// up.
     pub(super) fn respond_to_ready(&mut self, replica: &Replica, connection: ConnectionId) {
         while let Some(client) = self.connections.get(&connection)
             && let Some(next) = client.pending.front().filter(|next| next.is_ready())
         {
-            // A read cannot wait while a later write of its client is in progress: it would see that write.
+            // A read can't be postponed while a later write of its client is in progress: the read would see
+            // that write.
             let may_wait = matches!(next.state, Progress::Read(_)) && client.unapplied.is_empty();
             if may_wait && !client.is_broker && !self.has_time() {
                 self.defer(connection);
@@ -330,17 +337,20 @@ impl Clients {
 }
 
 fn write_rules(replica: &Replica) -> WriteRules {
-    // A version without the login schemes has no TLS on its peer ports either.
+    // Versions that don't know the `sasl` and `x509` ACL schemes have no peer TLS either, so required peer
+    // TLS proves that every server knows the schemes.
     let login_schemes = replica.trust.peer_tls() == PeerTls::Required;
     let entry_bytes_max = ledger::entry_bytes_max(replica.options.ledger_file_bytes);
     WriteRules { quotas_bind: replica.options.enforce_quota, login_schemes, entry_bytes_max }
 }
 
-/// Two paths are served without the tree.
+/// Starts a read. Two virtual nodes, the policy in force and the minimum session timeout, are answered from
+/// this server's own state instead of the tree.
 fn begin_read(replica: &Replica, client: &Client, request: Request) -> Progress {
     match request {
         Request::GetData { path, .. } if path == POLICY_IN_FORCE && client.login.is_super() => {
-            // During a replacement only the stored record is addressed to the brokers.
+            // While the cluster secret is being replaced, only the record in the tree is addressed to the
+            // brokers.
             let record = replica.trust.policy().and_then(|policy| match policy.secret.is_replacing() {
                 true => replica.tree.data(POLICY),
                 false => Some(policy.seal().into()),

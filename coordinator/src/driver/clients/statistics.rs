@@ -15,8 +15,8 @@ pub(super) struct Statistics {
     latency_most: Duration,
     latency_sum: Duration,
     responses: u64,
-    /// Packets received and sent, in addition to the counts of connected clients. A reset subtracts those, so
-    /// it wraps.
+    /// Packets received and sent, to be added to the counts of the connected clients. `srst` stores the
+    /// negated sum of the clients' counts here, hence the wrapping arithmetic.
     packets: (u64, u64),
     pub auth_failures: u64,
     replies: Sizes,
@@ -24,7 +24,7 @@ pub(super) struct Statistics {
 }
 
 impl Statistics {
-    /// Takes over the counts of a client that has left or is being reset.
+    /// Adds a client's packet counts to the totals, before the client is dropped or its counts are reset.
     pub fn keep_packets(&mut self, client: &Client) {
         self.packets.0 = self.packets.0.wrapping_add(client.received);
         self.packets.1 = self.packets.1.wrapping_add(client.sent);

@@ -1,13 +1,13 @@
-//! Membership changes on their way through the leader, and the detection of this server's own removal.
+//! Passes membership changes to the leader's engine, and detects this server's own removal.
 //!
 //! | file | job |
 //! |---|---|
 //! | `promotion_log` | logs why a member has no vote |
 //! | `server_list` | memberships as text: ZooKeeper's `server.N=…` lines |
 //!
-//! A server that was away during its removal never applies it, so a server without a leader polls its peers.
-//! If one has a leader and a membership that has removed this server, the removal is complete, and this
-//! server's engine stops.
+//! A server that was down during its removal never applies the removal, so a server without a leader polls
+//! its peers. If a peer has a leader and a membership that has removed this server, the removal is complete,
+//! and this server's engine stops.
 
 mod promotion_log;
 mod server_list;
@@ -38,19 +38,19 @@ const CHANGES_MAX: usize = 64;
 /// The interval at which a server without a leader polls its peers.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The response to a request of this server.
+/// A peer's response to a request that this server has sent.
 pub(super) enum PeerReply {
     /// The leader's response to a client's `reconfig`; `None` if it was lost.
     Reconfig(ConnectionId, Option<PeerResponse>),
-    /// The view of the peer at `address`.
+    /// The membership and the leader, as reported by the peer at `address`.
     Info { address: String, info: Box<ServerInfo> },
 }
 
 /// What a server does once its removal is complete.
 pub(super) enum Removal {
     JoinsAnew,
-    /// An operator has removed it while it ran, probably to stop it. Joining would leave a dead member
-    /// behind.
+    /// The server waits to be stopped. An operator has removed it while it ran, probably to shut it down, and
+    /// joining again would leave a dead member behind.
     AwaitsStop,
 }
 
@@ -61,7 +61,7 @@ struct Requester {
     is_client: bool,
 }
 
-/// The owner of pending changes and of this server's removal.
+/// Tracks the membership changes that wait for their outcome, and whether this server was removed.
 pub(super) struct Membership {
     info: ServerInfo,
     replies: mpsc::Sender<PeerReply>,
@@ -94,17 +94,19 @@ impl Membership {
         self.info.boot
     }
 
-    /// Whether this server was removed. It serves no clients then, but may still vote.
+    /// Whether this server was removed from the membership. A removed server serves no clients, but may still
+    /// vote.
     pub const fn is_removed(&self) -> bool {
         self.removed
     }
 
-    /// Whether the ensemble runs without this server, whose engine gets no more events.
+    /// Whether this server's removal is complete: the ensemble runs without it, and its engine gets no more
+    /// events.
     pub const fn is_retired(&self) -> bool {
         self.retired
     }
 
-    /// Handles a request of a peer or an operator, and returns the event that the engine needs for it.
+    /// Handles a request from a peer or an operator. Returns the event to feed to the engine, if any.
     pub fn on_request(&mut self, replica: &Replica, pending: PendingRequest) -> Option<Event> {
         let PendingRequest { request, response } = pending;
         match request {
@@ -186,7 +188,7 @@ impl Membership {
         None
     }
 
-    /// The engine has finished or rejected a change.
+    /// Responds to the requester of a membership change that the engine has completed or rejected.
     pub fn on_outcome(&mut self, replica: &Replica, id: RequestId, outcome: Result<(), ChangeError>) {
         let Some(Requester { response, is_client }) = self.changes.remove(&id) else { return };
         let failed = |code: ErrorCode| PeerResponse::Failed(code.raw());
@@ -202,7 +204,7 @@ impl Membership {
         respond(response, result);
     }
 
-    /// Looks for this server in the latest membership. True if it was removed.
+    /// Checks whether the latest membership has removed this server, and returns true if so.
     pub fn check_removal(&mut self, replica: &Replica) -> bool {
         if replica.config().has_removed(replica.identity.server) {
             self.mark_removed();
@@ -223,7 +225,7 @@ impl Membership {
         self.polled = Some(Instant::now());
         let identity = replica.identity;
         let others = replica.config().members.iter().filter(|member| member.id != identity.server);
-        // The options name servers that have moved or joined while this one was down.
+        // `--servers` and `--join` may name servers that have moved or joined while this server was down.
         let named =
             others.map(|member| &member.peer).chain(&replica.options.servers).chain(&replica.options.join);
         for address in named.cloned().chain(calls.addresses()).collect::<BTreeSet<String>>() {
@@ -239,7 +241,7 @@ impl Membership {
         }
     }
 
-    /// Retires this server if the view of a peer of its ensemble proves that its removal is complete.
+    /// Retires this server if the membership that a peer reports proves that the removal is complete.
     pub fn retire_if_removed(&mut self, replica: &Replica, peer: &ServerInfo) -> Option<Removal> {
         let own = replica.identity.server;
         // A peer without a leader may still need this server's vote to complete the removal.
@@ -266,7 +268,7 @@ impl Membership {
         }
     }
 
-    /// Begins a change for whose outcome nobody waits.
+    /// Starts a membership change that this server itself has decided on, so nobody waits for the outcome.
     pub fn start_own_change(&mut self, change: Change) -> Event {
         self.last_id.0 += 1;
         Event::Reconfigure { id: self.last_id, change }
@@ -323,7 +325,8 @@ fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, Erro
     Ok(Change::Roles(roles))
 }
 
-/// Whether a joiner would inherit from a live member, as after a stale DNS entry or a cloned `/etc/hosts`.
+/// Whether a member at the joiner's address still responds, so that the joiner would replace a live server. A
+/// stale DNS entry or a cloned `/etc/hosts` can cause that.
 fn has_responding_namesake(replica: &Replica, joiner: &Member) -> bool {
     let responding = replica.engine.members_within(clocks().at, u64::MAX);
     let mut namesakes = replica.config().members.iter().filter(|member| member.peer == joiner.peer);

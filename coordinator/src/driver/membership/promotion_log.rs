@@ -1,4 +1,4 @@
-//! Logs on the leader why a member has no vote.
+//! Logs, on the leader, why a member has not been promoted to voter.
 
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
@@ -34,7 +34,8 @@ impl PromotionLog {
         }
     }
 
-    /// The reasons to log: from a member's second check on, each that differs in kind from its last.
+    /// The reasons to log now. A member's reason is logged at the member's second check, and again whenever
+    /// the kind of reason changes.
     fn news(&mut self, mut reasons: BTreeMap<ServerId, NotPromoted>) -> BTreeMap<ServerId, NotPromoted> {
         let before = std::mem::take(&mut self.members);
         reasons.retain(|server, reason| {

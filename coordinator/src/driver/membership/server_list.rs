@@ -21,7 +21,7 @@ use crate::paxos::ballot::ServerId;
 use crate::paxos::membership::{Config, Member, Role};
 use crate::peer::handshake::ReconfigRequest;
 
-/// The fewest voters, as in ZooKeeper with `standaloneEnabled`.
+/// The fewest voters that a `reconfig` may leave, as in ZooKeeper with `standaloneEnabled`.
 const VOTERS_MIN: usize = 2;
 
 /// The members in one line, for the log.
@@ -127,7 +127,7 @@ pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(Serv
             };
             Ok((member.id, role))
         })
-        // Clients don't see aspirants, so these stay.
+        // Clients can't see aspirants (witnesses without a vote), so a `reconfig` that omits them keeps them.
         .chain(aspirants.into_iter().map(Ok))
         .collect()
 }
@@ -186,7 +186,7 @@ fn parse_members(text: &str) -> Result<BTreeMap<i64, Line>, ErrorCode> {
 }
 
 impl Line {
-    /// `host:port:port[:role][;[host:]port]`.
+    /// Parses `host:port:port[:role][;[host:]port]`.
     fn parse(text: &str) -> Result<Self, ErrorCode> {
         let (servers, client) = match text.split_once(';') {
             Some((_, client)) if client.contains(';') => return reject("two semicolons in one server"),
@@ -233,8 +233,8 @@ impl Line {
     }
 }
 
-/// Whether two hosts may be one. Text can't tell that of a name and an IP address, so those count as equal:
-/// a line's id and ports identify its server anyway.
+/// Whether two host strings may name the same machine. A name and an IP address can't be compared as text, so
+/// they count as equal: a line's id and ports identify its server anyway.
 fn may_be_same_host(one: &str, other: &str) -> bool {
     match (one.parse::<IpAddr>(), other.parse::<IpAddr>()) {
         (Ok(one), Ok(other)) => one == other,
