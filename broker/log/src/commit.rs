@@ -1,5 +1,5 @@
-//! How a log directory commits to disk: the journal, the syncs that bypass it, and the logs that wait for a
-//! timed flush.
+//! Group commit for all logs of a log directory: the journal, the segment syncs that bypass the journal, and
+//! the logs that wait for a timed flush.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -31,23 +31,24 @@ loggos_metrics::declare! {
         "The duration of one flushed write of the commit journal";
 }
 
-/// The backlog from which a log bypasses the journal. About here, writing its bytes a second time costs as
-/// much as a sync of its own.
+/// The backlog from which a log bypasses the journal. At about this size, writing the bytes a second time
+/// into the journal costs as much as a separate sync of the segment.
 const BYPASS_BYTES: usize = 256 << 10;
-/// Batches go to the journal in pieces of about this size, well below its smallest file.
+/// Batches go to the journal in pieces of about this size, which is well below the size of the smallest
+/// journal file.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Whether appends go through the journal (`loggos.journal`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum JournalMode {
-    /// Small ones do, in one write for all partitions.
+    /// Small appends go through the journal, in one write for all partitions.
     #[default]
     Journal,
-    /// No: appends of every size bypass it.
+    /// Appends of every size bypass the journal, and are flushed by a sync of their segment.
     None,
 }
 
-/// The state that all logs of a directory share for their writes.
+/// Makes the appends of all logs in a log directory durable, and holds the write state that those logs share.
 pub(super) struct Commit {
     /// The log directory.
     path: PathBuf,
@@ -62,7 +63,7 @@ pub(super) struct Commit {
     pub producer_growth: Arc<ProducerGrowth>,
     pub erasure: JournalErasure,
     pub keeping: Keeping,
-    /// The replay fence: no replay applies an entry before it to the segments.
+    /// The replay fence: recovery never applies a journal entry before this position to the segments.
     fence: Mutex<Lsn>,
     /// Bytes that have bypassed the journal since the last checkpoint.
     bypassed: AtomicUsize,
@@ -70,7 +71,7 @@ pub(super) struct Commit {
     bypassed_total: loggos_metrics::Counter,
     /// Logs that wait for a timed flush.
     watched: Mutex<Vec<Weak<Log>>>,
-    /// Logs that wait for a writeback. Both lists have a log at most once.
+    /// Logs that wait for a writeback. A log is in this list at most once, as in `watched`.
     dirty: Mutex<VecDeque<Weak<Log>>>,
     failed: Mutex<Option<LogError>>,
     /// Whether a write found the disk full, and no probe has found space since.
@@ -79,11 +80,13 @@ pub(super) struct Commit {
     wants_checkpoint: AtomicBool,
     /// Whether a log's replication stands still until a checkpoint.
     wants_urgent_checkpoint: AtomicBool,
-    /// The logs that need a repair, and some that did.
+    /// The logs that need a repair. A log may stay listed for a while after its repair.
     pub to_repair: Mutex<BTreeSet<Replica>>,
     pub activity: Activity,
 }
 
+/// Tells producers' connections whether a log directory can take more appends, and lets them wait until it
+/// can.
 pub struct Backpressure(pub(super) Arc<Commit>);
 
 impl Backpressure {
@@ -93,7 +96,8 @@ impl Backpressure {
         self.0.throughput.window_bytes()
     }
 
-    /// Whether an append needn't wait. On a full disk it is refused at once.
+    /// Whether an append can proceed without waiting. An append to a full disk doesn't wait, but is refused
+    /// at once.
     #[inline]
     pub fn has_capacity(&self) -> bool {
         self.0.syncs.has_capacity() && self.has_journal_capacity()
@@ -105,7 +109,8 @@ impl Backpressure {
         self.0.journal.has_capacity() || self.0.is_full()
     }
 
-    /// Returns when the directory has had capacity.
+    /// Waits until the sync pool, and then the journal, has had capacity. Other appends may have used the
+    /// capacity up again by the return.
     pub async fn wait(&self) {
         self.0.syncs.wait_for_capacity().await;
         if !self.has_journal_capacity() {
@@ -163,7 +168,8 @@ impl Commit {
         })
     }
 
-    /// The time since the directory was opened. It stands still in an inline one, so that seeds replay.
+    /// The time since the log directory was opened. The clock stands still in an inline directory, so that
+    /// seeded tests are deterministic.
     pub(super) fn now(&self) -> Duration {
         if self.is_inline { Duration::ZERO } else { self.opened_at.elapsed() }
     }
@@ -177,7 +183,8 @@ impl Commit {
         self.wants_checkpoint.swap(false, Ordering::AcqRel)
     }
 
-    /// Requests a checkpoint without the rest after the previous one, so only rare events may call this.
+    /// Requests a checkpoint that skips the usual pause after the previous checkpoint. Only rare events may
+    /// call this.
     pub(super) fn want_urgent_checkpoint(&self) {
         self.wants_urgent_checkpoint.store(true, Ordering::Release);
         self.activity.note();
@@ -196,7 +203,7 @@ impl Commit {
     }
 
     /// Whether a log that was created or last truncated at `reset_at` may sync its segments instead of
-    /// journalling. Requests a checkpoint if only that is missing.
+    /// journalling. If not, requests the checkpoint that will allow it.
     ///
     /// A replay of that creation or truncation discards the later batches, and the journal could not restore
     /// those that have bypassed it. So the replay fence must have passed `reset_at`.
@@ -224,7 +231,7 @@ impl Commit {
         self.bypassed.load(Ordering::Relaxed)
     }
 
-    /// Copies batches into the journal. They are flushed when its write returns.
+    /// Copies batches into the journal. The batches count as flushed when the journal's write returns.
     pub(super) fn journal_batches(&self, core: &Arc<Core>, batches: Vec<Written>) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.journalled_total.increment(bytes as u64);
@@ -237,8 +244,8 @@ impl Commit {
         self.append(core, entries, end, bytes);
     }
 
-    /// Journals references to batches that are durable in their segments. They are flushed when its write
-    /// returns.
+    /// Journals references to batches that are already durable in their segments. The batches count as
+    /// flushed when the journal's write returns.
     pub(super) fn journal_references(&self, core: &Arc<Core>, batches: Vec<Written>) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.bypassed_total.increment(bytes as u64);
@@ -259,7 +266,8 @@ impl Commit {
         debug_assert!(backlog > 0, "the backlog shows whether a log has entries in the queue");
         debug_assert!(end <= core.end(), "a batch is in its segment before it is journalled");
 
-        // A journal that has failed rejects the append by itself.
+        // Only errors outside the journal need this check: a journal that has failed rejects the append by
+        // itself.
         let failed = self.failed.lock().clone();
         if let Some(error) = failed {
             core.fail(&error);
@@ -306,7 +314,7 @@ impl Commit {
         !watched.is_empty()
     }
 
-    /// Notes that `log` has enough in the page cache for a writeback.
+    /// Queues `log` for a writeback, because the log has enough dirty pages.
     pub(super) fn want_writeback(&self, log: Weak<Log>) {
         self.dirty.lock().push_back(log);
         self.activity.note();
@@ -321,7 +329,8 @@ impl Commit {
         std::iter::from_fn(|| self.dirty.lock().pop_front()).find_map(|log| log.upgrade())
     }
 
-    /// Notes what the error of a write says about the disk. After a failure nothing is written any more.
+    /// Records whether a write error means that the disk has failed or is full. After a disk failure, nothing
+    /// more is written.
     pub(super) fn note(&self, error: &LogError) {
         if error.takes_offline() {
             self.failed.lock().get_or_insert_with(|| error.clone());
@@ -331,7 +340,8 @@ impl Commit {
         }
     }
 
-    /// Notes that the reserve is whole, and that the disk has space beside it.
+    /// Records that the disk is no longer full: the reserve file has its whole size, and there is more free
+    /// space.
     pub(super) fn note_space(&self) {
         self.is_full.store(false, Ordering::Release);
     }
@@ -341,8 +351,8 @@ impl Commit {
         self.is_full.load(Ordering::Acquire)
     }
 
-    /// Refuses new records and logs while the disk is full. They would take what is released from the
-    /// reserve, and fill a journal that no checkpoint may be able to release.
+    /// Refuses new records and logs while the disk is full. They would use up the space that the reserve has
+    /// released, and would fill the journal while no checkpoint may be able to free it.
     #[inline]
     pub(super) fn check_space(&self) -> Result<(), LogError> {
         if self.is_full() { Err(self.full_error()) } else { Ok(()) }
@@ -371,7 +381,7 @@ impl Drop for Commit {
     }
 }
 
-/// Feeds the journal's writes to the metrics, and to the measurement that it returns.
+/// Feeds the journal's writes to the metrics and to a new throughput measurement, which is returned.
 fn observe(journal: &Journal, is_journal_shared: bool, options: &LogDirOptions) -> Arc<Throughput> {
     let is_measured = options.bypass_bytes.is_none() && !options.inline;
     let throughput = Arc::new(if is_measured {
@@ -393,7 +403,7 @@ fn observe(journal: &Journal, is_journal_shared: bool, options: &LogDirOptions) 
     throughput
 }
 
-/// The offset after these batches, and their bytes.
+/// The offset after the last of these batches, and their total size in bytes.
 fn extent(batches: &[Written]) -> Option<(Offset, usize)> {
     Some((
         batches.last()?.batch.header.next_offset(),

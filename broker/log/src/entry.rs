@@ -1,14 +1,14 @@
-//! A log's entries in the commit journal: appends, and everything else that changes which bytes count (rule 1
-//! of write-path.md). Each entry names the replica by topic id, partition and incarnation, so that
-//! nothing old comes back under a reused name.
+//! The format of a log's entries in the commit journal: appends, and every other change to which bytes belong
+//! to the log (rule 1 of write-path.md). Each entry names its replica by topic id, partition and incarnation,
+//! so that a deleted replica's records never reappear under a reused topic name.
 //!
 //! ```text
 //! kind u8 | topic id 16 | partition i32 | incarnation u64 | a i64 | b u64 | then, for an append: the batch
 //! ```
-//! An append has a = its segment's base offset and b = its position in the file; so has a truncation, for its
-//! truncation point, followed by the new log end; a moved log start has a = the offset. A reference is an
-//! append with the batch's header and greatest time (i64) in place of the batch. A fragment is an append of a
-//! part of a batch.
+//! For an append, `a` is the segment's base offset and `b` the position in the file. A truncation gives its
+//! truncation point in the same way, followed by the new log end offset. For a moved log start, `a` is the
+//! new offset. A reference is an append with the batch's header and maximum timestamp (i64) in place of the
+//! batch. A fragment is an append of a part of a batch.
 
 use bytes::{Buf, Bytes};
 use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
@@ -18,7 +18,7 @@ use loggos_storage::journal;
 
 use crate::LogId;
 
-/// Bytes in front of the batch.
+/// The size of an entry's fixed header, which precedes the batch.
 const HEAD: usize = 1 + 16 + 4 + 8 + 8 + 8;
 const APPEND: u8 = 1;
 const TRUNCATE: u8 = 2;
@@ -28,6 +28,7 @@ const DELETE: u8 = 5;
 const REFERENCE: u8 = 6;
 const FRAGMENT: u8 = 7;
 
+/// A change to a log, as one journal entry records it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     /// A batch was written at this position.
@@ -37,13 +38,14 @@ pub(super) enum Change {
         /// The batch as it is stored.
         batch: Bytes,
     },
-    /// A batch is at this position: its segment was synced, or its fragments came before.
+    /// A batch is at this position, and needn't be restored: its segment was synced, or earlier entries hold
+    /// its fragments.
     Reference {
         segment: Offset,
         position: u64,
         /// The batch's header, with its length and checksum.
         header: BatchHeader,
-        /// The greatest time of its records.
+        /// The maximum timestamp of the batch's records.
         time: Timestamp,
     },
     /// A part of a batch that is too large for one entry was written at this position.
@@ -54,11 +56,11 @@ pub(super) enum Change {
     },
     /// The log was truncated at this position.
     Truncate {
-        /// The log's end since then.
+        /// The log end offset after the truncation.
         end: Offset,
-        /// The segment that is the last one since then.
+        /// The base offset of the last segment after the truncation.
         segment: Offset,
-        /// That segment's length since then.
+        /// The last segment's length after the truncation.
         position: u64,
     },
     /// The log start moved to this offset.
@@ -74,7 +76,7 @@ pub(super) struct Written {
     pub segment: Offset,
     pub position: u64,
     pub batch: Batch,
-    /// The greatest time of its records.
+    /// The maximum timestamp of the batch's records.
     pub time: Timestamp,
 }
 
@@ -104,7 +106,8 @@ impl Written {
     /// The entry for a batch whose bytes replay needn't restore.
     pub(super) fn into_reference(self, id: &LogId) -> journal::Entry {
         if self.batch.header.is_control() {
-            // Only the record says whether a marker commits or aborts.
+            // A transaction marker is journalled whole, because only its record says whether the transaction
+            // commits or aborts.
             return self.into_append(id);
         }
         let Self { segment, position, batch, time } = self;
@@ -163,6 +166,7 @@ fn head(kind: u8, id: &LogId, a: i64, b: u64, more: usize) -> Vec<u8> {
     bytes
 }
 
+/// Identifies one incarnation of a partition's replica, in journal entries and in the log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Replica {
     pub topic_id: TopicId,
@@ -183,7 +187,7 @@ pub(super) fn is_newer(bytes: &[u8]) -> bool {
     bytes.first().is_some_and(|kind| *kind > FRAGMENT)
 }
 
-/// Reads an entry back; `None` for bytes that no version of ours wrote.
+/// Decodes a journal entry. Returns `None` for bytes that no version of Loggos writes.
 pub(super) fn decode(bytes: &Bytes) -> Option<(Replica, Change)> {
     let mut head = &bytes[..];
     let kind = head.try_get_u8().ok()?;

@@ -6,8 +6,8 @@
 //! | bypass | a large backlog, or a modest one if bandwidth is scarce | references, after a sync of the segments |
 //! | checkpoint | topics that never flush | nothing |
 //!
-//! A log takes one route at a time, and holds later batches back meanwhile. So its journal entries have no
-//! gaps, and replay never has to scan a segment between two of them.
+//! A log uses one route at a time, and holds later batches back meanwhile. So the log's journal entries have
+//! no gaps, and replay never has to scan a segment for batches between two entries.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -26,22 +26,25 @@ use crate::policy::FlushPolicy;
 use crate::segment::Segment;
 use crate::{Log, LogError, Recorded, TopicConfig};
 
-/// A log that holds back more than this flushes, whatever its policy says.
+/// A log with more unflushed bytes than this starts a flush, whatever `flush.messages` and `flush.ms` say.
 const HELD_BYTES_MAX: usize = 4 << 20;
-/// Journalled bytes of a log that are worth an early writeback.
+/// Once a log has journalled this many bytes, its dirty pages are written back ahead of the next checkpoint.
 const WRITEBACK_BYTES: usize = loggos_storage::contention::STEP_BYTES;
-/// After a fetch, so many appended bytes go through the page cache, where the next fetches find them.
+/// After a fetch, this many appended bytes go through the page cache, so that the next fetches needn't read
+/// the disk.
 const CACHED_AFTER_FETCH: usize = 256 << 20;
-/// Before a direct write, space is reserved for this many times its size, up to a bound.
+/// Before a direct write, the segment preallocates this many times the write's size, up to
+/// `RESERVED_BYTES_MAX`.
 const RESERVED_WRITES: usize = 4;
 const RESERVED_BYTES_MAX: usize = 16 << 20;
 
-/// The batches of a log that the journal doesn't know of yet.
+/// A log's appended batches that have not been handed to the journal yet, and the state of their flush.
 #[derive(Debug, Default)]
 pub(super) struct Unflushed {
     held: Vec<Written>,
     bytes: usize,
-    /// The records for which no flush was requested yet, and when the first of them came.
+    /// The number of records for which no flush was requested yet. `since` is when the first of them was
+    /// appended.
     records: u64,
     since: Option<Instant>,
     /// Whether a flush was requested and has not begun.
@@ -52,18 +55,20 @@ pub(super) struct Unflushed {
     dirty_bytes: usize,
     backlog_credit: BacklogCredit,
     sync: SegmentSync,
-    /// The end of the batches that only a checkpoint can flush.
+    /// The end offset of the batches that skipped the journal, and that only a checkpoint can therefore
+    /// flush.
     gap: Option<Offset>,
     /// Whether appends wait in memory for a direct write.
     pub is_direct: bool,
-    /// The log's share of the sync pool's backlog.
+    /// The bytes that this log currently adds to the sync pool's backlog.
     charged: usize,
-    /// Where the journal has the log's creation or last truncation. Replaying either discards all that
-    /// follows in the segments, so nothing bypasses the journal before a checkpoint has passed this position.
+    /// The journal position of the log's creation or last truncation. Replaying either entry discards all
+    /// later bytes in the segments, so no batch may bypass the journal until a checkpoint has passed this
+    /// position.
     pub reset_at: Lsn,
 }
 
-/// The state of a bypass.
+/// The state of the segment sync by which a log's batches bypass the journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum SegmentSync {
     #[default]
@@ -82,7 +87,7 @@ impl Unflushed {
         self.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Takes all held batches, also from a running sync.
+    /// Takes all held batches, including those that a running sync covers.
     fn take(&mut self) -> Vec<Written> {
         self.check_invariants();
         self.bytes = 0;
@@ -94,7 +99,7 @@ impl Unflushed {
         std::mem::take(&mut self.held)
     }
 
-    /// Leaves everything before `end` to the next checkpoint.
+    /// Stops holding the batches below `end`: the next checkpoint will flush them instead of the journal.
     fn leave_to_checkpoint(&mut self, end: Offset) {
         debug_assert!(self.gap <= Some(end), "only a truncation lowers the end of a gap");
         self.take();
@@ -110,8 +115,8 @@ impl Unflushed {
 
         if self.gap.is_some() {
             self.gap = Some(end);
-            // Only a checkpoint flushes or exposes the kept records. A follower fetches nothing before that,
-            // so its partition stalls, and no append would request the checkpoint.
+            // Only a checkpoint flushes or exposes the records that the truncation has kept. A follower
+            // doesn't fetch until then, so its partition stalls, and no append would request the checkpoint.
             log.commit.want_urgent_checkpoint();
         }
     }
@@ -124,7 +129,8 @@ impl Unflushed {
             && log.commit.throughput.is_fast()
             && config.flushes_each_append()
             && (self.sync != SegmentSync::Idle || self.may_bypass(log, bytes))
-            // `config` was read before the writer's lock, and so perhaps before `cancel_direct_write`.
+            // Read the config again: `config` was read before the writer was locked, and so may predate a
+            // change that has called `cancel_direct_write`.
             && !log.config().exposes_appended();
     }
 
@@ -177,7 +183,8 @@ impl Unflushed {
         }
 
         if config.exposes_appended() && !log.exposes_appended(config) {
-            // Only a checkpoint lets this log be as lazy as its config says.
+            // The log may expose unflushed records only after its next checkpoint. Until then, flush every
+            // append.
             log.commit.want_checkpoint();
             self.start_flush(log);
         } else if config.flush_due(self.records, self.waited()) || self.bytes > HELD_BYTES_MAX {
@@ -188,7 +195,7 @@ impl Unflushed {
         }
     }
 
-    /// Chooses a route for the held batches, unless they have to wait for earlier ones.
+    /// Chooses a flush route for the held batches, unless they have to wait for the flush of earlier batches.
     fn start_flush(&mut self, log: &Log) {
         self.records = 0;
         self.is_due = !self.held.is_empty();
@@ -201,7 +208,8 @@ impl Unflushed {
         } else if self.is_due && self.sync == SegmentSync::Idle {
             if self.may_bypass(log, 0) && log.commit.syncs().request(&log.me) {
                 self.sync = SegmentSync::Queued;
-                // With `loggos.journal=none`, small appends come here too.
+                // A log without a backlog makes small appends, which bulk reads must yield to. Such appends
+                // are synced here with `loggos.journal=none`.
                 if !self.backlog_credit.is_left() {
                     log.device().limit(Bulk::Read);
                 }
@@ -234,7 +242,8 @@ impl Unflushed {
             log.note_failure(&LogError::io("append to", active.path(), error));
         }
 
-        // A new log has no choice yet, so its rate says nothing about the routes.
+        // A new log can't bypass the journal yet, so its bytes don't count in the comparison of the two
+        // routes.
         if self.backlog_credit.is_left() && log.commit.is_checkpointed(self.reset_at) {
             log.commit.throughput.counts.backlogged.add(self.bytes as u64);
         }
@@ -243,8 +252,8 @@ impl Unflushed {
         log.commit.journal_batches(&log.core, self.take());
     }
 
-    /// Lets journalled batches pass the bulk work on their device. Bulk writes yield only to small appends,
-    /// because a log with a backlog wants bandwidth, as they do.
+    /// Throttles background I/O on the journal's device, so that journal writes don't queue behind it. Bulk
+    /// writes are throttled only for small appends: a log with a backlog needs bandwidth, not low latency.
     fn limit_bulk_work(&self, log: &Log) {
         let device = log.commit.journal().device();
         device.limit(Bulk::Read);
@@ -289,7 +298,8 @@ impl Log {
     }
 
     /// Whether records may be acknowledged and read before their flush. `loggos.expose=appended` promises
-    /// that they survive a kill, so it takes effect only when no replay would discard them.
+    /// that such records survive a kill, so the config takes effect only when no journal replay would discard
+    /// them.
     #[inline]
     pub fn exposes_appended(&self, config: &TopicConfig) -> bool {
         config.exposes_appended() && !self.core.is_reset_in_journal.load(Ordering::Acquire)
@@ -300,8 +310,8 @@ impl Log {
         self.writer.lock().unflushed.start_flush(self);
     }
 
-    /// Starts flushing now, because somebody waits for the log's end. `flush.messages` and `flush.ms` bound
-    /// only the records that nobody waits for. The caller may be a network thread.
+    /// Starts flushing now, because a request waits for the log's last records. `flush.messages` and
+    /// `flush.ms` apply only to records that no request waits for. The caller may be a network thread.
     #[inline]
     pub fn flush_for_waiter(&self) {
         if !self.config().postpones_exposure() {
@@ -326,14 +336,15 @@ impl Log {
         let Some(writer) = self.writer.try_lock() else { return false };
         let unflushed = &writer.unflushed;
 
-        // Only an append grants or expires the credit, so the route depends on the credit after this append.
+        // Only an append grants or expires the backlog credit, so compute the credit as it would be after
+        // this append.
         let mut credit = unflushed.backlog_credit;
         credit.note_append(bytes, unflushed.backlog(self) + bytes, || self.commit.now());
 
         unflushed.sync == SegmentSync::Idle && !unflushed.may_bypass_with(credit, self, bytes)
     }
 
-    /// Flushes if that is due; returns whether it still waits.
+    /// Starts a timed flush if one is due. Returns whether records still wait for a timed flush.
     pub(super) fn tick(&self) -> bool {
         let config = self.config();
         let unflushed = &mut self.writer.lock().unflushed;
@@ -344,8 +355,8 @@ impl Log {
         unflushed.is_watched
     }
 
-    /// While small appends arrive, writes out the held batches in steps that let those pass. Makes nothing
-    /// durable.
+    /// While the device serves small appends, writes the held batches to disk in steps, so that those appends
+    /// don't wait behind one large write. Makes nothing durable.
     fn write_out_held(&self) -> Result<(), LogError> {
         if !self.device().limits(Bulk::Write) {
             return Ok(());
@@ -358,8 +369,8 @@ impl Log {
         Ok(())
     }
 
-    /// As [`Log::write_out_held`], ahead of a sync. The file remembers an error, so that sync fails too and
-    /// acknowledges nothing.
+    /// Runs [`Log::write_out_held`] ahead of a sync. The file remembers a write error, so the following sync
+    /// fails too and acknowledges nothing.
     pub(super) fn write_out_held_ahead(&self) {
         if let Err(error) = self.write_out_held() {
             self.note_failure(&error);
@@ -373,7 +384,8 @@ impl Log {
 
     /// The first half of a bypass: makes the held batches durable in their segments. Appends go on meanwhile.
     pub(super) fn sync_held(&self) -> Result<(), LogError> {
-        // This comes first, so that the sync also covers the batches that arrive meanwhile.
+        // The write-out comes first, so that the sync also covers the batches that arrive during the
+        // write-out.
         self.write_out_held()?;
 
         let first_segment = {
@@ -408,7 +420,8 @@ impl Log {
     /// The second half of a bypass: journals references to the synced batches, and starts the next flush.
     ///
     /// A reference acknowledges its batch without a copy in the journal. So only the batches that were held
-    /// when the sync began get one. Whoever has taken the held batches since has set that count to zero.
+    /// when the sync began get a reference. If the held batches were taken during the sync, `take` has set
+    /// the covered count to zero.
     pub(super) fn finish_sync(&self, synced: Result<(), LogError>) {
         let unflushed = &mut self.writer.lock().unflushed;
         assert_ne!(unflushed.sync, SegmentSync::Idle, "only its own thread ends a bypass");
@@ -433,8 +446,8 @@ impl Log {
             }
             (Err(error), _) => {
                 self.note_failure(&error);
-                // The journal needs no new space, and a checkpoint restores from it what a full disk has
-                // lost.
+                // Fall back to the journal, which needs no new disk space. A checkpoint later restores from
+                // the journal the bytes that a full disk has dropped.
                 unflushed.journal_held(self);
             }
         }
@@ -445,7 +458,8 @@ impl Log {
         unflushed.charge(self);
     }
 
-    /// Takes the directory offline, unless only space or descriptors are lacking.
+    /// Handles a write error. The log directory goes offline, unless the error is only a lack of disk space
+    /// or file descriptors.
     pub(super) fn note_failure(&self, error: &LogError) {
         self.commit.note(error);
         if error.takes_offline() {
@@ -461,7 +475,8 @@ impl Log {
         writer.awaits_checkpoint = false;
 
         let unflushed = &mut writer.unflushed;
-        // After a truncation, the recorded offsets name other records.
+        // If the log was truncated after the checkpoint captured it, the recorded offsets now belong to other
+        // records, which are not flushed yet.
         if recorded.record.since >= unflushed.reset_at && self.failure().is_none() {
             self.core.is_reset_in_journal.store(false, Ordering::Release);
             self.core.advance(recorded.record.end);
@@ -475,7 +490,7 @@ impl Log {
         }
     }
 
-    /// Writes back what was appended. Waits for the disk.
+    /// Writes back the dirty pages of the log's segments. Waits for the disk.
     pub(super) fn write_back(&self) {
         self.writer.lock().unflushed.dirty_bytes = 0;
         for segment in self.segments.dirty() {

@@ -1,5 +1,5 @@
-//! A partition's log. A record is *flushed* once the directory's commit journal holds it, or
-//! refers to it in a synced segment (write-path.md); a crash may lose any other.
+//! A partition's log on disk. A record is *flushed* once the log directory's commit journal holds the record,
+//! or a reference to the record in a synced segment (write-path.md). A crash may lose all other records.
 //!
 //! | file | job |
 //! |---|---|
@@ -153,7 +153,8 @@ use open_files::OpenFiles;
 use room::CheckpointLock;
 use writer::Writer;
 
-/// The file in which a broker notes a log directory's age. Without it the directory has none.
+/// The file in which a broker records its last start and clean stop on a log directory (the directory's
+/// *age*). Without this file, the directory's age is unknown.
 pub const AGE_FILE: &str = "age.json";
 
 /// Identifies a log: a topic partition, and the incarnation of its replica.
@@ -178,20 +179,23 @@ impl fmt::Display for LogId {
     }
 }
 
-/// Notified of a log's progress on the journal's thread, so it must not block.
+/// Is told when a log's flushed end advances, or the log fails. The calls come on the journal's thread, so a
+/// listener must not block.
 pub trait LogListener: Send + Sync {
     /// Everything before `end` is flushed.
     fn flushed(&self, end: Offset);
-    /// Nothing more will be flushed.
+    /// The log has failed, so no more records will be flushed.
     fn failed(&self, error: &LogError);
 }
 
+/// The offsets that a batch got from the leader's append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
     pub base_offset: Offset,
-    /// The offset after the last record: once the log is flushed up to it, so is the batch.
+    /// The offset after the batch's last record. The batch is durable once the flushed end reaches this
+    /// offset.
     pub end: Offset,
-    /// Whether the batch had been appended before.
+    /// Whether the batch is an idempotent producer's retry of a batch that the log already has.
     pub duplicate: bool,
 }
 
@@ -199,19 +203,20 @@ pub struct Appended {
 #[derive(Clone)]
 struct Recorded {
     record: LogRecord,
-    /// How often the log had changed by then.
+    /// The log's change counter at the time of the capture.
     changes: u64,
 }
 
 impl Recorded {
-    /// Differs if there is something to write.
+    /// Identifies this state. If the version differs from that in the last checkpoint, the log's state has to
+    /// be written again.
     const fn version(&self) -> (u64, Option<producers::FileId>) {
         (self.changes, self.record.producer_snapshot)
     }
 }
 
-/// Appends, reads and truncates. Each part has its own state and locks. [`Retention`], [`Cleaner`] and
-/// [`Repairer`] are the jobs that change several parts.
+/// A partition's log, which appends, reads and truncates record batches. Each component has its own state and
+/// locks. [`Retention`], [`Cleaner`] and [`Repairer`] are the jobs that change several components.
 pub struct Log {
     core: Arc<Core>,
     commit: Arc<Commit>,
@@ -221,12 +226,13 @@ pub struct Log {
     producers: ProducerStore,
     compaction: Compaction,
     integrity: LogIntegrity,
-    /// How many more appended bytes go through the page cache for the sake of readers.
+    /// How many more appended bytes go through the page cache instead of direct I/O, because the log was
+    /// fetched from recently.
     cache_credit: AtomicUsize,
 }
 
 impl Log {
-    /// An empty log; recovery sets what it found.
+    /// Builds an empty log. Recovery then fills in the segments and offsets that are on disk.
     fn assemble(
         id: LogId,
         dir: PathBuf,
@@ -295,7 +301,7 @@ impl Log {
         &self.core.id
     }
 
-    /// The device of its segments, whose load paces background work on them.
+    /// The device that holds the log's segments. The device's load paces background work on the segments.
     #[inline]
     pub fn device(&self) -> Device {
         self.core.files.device
@@ -313,18 +319,18 @@ impl Log {
         self.core.end()
     }
 
-    /// Everything before it survives a crash of the machine.
+    /// The offset below which all records survive a crash of the machine.
     #[inline]
     pub fn flushed_end(&self) -> Offset {
         self.core.flushed()
     }
 
-    /// Bytes of all its segments.
+    /// The total size of the log's segments, in bytes.
     pub fn size(&self) -> u64 {
         self.segments.size()
     }
 
-    /// The most disk space that the log, or a copy of it, reserves beyond its size.
+    /// The most disk space that the log, or a copy of the log, preallocates beyond its size.
     pub fn reserved_bytes_max(&self) -> u64 {
         let active_len = self.segments.read().last().map(|active| active.len());
         match active_len {
@@ -333,7 +339,7 @@ impl Log {
         }
     }
 
-    /// Why the log can't be written, if so.
+    /// The error that has made the log reject writes, if any.
     pub fn failure(&self) -> Option<LogError> {
         self.core.failure()
     }
@@ -347,24 +353,25 @@ impl Log {
         self.core.config()
     }
 
-    /// Sets the configs; they hold from the next append on.
+    /// Sets the topic configs, which apply from the next append on.
     pub fn set_config(&self, config: impl Into<Arc<TopicConfig>>) {
         let config = config.into();
         let before = self.core.replace_config(Arc::clone(&config));
         if config.exposes_appended() && !before.exposes_appended() {
-            // Exposed records must survive a kill, and those that wait for a direct write are only in memory.
+            // Records that are visible before their flush must survive a kill of the process, but batches
+            // that wait for a direct write are only in memory.
             self.writer.lock().unflushed.cancel_direct_write(self);
         }
 
         let flush_policy =
             |config: &TopicConfig| (config.flush_messages, config.flush_ms, config.loggos_expose);
         if flush_policy(&before) != flush_policy(&config) {
-            // The new policy may have no timer for the records that wait.
+            // The new flush policy may have no timer that would flush the records that are already waiting.
             self.flush();
         }
     }
 
-    /// The largest leader epoch not above `epoch` that this log knows, and where it ends (KIP-101).
+    /// The largest leader epoch of this log that is not above `epoch`, and that epoch's end offset (KIP-101).
     pub fn epoch_end(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
         self.inspect_writer().epochs.end_of(epoch, self.log_end())
     }
@@ -377,7 +384,7 @@ impl Log {
         self.inspect_writer().epochs.latest()
     }
 
-    /// Whether the log takes no appends any more.
+    /// Whether the log is closed, and so rejects appends.
     #[inline]
     pub fn is_closed(&self) -> bool {
         self.core.is_closed()
@@ -391,8 +398,9 @@ impl Log {
         writer.changes += 1;
     }
 
-    /// Removes an epoch without records, so that fetches name that of the last record. Skipped while the
-    /// writer waits for the disk, because the next leader has it truncated too.
+    /// Removes a last leader epoch that has no records, so that this replica's fetches name the epoch of its
+    /// last record. Does nothing while the writer is locked, for example waiting for the disk. That is safe,
+    /// because the next leader makes this replica truncate the epoch anyway.
     pub fn end_epoch(&self) {
         let Some(mut writer) = self.writer.try_lock() else { return };
         let latest = writer.epochs.latest();
@@ -402,8 +410,8 @@ impl Log {
         }
     }
 
-    /// Appends a producer's batch as the leader of `epoch`: stamps its offsets and its epoch, and hands it to
-    /// the disk. It is flushed when [`LogListener::flushed`] reaches [`Appended::end`].
+    /// Appends a producer's batch as the leader of `epoch`: assigns the batch's offsets and leader epoch, and
+    /// writes the batch. The batch is durable when [`LogListener::flushed`] reaches [`Appended::end`].
     ///
     /// # Errors
     /// `Sequence`, `OffsetNotGiven`, `NotNext`, `Full`, `Closed`, and errors that take the directory offline.
@@ -426,13 +434,15 @@ impl Log {
         let given = batch.header.base_offset;
         match (config.offsets_given(), batch.header.has_given_offset()) {
             (true, false) => Err(LogError::OffsetNotGiven),
-            // A late batch of a mirror must not get into a copy that has been opened.
+            // A mirror's batch brings its own offset. Such a batch must continue the log, and must not get
+            // into a topic that has since been opened to ordinary producers.
             (is_copy, true) if !is_copy || given != next => Err(LogError::NotNext { next, given }),
             _ => writer.append_at_end(self, batch, epoch, &config, now),
         }
     }
 
-    /// Appends what a leader sent, as it is; batches that the log has already are left out.
+    /// Appends batches that were fetched from the leader, unchanged. Batches that the log already has are
+    /// skipped.
     ///
     /// # Errors
     /// `Gap`, and as [`Log::append_as_leader`].
@@ -443,7 +453,8 @@ impl Log {
 
         writer.unflushed.plan_append(self, batches.iter().map(Batch::len).sum(), &config);
         let written = batches.iter().try_for_each(|batch| writer.follow(self, batch, &config, now));
-        // Flush after a partial write on a full disk too: a follower fetches no more until then.
+        // Flush even if a full disk has stopped the write halfway: a follower doesn't fetch again until its
+        // appended batches are flushed.
         writer.unflushed.flush_if_due(self, &config);
         written
     }
@@ -458,8 +469,8 @@ impl Log {
         self.writer.lock().epochs.clone()
     }
 
-    /// Rolls the active segment, and returns the new one's base. Does nothing if the log has grown beyond
-    /// `upto`, which is certain only under the writer's lock.
+    /// Rolls the active segment, and returns the new segment's base offset. Does nothing if the log has grown
+    /// beyond `upto`, which can only be checked reliably under the writer's lock.
     fn close_active(&self, upto: Offset) -> Result<Option<Offset>, LogError> {
         let _writer = self.writer.lock();
         let end = self.log_end();
@@ -467,7 +478,8 @@ impl Log {
             return Ok(None);
         }
 
-        // Only a closed segment can be deleted, and its successor needs a name in the directory.
+        // Only a closed segment can be deleted to free space, and the new segment needs a directory entry. So
+        // a roll may use the disk's reserve.
         self.commit.reserve.spend_on(|| self.segments.roll())?;
         Ok(Some(end))
     }

@@ -1,5 +1,5 @@
-//! A log's identity, configs, offsets and health, which its parts, its readers and the journal's thread reach
-//! without a lock on the writer.
+//! A log's identity, configs, offsets and failure state. The log's components, its readers and the journal's
+//! thread share this state without locking the writer.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -15,7 +15,8 @@ use crate::acks_one::AcksOneMarks;
 use crate::open_files::OpenFiles;
 use crate::{LogError, LogId, LogListener, TopicConfig};
 
-/// The log start is at most the flushed end, and that is at most the log end.
+/// The state of a log that is read without the writer's lock. Invariant: log start offset <= flushed end <=
+/// log end offset.
 pub(super) struct Core {
     pub(super) id: LogId,
     pub(super) dir: PathBuf,
@@ -24,10 +25,11 @@ pub(super) struct Core {
     start: AtomicI64,
     end: AtomicI64,
     flushed: AtomicI64,
-    /// Bytes of its batches and references that wait for the journal's write.
+    /// The bytes of this log's batches and references that are queued for a journal write.
     pub(super) journal_backlog: AtomicUsize,
-    /// Whether a replay would still reach the log's creation or last truncation. That discards all that
-    /// follows in the segments, so a batch survives a kill only if the journal has it.
+    /// Whether a journal replay would still reach the log's creation or last truncation. Replaying either
+    /// entry discards all later bytes in the segments, so a batch then survives a kill only if the journal
+    /// has a copy.
     pub(super) is_reset_in_journal: AtomicBool,
     pub(super) acks_one: AcksOneMarks,
     pub(super) listener: OnceLock<Arc<dyn LogListener>>,
@@ -90,15 +92,15 @@ impl Core {
         Offset::new(self.end.load(Ordering::Acquire))
     }
 
-    /// Where a change joins the journal's queue if it must follow this log's entries. The caller holds the
-    /// writer's lock, so that none is added meanwhile.
+    /// Where a change joins the journal's queue if the change must follow this log's earlier entries. The
+    /// caller holds the writer's lock, so that no entry is added meanwhile.
     ///
     /// Without a backlog all those entries are durable, so the change may overtake the queue.
     pub(super) fn order_after_entries(&self) -> Order {
         if self.journal_backlog.load(Ordering::Relaxed) == 0 { Order::First } else { Order::Last }
     }
 
-    /// The log has exactly `offsets`, and all of them are flushed.
+    /// Sets the log's start and end offsets to `offsets`, and counts all records as flushed.
     pub(super) fn reset(&self, offsets: Range<Offset>) {
         assert!(offsets.start <= offsets.end, "a log starts at or before its end");
         self.start.store(offsets.start.raw(), Ordering::Release);
@@ -119,7 +121,7 @@ impl Core {
         self.start.store(start.raw(), Ordering::Release);
     }
 
-    /// Precedes a truncation to `end`.
+    /// Lowers the log start offset to at most `end`, before a truncation to `end`.
     pub(super) fn lower_start(&self, end: Offset) {
         self.start.fetch_min(end.raw(), Ordering::AcqRel);
     }
@@ -130,10 +132,12 @@ impl Core {
         self.flushed.fetch_min(end.raw(), Ordering::AcqRel);
     }
 
-    /// Notes that everything before `end` is flushed, and tells the listener if that is news.
+    /// Records that all offsets below `end` are flushed, and tells the listener if the flushed end has
+    /// advanced.
     ///
-    /// This acknowledges records. Callers have them durable by the journal or a checkpoint, or have
-    /// journalled their deletion. Reports may come out of order, so the highest counts.
+    /// This acknowledges records. That is safe, because callers have made the records durable through the
+    /// journal or a checkpoint, or have journalled their deletion. Calls may come out of order, so the
+    /// highest offset counts.
     pub(super) fn advance(&self, end: Offset) {
         debug_assert!(end <= self.end(), "only appended records are flushed");
         let flushed_before = self.flushed.fetch_max(end.raw(), Ordering::AcqRel);
@@ -168,12 +172,14 @@ impl Core {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// A frozen log rejects changes like a closed one, while another log directory takes it over.
+    /// A frozen log rejects changes as a closed log does, while the replica is being moved to another log
+    /// directory.
     pub(super) fn set_frozen(&self, is_frozen: bool) {
         self.frozen.store(is_frozen, Ordering::Release);
     }
 
-    /// Whether a full disk has kept its recovery from creating `dir`. Whatever lies there is not this log's.
+    /// Whether a full disk has kept the log's recovery from creating `dir`. Any files at that path then don't
+    /// belong to this log.
     pub(super) fn lacks_directory(&self) -> bool {
         self.lacks_directory.load(Ordering::Acquire)
     }

@@ -1,8 +1,8 @@
-//! Reads from a log: they return slices of segment files, without reading the bytes. Readers never wait for
-//! the writer, except briefly at the tail's lock.
+//! Reads from a log. A read returns a slice of a segment file without reading the bytes. Readers never wait
+//! for the writer, except briefly for the lock on the cached batch positions.
 //!
-//! Bytes from before this start, those written by direct I/O, and those that have left the page cache are
-//! checked at their next read: corrupt data is reported and never sent.
+//! Bytes that were written before the broker started, were written by direct I/O, or have left the page cache
+//! have their checksums verified at the next read. Corrupt data is reported and never sent.
 
 use std::io;
 use std::path::Path;
@@ -23,9 +23,9 @@ use crate::segment::{BatchPosition, EmptyPairs};
 use crate::segment_list::corrupt;
 use crate::{CachedPart, Log, LogError};
 
-/// With batches of this size, sending a partial one costs more than the lookup that avoids it.
+/// From this batch size on, sending a partial batch costs more than the index lookup that avoids it.
 pub(super) const LARGE_BATCH_BYTES: u64 = 64 << 10;
-/// A smaller read-ahead is not worth a change of threads, nor a probe of the page cache.
+/// A read-ahead below this size is not worth a switch to another thread, nor a probe of the page cache.
 const READ_AHEAD_BYTES_MIN: usize = 32 << 10;
 
 /// A range of a segment file that starts with a batch. Its last batch may be partial.
@@ -36,21 +36,21 @@ pub struct LogSlice {
     pub(super) len: usize,
     pub(super) segment: Arc<Segment>,
     pub(super) log: Weak<Log>,
-    /// The log's layout before the slice was looked up.
+    /// The version of the log's layout from before the slice was looked up.
     pub(super) layout: LayoutVersion,
-    /// The base offset of its first batch.
+    /// The base offset of the slice's first batch.
     pub(super) base: Offset,
-    /// The limit of the read.
+    /// The offset at which the read had to stop (exclusive).
     pub(super) upto: Offset,
     pub(super) has_more: bool,
-    /// Whether its first batch has offsets without a record.
+    /// Whether the first batch has offsets without a record, as after compaction.
     pub(super) starts_sparse: bool,
     pub(super) avoids_empty_pairs: bool,
-    /// The bytes of its first batch.
+    /// The size of the first batch, in bytes.
     pub(super) first_len: u64,
-    /// The cached part that the slice is of; it has no log then.
+    /// Set if the slice is read from a local copy of a tiered part. The slice then belongs to no log.
     pub(super) part: Option<Arc<CachedPart>>,
-    /// The slice's checked bytes, and maybe more, if they were read around the page cache.
+    /// The slice's verified bytes, and maybe following bytes, if they were read with direct I/O.
     pub(super) prefetched: Option<Bytes>,
 }
 
@@ -59,8 +59,8 @@ pub struct LogSlice {
 pub struct ReadAhead(pub(super) LogSlice);
 
 impl ReadAhead {
-    /// Brings the bytes into the page cache and checks them. Waits for the disk. The fetch that reaches an
-    /// error reports it.
+    /// Brings the bytes into the page cache and verifies their checksums. Waits for the disk. An error is
+    /// ignored here, and reported by the fetch that reaches the same bytes.
     pub fn run(self) {
         let LogSlice { segment, log, position, len, .. } = self.0;
         let Some(log) = log.upgrade() else { return };
@@ -104,13 +104,15 @@ impl LogSlice {
         self.len == 0
     }
 
-    /// Whether it ends at a limit of bytes or at the end of a segment, with readable records after it.
+    /// Whether readable records follow the slice, because the slice ends at the byte limit or at the end of a
+    /// segment.
     #[inline]
     pub const fn has_more(&self) -> bool {
         self.has_more
     }
 
-    /// The offset after its last batch, if it ends before the read's limit and the lookup succeeds.
+    /// The offset after the slice's last batch, if the slice ends before the read's limit and the index
+    /// lookup succeeds.
     pub(super) fn end_offset(&self, interval: u64) -> Option<Offset> {
         if !self.has_more {
             return None;
@@ -137,20 +139,22 @@ impl LogSlice {
     /// Fills `buffer` from `position` of the slice's file on. Waits for the disk.
     ///
     /// # Errors
-    /// The disk's. The slice is then [invalidated](Self::invalidate), so that the next fetch locates the
-    /// corruption.
+    /// Any error of the disk. The slice is then [invalidated](Self::invalidate), so that the next fetch
+    /// locates the corruption.
     pub fn read_exact_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
         self.segment.blocking(|| self.file.read_exact_at(buffer, position)).inspect_err(|_| self.invalidate())
     }
 
-    /// Whether there is no telling if a read waits for the disk, as on a file system without `RWF_NOWAIT`.
+    /// Whether the file system can't tell if a read would wait for the disk, for example because it lacks
+    /// `RWF_NOWAIT`.
     pub fn is_cache_unknown(&self) -> bool {
         if self.prefetched.is_some() || self.segment.answers_probes.load(Ordering::Relaxed) {
             return false;
         }
 
         let is_cached = self.file.is_cached(self.position, 1);
-        // A miss proves nothing: bytes that are still queued for their write are one on any file system.
+        // Only a hit proves that probes work: bytes that are still queued for their write are a miss on any
+        // file system.
         if is_cached == Some(true) {
             self.segment.answers_probes.store(true, Ordering::Relaxed);
         }
@@ -172,15 +176,17 @@ impl LogSlice {
             let has_next = bytes.len() > self.len;
             let is_cached = self.file.read_if_cached(bytes, self.position);
             if is_cached == Some(false) && has_next && segment.is_synced_at(end) {
-                // The miss has started a read-ahead, after which a probe would find these bytes cached.
+                // The miss has started the kernel's read-ahead, after which a probe would find the following
+                // bytes cached although they come from the disk. So mark them as unverified now.
                 segment.unchecked.lock().invalidate(end, segment.len().max(end));
             }
             is_cached == Some(true)
         })
     }
 
-    /// Appends the bytes to `buffer` if `read` succeeds in filling its argument from the slice's position on.
-    /// The one read also takes the next header, so that the log can remember where this reader will continue.
+    /// Appends the slice's bytes to `buffer`, using `read` to fill a buffer from the slice's position on. The
+    /// same read also gets the next batch's header, so that the log can remember where this reader will
+    /// continue.
     fn copy_with(&self, buffer: &mut Vec<u8>, read: impl FnOnce(&mut [u8]) -> bool) -> bool {
         let end = self.position + self.len as u64;
         let has_next = self.has_more && end + HEADER_LEN as u64 <= self.segment.len();
@@ -203,7 +209,7 @@ impl LogSlice {
     fn remember_next(&self, next: &BatchPosition) {
         let segment = &self.segment;
         let batch = BatchLocation::new(&next.header, segment.base, next.position);
-        // Only a lookup knows how to treat a corrupt header or a hole.
+        // Don't cache a position near a corrupt header or a hole: only a full lookup handles those.
         let is_regular =
             batch.base < batch.next && next.end() <= segment.len() && segment.holes.lock().is_empty();
         if is_regular && let Some(log) = self.log.upgrade() {
@@ -211,7 +217,7 @@ impl LogSlice {
         }
     }
 
-    /// Whether these bytes were written or checked since the start.
+    /// Whether the slice's bytes were written or verified since the broker started.
     fn was_checked(&self) -> bool {
         let end = self.position + self.len as u64;
 
@@ -220,7 +226,8 @@ impl LogSlice {
             && self.segment.unchecked.lock().covers(self.position, end)
     }
 
-    /// Whether these bytes were written or checked since the start, and have stayed in the page cache.
+    /// Whether the slice's bytes were written or verified since the broker started, and have stayed in the
+    /// page cache.
     pub fn is_checked(&self) -> bool {
         if !self.was_checked() {
             return false;
@@ -228,18 +235,21 @@ impl LogSlice {
 
         let segment = &self.segment;
         let end = self.position + self.len as u64;
-        // The lookup may just have read the first page, so the last one counts too.
+        // The lookup may just have brought the first page into the cache, so the probe covers the last page
+        // too.
         let probed = if segment.is_synced_at(end.saturating_sub(1)) { self.len as u64 } else { 1 };
         if segment.is_synced_at(self.position) && self.file.is_cached(self.position, probed) == Some(false) {
-            // Readahead is about to cache the following bytes, which come from the disk as well.
+            // The kernel's read-ahead is about to cache the following bytes. They come from the disk as well,
+            // and so need verifying too.
             segment.unchecked.lock().invalidate(self.position, segment.len().max(end));
             return false;
         }
         true
     }
 
-    /// Shortens a slice that has more after it to what is worth sending now: what is checked already, and no
-    /// part of a large batch. Returns whether it [is checked](LogSlice::is_checked).
+    /// If more records follow the slice, shortens the slice to what is worth sending now: only bytes that are
+    /// already verified, and no partial large batch. Returns whether the slice [is
+    /// checked](LogSlice::is_checked).
     pub fn trim(&mut self) -> bool {
         if self.prefetched.is_some() {
             return true;
@@ -282,7 +292,8 @@ impl LogSlice {
             return None;
         }
 
-        // Within the budget the kernel reads nothing ahead, so less than a step would waste operations.
+        // While the device throttles bulk reads, the kernel reads nothing ahead, so reading less than one
+        // step would waste I/O operations.
         let least = if self.segment.device().limits(Bulk::Read) { STEP_BYTES } else { READ_AHEAD_BYTES_MIN };
         Some(ReadAhead(Self { len: bytes.max(least), ..next }))
     }
@@ -292,11 +303,11 @@ impl LogSlice {
         self.segment.unchecked.lock().invalidate(self.position, self.position + self.len as u64);
     }
 
-    /// Reads the bytes and checks their checksums, offsets and leader epochs. Ends the slice with its last
-    /// intact batch. Waits for the disk.
+    /// Reads the slice's bytes and verifies their checksums, offsets and leader epochs. Shortens the slice to
+    /// end with its last intact batch. Waits for the disk.
     ///
     /// # Errors
-    /// `Corrupt` when its first batch is corrupt.
+    /// `Corrupt` if the slice's first batch is corrupt.
     pub fn check(&mut self) -> Result<(), LogError> {
         match &self.part {
             Some(part) => part.verify()?,
@@ -349,7 +360,7 @@ impl LogSlice {
         Ok(next)
     }
 
-    /// Ends the slice before two empty batches in a row, also those that a later check finds.
+    /// Ends the slice before any two consecutive empty batches, including pairs that a later check finds.
     ///
     /// kafka-go can't parse such a pair. The slice keeps its first batch, so its reader still advances.
     pub fn avoid_empty_pairs(&mut self) {
@@ -372,17 +383,17 @@ impl LogSlice {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLimit {
-    /// Nothing at or after this offset.
+    /// The read returns no batch at or after this offset.
     pub upto: Offset,
-    /// At most so many bytes.
+    /// The most bytes that the read returns.
     pub max_bytes: usize,
     /// Whether the first batch is returned as a whole even if it exceeds `max_bytes`.
     pub at_least_one: bool,
 }
 
 impl Log {
-    /// Ends a slice before its last batch if that is partial. Costs an index lookup, so ordinary reads leave
-    /// it to the client.
+    /// Ends a slice before its last batch if that batch is partial. This costs an index lookup, so ordinary
+    /// reads leave the partial batch for the client to discard.
     pub fn drop_partial_batch(&self, slice: &mut LogSlice) {
         let end = slice.position + slice.len as u64;
         if slice.has_more
@@ -406,12 +417,14 @@ impl Log {
         (last.end() == end).then(|| last.header.next_offset())
     }
 
-    /// The bytes from the batch with the record at `from` on; `None` if there are none within the limit.
+    /// A slice that starts with the batch containing offset `from`, or `None` if no batch fits within the
+    /// limits.
     ///
     /// The caller must have the slice checked before it sends the bytes (`is_checked`, or else `check`).
     ///
     /// # Errors
-    /// `OutOfRange` before the log start and after the log end; `Missing` in a hole; `Corrupt`; the disk's.
+    /// `OutOfRange` before the log start and after the log end, `Missing` in a hole, `Corrupt`, and disk
+    /// errors.
     pub fn read(
         &self,
         from: Offset,
@@ -476,8 +489,9 @@ impl Log {
         }))
     }
 
-    /// Like [`Log::read`], for a consumer. Some clients stall on a response without a record from `from` on,
-    /// so the slice starts with the next batch that has one, if there is one before `upto`.
+    /// Like [`Log::read`], for a consumer. Some clients stall on a response that has no record at or after
+    /// `from`. So the slice skips to the next batch with such a record, if there is such a batch before
+    /// `upto`.
     ///
     /// # Errors
     /// As [`Log::read`].

@@ -1,5 +1,5 @@
-//! Keeps waits for the journal's room apart from the locks of a checkpoint, which alone makes room
-//! (write-path.md).
+//! Reserves journal space for a change without a deadlock. Only a checkpoint frees journal space, so a thread
+//! must not wait for space while it holds a lock that the checkpoint needs (write-path.md).
 //!
 //! The locks of a log directory, in the order in which they are taken:
 //!
@@ -14,11 +14,11 @@
 //! | its `swap`, `list`, then `tail` | its segments | no |
 //! | the journal's queue | waiting appends | no |
 //!
-//! Only a checkpoint waits for a `writer` while it holds another.
+//! Only a checkpoint waits for one log's `writer` while it holds another log's `writer`.
 //!
-//! Two things enforce the rule. A change can only be written through a [`Room`], and the journal refuses it
-//! rather than let it wait. The wait is in [`Commit::with_room`], which asserts that its thread holds no
-//! [`CheckpointLock`].
+//! Two things prevent the deadlock. A change can only be written through a [`Room`], and a full journal
+//! refuses the change instead of blocking. The wait for space is in [`Commit::with_room`], which asserts that
+//! its thread holds no [`CheckpointLock`].
 
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
@@ -30,9 +30,10 @@ use loggos_sync::{Instant, Mutex, MutexGuard};
 use crate::LogError;
 use crate::commit::Commit;
 
-/// How long a change waits for room. Its caller tries again later, and has other partitions to serve.
+/// How long a change waits for journal space. The caller has other partitions to serve, and retries later.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Room also comes without a release: when the disk has space again, or a log's earlier entries are written.
+/// How often a waiting change retries. Space can also appear without a checkpoint: when the disk has space
+/// again, or the log's earlier entries are written.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 thread_local! {
@@ -40,7 +41,7 @@ thread_local! {
     static LOCKS_HELD: Cell<usize> = const { Cell::new(0) };
 }
 
-/// A mutex that a checkpoint needs.
+/// A mutex that a checkpoint needs, and that therefore must not be held while waiting for journal space.
 pub(super) struct CheckpointLock<T>(Mutex<T>);
 
 pub(super) struct CheckpointGuard<'a, T>(MutexGuard<'a, T>);
@@ -92,14 +93,14 @@ impl<T> DerefMut for CheckpointGuard<'_, T> {
     }
 }
 
-/// The right to journal changes. It is taken before any lock.
+/// The permission to write changes to the journal. It is obtained before any lock is taken.
 pub(super) struct Room<'a> {
     commit: &'a Commit,
     claim: Claim,
 }
 
 impl Room<'_> {
-    /// Journals changes as one, and waits until they are durable.
+    /// Journals the entries as one change, and waits until they are durable.
     ///
     /// # Errors
     /// `NoRoom`, which the caller passes on to [`Commit::with_room`], and the journal's failure.
@@ -113,11 +114,11 @@ impl Room<'_> {
 }
 
 impl Commit {
-    /// Runs `change`, which takes its locks and writes to the journal. If the journal refuses that, `change`
-    /// has returned and so given up its locks: it runs again when a checkpoint has made room.
+    /// Runs `change`, which takes its locks and writes to the journal. If the journal is full, `change`
+    /// returns and so releases its locks, and runs again when a checkpoint has freed space.
     ///
     /// # Errors
-    /// Those of `change`, and `Full` if no room comes.
+    /// The errors of `change`, and `Full` if the journal gets no space in time.
     pub(super) fn with_room<T>(
         &self,
         claim: Claim,
@@ -127,7 +128,8 @@ impl Commit {
         let deadline = Instant::now() + TIMEOUT;
 
         loop {
-            // Read before the attempt, so that a release during it ends the wait at once.
+            // Read before the attempt, so that space which is released during the attempt ends the wait at
+            // once.
             let released = self.journal().released();
             match change(&Room { commit: self, claim }) {
                 Err(LogError::Journal(JournalError::NoRoom)) => {}
@@ -143,8 +145,8 @@ impl Commit {
         }
     }
 
-    /// Waits until all that the journal has queued is durable. It is for a checkpoint or a start, for which
-    /// nobody else makes room, so the ring grows instead.
+    /// Waits until all queued journal entries are durable. The callers are checkpoints and startup, for which
+    /// no other thread frees journal space, so a full journal grows instead of refusing.
     ///
     /// # Errors
     /// `Full` if the disk has no space for that, and the journal's failure.
@@ -152,7 +154,7 @@ impl Commit {
         let room = Room { commit: self, claim: Claim::Unbounded };
         match room.write(Vec::new(), Order::Last) {
             Err(LogError::Journal(JournalError::NoRoom)) => Err(self.full_error()),
-            // An inline journal gives up where the disk refuses an overwrite.
+            // An inline journal closes when a full disk refuses even an overwrite.
             Err(LogError::Journal(JournalError::Closed)) if self.is_inline => Err(self.full_error()),
             written => written.map(drop),
         }

@@ -1,4 +1,4 @@
-//! The positions of a log's last batches, and of those that its readers will want next. Pure.
+//! Caches the file positions of a log's last batches, and of the batches that readers will fetch next. Pure.
 
 use std::collections::VecDeque;
 
@@ -7,17 +7,19 @@ use loggos_protocol::ids::Offset;
 
 use crate::read_positions::{BatchLocation, ReadPositions};
 
-/// The last batches whose positions are kept in memory, so that a reader near the end needs no index.
+/// How many of a log's last batches have their position in memory, so that a fetch near the log end needs no
+/// index lookup.
 const TAIL_BATCHES: usize = 128;
 
-/// The positions of the last batches.
+/// The file positions of a log's last batches.
 ///
-/// They have no gaps and reach to the log end: the writer pushes a batch before it publishes the new end, and
-/// a truncation clears them.
+/// The cached batches have no gaps and reach to the log end: the writer pushes a batch before it publishes
+/// the new end offset, and a truncation clears the cache.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     batches: VecDeque<BatchLocation>,
-    /// Whatever outdates a position of the tail invalidates these too.
+    /// Where readers will continue. Every change that outdates a position in `batches` invalidates these
+    /// positions too.
     pub readers: ReadPositions,
 }
 
@@ -54,7 +56,7 @@ impl Tail {
         self.batches.get(at).copied()
     }
 
-    /// Where in `segment` the bytes before `upto` end, if the tail knows.
+    /// The position in `segment` at which the records below `upto` end, if the cached batches show it.
     pub(super) fn limit(&self, segment: Offset, upto: Offset) -> Option<u64> {
         if upto < self.batches.front()?.base {
             return None;
@@ -63,7 +65,7 @@ impl Tail {
         let at = self.batches.partition_point(|batch| batch.base < upto);
         match self.batches.get(at) {
             Some(batch) if batch.segment == segment => Some(batch.position),
-            // The segment ends before `upto`: at the end of its last batch.
+            // The whole segment lies below `upto`, so the limit is the end of the segment's last batch.
             _ => {
                 let last = self.batches.range(..at).rev().find(|batch| batch.segment == segment)?;
                 Some(last.position + last.len)

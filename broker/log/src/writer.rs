@@ -1,4 +1,5 @@
-//! The end of a log. Whoever appends, truncates or moves the log start holds the [`Writer`]'s lock.
+//! Appends batches to a log. Every append, truncation and move of the log start offset holds the [`Writer`]'s
+//! lock.
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Timestamp};
@@ -11,17 +12,18 @@ use crate::policy::BatchFacts;
 use crate::segment::Piece;
 use crate::{Appended, Log, LogError, Recorded, TopicConfig, producer_store};
 
-/// The end of a log, and what is known of its records.
+/// The state that appends and truncations change: the leader epochs, and the batches that wait for a flush.
 pub(super) struct Writer {
     pub epochs: Epochs,
     pub unflushed: Unflushed,
-    /// How often anything has changed that a checkpoint holds.
+    /// Counts changes to the state that a checkpoint stores, so that a checkpoint can skip an unchanged log.
     pub changes: u64,
-    /// Whether a full disk has postponed the checkpoint that its recovery needs. Its end is fixed until then.
+    /// Whether a full disk has postponed the checkpoint that completes the log's recovery. The log end offset
+    /// can't change until that checkpoint is written.
     pub awaits_checkpoint: bool,
 }
 
-/// Who has sent a batch.
+/// Where an appended batch comes from: a producer, or the leader by replication.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
     Producer,
@@ -57,7 +59,7 @@ impl Writer {
         })
     }
 
-    /// Writes a batch of the leader's, unless the log has it already.
+    /// Appends a batch that was fetched from the leader, unless the log already has the batch.
     pub(super) fn follow(
         &mut self,
         log: &Log,
@@ -71,7 +73,8 @@ impl Writer {
             return Ok(());
         }
 
-        // Replicas merge removed batches differently, and a log can start inside a batch.
+        // The leader's batch may overlap this log's end: each replica merges the batches that compaction has
+        // emptied in its own way, and a log can start inside a batch. Append only the missing part.
         if found < expected
             && (batch.header.record_count == 0 || expected == log.log_start())
             && let Some(rest) = batch.starting_at(expected)
@@ -97,13 +100,14 @@ impl Writer {
         let header = &batch.header;
         assert_eq!(header.base_offset, log.log_end(), "{}: a batch doesn't continue the log", log.id());
         self.check_recorded(log)?;
-        // A marker is tiny, and lets consumers read the transaction that it ends.
+        // A transaction marker is accepted even on a full disk: the marker is tiny, and lets consumers read
+        // the transaction.
         if !header.is_control() {
             log.commit.check_space()?;
         }
 
-        // Validation completes a producer's header, but a leader of an older version replicates headers
-        // without the maximum timestamp. Undecodable records have none.
+        // Validation fills in the maximum timestamp of a producer's batch, but a leader of an older version
+        // replicates headers without that field. A batch with undecodable records has no timestamp.
         let time = if header.has_max_timestamp() || origin == Origin::Producer {
             header.max_timestamp
         } else {
@@ -124,8 +128,8 @@ impl Writer {
 
         self.epochs.appended(header);
         log.producers.appended(batch, now);
-        // A mirror's gaps are the same in every replica. Counting them would make a follower that is joining
-        // the ISR empty its log.
+        // Offset gaps that a mirror wrote are the same in every replica, so only replicated gaps count as the
+        // leader's compaction. Otherwise a follower that is joining the ISR would empty its log.
         if header.is_sparse() && origin == Origin::Leader {
             log.compaction.copied_sparse(header.next_offset());
         }
@@ -134,17 +138,19 @@ impl Writer {
         log.segments.tail.lock().push(header, segment.base, position);
         let written = Written { segment: segment.base, position, batch: batch.clone(), time };
         self.unflushed.hold(log, written, config);
-        // Last, because readers take no writer's lock, and expect to find every batch before the log end.
+        // The log end offset advances last, because readers don't take the writer's lock, and expect to find
+        // every batch below that offset.
         log.core.appended(header.next_offset());
         Ok(())
     }
 
-    /// The log's checkpoint record; the caller must sync everything before its end.
+    /// Captures the log's state for a checkpoint. The caller must sync all records below the captured end
+    /// offset.
     pub(super) fn record(&self, log: &Log) -> Recorded {
         Recorded { record: self.describe(log, log.producers.record()), changes: self.changes }
     }
 
-    /// The log's state, with its producers in this form.
+    /// The log's state as a checkpoint stores it, with the given form of the producer state.
     pub(super) fn describe(
         &self,
         log: &Log,
@@ -153,7 +159,8 @@ impl Writer {
         debug_assert!(log.log_start() <= log.flushed_end(), "deleted records count as flushed");
         debug_assert!(log.flushed_end() <= log.log_end(), "a truncation lowers the flushed end");
 
-        // Held to the end, so that no swap comes between the segments and what is recorded of them.
+        // The lock is held until the function returns, so that compaction can't swap segments while their
+        // state is being recorded.
         let segments = log.segments.read();
         let facts: Vec<_> = segments.iter().map(|segment| segment.facts()).collect();
         let active = facts.last();
@@ -202,7 +209,7 @@ impl Writer {
         record
     }
 
-    /// Rebuilds the producer state from the segments. The log fails if the disk does.
+    /// Rebuilds the producer state from the segments. A disk error marks the log as failed.
     pub(super) fn rebuild_producers(&mut self, log: &Log, now: Timestamp) -> Result<(), LogError> {
         let segments = log.segments.read().clone();
         let mut corrupt = Vec::new();

@@ -1,5 +1,5 @@
-//! Which bytes of a segment's file are durable: the changes that need a sync, the syncs of the file or of its
-//! file system, and what a failed one leaves.
+//! Tracks which bytes of a segment file are durable: the changes that need a sync, the syncs of the file or
+//! of its whole file system, and the file's state after a failed sync.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use loggos_storage::write_behind::WriteBehind;
 use super::SegmentFile;
 use crate::file_system_sync::FileSystemSync;
 
-/// What a file held before a sync of the file system began.
+/// A file's length and rewrite count from just before a sync of the file system began.
 #[derive(Clone, Copy)]
 pub(crate) struct Unsynced {
     len: u64,
@@ -19,19 +19,20 @@ pub(crate) struct Unsynced {
 }
 
 impl SegmentFile {
-    /// Whether a sync of the file system can make this file durable. Its path is looked up once.
+    /// Whether a sync of the file system can make this file durable. The file's path is looked up only once.
     pub(crate) fn is_covered_by(&self, file_system: &FileSystemSync) -> bool {
-        // Only a file that was covered has ever awaited such a sync.
+        // A file that has ever awaited a sync of the file system is known to be on that file system.
         let was_covered = self.awaited_sync.load(Ordering::Acquire) > 0;
         if was_covered { !file_system.has_failed() } else { file_system.covers(&self.path) }
     }
 
-    /// Performs a change of the open `file`, which has to wait for the disk if a direct write is in flight.
+    /// Runs `change` on the open `file`. If a direct write is in flight, the change has to wait for the disk,
+    /// and so runs as blocking work.
     pub(crate) fn after_direct_write<T>(&self, file: &WriteBehind, change: impl FnOnce() -> T) -> T {
         if file.is_writing() { self.files.blocking(change) } else { change() }
     }
 
-    /// How many of its bytes a sync has covered.
+    /// How many of the file's bytes a sync has made durable.
     pub(crate) fn synced_len(&self) -> u64 {
         self.synced.load(Ordering::Acquire)
     }
@@ -49,7 +50,8 @@ impl SegmentFile {
         }
     }
 
-    /// These bytes were written again, or by a replay, and no sync has covered them.
+    /// Records that the bytes in `from..end` were overwritten, or written by a journal replay, and so need a
+    /// sync.
     pub(crate) fn written_again(&self, from: u64, end: u64) {
         let mut rewrites = self.syncing.lock();
         *rewrites += 1;
@@ -65,7 +67,7 @@ impl SegmentFile {
         self.len.store(len, Ordering::Release);
         file.set_len(len)?;
 
-        // A shorter file is a change to be synced like any other, even an empty one.
+        // A truncation needs a sync like any other change, even if the file is now empty.
         self.rewritten.store(true, Ordering::Release);
         self.synced.fetch_min(len, Ordering::AcqRel);
         self.written_back.fetch_min(len, Ordering::AcqRel);
@@ -78,14 +80,14 @@ impl SegmentFile {
         self.after_direct_write(&file, || file.drain_buffered()).inspect_err(|error| self.invalidate(error))
     }
 
-    /// Whether there is something that no finished sync has covered.
+    /// Whether the file has changes that no finished sync has covered.
     pub(crate) fn is_unsynced(&self) -> bool {
         self.rewritten.load(Ordering::Acquire)
             || self.syncing.is_locked()
             || self.synced.load(Ordering::Acquire) < self.len()
     }
 
-    /// Makes all that is in the file now durable.
+    /// Makes the file's current contents durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
         if !self.is_unsynced() {
             return Ok(());
@@ -111,7 +113,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Makes the bytes durable that the file was closed with. If that fails, they have to be written again.
+    /// Makes the bytes durable that were unsynced when the file was closed. If that fails, the bytes have to
+    /// be written again.
     pub(crate) fn sync_while_closed(&self) -> io::Result<()> {
         let number = self.awaited_sync.load(Ordering::Acquire);
         let Some(file_system) = &self.files.file_system else { return Ok(()) };
@@ -119,7 +122,8 @@ impl SegmentFile {
             return Ok(());
         }
 
-        // Whether this file's write has failed shows when it is synced by itself afterwards.
+        // The failed sync doesn't say which file was affected. So treat the bytes as lost to a full disk:
+        // they are rewritten, and the file's own sync then shows whether the disk is broken.
         let lost = io::ErrorKind::StorageFull.into();
         self.invalidate(&lost);
         Err(lost)
@@ -143,7 +147,8 @@ impl SegmentFile {
         Some(Unsynced { len, rewrites: *rewrites })
     }
 
-    /// Notes that a sync of the file system has succeeded; false if the file still needs one of its own.
+    /// Records that a sync of the file system has succeeded. Returns false if the file still needs its own
+    /// sync.
     pub(crate) fn end_shared_sync(&self, before: Unsynced) -> bool {
         let rewrites = self.syncing.lock();
         let is_covered = *rewrites == before.rewrites && self.check().is_ok();
@@ -154,8 +159,8 @@ impl SegmentFile {
         is_covered
     }
 
-    /// Notes that something could not be written to the disk. The kernel reports it once, and then marks the
-    /// pages clean.
+    /// Remembers that a write to the disk has failed. The kernel reports such an error only once, and then
+    /// marks the pages clean.
     pub(crate) fn invalidate(&self, error: &io::Error) {
         self.rewritten.store(true, Ordering::Release);
         // Only a full disk is transient.
@@ -174,12 +179,12 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// The position from which a full disk may have dropped bytes, if it has.
+    /// If a full disk has failed a write, the position from which bytes may have been dropped.
     pub(crate) fn lost_from(&self) -> Option<u64> {
         self.lost.load(Ordering::Acquire).then(|| self.synced.load(Ordering::Acquire))
     }
 
-    /// All that was lost has been written again, and waits for a sync.
+    /// Records that all bytes which a full disk dropped have been written again, and now wait for a sync.
     pub(crate) fn refilled(&self) {
         self.awaited_sync.store(0, Ordering::Release);
         self.rewritten.store(true, Ordering::Release);

@@ -1,11 +1,11 @@
-//! The files of segments, of which a bounded number is open at once: ten thousand partitions need a
-//! descriptor each only while they are written or read, and fewer where the system's limit is low.
+//! Segment files, and a cache that bounds how many are open at once. Ten thousand partitions need a file
+//! descriptor each only while they are written or read, and share fewer where the system's limit is low.
 //!
-//! The least recently used file is closed first, with a second chance for one used since the last sweep. The
-//! kernel may drop the writeback error of a file that no process has open (rule 12 of write-path.md).
-//! So a file with unsynced bytes is left to a sync of the file system, which still reports that error; where
-//! there is none, it is synced before it is closed. A closed file is never opened again for a sync: retention
-//! may have removed it.
+//! The least recently used file is closed first, with a second chance for a file that was used since the last
+//! sweep. The kernel may drop the writeback error of a file that no process has open (rule 12 of
+//! write-path.md). So a file that is closed with unsynced bytes relies on a sync of the file system, which
+//! still reports that error. Without such a sync, the file is synced before it is closed. A closed file is
+//! never reopened for a sync, because retention may have deleted the file.
 
 mod durability;
 mod unsharing;
@@ -42,26 +42,29 @@ pub(super) struct OpenFiles {
     pub isolation: Isolation,
 }
 
+/// A segment's `.log` file, which is opened on demand, and the record of which of its bytes are durable.
 pub(super) struct SegmentFile {
     files: Arc<OpenFiles>,
     path: PathBuf,
-    /// Open, or to be opened at the next use.
+    /// The open file, or `None` if the file will be opened at its next use.
     slot: Mutex<Option<Arc<WriteBehind>>>,
-    /// Held during a sync. The kernel reports an error to only one of two concurrent syncs, and a truncation
-    /// makes the length that a sync has noted wrong. It counts truncations and overwrites.
+    /// Held during a sync, because the kernel reports an error to only one of two concurrent syncs, and a
+    /// truncation would outdate the length that a sync has noted. The value counts truncations and
+    /// overwrites.
     syncing: Mutex<u64>,
-    /// The sync of the file system that has to succeed, because the file was closed with unsynced bytes.
+    /// If the file was closed with unsynced bytes, the number of the file system sync that makes those bytes
+    /// durable.
     awaited_sync: AtomicU64,
     used: AtomicBool,
-    /// Whether the open file is read-only, because it has a second name or another owner.
+    /// Whether the file was opened read-only, because it has a second hard link or belongs to another user.
     is_shared: AtomicBool,
     len: AtomicU64,
     synced: AtomicU64,
-    /// The bytes before this are written back.
+    /// The position up to which the file's dirty pages have been written back.
     written_back: AtomicU64,
     /// Whether the file was truncated or overwritten since the last sync.
     rewritten: AtomicBool,
-    /// Whether a sync has failed, so that the result of a later one can't be trusted.
+    /// Whether a sync has failed, so that the success of a later sync can't be trusted.
     broken: AtomicBool,
     /// Whether a sync has found the disk full: the unsynced bytes must be rewritten before a sync counts.
     lost: AtomicBool,
@@ -82,7 +85,7 @@ impl OpenFiles {
         })
     }
 
-    /// Sets how [`OpenFiles::blocking`] runs its work; once.
+    /// Sets how [`OpenFiles::blocking`] runs its work. Only the first call has an effect.
     pub(super) fn run_blocking_with(&self, run: RunBlocking) {
         let _ = self.run_blocking.set(run);
     }
@@ -105,7 +108,7 @@ impl OpenFiles {
         self.limit.load(Ordering::Relaxed)
     }
 
-    /// Changes the limit, and closes what is over it.
+    /// Changes the limit on open files, and closes the files above the new limit.
     pub(super) fn set_limit(&self, limit: usize) {
         let old_limit = self.limit.swap(limit.max(1), Ordering::Relaxed);
         if old_limit > limit {
@@ -128,8 +131,8 @@ impl OpenFiles {
     /// Closes files until at most `max_open` are open, except for those in use.
     fn close_down_to(&self, max_open: usize) {
         let mut queue = self.queue.lock();
-        // Each is visited twice at most: first it loses its second chance, then it is closed unless it is in
-        // use.
+        // Each file is visited at most twice: the first visit takes away its second chance, and the second
+        // closes the file unless it is in use.
         let mut visits = queue.len() * 2;
         while queue.len() + self.closing.load(Ordering::Relaxed) > max_open && visits > 0 {
             visits -= 1;
@@ -154,7 +157,7 @@ impl OpenFiles {
 }
 
 impl SegmentFile {
-    /// A file of `len` bytes, all of them synced; it is opened at its first use.
+    /// An existing file of `len` synced bytes. The file is opened at its first use.
     pub(super) fn new(files: Arc<OpenFiles>, path: PathBuf, len: u64) -> Arc<Self> {
         Arc::new(Self {
             files,
@@ -194,7 +197,7 @@ impl SegmentFile {
         self.len.load(Ordering::Acquire)
     }
 
-    /// The open file, for reading. It stays open as long as the caller keeps it.
+    /// Opens the file for reading. The file stays open as long as the caller keeps the handle.
     pub(super) fn open(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
         self.open_as(OpenMode::default())
     }
@@ -205,7 +208,7 @@ impl SegmentFile {
         self.if_open().map_or_else(|| self.blocking(|| self.open()), Ok)
     }
 
-    /// The open file, for the log's writer, which keeps it until it has recorded its write.
+    /// Opens the file for the log's writer, which must keep the handle until it has recorded its write.
     pub(super) fn open_to_write(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
         self.open_unshared(self.len())
     }
@@ -233,7 +236,8 @@ impl SegmentFile {
         }
 
         let opened = self.open_own(&self.path, mode);
-        // A link keeps its owner after Kafka has deleted its own name.
+        // A hard link imported from Kafka still belongs to Kafka's user after Kafka has deleted its own link,
+        // so a denied permission also means a shared file.
         let is_shared = opened.as_ref().is_err_and(|error| {
             !mode.create
                 && matches!(error.kind(), io::ErrorKind::TooManyLinks | io::ErrorKind::PermissionDenied)
@@ -256,8 +260,8 @@ impl SegmentFile {
     fn close(&self) -> bool {
         let Some(slot) = self.slot.try_lock().map(|slot| slot.clone()) else { return false };
         let Some(file) = slot else { return true };
-        // The slot is free during the sync, so that no reader or writer waits for it.
-        // The two references to an idle file are the slot's and this function's.
+        // `slot` is unlocked during the sync, so that no reader or writer waits for the sync. An idle file
+        // has two references: the slot's and this function's.
         let is_idle = || Arc::strong_count(&file) == 2;
         if !is_idle() {
             return false;

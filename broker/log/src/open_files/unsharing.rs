@@ -1,5 +1,5 @@
-//! Keeps writes away from a file with a second name, such as a segment that Kafka still has. Such a file is
-//! opened for reading only, and a write first replaces it by a copy (decision 0036).
+//! Copy-on-write for a segment file with a second hard link, such as an imported segment that Kafka still
+//! has. Such a file is opened read-only, and is replaced by a copy before the first write (decision 0036).
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::removal::{self, Evidence};
 const COPY_BYTES: u64 = 1 << 20;
 
 impl SegmentFile {
-    /// Opens the file; a shared one is replaced by a copy of its first `len` bytes.
+    /// Opens the file for writing. A shared file is first replaced by a copy of its first `len` bytes.
     pub(super) fn open_unshared(self: &Arc<Self>, len: u64) -> io::Result<Arc<WriteBehind>> {
         let file = self.open()?;
         if self.is_shared() { self.files.blocking(|| self.unshare(&file, len)) } else { Ok(file) }
@@ -44,7 +44,7 @@ impl SegmentFile {
 
             copy.sync_data()?;
             disk.rename(&temporary, &self.path)?;
-            // No later sync of the copy would make its name durable.
+            // Sync the directory now: later syncs of the copy's data would not make the rename durable.
             if let Some(dir) = self.path.parent() {
                 disk.sync_dir(dir)?;
             }
@@ -61,7 +61,8 @@ impl SegmentFile {
         Ok(copy)
     }
 
-    /// Opens a file for writing, unless it is shared. One that is to be empty only loses this name.
+    /// Opens a file for writing, and fails if the file is shared. A shared file that is to be truncated to
+    /// zero is unlinked and created anew instead, so that its other link keeps the data.
     pub(super) fn open_own(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mode = OpenMode { unshared: true, ..mode };
         match self.files.open(path, mode) {

@@ -11,14 +11,15 @@ use loggos_storage::write_behind::WriteBehind;
 use super::SegmentFile;
 use crate::throughput::ByteCount;
 
-/// The bounds of one writeback, for which timed flushes may wait.
+/// One writeback has at most this many steps, each of at most `WRITEBACK_STEP_BYTES_MAX`, because timed
+/// flushes may wait for the writeback.
 const WRITEBACK_STEPS: u64 = 4;
 const WRITEBACK_STEP_BYTES_MAX: u64 = 1 << 20;
 /// How often the write-out before a sync catches up with the appends that have arrived meanwhile.
 const WRITE_OUT_PASSES_MAX: usize = 4;
 
 impl SegmentFile {
-    /// Sends the unsynced bytes on their way. The following sync reports any error.
+    /// Starts the writeback of the unsynced bytes, without waiting. The following sync reports any error.
     pub(crate) fn start_writeback(&self) {
         let from = self.synced_len();
         let len = self.len();
@@ -29,7 +30,8 @@ impl SegmentFile {
         }
     }
 
-    /// Writes back the unsynced bytes and waits, so that the following sync is short. Returns how many.
+    /// Writes back the unsynced bytes and waits, so that the following sync is short. Returns the number of
+    /// bytes written.
     pub(crate) fn write_out(&self) -> io::Result<u64> {
         let Some(file) = self.if_open() else { return Ok(0) };
         if !self.is_unsynced() {
@@ -41,8 +43,8 @@ impl SegmentFile {
         self.write_out_before(&file, self.len())
     }
 
-    /// Writes back the bulk of a long backlog, and reports the bytes of each step. A volume serves its queue
-    /// in order, so all at once would stall the journal for seconds.
+    /// Writes back most of a large dirty range in steps, and reports the bytes of each step. A volume serves
+    /// its queue in order, so one large write would stall the journal for seconds.
     pub(crate) fn write_out_in_steps(&self, on_step: &dyn Fn(u64)) -> io::Result<()> {
         let Some(file) = self.if_open() else { return Ok(()) };
         let backlog = self.written_back.load(Ordering::Acquire)..self.len();
@@ -79,8 +81,8 @@ impl SegmentFile {
         })
     }
 
-    /// Writes out the unsynced bytes within the device's budget. The following sync would hand the disk all
-    /// of them at once.
+    /// Writes out the unsynced bytes in steps, within the device's I/O budget. Otherwise the following sync
+    /// would hand the disk all the bytes at once.
     pub(crate) fn write_out_within_budget(&self) -> io::Result<()> {
         let Some(file) = self.if_open() else { return Ok(()) };
         let _syncing = self.syncing.lock();
@@ -90,7 +92,8 @@ impl SegmentFile {
             let len = self.len();
             let mut position = self.written_back.load(Ordering::Acquire);
             let has_caught_up = pass > 0 && len < position + STEP_BYTES as u64;
-            // The sync writes queued appends directly, and that takes the budget too.
+            // Appends that are queued for direct I/O are left to the sync, which writes them within the
+            // budget too.
             if has_caught_up || file.has_queued() {
                 break;
             }
@@ -114,8 +117,8 @@ impl SegmentFile {
         Ok(end.saturating_sub(before))
     }
 
-    /// Writes back the whole steps that were appended, one after the other, so that the journal waits for
-    /// only one. A disk that falls behind gets larger steps. Returns whether more are due.
+    /// Writes back appended bytes in whole steps, one step at a time, so that a journal write waits for at
+    /// most one step. A disk that falls behind gets larger steps. Returns whether more steps are due.
     pub(crate) fn write_back(&self, written: &ByteCount) -> io::Result<bool> {
         let Some(file) = self.if_open() else { return Ok(false) };
         let len = self.len();
@@ -126,7 +129,7 @@ impl SegmentFile {
         let mut ends = (begun / step + 1..=len / step).map(|count| count * step);
 
         for end in ends.by_ref().take(WRITEBACK_STEPS as usize) {
-            // A sync in progress writes it anyway.
+            // A sync that is in progress writes these bytes anyway.
             let Some(_syncing) = self.syncing.try_lock() else { return Ok(false) };
             if self.check().is_err() {
                 return Ok(false);

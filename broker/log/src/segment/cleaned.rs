@@ -1,5 +1,5 @@
-//! What compaction needs of a segment: being replaced under its readers, and knowing where batches without
-//! records follow each other.
+//! A segment's support for compaction: replacing the segment while it is being read, and tracking consecutive
+//! batches without records.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,8 +10,9 @@ use loggos_protocol::ids::Timestamp;
 
 use super::{BatchPosition, Segment};
 
-/// Where two empty batches follow each other, among the bytes that were written or checked since the start.
-/// kafka-go can't parse such a pair, so a slice for its versions of Fetch ends before it.
+/// The positions of two consecutive empty batches, among the bytes that were written or verified since the
+/// broker started. kafka-go can't parse such a pair, so a slice for kafka-go's Fetch versions ends before the
+/// pair.
 #[derive(Debug, Default)]
 pub(crate) struct EmptyPairs {
     /// The bytes of the last empty batch that was noted.
@@ -33,8 +34,8 @@ impl EmptyPairs {
         }
     }
 
-    /// Adds the pairs of a checked range. An empty batch at its edge may have an empty neighbour, and counts
-    /// too.
+    /// Adds the pairs that were found in a verified range. An empty batch at the range's end may be followed
+    /// by another empty batch, and so counts as a pair too.
     pub(crate) fn merge(&mut self, checked: Self, end: u64) {
         self.positions.extend(checked.positions);
         if let Some(last) = checked.last
@@ -72,8 +73,8 @@ impl Segment {
         known.changed = changed;
     }
 
-    /// Makes the segment independent of its paths, which another one is about to take: the file stays open,
-    /// and the index moves into memory.
+    /// Makes the segment independent of its paths, which a compacted segment is about to take over: the file
+    /// stays open, and the index moves into memory.
     pub(crate) fn detach(&self) -> io::Result<()> {
         let file = self.file()?;
         let mut known = self.index.lock();

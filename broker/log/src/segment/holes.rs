@@ -1,7 +1,8 @@
-//! Holes: the parts of a segment whose batches are corrupt or missing, and the scan that finds the intact
-//! ones around them.
+//! Holes, which are the ranges of a segment whose batches are corrupt or missing, and the scanner that finds
+//! the intact batches around them.
 //!
-//! Offsets are contiguous in every log, also in a compacted one, so any other base offset is corruption.
+//! Offsets are contiguous in every log, even a compacted log, so a batch that doesn't continue the offsets is
+//! corrupt.
 
 use std::io;
 use std::ops::Range;
@@ -15,10 +16,11 @@ use loggos_storage::disk::{read_lossy, read_lossy_once};
 use super::Segment;
 use crate::LogError;
 
-/// Bytes that are read at once.
+/// How many bytes the scanner reads at once.
 const READ_BYTES: usize = 256 << 10;
 
-/// Offsets without an intact batch, and the bytes in their position. Either range can be empty.
+/// A range of offsets without an intact batch, and the range of the file where those batches should be.
+/// Either range can be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hole {
     pub offsets: Range<Offset>,
@@ -31,25 +33,27 @@ impl Segment {
         self.holes.lock().clone()
     }
 
-    /// Notes the log start. Earlier versions left gaps before it when they truncated.
+    /// Allows offset gaps below the log start offset `start`, where earlier versions of Loggos left gaps when
+    /// they truncated.
     pub(crate) fn allow_gaps_before(&self, start: Offset) {
         self.gaps_before.fetch_max(start.raw(), Ordering::Relaxed);
     }
 
-    /// Whether a batch may begin at `found` where the one before it ends at `expected`.
+    /// Whether a batch may begin at offset `found` if the previous batch ends at `expected`.
     pub(crate) fn follows(&self, expected: Offset, found: Offset) -> bool {
         found == expected || (expected < found && found.raw() <= self.gaps_before.load(Ordering::Relaxed))
     }
 }
 
-/// Reads a segment's batches with their checksums. What the disk can't read, or the file lacks, reads as
-/// zeros.
+/// Reads a segment's batches and verifies their checksums. Bytes that are unreadable or missing from the file
+/// are read as zeros.
 pub(crate) struct Scanner<'a> {
     segment: &'a Segment,
     len: u64,
     buffer: Bytes,
     buffer_position: u64,
-    /// Whether a failed read is retried. The first that stays unreadable ends that, so a scan waits once.
+    /// Whether a failed read is retried. Retries stop after the first range that stays unreadable, so that a
+    /// scan waits only once.
     retries: bool,
     has_failed_read: bool,
 }
@@ -60,7 +64,8 @@ impl<'a> Scanner<'a> {
         Self { segment, len, buffer: Bytes::new(), buffer_position: 0, retries: true, has_failed_read: false }
     }
 
-    /// Like [`Scanner::new`], for finding and reading holes, whose rereads have a back-off of their own.
+    /// Like [`Scanner::new`], but without retries. For finding and rereading holes, where the caller has its
+    /// own back-off.
     pub(crate) fn without_retries(segment: &'a Segment, len: u64) -> Self {
         Self { retries: false, ..Self::new(segment, len) }
     }
@@ -70,7 +75,7 @@ impl<'a> Scanner<'a> {
         self.has_failed_read
     }
 
-    /// Reads all its bytes, which must hold the offsets up to `end`, and returns their holes.
+    /// Scans the whole segment, which should hold the offsets up to `end`, and returns the holes.
     pub(crate) fn find_holes(
         mut self,
         end: Offset,
@@ -145,13 +150,13 @@ impl<'a> Scanner<'a> {
         Ok(self.load(position, count)?.map(|range| self.buffer.slice(range)))
     }
 
-    /// The header at `position`, if there can be one.
+    /// The batch header at `position`, if the bytes there decode as a header.
     pub(crate) fn header_at(&mut self, position: u64) -> io::Result<Option<BatchHeader>> {
         let range = self.load(position, HEADER_LEN)?;
         Ok(range.and_then(|range| BatchHeader::decode(&self.buffer[range]).ok()))
     }
 
-    /// The batch at `position`, if all of it is there and its checksum fits.
+    /// The batch at `position`, if the batch is complete and its checksum matches.
     pub(crate) fn batch_at(&mut self, position: u64) -> io::Result<Option<Batch>> {
         let Some(header) = self.header_at(position)? else { return Ok(None) };
         let bytes = self.bytes(position, header.total_len())?;
@@ -159,7 +164,8 @@ impl<'a> Scanner<'a> {
         Ok(batch.filter(|batch| batch.check_crc().is_ok()))
     }
 
-    /// The batch at `position`, which is corrupt unless it continues the segment at `expected`.
+    /// The batch at `position`. Returns `Corrupt` unless the batch is intact and continues the segment at
+    /// offset `expected`.
     pub(crate) fn following(
         &mut self,
         position: u64,
@@ -172,8 +178,8 @@ impl<'a> Scanner<'a> {
         batch.ok_or_else(|| LogError::Corrupt { path: segment.path().to_owned(), position })
     }
 
-    /// The first intact batch from `position` on, and its position. It begins with `offsets`, or lies within
-    /// them after a hole.
+    /// The first intact batch from `position` on, and the batch's position. The batch begins at the start of
+    /// `offsets`, or lies within `offsets` after a hole.
     pub(crate) fn next_intact(
         &mut self,
         position: u64,
@@ -201,8 +207,9 @@ impl<'a> Scanner<'a> {
             // The checksum leaves the base offset out, so the following batch has to confirm it.
             let is_confirmed = match self.header_at(end)? {
                 Some(following) => following.base_offset == next,
-                // Nothing follows. A batch right at `position` has an unexpected offset, which may itself be
-                // the corruption, so it must end where the segment's offsets do.
+                // The batch is the segment's last. If it is right at `position`, its unexpected base offset
+                // may itself be the corruption, so the batch must end exactly where the segment's offsets
+                // end.
                 None if end == self.len => at > position || next == offsets.end,
                 None => Some(at) == following_at,
             };

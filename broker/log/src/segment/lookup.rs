@@ -1,8 +1,8 @@
 //! Lookups in a segment by offset and by timestamp, and the rebuilding of its index.
 //!
-//! A batch whose header has no maximum timestamp counts with that of its records (`Batch::greatest_time`), in
-//! the index and for retention. An older version used headers alone; its segments are scanned once, at the
-//! first lookup by timestamp or retention check.
+//! If a batch's header has no maximum timestamp, the index and retention use the maximum of the batch's
+//! records (`Batch::greatest_time`). An older version of Loggos used only the headers, so its segments are
+//! scanned once, at the first lookup by timestamp or retention check.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,31 +18,35 @@ use crate::index::{Index, IndexEntry, NotCached, is_before};
 use crate::policy::SegmentFacts;
 use crate::removal::remove_metadata;
 
-/// How much is read at once among small batches. Of the first batch and after a large one, only a header is.
+/// How many bytes a walk over small batches reads at once. For the first batch, and after a large batch, the
+/// walk reads only one header.
 const WALK_BYTES: usize = 32 << 10;
-/// The first such read is smaller, and covers the default index interval.
+/// The size of a walk's first read among small batches, which covers the default index interval.
 const WALK_BYTES_MIN: usize = (4 << 10) + HEADER_LEN;
-/// A walk this far beyond the index interval has the index rebuilt: an import writes few entries.
+/// A lookup that walks this far beyond the index interval triggers a rebuild of the index, because an
+/// imported segment has few index entries.
 const WALK_BYTES_MAX: u64 = 1 << 20;
 
 /// A segment's index and timestamps.
 #[derive(Debug)]
 pub(crate) struct Indexed {
     pub index: Index,
-    /// Bytes since the last entry.
+    /// The bytes appended since the last index entry.
     since_entry: u64,
-    /// The time of the first batch that has one.
+    /// The maximum timestamp of the first batch that has a timestamp.
     pub first_timestamp: Option<Timestamp>,
-    /// The greatest time of all records, or `NONE`.
+    /// The maximum timestamp of all records in the segment, or `NONE`.
     pub max_timestamp: Timestamp,
-    /// Whether these times and the index's are those of the records.
+    /// Whether the timestamps here and in the index come from the records. False if an older version read
+    /// only the batch headers.
     pub is_timed: bool,
     /// When the first and the last batch were appended, as far as the file shows.
     pub begun: Timestamp,
     pub changed: Timestamp,
     /// How often the segment was truncated.
     pub truncations: u64,
-    /// Keeps the file open once compaction replaces the segment. Its paths are no longer its own then.
+    /// Keeps the file open for readers once compaction has replaced the segment, and the segment's paths
+    /// belong to the replacement.
     pub detached: Option<Arc<dyn DiskFile>>,
 }
 
@@ -60,7 +64,7 @@ impl BatchPosition {
 }
 
 impl Indexed {
-    /// Nothing is known yet; the index file is at `path`.
+    /// An empty index without timestamps, whose file is at `path`.
     pub(crate) const fn new(path: PathBuf) -> Self {
         Self {
             index: Index::new(path),
@@ -75,8 +79,8 @@ impl Indexed {
         }
     }
 
-    /// Updates the index and the times for a batch whose maximum timestamp is `time`, in the segment of
-    /// `base`.
+    /// Updates the index and the timestamps for a batch with the maximum timestamp `time`. `base` is the
+    /// segment's base offset.
     pub(crate) fn note(&mut self, base: Offset, located: &BatchPosition, time: Timestamp, interval: u64) {
         let BatchPosition { position, header } = located;
         if *position == 0 || self.since_entry >= interval {
@@ -94,12 +98,12 @@ impl Indexed {
         self.note_time(time);
     }
 
-    /// Takes the index and the record times that a scan has found.
+    /// Replaces the index and the record timestamps by those that a scan has found.
     fn replace_by(&mut self, fresh: Self) {
         *self = Self { begun: self.begun, changed: self.changed, truncations: self.truncations, ..fresh };
     }
 
-    /// Updates only the times.
+    /// Updates the segment's first and maximum timestamps, without adding an index entry.
     pub(crate) fn note_time(&mut self, time: Timestamp) {
         if time.raw() >= 0 {
             self.max_timestamp = self.max_timestamp.max(time);
@@ -131,7 +135,8 @@ impl Segment {
         let from = self.hint(interval, self.is_upto(offset))?;
         self.first_where(u64::from(from.position), self.len(), |located| {
             let header = &located.header;
-            // The length confirms the count, whose checksum isn't read here.
+            // The checksum isn't verified here, so a record count of zero is trusted only if the batch's
+            // length agrees.
             if header.last_offset() < offset || (header.record_count == 0 && header.total_len() == HEADER_LEN)
             {
                 return Ok(false);
@@ -152,8 +157,8 @@ impl Segment {
         self.first_where(from.position.into(), self.len(), |located| Ok(located.end() >= end))
     }
 
-    /// The first batch from position `from` on with a record at or after `time`, and one at or after `start`;
-    /// they needn't be the same.
+    /// The first batch from position `from` on that has both a record with a timestamp at or after `time`,
+    /// and a record at or after offset `start`. The two records may differ.
     pub(crate) fn find_time(
         &self,
         time: Timestamp,
@@ -170,9 +175,10 @@ impl Segment {
         })
     }
 
-    /// The greatest time of the records in `start..upto`, or `NONE`.
+    /// The maximum timestamp of the records with offsets in `start..upto`, or `NONE`.
     pub(crate) fn greatest_time(&self, start: Offset, upto: Offset, interval: u64) -> io::Result<Timestamp> {
-        // An entry's time covers all batches before it, so it helps only if none of those is deleted.
+        // An index entry's timestamp covers all earlier batches of the segment, so it is usable only if none
+        // of those batches is below `start`.
         let (from, mut greatest) = if start <= self.base {
             let from = self.hint(interval, self.is_upto(upto))?;
             (from, Timestamp::new(from.max_before))
@@ -190,7 +196,8 @@ impl Segment {
                 return Ok(false);
             }
 
-            // The batch's remaining records may be older than its deleted ones.
+            // The batch is only partly in the range, and its maximum timestamp may belong to a record
+            // outside. So read the records.
             let batch = self.batch_at(located)?;
             for record in batch.timestamps().map_err(corrupt)? {
                 let (offset, timestamp) = record.map_err(corrupt)?;
@@ -239,7 +246,8 @@ impl Segment {
         Ok(self.follows(last.map_or(self.base, |last| last.header.next_offset()), end))
     }
 
-    /// The entry from which to scan. An index that can't be read, or points at another batch, is rebuilt.
+    /// The index entry from which a lookup starts to scan. An index that is unreadable, or points at the
+    /// wrong batch, is rebuilt.
     fn hint(&self, interval: u64, before: impl Fn(&IndexEntry) -> bool) -> io::Result<IndexEntry> {
         let lookup = || {
             let found = self.search_index(&before)?;
@@ -273,8 +281,8 @@ impl Segment {
         let cached = self.index.lock().index.last_where_if_cached(self.disk(), &before);
         cached.or_else(|NotCached| {
             self.blocking(|| {
-                // Appends need the lock, so a first search fills the caches without it. Its result doesn't
-                // count, because the file may be replaced meanwhile.
+                // Appends need the index lock, so a first search warms the page cache without the lock. That
+                // search's result is discarded, because the index file may be replaced meanwhile.
                 let stored = self.index.lock().index.stored_if_active();
                 if let Some(mut stored) = stored {
                     let _ = stored.last_where(self.disk(), self.len(), &before);
@@ -284,9 +292,9 @@ impl Segment {
         })
     }
 
-    /// Visits the headers of the whole batches in `from..end` until `visit` returns false, and returns where
-    /// it stopped. Known holes are skipped. An invalid header, or one that doesn't continue the offsets, is
-    /// `InvalidData`.
+    /// Visits the headers of the whole batches in `from..end` until `visit` returns false, and returns the
+    /// position where the walk stopped. Known holes are skipped. A header that is invalid, or doesn't
+    /// continue the offsets, fails with `InvalidData`.
     pub(crate) fn walk(
         &self,
         from: u64,
@@ -359,7 +367,8 @@ impl Segment {
         Ok(batch)
     }
 
-    /// The greatest time of a batch's records; it is read only where its header leaves that out.
+    /// The maximum timestamp of a batch's records. The records are read only if the header lacks that
+    /// timestamp.
     fn time_of(&self, located: &BatchPosition) -> io::Result<Timestamp> {
         if located.header.has_max_timestamp() || located.header.record_count == 0 {
             return Ok(located.header.max_timestamp);
@@ -373,7 +382,8 @@ impl Segment {
         self.rebuild(interval, false)
     }
 
-    /// Rebuilds the index while appends continue. With `stays_sealed`, a sealed one is sealed again.
+    /// Rebuilds the index while appends continue. With `stays_sealed`, an index that was sealed is sealed
+    /// again afterwards.
     pub(crate) fn rebuild(&self, interval: u64, stays_sealed: bool) -> io::Result<()> {
         let truncations = self.index.lock().truncations;
         let mut fresh = Indexed::new(self.index_path.clone());
@@ -414,8 +424,8 @@ impl Segment {
         failed.map(|()| walked)
     }
 
-    /// Scans the batches of which an older version read only the headers. Unreadable ones count as being as
-    /// old as the file.
+    /// Finds the record timestamps of a segment for which an older version read only the batch headers. If
+    /// the scan fails, the records count as being as old as the file.
     pub(crate) fn learn_times(&self, interval: u64) {
         if self.index.lock().is_timed {
             return;
@@ -430,8 +440,8 @@ impl Segment {
         }
     }
 
-    /// Gives a file that recovery has created the time of that. Without any time, retention would take a
-    /// segment of lost records for expired, and delete them once their directory is back.
+    /// Dates a segment file that recovery has recreated with the time `now`. Without any timestamp, retention
+    /// would treat a segment of lost records as expired, and delete the records once their directory is back.
     pub(crate) fn date_if_recreated(&self, now: Timestamp) {
         let mut known = self.index.lock();
         if known.changed == Timestamp::NONE && self.len() > 0 {
@@ -440,9 +450,9 @@ impl Segment {
         }
     }
 
-    /// Follows a rebuild of the index. A hole may have the segment's newest records, which retention must not
-    /// delete early. Their time may come from a corrupt header, so it counts as no later than the last
-    /// append.
+    /// Restores the maximum timestamp after a rebuild of the index. A hole may hold the segment's newest
+    /// records, which retention must not delete early. Their timestamp may come from a corrupt header, so it
+    /// is capped at the time of the last append.
     pub(crate) fn keep_time_of_holes(&self, before: &SegmentFacts) {
         if !self.holes().is_empty()
             && let Some(newest) = before.max_timestamp
@@ -467,7 +477,7 @@ impl Segment {
         let Ok(last) = index.last(self.disk()) else { return self.rebuild_index(interval) };
         let last = last.unwrap_or_default();
 
-        // The entries are a hint: the last one must point at the batch that it names.
+        // The index file is not trusted: its last entry must point at the batch that the entry names.
         let mut fits = false;
         let mut unindexed = Vec::new();
         let mut failed = Ok(());
@@ -496,12 +506,13 @@ impl Segment {
         known.index = index;
         known.since_entry = interval;
 
-        // A new entry holds the greatest time before its batch, and recovery has noted later batches already.
+        // A new index entry holds the maximum timestamp before its batch, but recovery has already noted
+        // later batches. So go back to the last entry's maximum while indexing.
         let noted = known.max_timestamp;
         known.max_timestamp = Timestamp::new(last.max_before).max(Timestamp::NONE);
         let mut unindexed = unindexed.into_iter();
         if let Some((_, time)) = unindexed.next() {
-            // The last entry's own batch.
+            // The first batch of the walk has the last index entry already, so only its timestamp is noted.
             known.note_time(time);
         }
         for (located, time) in unindexed {

@@ -1,7 +1,7 @@
-//! One segment: the file of the batches from one base offset on, and its index. A batch's position plus its
-//! length is the next batch's position.
+//! A log segment: the file that holds the batches from one base offset on, and the segment's index. The
+//! batches lie back to back in the file.
 //!
-//! Only the log's writer writes it; any thread may read it, up to its published length.
+//! Only the log's writer writes to a segment. Any thread may read the segment up to its published length.
 
 mod cleaned;
 mod holes;
@@ -32,14 +32,14 @@ pub(super) use cleaned::EmptyPairs;
 pub(super) use holes::{Hole, Scanner};
 pub(super) use lookup::{BatchPosition, Indexed, is_corruption};
 
-/// Space is reserved ahead in steps of a segment's own size, between these bounds, so that a full disk shows
-/// at the append and a small log stays small.
+/// A segment preallocates disk space in steps of its own current size, within these bounds. So a full disk
+/// fails the append instead of a later sync, and a small log stays small.
 const RESERVE_MIN: u64 = 4 << 10;
 const RESERVE_MAX: u64 = 4 << 20;
-/// The index interval if the index has to be rebuilt when its segment is closed.
+/// The index interval, in bytes, for an index that has to be rebuilt when its segment is sealed.
 const INDEX_EVERY: u64 = 4096;
 
-/// The space that a segment of `len` bytes reserves ahead.
+/// The disk space that a segment of `len` bytes preallocates at once.
 pub(super) fn reserve_step(len: u64, segment_bytes: u64) -> u64 {
     len.clamp(RESERVE_MIN, RESERVE_MAX).min(segment_bytes.saturating_sub(len))
 }
@@ -49,40 +49,43 @@ pub(super) struct Segment {
     file: Arc<SegmentFile>,
     postponed: postponed::Postponed,
     pub(super) index_path: PathBuf,
-    /// Whether the start has listed its directory without an index file, and so needn't look for one.
+    /// Whether recovery found no index file when it listed the directory, so that nothing needs to look for
+    /// that file.
     pub lacked_index_file: bool,
     reserved: AtomicU64,
-    /// Counts its creation and the removals of later segments; and how many of these are durable.
+    /// Counts the changes to the directory that this segment's sync must make durable: its own creation, and
+    /// removals of later segments. `name_changes_synced` counts the changes that are durable.
     name_changes: AtomicU32,
     name_changes_synced: AtomicU32,
     pub(super) index: Mutex<Indexed>,
-    /// The bytes that come from the disk, and are checked at their first read.
+    /// The byte ranges that come from the disk, and whose checksums are verified at their first read.
     pub unchecked: Mutex<Unchecked>,
     pub empty_pairs: Mutex<EmptyPairs>,
-    /// What a survey has found corrupt or missing, in order. Lookups and reads skip it.
+    /// The corrupt or missing ranges that a scan has found, in order. Lookups and reads skip these ranges.
     pub holes: Mutex<Vec<Hole>>,
     gaps_before: AtomicI64,
-    /// Whether a long walk has had the index rebuilt.
+    /// Whether the index was already rebuilt because a lookup had to walk too far.
     is_reindexed: AtomicBool,
-    /// Whether a probe has found some of its bytes cached, which shows that its file system answers probes.
+    /// Whether a page cache probe has ever found bytes of this segment, which shows that the file system
+    /// supports such probes.
     pub answers_probes: AtomicBool,
-    /// The furthest position at which a consumer has read around the page cache.
+    /// The furthest position at which a consumer has read with direct I/O.
     pub read_directly_at: AtomicU64,
     /// The segment is known to have no records before this offset.
     pub erased_before: AtomicI64,
 }
 
-/// Which of the bytes that come from the disk were checked.
+/// Tracks which bytes of a segment need their checksums verified before they are sent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unchecked {
     /// Bytes from here on were written by this process, through the page cache.
     pub end: u64,
-    /// Ranges before `end` that were checked, disjoint and ascending.
+    /// The ranges before `end` that were verified, disjoint and ascending.
     pub checked: Vec<(u64, u64)>,
 }
 
 impl Unchecked {
-    /// Whether all of `from..to` may be sent.
+    /// Whether all of `from..to` may be sent without verification.
     pub(super) fn covers(&self, from: u64, to: u64) -> bool {
         let to = to.min(self.end);
         from >= to || self.checked.iter().any(|(start, end)| *start <= from && to <= *end)
@@ -98,7 +101,7 @@ impl Unchecked {
     /// Marks `from..to` as unchecked.
     pub(super) fn invalidate(&mut self, from: u64, to: u64) {
         if self.end < to {
-            // The bytes in between were written by this process.
+            // The bytes from the old `end` up to `to` were written by this process, and so stay verified.
             self.note(self.end, to);
             self.end = to;
         }
@@ -124,20 +127,20 @@ impl Unchecked {
     }
 }
 
-/// What a sync of the file system covers of a segment.
+/// A segment's state from just before a sync of the whole file system, which that sync makes durable.
 #[derive(Clone, Copy)]
 pub(super) struct SharedSync {
     bytes: Unsynced,
     name_changes: u32,
 }
 
-/// A batch to append, and how.
+/// A batch to append to a segment, with the options for the write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Piece<'a> {
     pub batch: &'a Batch,
-    /// Whether it waits in memory for the next sync, which writes it by direct I/O.
+    /// Whether the batch waits in memory for the next sync, which writes the batch by direct I/O.
     pub is_direct: bool,
-    /// The greatest time of its records, or `NONE`.
+    /// The maximum timestamp of the batch's records, or `NONE`.
     pub time: Timestamp,
     /// The size at which the segment rolls.
     pub segment_bytes: u64,
@@ -154,12 +157,13 @@ impl Segment {
         Ok(segment)
     }
 
-    /// An existing segment, as its directory lists it. Its index is checked at its first use; that of the
-    /// active one is reopened or rebuilt.
+    /// Opens an existing segment from its directory entry. The index is checked at its first use. For the
+    /// active segment, the caller reopens or rebuilds the index.
     pub(super) fn open(files: &Arc<OpenFiles>, dir: &Path, base: Offset, found: &DirEntry) -> Self {
         let mut segment = Self::bare(files, dir, base, found.len);
         segment.name_changes = AtomicU32::new(0);
-        // An earlier process may have reserved more, which the roll has to give back.
+        // An earlier process may have preallocated space beyond the end. A nonzero value makes the roll
+        // release that space.
         segment.reserved = AtomicU64::new(found.len);
         segment.unchecked.get_mut().end = found.len;
 
@@ -171,7 +175,7 @@ impl Segment {
         segment
     }
 
-    /// A segment whose files aren't touched yet.
+    /// A segment in memory only: none of its files is opened or created yet.
     pub(super) fn bare(files: &Arc<OpenFiles>, dir: &Path, base: Offset, len: u64) -> Self {
         let index_path = dir.join(file_name(base, INDEX_SUFFIX));
         let path = dir.join(file_name(base, LOG_SUFFIX));
@@ -196,7 +200,7 @@ impl Segment {
         }
     }
 
-    /// A segment over a file that another has written, and that no log has.
+    /// A segment that belongs to no log, over a file that the caller has written.
     pub(super) fn over(files: &Arc<OpenFiles>, base: Offset, file: Arc<SegmentFile>) -> Self {
         let bare = Self::bare(files, file.path().parent().unwrap_or(file.path()), base, 0);
         Self { file, ..bare }
@@ -236,26 +240,28 @@ impl Segment {
         self.blocking(|| file.read_exact_at(buffer, position))
     }
 
-    /// Whether its file, which must have been read, may go on after `len` because it was imported.
+    /// Whether the segment may end at `len` although its file is longer, as an imported file can be. The file
+    /// must have been read before.
     ///
-    /// Either it is still shared with Kafka, or its index has a seal for exactly this length.
+    /// That is so if the file is still shared with Kafka, or the index is sealed for exactly this length.
     pub(super) fn may_end_at(&self, len: u64) -> bool {
         let mut index = Index::trust_sealed(self.index_path.clone());
         len < self.len() && (self.file.is_shared() || index.last_where(self.disk(), len, |_| false).is_ok())
     }
 
-    /// Replaces a shared file by a copy.
+    /// Replaces a file that is shared with Kafka by a private copy.
     pub(super) fn unshare(&self) -> io::Result<()> {
         self.file.open_to_write().map(drop)
     }
 
-    /// Sets where the segment ends in its file, to which Kafka may have appended. The file stays as it is.
+    /// Sets where the segment ends in its file, to which Kafka may have appended since the import. The file
+    /// is not changed.
     pub(super) fn end_at(&self, len: u64) {
         self.file.set_synced(len);
         self.reserved.store(0, Ordering::Relaxed);
     }
 
-    /// Replaces a file that was removed from outside by an empty one.
+    /// Creates an empty file if the segment's file was deleted from outside the broker.
     pub(super) fn create_if_removed(&self) -> io::Result<()> {
         if self.lacks_file() {
             return Ok(());
@@ -267,7 +273,7 @@ impl Segment {
         }
     }
 
-    /// Appends one batch, header and payload side by side, at the end. On an error the file is as it was.
+    /// Appends one batch to the file, and returns the batch's position. After an error the file is unchanged.
     pub(super) fn append(&self, piece: Piece<'_>, now: Timestamp, interval: u64) -> io::Result<u64> {
         debug_assert!(!self.has_postponed(), "a log with postponed writes takes no appends");
         self.file.check()?;
@@ -290,7 +296,8 @@ impl Segment {
 
         if piece.is_direct {
             file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
-            // Readers will get it from the disk, though its first and last page are cached.
+            // Readers will get the batch from the disk, even though its first and last page are cached, so
+            // the batch needs verifying.
             self.unchecked.lock().end = position + len;
         } else if let Err(error) = self.file.write_batch(&file, &header, payload, position) {
             if self.file.is_unsynced() {
@@ -313,13 +320,14 @@ impl Segment {
             known.begun = now;
         }
 
-        // Under the lock, so that an index rebuild sees a batch in both file and index, or in neither.
+        // The new length is published under the index lock, so that an index rebuild sees a batch in both the
+        // file and the index, or in neither.
         self.file.appended(position + len);
         Ok(position)
     }
 
-    /// Reserves space for `bytes` more, if there is any. An append that has to reserve waits for a direct
-    /// write in flight.
+    /// Preallocates `bytes` more if the disk has space. This spares later appends a preallocation, which
+    /// would wait for a direct write in flight.
     pub(super) fn reserve_ahead(&self, bytes: u64, segment_bytes: u64) {
         if let Ok(file) = self.file()
             && !self.file.is_shared()
@@ -341,7 +349,7 @@ impl Segment {
 
         let step = reserve_step(from, segment_bytes).max(needed - from);
         if file.reserve(from, step).is_err() {
-            // There may still be space for this one alone.
+            // The disk may still have space for just the needed bytes.
             file.reserve(from, needed - from)?;
             self.reserved.store(needed, Ordering::Relaxed);
         } else {
@@ -362,7 +370,8 @@ impl Segment {
         }
     }
 
-    /// Sets what a checkpoint remembers of the times; `is_timed` is whether they are the records'.
+    /// Restores the segment's timestamps from a checkpoint. `is_timed` is whether they come from the records,
+    /// and not only from the batch headers.
     pub(super) fn set_times(&self, first: Option<Timestamp>, max: Timestamp, is_timed: bool) {
         let mut known = self.index.lock();
         known.first_timestamp = first.filter(|first| first.raw() >= 0);
@@ -370,8 +379,9 @@ impl Segment {
         known.is_timed = is_timed;
     }
 
-    /// Makes the segment final: nothing is appended any more. This needs no space, because only a closed
-    /// segment can be deleted. An index that a full disk refuses stays in memory, and a start rebuilds it.
+    /// Seals the segment, so that nothing more is appended. Sealing must work on a full disk, because only a
+    /// sealed segment can be deleted. An index that a full disk refuses stays in memory, and is rebuilt after
+    /// a restart.
     pub(super) fn seal(&self) -> io::Result<()> {
         if self.has_postponed() {
             return Ok(());
@@ -382,7 +392,7 @@ impl Segment {
         self.drain()?;
         let reserved = self.reserved.swap(0, Ordering::Relaxed);
         if reserved > 0 && !self.file.is_shared() {
-            // Gives back what was reserved beyond the end.
+            // Release the space that was preallocated beyond the end.
             file.set_len(self.len())?;
         }
 
@@ -399,8 +409,8 @@ impl Segment {
         }
     }
 
-    /// Writes the index entries that only memory has, and all else that isn't on the disk, and waits for it:
-    /// everything but the sync. Returns how many of its bytes that were.
+    /// Writes the in-memory index entries and the segment's dirty pages to disk, and waits, but doesn't sync.
+    /// Returns how many bytes of the segment were written.
     pub(super) fn write_out(&self) -> io::Result<u64> {
         self.check_complete()?;
         self.store_index()?;
@@ -417,7 +427,7 @@ impl Segment {
 
     fn store_index(&self) -> io::Result<()> {
         let index = &mut self.index.lock().index;
-        // The first entry only points at the start, so a small segment needs no file.
+        // The first index entry only points at the segment's start, so a small segment needs no index file.
         if index.count() <= 1 {
             return Ok(());
         }
@@ -428,7 +438,8 @@ impl Segment {
         }
     }
 
-    /// Before a sync of the file system: what that will cover. `None` if it needs a sync of its own.
+    /// Prepares for a sync of the file system, and returns the state that the sync will cover. `None` if the
+    /// segment needs its own sync.
     pub(super) fn begin_shared_sync(&self, file_system: &FileSystemSync) -> Option<SharedSync> {
         if self.has_postponed() || !self.file.is_covered_by(file_system) {
             return None;
@@ -439,14 +450,16 @@ impl Segment {
         Some(SharedSync { bytes, name_changes: self.name_changes.load(Ordering::Acquire) })
     }
 
-    /// Notes that a sync of the file system has succeeded; false if the segment still needs one of its own.
+    /// Records that a sync of the file system has succeeded. Returns false if the segment still needs its own
+    /// sync.
     pub(super) fn end_shared_sync(&self, SharedSync { bytes, name_changes }: SharedSync) -> bool {
         debug_assert!(name_changes <= self.name_changes.load(Ordering::Acquire), "a sync covers the past");
         self.name_changes_synced.fetch_max(name_changes, Ordering::AcqRel);
         self.file.end_shared_sync(bytes)
     }
 
-    /// Makes the bytes durable that its file was closed with, or else marks them as lost.
+    /// Makes the bytes durable that were unsynced when the file was closed, or else marks those bytes as
+    /// lost.
     pub(super) fn sync_while_closed(&self) {
         let _ = self.file.sync_while_closed();
     }
@@ -476,22 +489,24 @@ impl Segment {
         self.file.write_back(written)
     }
 
-    /// Notes that the names in its directory changed.
+    /// Records that files in the segment's directory were added or removed, so that the next sync also syncs
+    /// the directory.
     pub(super) fn neighbours_changed(&self) {
         self.name_changes.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Makes its bytes and its name durable. Returns whether that took a sync of its directory.
+    /// Makes the segment's bytes and its directory entry durable. Returns whether the directory had to be
+    /// synced.
     pub(super) fn sync(&self) -> io::Result<bool> {
         self.check_complete()?;
         self.sync_written()
     }
 
-    /// As [`Segment::sync`], without the postponed writes.
+    /// Like [`Segment::sync`], but ignores the writes that a full disk has postponed.
     pub(super) fn sync_written(&self) -> io::Result<bool> {
         self.file.sync()?;
 
-        // Read before the sync, which may miss a later change.
+        // Read the counter before the directory is synced, because the sync may miss a later change.
         let name_changes = self.name_changes.load(Ordering::Acquire);
         let is_named = self.is_named();
         if !is_named {
@@ -503,23 +518,23 @@ impl Segment {
         Ok(!is_named)
     }
 
-    /// Writes a replayed batch, even if it seems to be there: the page cache may hold what never reached the
-    /// disk, and the next sync would succeed without writing it.
+    /// Writes a batch from the journal, even if the file seems to have the batch: the page cache may hold
+    /// bytes that never reached the disk, and the next sync would succeed without writing them.
     pub(super) fn restore(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
-        // The file stays open until it counts as unsynced.
+        // Keep the handle until the file is marked as unsynced, so that the file isn't closed without a sync.
         let file = self.file.open_to_write()?;
         file.write_all_at(&[IoSlice::new(bytes)], position)?;
         self.file.written_again(position, position + bytes.len() as u64);
         Ok(())
     }
 
-    /// The position from which a full disk may have dropped bytes, if it has.
+    /// If a full disk has failed a write, the position from which bytes may have been dropped.
     pub(super) fn lost_from(&self) -> Option<u64> {
         self.file.lost_from()
     }
 
-    /// Rewrites what may be lost and wasn't `restored`, from the page cache. Returns the first position that
-    /// the cache lacks.
+    /// Rewrites from the page cache the batches that a full disk may have dropped, except for those in
+    /// `restored`. Returns the position of the first batch that the cache lacks.
     pub(super) fn refill(&self, restored: &Unchecked) -> io::Result<Option<u64>> {
         let Some(from) = self.lost_from() else { return Ok(None) };
         let mut at = from;
@@ -551,7 +566,8 @@ impl Segment {
     pub(super) fn truncate_and_reindex(&self, position: u64, interval: u64) -> io::Result<()> {
         self.truncate(position)?;
         match self.rebuild_index(interval) {
-            // Lookups walk from the start until a survey has found the corruption.
+            // Leave the index empty. Lookups walk from the segment's start until a scan has located the
+            // corruption.
             Err(error) if is_corruption(&error) => {
                 self.index.lock().index = Index::new(self.index_path.clone());
                 Ok(())
@@ -573,13 +589,14 @@ impl Segment {
         Ok(())
     }
 
-    /// Removes an index file that may describe truncated batches. The next sync makes that durable.
+    /// Removes an index file that may describe truncated batches. The segment's next sync makes the removal
+    /// durable.
     pub(super) fn remove_index(&self) -> io::Result<()> {
         self.neighbours_changed();
         removal::remove_metadata(self.disk(), &self.index_path)
     }
 
-    /// Removes its files. Readers that have them open can continue.
+    /// Removes the segment's files. Readers that have the files open can continue.
     pub(super) fn remove(&self, evidence: Evidence) -> io::Result<()> {
         if self.lacks_file() {
             return Ok(());

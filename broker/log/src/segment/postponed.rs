@@ -1,9 +1,9 @@
-//! The writes of a replay for which a full disk has no space. They stay in memory and read like written
-//! bytes, until a checkpoint writes them.
+//! The writes of a journal replay for which a full disk has no space. The bytes stay in memory, and are
+//! served to readers as if they were in the file, until a checkpoint writes them.
 //!
-//! Their bytes come from the journal, which keeps them durable meanwhile, and whose size bounds them. A
-//! segment with postponed writes fails every sync, so no checkpoint releases the journal before they are in
-//! the file.
+//! The bytes come from the journal, which keeps them durable meanwhile, and whose size bounds them. A segment
+//! with postponed writes fails every sync, so no checkpoint releases the journal before the bytes are in the
+//! file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,22 +21,23 @@ use loggos_sync::Mutex;
 use super::{Segment, Unchecked};
 use crate::open_files::OpenFiles;
 
-/// A segment's postponed writes. Only its recovery adds to them, and only a checkpoint writes them.
+/// A segment's postponed writes. Only the log's recovery adds writes, and only a checkpoint performs them.
 #[derive(Default)]
 pub(super) struct Postponed {
-    /// Whether there are `writes`. It spares ordinary reads the lock.
+    /// Whether `writes` is set, so that ordinary reads needn't take the lock.
     is_set: AtomicBool,
     writes: Mutex<Option<Arc<Writes>>>,
 }
 
 #[derive(Clone, Default)]
 struct Writes {
-    /// Whether the file's creation is postponed too. Whatever lies at its path is then not the segment's.
+    /// Whether the file's creation is postponed too. Any file at the segment's path then doesn't belong to
+    /// the segment.
     lacks_file: bool,
-    /// From where the file had unsynced bytes when it refused a write. Some file systems report an earlier
-    /// write's failure at a later write, and only once.
+    /// The position from which the file had unsynced bytes when a write failed. Those bytes may be lost too,
+    /// because some file systems report an earlier write's failure at a later write, and only once.
     suspect_from: Option<u64>,
-    /// The bytes by their position. No two overlap.
+    /// The postponed bytes, by their position in the file. No two pieces overlap.
     pieces: BTreeMap<u64, Bytes>,
 }
 
@@ -71,7 +72,7 @@ impl Writes {
         }
     }
 
-    /// The rest of the piece that has the byte at `position`.
+    /// The bytes from `position` to the end of the piece that contains `position`.
     fn bytes_at(&self, position: u64) -> Option<&[u8]> {
         let (start, piece) = self.pieces.range(..=position).next_back()?;
         piece.get((position - *start) as usize..).filter(|rest| !rest.is_empty())
@@ -122,8 +123,8 @@ impl Segment {
         if self.has_postponed() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
-    /// Writes bytes of the journal, or postpones that. After one write all are postponed, which keeps their
-    /// order.
+    /// Writes bytes from the journal, or postpones the write if the disk is full. Once one write is
+    /// postponed, all later writes are too, which keeps their order.
     pub(crate) fn restore_or_postpone(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
         if !self.has_postponed() {
             match self.restore(position, bytes) {
@@ -143,8 +144,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Rewrites a batch that a scan has found, in the blocks that it has. Its first fragments may be
-    /// postponed.
+    /// Rewrites a batch that a scan has found in the file, into disk blocks that are already allocated. The
+    /// batch's first fragments may be postponed, and are then skipped.
     pub(crate) fn restore_scanned(&self, position: u64, batch: &[u8]) -> io::Result<()> {
         let postponed_end = self.postponed.get().map_or(0, |writes| writes.end());
         let journalled = postponed_end.saturating_sub(position);
@@ -166,7 +167,7 @@ impl Segment {
         self.file.truncate(len)
     }
 
-    /// The file, as it will be with the postponed writes.
+    /// The segment's file for reading, with the postponed writes laid over it.
     pub(crate) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
         let Some(writes) = self.postponed.get() else { return Ok(self.file.open_to_read()?) };
 
@@ -177,7 +178,7 @@ impl Segment {
         Ok(Arc::new(overlay))
     }
 
-    /// Writes what is postponed, for a later sync. It can be repeated after an error.
+    /// Performs the postponed writes, without a sync. The call can be repeated after an error.
     pub(crate) fn write_postponed(&self) -> io::Result<()> {
         if self.lacks_file() {
             self.file.create()?;
@@ -196,8 +197,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Rewrites the batches from `from` on. If one is dropped, they count as lost, and the journal restores
-    /// them.
+    /// Rewrites the batches from position `from` on. If a batch has left the page cache, the bytes count as
+    /// lost, and are restored from the journal.
     fn rewrite_suspect(&self, from: u64) -> io::Result<()> {
         let full = io::Error::from(io::ErrorKind::StorageFull);
         self.file.written_again(from, from);
@@ -219,7 +220,8 @@ struct Overlay {
 }
 
 impl Overlay {
-    /// Fills the start of `buffer` from one piece or from the file, and returns how many bytes that were.
+    /// Fills the start of `buffer` from one postponed piece or from the file, and returns the number of bytes
+    /// read.
     fn read_part(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         if let Some(bytes) = self.writes.bytes_at(position) {
             let len = bytes.len().min(buffer.len());
